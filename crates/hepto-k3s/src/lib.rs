@@ -36,6 +36,7 @@ pub mod unpacking;
 pub mod upgrade;
 pub mod version;
 pub mod ways;
+mod worker;
 
 use std::io;
 use std::path::{Path, PathBuf};

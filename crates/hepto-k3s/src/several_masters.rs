@@ -3,7 +3,6 @@
 //! may vote ([`learner`]). And an agent whose k3s is replaced waits for theirs ([`version_skew`]).
 
 pub(crate) mod api;
-pub(crate) mod errand;
 pub(crate) mod learner;
 mod lease;
 pub(crate) mod leaving;
@@ -118,7 +117,7 @@ pub fn last_join(directory: &Path, role: Role) -> Join {
 }
 
 /// Notes that k3s is about to found the cluster. Once there is a datastore this is no reason to found another one.
-pub(crate) fn note(directory: &Path, join: &Join) -> Result<(), Error> {
+pub(crate) fn record_founding(directory: &Path, join: &Join) -> Result<(), Error> {
     if etc(directory).join(LEFT).exists() {
         // It is to be a master again, before its k3s was an agent.
         set_aside(directory)?;
@@ -210,11 +209,11 @@ mod tests {
         let directory = made("server");
         let (path, of) = (directory.path(), |path| membership(path, Role::Server));
         assert_eq!(of(path), Membership::None);
-        note(path, &Join::Found).expect("a note");
+        record_founding(path, &Join::Found).expect("a note");
         assert_eq!(of(path), Membership::Founds);
         fs::create_dir_all(data(path, LOG)).expect("a datastore");
         assert_eq!(of(path), Membership::Joined);
-        note(path, &Join::Known).expect("no note");
+        record_founding(path, &Join::Known).expect("no note");
         // As k3s does with that of a master that was taken out.
         fs::remove_dir_all(data(path, "server/db")).expect("no datastore");
         assert_eq!(of(path), Membership::None);
@@ -226,10 +225,10 @@ mod tests {
         let path = directory.path();
         let of = || membership(path, Role::Server);
         assert_eq!(of(), Membership::Alone);
-        note(path, &Join::Found).expect("a note");
+        record_founding(path, &Join::Found).expect("a note");
         fs::create_dir_all(data(path, LOG)).expect("a half of a datastore");
         assert_eq!(of(), Membership::Founds);
-        note(path, &Join::Found).expect("a note");
+        record_founding(path, &Join::Found).expect("a note");
         assert!(!data(path, ETCD).exists());
         // k3s is through with it.
         fs::create_dir_all(data(path, LOG)).expect("a datastore");

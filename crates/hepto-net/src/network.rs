@@ -230,7 +230,7 @@ impl Network {
         first(self.apply(&steps).await)
     }
 
-    /// The door to the node's namespace.
+    /// The way into the node's namespace.
     pub fn entry(&self) -> Entry {
         self.entry.clone()
     }

@@ -62,7 +62,7 @@ struct Target {
 }
 
 /// Measures the ways to all `peers` from the node's network and `port`.
-pub fn survey(
+pub fn measure_all(
     keys: &Derived,
     entry: &Entry,
     port: u16,

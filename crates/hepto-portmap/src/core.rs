@@ -115,7 +115,7 @@ pub enum Step {
 
 /// What has become of one address of the node's, for who wants to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Door {
+pub struct Outcome {
     /// The address, and the router that was asked.
     pub way: Way,
     /// How that went.
@@ -145,7 +145,7 @@ pub enum State {
     Silent,
 }
 
-impl Door {
+impl Outcome {
     /// Where others reach the node since the port is open, if its own address does not say that already.
     pub fn endpoint(&self) -> Option<SocketAddr> {
         match self.state {
@@ -426,12 +426,12 @@ impl Core {
     }
 
     /// What has become of each address.
-    pub fn doors(&self) -> Vec<Door> {
-        let door = |asked: &Asked| Door {
+    pub fn outcomes(&self) -> Vec<Outcome> {
+        let outcome = |asked: &Asked| Outcome {
             way: asked.way,
             state: asked.state(),
         };
-        self.asked.iter().map(door).collect()
+        self.asked.iter().map(outcome).collect()
     }
 
     /// All that is open on the node's behalf.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use hepto_base::atomic_file;
 use tokio::sync::{oneshot, watch};
 
-use crate::core::{Answer, Core, Door, Mapping, Protocol, Step, Way, is_public};
+use crate::core::{Answer, Core, Mapping, Outcome, Protocol, Step, Way, is_public};
 use crate::pcp::Nonce;
 use crate::udp::Ending;
 use crate::upnp::Upnp;
@@ -64,7 +64,7 @@ enum Command {
 /// What the thread has told.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Told {
-    doors: Vec<Door>,
+    outcomes: Vec<Outcome>,
     /// It knows where the node stands, and nobody is left to be asked at the moment.
     resting: bool,
 }
@@ -144,8 +144,8 @@ impl PortMapper {
     }
 
     /// What has become of each address.
-    pub fn doors(&self) -> Vec<Door> {
-        self.told.borrow().doors.clone()
+    pub fn outcomes(&self) -> Vec<Outcome> {
+        self.told.borrow().outcomes.clone()
     }
 
     /// Waits until everyone was asked who may open the port. Cancel-safe.
@@ -228,7 +228,7 @@ impl Worker {
                         self.asker.give_back(&mapping, self.ipv4.as_ref());
                     }
                     // The folder that it lies in is the next to go.
-                    let _ = self.note(&[]);
+                    let _ = self.save(&[]);
                     let _ = done.send(());
                     return;
                 }
@@ -237,7 +237,7 @@ impl Worker {
         }
     }
 
-    fn note(&self, mappings: &[Mapping]) -> io::Result<()> {
+    fn save(&self, mappings: &[Mapping]) -> io::Result<()> {
         match (&self.file, mappings) {
             (None, _) => Ok(()),
             (Some(file), []) => atomic_file::remove(file),
@@ -251,16 +251,16 @@ impl Worker {
     fn tell(&mut self, resting: bool) {
         let mappings = self.core.mappings();
         if mappings != self.noted {
-            let written = self.note(&mappings);
+            let written = self.save(&mappings);
             // With a full /run the next program asks anew, and what it does not want closes with its lease.
             if let Err(error) = written {
                 tracing::debug!(%error, "it cannot be noted which ports are open");
             }
             self.noted = mappings;
         }
-        let doors = self.core.doors();
+        let outcomes = self.core.outcomes();
         self.told.send_if_modified(|told| {
-            let now = Told { doors, resting };
+            let now = Told { outcomes, resting };
             let changed = *told != now;
             *told = now;
             changed

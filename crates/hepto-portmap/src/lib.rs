@@ -13,7 +13,7 @@ mod pcp;
 mod udp;
 mod upnp;
 
-pub use core::{Door, Protocol, State, Way, is_public};
+pub use core::{Outcome, Protocol, State, Way, is_public};
 pub use driver::{Enter, Place, PortMapper, Settings};
 pub use pcp::Nonce;
 pub use upnp::SEARCH_PORT;

@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::errand::Errand;
 use crate::administrator::{Body, Said, ask_at};
 use crate::ready::{self, Enter, Target};
+use crate::worker::Worker;
 
 /// Where k3s's etcd takes questions in JSON, on the node's loopback alone (`listenClientHTTPURLs` in k3s's pkg/etcd).
 const JSON_PORT: u16 = 2382;
@@ -25,10 +25,10 @@ const LONG: Duration = Duration::from_secs(300);
 
 /// Asks for those of these masters that are learners, until that is not wanted any more. Ends after a while without any: who only is
 /// not ready has its vote.
-pub fn promote(joining: BTreeSet<String>, target: Target, enter: Enter) -> Errand<()> {
-    Errand::begin("hepto-learner", enter, move |runner| {
+pub fn promote(joining: BTreeSet<String>, target: Target, enter: Enter) -> Worker<()> {
+    Worker::begin("hepto-learner", enter, move |context| {
         let mut last = Instant::now();
-        while last.elapsed() < LONG && runner.goes_on(EVERY) {
+        while last.elapsed() < LONG && context.goes_on(EVERY) {
             match look(&joining, &target) {
                 Ok(false) => {}
                 Ok(true) => last = Instant::now(),

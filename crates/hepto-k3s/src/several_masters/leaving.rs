@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::api::{Masters, NODES, Unread};
-use super::errand::Errand;
 use super::member::{ADDRESS, ETCD_LABEL, Member, NAME, Node, REMOVE, REMOVED, SERVER_LABEL};
 use super::turn::{Standing, Turn};
 use super::{is_removed, member_name, note_left};
 use crate::administrator::{Body, Said};
 use crate::ready::{Enter, Target};
+use crate::worker::Worker;
 
 /// Between two looks.
 const EVERY: Duration = Duration::from_secs(5);
@@ -32,18 +32,18 @@ pub enum Progress {
 }
 
 /// Leaves the masters as soon as that harms nobody.
-pub fn begin(masters: Masters, enter: Enter) -> Errand<Progress> {
-    Errand::begin("hepto-leaving", enter, move |runner| {
+pub fn begin(masters: Masters, enter: Enter) -> Worker<Progress> {
+    Worker::begin("hepto-leaving", enter, move |context| {
         let mut turn = Turn::new(masters.clone());
         loop {
             let progress = go_on(&masters, &mut turn).unwrap_or_else(Progress::Waits);
             if progress == Progress::Left {
                 // Before it is told: what proves this node a master is moved aside then.
                 turn.give_back();
-                return runner.tell(progress);
+                return context.tell(progress);
             }
-            runner.tell(progress);
-            if !runner.goes_on(EVERY) {
+            context.tell(progress);
+            if !context.goes_on(EVERY) {
                 return turn.give_back();
             }
         }

@@ -7,9 +7,9 @@
 use std::time::{Duration, Instant};
 
 use super::api::{Api, Masters};
-use super::errand::Errand;
 use super::lease::{Lease, RENEWED};
 use crate::ready::Enter;
+use crate::worker::Worker;
 
 /// Between two tries to have the turn.
 const EVERY: Duration = Duration::from_secs(2);
@@ -132,22 +132,22 @@ impl Turn {
     }
 }
 
-/// Waits for the turn, and holds it for as long as the errand is wanted.
-pub fn wait(masters: Masters, enter: Enter) -> Errand<Standing> {
-    Errand::begin("hepto-turn", enter, move |runner| {
+/// Waits for the turn, and holds it for as long as the worker is wanted.
+pub fn wait(masters: Masters, enter: Enter) -> Worker<Standing> {
+    Worker::begin("hepto-turn", enter, move |context| {
         let mut turn = Turn::new(masters);
         loop {
             let standing = turn.take(Instant::now());
             let is_ours = standing == Standing::Ours;
-            runner.tell(standing);
+            context.tell(standing);
             if is_ours {
                 break;
             }
-            if !runner.goes_on(EVERY) {
+            if !context.goes_on(EVERY) {
                 return turn.give_back();
             }
         }
-        while runner.goes_on(RENEWED) {
+        while context.goes_on(RENEWED) {
             turn.renew(Instant::now());
         }
         turn.give_back();

@@ -8,25 +8,25 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::api::Masters;
-use super::errand::Errand;
 use super::turn::{SILENT, Standing};
 use crate::administrator::{Body, Said, ask_at};
 use crate::ready::Enter;
 use crate::version::Kubernetes;
+use crate::worker::Worker;
 
 /// Between two looks.
 const EVERY: Duration = Duration::from_secs(5);
 
 /// Waits until no master that answers has an older Kubernetes than this `program`, which the operator calls `name`.
-pub fn wait(masters: Masters, program: PathBuf, name: String, enter: Enter) -> Errand<Standing> {
-    Errand::begin("hepto-turn", enter, move |runner| {
+pub fn wait(masters: Masters, program: PathBuf, name: String, enter: Enter) -> Worker<Standing> {
+    Worker::begin("hepto-turn", enter, move |context| {
         let new = Kubernetes::of(&program, &name);
         let began = Instant::now();
         loop {
             let standing = judge(new, &masters.versions(), began.elapsed());
             let is_over = standing == Standing::Ours;
-            runner.tell(standing);
-            if is_over || !runner.goes_on(EVERY) {
+            context.tell(standing);
+            if is_over || !context.goes_on(EVERY) {
                 return;
             }
         }

@@ -20,7 +20,8 @@ impl Supervisor {
         self.record_good(lifecycle.running());
         if self.settings.arguments.has_several_masters()
             && self.role == self.settings.arguments.role
-            && let Err(error) = several_masters::note(&self.settings.directory, &Join::Known)
+            && let Err(error) =
+                several_masters::record_founding(&self.settings.directory, &Join::Known)
         {
             tracing::warn!(code = error.code(), fix = error.fix(), %error, "that the cluster is founded cannot be noted");
         }

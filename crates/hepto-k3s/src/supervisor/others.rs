@@ -9,11 +9,11 @@ use crate::acquire::PROGRAM;
 use crate::finding::Finding;
 use crate::lifecycle::{Event, Lifecycle, State};
 use crate::several_masters::api::Masters;
-use crate::several_masters::errand::Errand;
 use crate::several_masters::learner;
 use crate::several_masters::leaving::{self, Progress};
 use crate::several_masters::turn::{self, Standing};
 use crate::several_masters::version_skew;
+use crate::worker::Worker;
 
 /// A master that leaves the others is through by then, if nothing is in the way.
 const LONG: Duration = Duration::from_secs(30);
@@ -21,10 +21,10 @@ const LONG: Duration = Duration::from_secs(30);
 /// What is under way with them.
 #[derive(Debug, Default)]
 pub(super) struct Others {
-    turn: Option<Errand<Standing>>,
-    leaving: Option<Errand<Progress>>,
-    /// Who joins, and the errand that has them vote as soon as they may.
-    joining: Option<(BTreeSet<String>, Errand<()>)>,
+    turn: Option<Worker<Standing>>,
+    leaving: Option<Worker<Progress>>,
+    /// Who joins, and the worker that has them vote as soon as they may.
+    joining: Option<(BTreeSet<String>, Worker<()>)>,
 }
 
 impl Others {
@@ -83,8 +83,8 @@ impl Supervisor {
         }
         let before = self.others.joining.as_ref().map(|(names, _)| names);
         if before != Some(&joining) {
-            let errand = learner::promote(joining.clone(), self.target(), self.enter.clone());
-            self.others.joining = Some((joining, errand));
+            let worker = learner::promote(joining.clone(), self.target(), self.enter.clone());
+            self.others.joining = Some((joining, worker));
         }
     }
 
@@ -105,7 +105,7 @@ impl Supervisor {
     }
 
     /// Waits for the turn to end k3s.
-    fn begin_to_wait(&self, lifecycle: &Lifecycle) -> Errand<Standing> {
+    fn begin_to_wait(&self, lifecycle: &Lifecycle) -> Worker<Standing> {
         let (masters, enter) = (self.masters(), self.enter.clone());
         match (self.role, lifecycle.target()) {
             (Role::Agent, Some(new)) => {
@@ -148,9 +148,9 @@ impl Supervisor {
 }
 
 /// Waits for news; for ever where nothing is under way.
-async fn news<T: Clone + PartialEq + Send + 'static>(errand: &mut Option<Errand<T>>) -> Option<T> {
-    match errand {
-        Some(errand) => errand.heard().await,
+async fn news<T: Clone + PartialEq + Send + 'static>(worker: &mut Option<Worker<T>>) -> Option<T> {
+    match worker {
+        Some(worker) => worker.heard().await,
         None => std::future::pending().await,
     }
 }

@@ -119,7 +119,7 @@ impl Supervisor {
             arguments.join = config_files::joined_by(directory).map_or(Join::Known, Join::By);
         }
         if arguments.role == Role::Server {
-            several_masters::note(directory, join)?;
+            several_masters::record_founding(directory, join)?;
         }
         if matches!(join, Join::Anew { .. }) {
             let from = refounding::begin(directory)?;

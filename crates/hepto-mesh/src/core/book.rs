@@ -309,7 +309,7 @@ impl Book {
             let before = std::mem::replace(&mut entry.record, record);
             let left = left(before.content(), entry.record.content());
             // It lives, and may wait for our call: its own is lost where our router lets no stranger in.
-            self.note(&name, now, |_| {});
+            self.update_entry(&name, now, |_| {});
             self.refresh();
             return Ok(Offered::Newer { left });
         }
@@ -422,12 +422,12 @@ impl Book {
 
     /// Notes a sign of life.
     pub fn heard(&mut self, name: &NodeName, now: Instant) {
-        self.note(name, now, |entry| entry.heard = Some(now));
+        self.update_entry(name, now, |entry| entry.heard = Some(now));
     }
 
     /// Notes that there is a session with it, and that it answers.
     pub fn reached(&mut self, name: &NodeName, now: Instant) {
-        self.note(name, now, |entry| {
+        self.update_entry(name, now, |entry| {
             entry.heard = Some(now);
             entry.unreached = Stopwatch::new(Duration::ZERO, now);
         });
@@ -435,11 +435,11 @@ impl Book {
 
     /// Notes something of a node, and wakes it. If it was dormant, it may be us who were away: then the others are there as
     /// well.
-    fn note(&mut self, name: &NodeName, now: Instant, note: impl FnOnce(&mut Entry)) {
+    fn update_entry(&mut self, name: &NodeName, now: Instant, change: impl FnOnce(&mut Entry)) {
         let Some(entry) = self.entries.get_mut(name) else {
             return;
         };
-        note(entry);
+        change(entry);
         if entry.wake(now) {
             for entry in self.entries.values_mut() {
                 entry.wake(now);

@@ -34,7 +34,7 @@ pub struct Applicant {
 pub(super) struct Applicants(BTreeMap<NodeName, ([u8; 32], IpAddr, Instant)>);
 
 impl Applicants {
-    pub fn note(&mut self, name: &NodeName, identity: [u8; 32], from: IpAddr, now: Instant) {
+    pub fn insert(&mut self, name: &NodeName, identity: [u8; 32], from: IpAddr, now: Instant) {
         if !self.0.contains_key(name) && self.0.len() >= APPLICANTS {
             let longest = self.0.iter().min_by_key(|(_, (.., at))| *at);
             let longest = longest.map(|(name, _)| name.clone());
@@ -205,7 +205,7 @@ impl Core {
             }
             _ => return,
         };
-        self.applicants.note(name, identity, from, now);
+        self.applicants.insert(name, identity, from, now);
         if let Some(notice) = notice {
             self.notice(notice);
         }

@@ -33,7 +33,7 @@ impl Core {
     /// Others hold a newer record of ours than our own. They bring what they hold when they are met: one that comes later was
     /// made since, by another machine.
     pub(super) fn doubt_own(&mut self, restored: u64, now: Instant) {
-        let since = self.schedule.has_company_since(OLD_NEWS, now);
+        let since = self.schedule.has_peers_since(OLD_NEWS, now);
         self.notice(match restored {
             _ if !since => Notice::SequenceBehind,
             before if before < self.settings.restored => Notice::OldMachine,

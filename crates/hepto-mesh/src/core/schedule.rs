@@ -141,7 +141,7 @@ impl Schedule {
     }
 
     /// Whether there has been a session with anyone for so long.
-    pub fn has_company_since(&self, time: Duration, now: Instant) -> bool {
+    pub fn has_peers_since(&self, time: Duration, now: Instant) -> bool {
         let since = self.has_peers_since;
         since.is_some_and(|since| now.saturating_duration_since(since) >= time)
     }
@@ -265,7 +265,7 @@ impl Core {
             peers.for_each(|state| state.forget_relay_answer(&public_key));
         }
         let has_peers = !self.is_alone();
-        self.source_port.note(had_peers, has_peers, now);
+        self.source_port.update(had_peers, has_peers, now);
         if had_peers && !has_peers {
             self.schedule.everyone = true;
         }

@@ -39,10 +39,10 @@ pub(super) struct SourcePort {
 
 impl SourcePort {
     /// Follows whether anybody is reached.
-    pub fn note(&mut self, had_company: bool, has_company: bool, now: Instant) {
-        if has_company {
+    pub fn update(&mut self, had_peers: bool, has_peers: bool, now: Instant) {
+        if has_peers {
             self.alone = None;
-        } else if had_company {
+        } else if had_peers {
             self.alone = Some((now, 0));
         }
     }
@@ -131,9 +131,9 @@ mod tests {
     fn who_has_lost_everybody_tries_another_port_and_goes_back_to_its_own() {
         let start = crate::core::testing::now();
         let mut port = SourcePort::default();
-        port.note(false, false, start);
+        port.update(false, false, start);
         assert_eq!(port.due(), None, "nobody was ever reached");
-        port.note(true, false, start);
+        port.update(true, false, start);
         let changes = (0..1000u64).filter_map(|second| {
             let own = port.change(start + Duration::from_secs(second))?;
             Some((second, own))
@@ -144,10 +144,10 @@ mod tests {
             [(15, false), (75, true), (135, false), (195, true)]
         );
 
-        port.note(true, false, start);
+        port.update(true, false, start);
         let changed = start + MISSED;
         assert_eq!(port.change(changed), Some(false));
-        port.note(false, true, changed);
+        port.update(false, true, changed);
         assert_eq!(port.due(), Some(changed + REST));
         assert_eq!(port.change(changed + REST), Some(true));
         assert_eq!(port.due(), None);
@@ -161,9 +161,9 @@ mod tests {
         assert_eq!(port.due(), None);
         assert!(!port.change_for_relayed(now + RELAYED_AGAIN));
 
-        port.note(true, false, now);
+        port.update(true, false, now);
         assert_eq!(port.change(now + MISSED), Some(true));
-        port.note(false, true, now + MISSED);
+        port.update(false, true, now + MISSED);
         assert!(!port.change_for_relayed(now + RELAYED));
         assert!(port.change_for_relayed(now + RELAYED_AGAIN));
     }

@@ -66,7 +66,7 @@ struct Evidence {
     /// We have an address in the home's network.
     online: bool,
     /// There is a session with some other node.
-    company: bool,
+    has_peers: bool,
     /// It has answered of late.
     answers: bool,
     /// Whether others hear it; `None`: nobody says so.
@@ -82,7 +82,9 @@ impl Evidence {
             Self { online: false, .. } => Why::Offline,
             Self { asked, .. } if asked < PATIENCE => Why::Asked,
             Self { answers: true, .. } => Why::NoSession,
-            Self { company: false, .. } => Why::Alone,
+            Self {
+                has_peers: false, ..
+            } => Why::Alone,
             Self {
                 heard_elsewhere: Some(false),
                 ..
@@ -126,7 +128,7 @@ impl Core {
         let evidence = Evidence {
             asked,
             online: self.endpoints.is_up(),
-            company: self.membership.live(now).next().is_some(),
+            has_peers: self.membership.live(now).next().is_some(),
             answers: entry.heard.is_some_and(recent),
             heard_elsewhere: self.heard_elsewhere(state, now),
             other_family: other_family(self.endpoints.interface(), endpoints),
@@ -141,8 +143,8 @@ impl Core {
     /// Has it tried whether datagrams leave the home, as long as nobody at all is heard. No time-out is needed: who is alone asks
     /// every other second.
     pub(super) fn doubt_way_out(&mut self, now: Instant) {
-        let has_company = self.membership.live(now).next().is_some();
-        if has_company || self.anchors.any_answers(now) {
+        let has_peers = self.membership.live(now).next().is_some();
+        if has_peers || self.anchors.any_answers(now) {
             self.way_out_at = None;
             return;
         }
@@ -220,7 +222,7 @@ mod tests {
     const OFF: Evidence = Evidence {
         asked: PATIENCE,
         online: true,
-        company: true,
+        has_peers: true,
         answers: false,
         heard_elsewhere: Some(false),
         other_family: None,
@@ -256,7 +258,7 @@ mod tests {
             };
             assert_eq!(answers.why(), Why::NoSession);
             let alone = Evidence {
-                company: false,
+                has_peers: false,
                 ..evidence
             };
             assert_eq!(alone.why(), Why::Alone);

@@ -9,7 +9,7 @@ use super::{Target, ping, print, show};
 use crate::config;
 use crate::control::{Answer, Ask};
 use crate::fault::{Exit, Fault};
-use crate::path_mtu::{Measured, PathMtuSurvey, survey};
+use crate::path_mtu::{Measured, PathMtuSurvey, measure_all};
 use crate::state::Record;
 use crate::status::format::table;
 use crate::target;
@@ -76,7 +76,7 @@ pub fn run(args: MtuArgs) -> anyhow::Result<ExitCode> {
     })?;
     let keys = config.cluster.overlay_key.derive(&config.cluster.name);
     let entry = ping::enter(&node)?;
-    let found = survey(&keys, &entry, config.mesh.port, config.network.mtu, &peers);
+    let found = measure_all(&keys, &entry, config.mesh.port, config.network.mtu, &peers);
     let text = match args.json {
         true => serde_json::to_string_pretty(&found)? + "\n",
         false => text(&found),

@@ -399,7 +399,7 @@ impl<'a> EventLoop<'a> {
         let peers = self.parts.tunnel.peers();
         self.rates.look(&peers, Instant::now());
         if self.parts.workload.is_ready() {
-            self.ways.note(&peers, &self.rates);
+            self.ways.record(&peers, &self.rates);
         }
         let refounded = self.parts.workload.refounded();
         let actions = self.core.on_sessions(&peers, refounded);

@@ -55,8 +55,8 @@ impl History {
     }
 
     /// Notes how the node is, on the disk where that is news.
-    pub fn note(&mut self, state: SpanState) {
-        if !self.quarters.note(state, Timestamp::now()) {
+    pub fn record(&mut self, state: SpanState) {
+        if !self.quarters.record(state, Timestamp::now()) {
             return;
         }
         let (path, text) = (self.path.clone(), self.quarters.to_string());
@@ -97,7 +97,7 @@ impl Quarters {
     }
 
     /// Notes a state; whether that is news.
-    fn note(&mut self, state: SpanState, now: Timestamp) -> bool {
+    fn record(&mut self, state: SpanState, now: Timestamp) -> bool {
         let before = self.clone();
         self.go_on(now.0 / QUARTER);
         if let Some(latest) = self.states.last_mut() {
@@ -168,39 +168,39 @@ mod tests {
     fn a_quarter_keeps_its_worst_and_silence_means_off() {
         let mut quarters = Quarters::default();
         assert!(said(&quarters, at(1000, 0)).is_empty());
-        assert!(quarters.note(Well, at(1000, 1)), "news is written");
-        assert!(!quarters.note(Well, at(1000, 2)), "the same is not");
-        assert!(quarters.note(CutOff, at(1000, 3)));
-        assert!(!quarters.note(NotReady, at(1000, 4)));
-        quarters.note(Well, at(1001, 0));
+        assert!(quarters.record(Well, at(1000, 1)), "news is written");
+        assert!(!quarters.record(Well, at(1000, 2)), "the same is not");
+        assert!(quarters.record(CutOff, at(1000, 3)));
+        assert!(!quarters.record(NotReady, at(1000, 4)));
+        quarters.record(Well, at(1001, 0));
         // A night without power, after which the file is read.
         let mut quarters = Quarters::parse(&quarters.to_string()).expect("it is its own");
         assert_eq!(
             said(&quarters, at(1011, 0)),
             [(CutOff, 1), (Well, 1), (Off, 9)]
         );
-        quarters.note(Well, at(1011, 1));
+        quarters.record(Well, at(1011, 1));
         assert_eq!(
             said(&quarters, at(1012, 0)),
             [(CutOff, 1), (Well, 1), (Off, 9), (Well, 1)],
             "of the one that has just begun nothing is known"
         );
-        quarters.note(Well, at(1096, 0));
+        quarters.record(Well, at(1096, 0));
         assert_eq!(
             said(&quarters, at(1096, 9)),
             [(Well, 1), (Off, 9), (Well, 1), (Off, 84), (Well, 1)]
         );
-        quarters.note(Well, at(9999, 0));
+        quarters.record(Well, at(9999, 0));
         assert_eq!(said(&quarters, at(9999, 0)), [(Off, 95), (Well, 1)]);
     }
 
     #[test]
     fn a_clock_that_goes_back_does_no_harm() {
         let mut quarters = Quarters::default();
-        quarters.note(Well, at(1000, 0));
-        quarters.note(Well, at(999, 0));
+        quarters.record(Well, at(1000, 0));
+        quarters.record(Well, at(999, 0));
         assert_eq!(said(&quarters, at(999, 0)), [(Well, 1)]);
-        quarters.note(Well, at(10, 0));
+        quarters.record(Well, at(10, 0));
         assert_eq!((quarters.latest, quarters.states.len()), (10, 1));
     }
 

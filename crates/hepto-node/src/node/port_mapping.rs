@@ -6,7 +6,7 @@ use std::path::Path;
 use blake2::{Blake2s256, Digest};
 use hepto_mesh::identity::Identity;
 use hepto_net::{Entry, Network, UplinkState};
-use hepto_portmap::{Door, Nonce, Place, PortMapper, Settings};
+use hepto_portmap::{Nonce, Outcome, Place, PortMapper, Settings};
 
 use crate::config::Config;
 use crate::status::PortStatus;
@@ -91,20 +91,23 @@ impl PortMapping {
     }
 
     /// What the routers say.
-    pub fn doors(&self) -> Vec<Door> {
+    pub fn outcomes(&self) -> Vec<Outcome> {
         self.mapper
             .as_ref()
-            .map_or_else(Vec::new, PortMapper::doors)
+            .map_or_else(Vec::new, PortMapper::outcomes)
     }
 
     /// Where others reach the node by what the routers say.
     pub fn endpoints(&self) -> Vec<SocketAddr> {
-        self.doors().iter().filter_map(Door::endpoint).collect()
+        self.outcomes()
+            .iter()
+            .filter_map(Outcome::endpoint)
+            .collect()
     }
 
     /// Logs what is new.
     pub fn log(&mut self) {
-        let said: Vec<PortStatus> = self.doors().iter().map(PortStatus::from).collect();
+        let said: Vec<PortStatus> = self.outcomes().iter().map(PortStatus::from).collect();
         let answers = said.iter().filter(|port| port.state != "asking");
         for port in answers.filter(|port| !self.logged.contains(port)) {
             tracing::info!(address = %port.address, "{}", port.text);

@@ -31,7 +31,7 @@ impl Ways {
     }
 
     /// Notes what the tunnel has measured. To be called each second.
-    pub fn note(&mut self, peers: &[PeerReport], rates: &Rates) {
+    pub fn record(&mut self, peers: &[PeerReport], rates: &Rates) {
         for peer in peers.iter().filter(|peer| peer.last_handshake.is_some()) {
             let best = self.best.entry(peer.public_key).or_default();
             let both = [best.round_trip, peer.round_trip];
@@ -86,7 +86,7 @@ mod tests {
         let at = |seconds| start + Duration::from_secs(seconds);
         let mut ways = Ways::new(start);
         let mut told = |peers: &[PeerReport], seconds| {
-            ways.note(peers, &rates);
+            ways.record(peers, &rates);
             let members = [("venus", [1; 32]), ("pluto", [2; 32])].into_iter();
             let told = ways.take(members, at(seconds))?;
             let told = told.into_values().map(|way| way.round_trip);

@@ -116,9 +116,9 @@ async fn try_uplink(
     let mut port = open_port(config, network);
     found.extend(ask(config, &network.entry()).await);
     let _ = timeout(ROUTER, port.rested()).await;
-    found.extend(port.doors().iter().map(|door| Finding {
-        endpoint: door.endpoint(),
-        ..opened(&door.into())
+    found.extend(port.outcomes().iter().map(|outcome| Finding {
+        endpoint: outcome.endpoint(),
+        ..opened(&outcome.into())
     }));
     found.extend(anchors::look(config, &network.entry(), &port.endpoints()).await);
     port.stop().await;

@@ -136,12 +136,12 @@ impl NodeList {
             row(&node.name, &node.identity, state)
         });
         let rows = members.chain(shut_out).chain(invited).chain(applicants);
-        let door = match self.closed {
+        let admission = match self.closed {
             true => "takes in only nodes that are invited or accepted",
             false => "takes in every node that has the overlay key",
         };
         let table = table(&["node", "identity", "state"], rows);
-        format!("{table}\n{} {door}\n", self.cluster)
+        format!("{table}\n{} {admission}\n", self.cluster)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use hepto_portmap::{Door, State};
+use hepto_portmap::{Outcome, State};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -24,13 +24,13 @@ pub struct PortStatus {
     pub text: String,
 }
 
-impl From<&Door> for PortStatus {
-    fn from(door: &Door) -> Self {
-        let router = door.way.router;
-        let (state, protocol, endpoint, text) = match &door.state {
+impl From<&Outcome> for PortStatus {
+    fn from(outcome: &Outcome) -> Self {
+        let router = outcome.way.router;
+        let (state, protocol, endpoint, text) = match &outcome.state {
             State::Asking => ("asking", None, None, "is asked to let others in".to_owned()),
             State::Open { protocol, external } => {
-                let (state, text) = match door.is_nested() {
+                let (state, text) = match outcome.is_nested() {
                     false => ("open", format!("lets others in at {external} ({protocol})")),
                     true if external.ip().is_unspecified() => {
                         let text =
@@ -54,7 +54,7 @@ impl From<&Door> for PortStatus {
             State::Silent => ("silent", None, None, "opens no port by itself".to_owned()),
         };
         PortStatus {
-            address: door.way.own,
+            address: outcome.way.own,
             router,
             state: state.into(),
             protocol: protocol.map(ToString::to_string),
@@ -94,7 +94,7 @@ mod tests {
                 router: "192.168.1.1".parse().expect("an address"),
                 link: 0,
             };
-            let status = PortStatus::from(&Door { way, state });
+            let status = PortStatus::from(&Outcome { way, state });
             format!("{}: {}", status.state, status.text)
         });
         insta::assert_snapshot!(said.join("\n"));

@@ -83,15 +83,15 @@ impl Play {
     }
 
     fn state(&self) -> State {
-        let [door] = &self.core.doors()[..] else {
-            panic!("one door")
+        let [outcome] = &self.core.outcomes()[..] else {
+            panic!("one outcome")
         };
-        door.state.clone()
+        outcome.state.clone()
     }
 
     fn endpoints(&self) -> Vec<SocketAddr> {
-        let doors = self.core.doors();
-        doors.iter().filter_map(Door::endpoint).collect()
+        let outcomes = self.core.outcomes();
+        outcomes.iter().filter_map(Outcome::endpoint).collect()
     }
 }
 
@@ -233,7 +233,7 @@ fn a_new_address_is_asked_for_and_the_old_one_given_back() {
     let mappings = play.core.mappings();
     assert_eq!((mappings.len(), mappings[0].way), (1, moved));
     play.core.set_ways(&[], play.now);
-    assert_eq!(play.core.doors(), []);
+    assert_eq!(play.core.outcomes(), []);
 }
 
 #[test]

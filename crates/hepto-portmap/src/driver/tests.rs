@@ -237,10 +237,10 @@ fn settled(mapper: &mut PortMapper) -> State {
     let patience = Duration::from_secs(30);
     block(async { tokio::time::timeout(patience, mapper.rested()).await })
         .expect("it comes to an end");
-    let [door] = &mapper.doors()[..] else {
+    let [outcome] = &mapper.outcomes()[..] else {
         panic!("one address");
     };
-    door.state.clone()
+    outcome.state.clone()
 }
 
 fn open(protocol: Protocol, port: u16) -> State {

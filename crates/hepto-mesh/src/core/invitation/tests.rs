@@ -145,7 +145,7 @@ fn the_first_machine_gets_the_keys_again_and_again_and_the_next_none() {
     scene
         .core
         .applicants
-        .note(&mars(), second.public(), [203, 0, 113, 9].into(), scene.now);
+        .insert(&mars(), second.public(), [203, 0, 113, 9].into(), scene.now);
     scene.say(|_, facts, sequence| order::accept(facts, sequence, &mars()).expect("an applicant"));
     assert!(matches!(
         scene.ask(&secret, &second, NOW),

@@ -83,7 +83,7 @@ impl EventLoop<'_> {
                 open_port: self
                     .parts
                     .port
-                    .doors()
+                    .outcomes()
                     .iter()
                     .map(PortStatus::from)
                     .collect(),
@@ -123,7 +123,7 @@ impl EventLoop<'_> {
             _ if workload.problems(config).is_empty() => SpanState::Off,
             _ => SpanState::NotReady,
         };
-        self.history.note(state);
+        self.history.record(state);
     }
 
     /// Who reaches whom through this node.

@@ -1,4 +1,4 @@
-//! Something that takes its time with other masters, on a thread of its own inside the node's network.
+//! Work that takes its time, on a thread of its own inside the node's network.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -8,9 +8,9 @@ use tokio::sync::mpsc as channel;
 use crate::ready::Enter;
 use crate::supervisor;
 
-/// How far it is, for the supervisor. Dropping it ends the errand at its next pause.
+/// How far it is, for the supervisor. Dropping it ends the worker at its next pause.
 #[derive(Debug)]
-pub struct Errand<T> {
+pub struct Worker<T> {
     _wanted: mpsc::Sender<()>,
     heard: channel::UnboundedReceiver<T>,
     is_over: bool,
@@ -18,22 +18,22 @@ pub struct Errand<T> {
     pub last: Option<T>,
 }
 
-/// The errand's own end of it.
-pub struct Runner<T> {
+/// The worker's own end of it.
+pub struct Context<T> {
     wanted: mpsc::Receiver<()>,
     tell: channel::UnboundedSender<T>,
 }
 
-impl<T: Clone + PartialEq + Send + 'static> Errand<T> {
+impl<T: Clone + PartialEq + Send + 'static> Worker<T> {
     /// Begins it.
-    pub fn begin(name: &str, enter: Enter, run: impl FnOnce(&Runner<T>) + Send + 'static) -> Self {
+    pub fn begin(name: &str, enter: Enter, run: impl FnOnce(&Context<T>) + Send + 'static) -> Self {
         let (still_wanted, wanted) = mpsc::channel();
         let (tell, heard) = channel::unbounded_channel();
         supervisor::begin(name, move || match enter() {
-            Ok(()) => run(&Runner { wanted, tell }),
+            Ok(()) => run(&Context { wanted, tell }),
             Err(error) => tracing::debug!(%error, "the node's network cannot be entered"),
         });
-        Errand {
+        Worker {
             _wanted: still_wanted,
             heard,
             is_over: false,
@@ -57,7 +57,7 @@ impl<T: Clone + PartialEq + Send + 'static> Errand<T> {
     }
 }
 
-impl<T> Runner<T> {
+impl<T> Context<T> {
     /// Tells how far it is.
     pub fn tell(&self, news: T) {
         // Nobody listens any more when it is not wanted any more.
