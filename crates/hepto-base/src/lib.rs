@@ -3,6 +3,7 @@
 
 pub mod atomic_file;
 pub mod host_name;
+pub mod mountinfo;
 pub mod process;
 mod spelling;
 

@@ -11,6 +11,8 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use hepto_base::mountinfo::{self, Mount};
+
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -85,7 +87,7 @@ pub fn observe(node: &str, scope: bool) -> Result<Vec<Hierarchy>, Error> {
 
 /// [`observe`] on the text of /proc/self/cgroup (cgroups(7)) and /proc/self/mountinfo (proc_pid_mountinfo(5)).
 fn locate(own: &str, mountinfo: &str, node: &str, scope: bool) -> Vec<Hierarchy> {
-    let mounts: Vec<Mount<'_>> = mountinfo.lines().filter_map(Mount::parse).collect();
+    let mounts: Vec<Mount<'_>> = mountinfo::parse(mountinfo).collect();
     let alone = !mounts.iter().any(|mount| mount.kind == "cgroup");
     let mut found = Vec::new();
     for line in own.lines() {
@@ -95,7 +97,7 @@ fn locate(own: &str, mountinfo: &str, node: &str, scope: bool) -> Vec<Hierarchy>
         else {
             continue;
         };
-        let Some(mount) = mounts.iter().find(|mount| mount.holds(controllers)) else {
+        let Some(mount) = mounts.iter().find(|mount| holds(mount, controllers)) else {
             continue;
         };
         let version1 = (!controllers.is_empty()).then(|| match controllers.strip_prefix("name=") {
@@ -109,7 +111,7 @@ fn locate(own: &str, mountinfo: &str, node: &str, scope: bool) -> Vec<Hierarchy>
         };
         // A mount may show a part of the hierarchy alone, as in a container without a cgroup namespace.
         let within = Path::new(path)
-            .strip_prefix(mount.root)
+            .strip_prefix(&mount.root)
             .unwrap_or(Path::new(""));
         let base = if alone && !scope {
             mount.point.clone()
@@ -126,39 +128,15 @@ fn locate(own: &str, mountinfo: &str, node: &str, scope: bool) -> Vec<Hierarchy>
     found
 }
 
-/// One line of mountinfo.
-struct Mount<'a> {
-    root: &'a str,
-    point: PathBuf,
-    kind: &'a str,
-    options: &'a str,
-}
-
-impl<'a> Mount<'a> {
-    fn parse(line: &'a str) -> Option<Self> {
-        let (head, tail) = line.split_once(" - ")?;
-        let mut head = head.split(' ').skip(3);
-        let (root, point) = (head.next()?, head.next()?);
-        let mut tail = tail.split(' ');
-        let (kind, options) = (tail.next()?, tail.nth(1)?);
-        kind.starts_with("cgroup").then(|| Mount {
-            root,
-            point: point.into(),
-            kind,
-            options,
-        })
-    }
-
-    /// Whether this is the hierarchy of the controllers in /proc/self/cgroup; none means version 2.
-    fn holds(&self, controllers: &str) -> bool {
-        match controllers {
-            "" => self.kind == "cgroup2",
-            _ => {
-                self.kind == "cgroup"
-                    && controllers
-                        .split(',')
-                        .all(|name| self.options.split(',').any(|option| option == name))
-            }
+/// Whether this is the hierarchy of the controllers in /proc/self/cgroup; none means version 2.
+fn holds(mount: &Mount<'_>, controllers: &str) -> bool {
+    match controllers {
+        "" => mount.kind == "cgroup2",
+        _ => {
+            mount.kind == "cgroup"
+                && controllers
+                    .split(',')
+                    .all(|name| mount.options.split(',').any(|option| option == name))
         }
     }
 }

@@ -4,9 +4,10 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use hepto_base::mountinfo;
 use rustix::fs::{
     AtFlags, CWD, Dir, FileType, Mode, OFlags, ResolveFlags, openat, openat2, statat, unlinkat,
 };
@@ -83,27 +84,10 @@ fn enter(folder: &OwnedFd, name: &OsStr) -> Result<OwnedFd, Errno> {
 /// When it cannot be read.
 pub fn mounts_below(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let text = fs::read_to_string("/proc/self/mountinfo")?;
-    let points = text.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(points
-        .map(plain)
+    Ok(mountinfo::parse(&text)
+        .map(|mount| mount.point)
         .filter(|point| point.starts_with(folder))
         .collect())
-}
-
-/// Spaces and the like stand there as `\040`.
-fn plain(point: &str) -> PathBuf {
-    let bytes = point.as_bytes();
-    let mut plain = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while at < bytes.len() {
-        let code = point
-            .get(at + 1..at + 4)
-            .filter(|_| bytes[at] == b'\\')
-            .and_then(|digits| u8::from_str_radix(digits, 8).ok());
-        plain.push(code.unwrap_or(bytes[at]));
-        at += if code.is_some() { 4 } else { 1 };
-    }
-    PathBuf::from(std::ffi::OsString::from_vec(plain))
 }
 
 #[cfg(test)]
@@ -154,8 +138,8 @@ mod tests {
 
     #[test]
     fn mount_points_are_read_as_they_are() {
-        assert_eq!(plain("/srv/a\\040b"), Path::new("/srv/a b"));
-        assert_eq!(plain("/srv/a\\"), Path::new("/srv/a\\"));
+        assert_eq!(mountinfo::unescape("/srv/a\\040b"), Path::new("/srv/a b"));
+        assert_eq!(mountinfo::unescape("/srv/a\\"), Path::new("/srv/a\\"));
         let all = mounts_below(Path::new("/proc")).unwrap();
         assert!(all.contains(&PathBuf::from("/proc")), "{all:?}");
     }
