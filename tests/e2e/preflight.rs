@@ -190,6 +190,8 @@ pub fn own_warnings(trial: &Trial) -> Vec<(&'static str, &'static str)> {
         "W-PREFLIGHT-INOTIFY",
         "W-PREFLIGHT-SPACE",
         "W-PREFLIGHT-MEMORY",
+        "W-PREFLIGHT-PAGES",
+        "W-PREFLIGHT-SWAP",
     ]
     .into_iter()
     .filter(|code| found.iter().any(|found| found["code"] == *code))

@@ -2,6 +2,8 @@
 //!
 //! All of it is read below a root folder: that of the host, or one in which a test has planted a fault.
 
+mod board;
+
 use std::fs;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -45,6 +47,9 @@ pub fn look(config: &Config) -> Vec<Finding> {
         found.extend(host.cgroup_v1(&k3s.args));
         found.push(host.inotify());
         found.extend(host.selinux());
+        found.extend(host.pages(rustix::param::page_size()));
+        found.extend(host.swap());
+        found.extend(host.card(&config.node.storage, config.is_master()));
     }
     found
 }

@@ -6,7 +6,7 @@ use super::super::Level;
 use super::*;
 
 /// A host of which only these files are known.
-fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
+pub(super) fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
     let root = tempfile::tempdir().expect("a folder");
     let host = Host::new(root.path());
     for (path, contents) in files {
@@ -18,7 +18,7 @@ fn host(files: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
 }
 
 /// The code of a finding, whose fix has these words.
-fn found(finding: Finding, words: &str) -> &'static str {
+pub(super) fn found(finding: Finding, words: &str) -> &'static str {
     let fix = finding.fix.unwrap_or_default();
     assert!(fix.contains(words), "{words:?} is not in {fix:?}");
     finding.code.expect("a code")

@@ -1,0 +1,183 @@
+//! What a Raspberry Pi and other small boards have of their own: large pages, and a memory card for a disk.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hepto_base::mountinfo;
+
+use super::{Finding, Host};
+
+/// What programs in images are mostly built for, bytes.
+const USUAL_PAGE: usize = 4096;
+
+impl Host {
+    /// Found only where pages, of `size` bytes, are larger than usual.
+    pub(super) fn pages(&self, size: usize) -> Option<Finding> {
+        (size > USUAL_PAGE).then(|| {
+            let what = format!("this kernel has pages of {} KiB", size >> 10);
+            let fix = match self.at("/boot/firmware/kernel8.img").exists() {
+                true => "add the line kernel=kernel8.img to /boot/firmware/config.txt, reboot",
+                false => "boot the distribution's kernel with pages of 4 KiB",
+            };
+            Finding::warning("machine.pages", "W-PREFLIGHT-PAGES", what)
+                .why("the node runs, but some applications end with \"Unsupported system page size\"")
+                .fix(fix)
+        })
+    }
+
+    /// Found only where some lies on a card.
+    pub(super) fn swap(&self) -> Option<Finding> {
+        let swaps = self.read("/proc/swaps")?;
+        let path = swaps.lines().skip(1).find_map(|line| {
+            let mut words = line.split_whitespace();
+            let path = mountinfo::unescape(words.next()?);
+            let device = match words.next()? {
+                "partition" => self.device_named(&path)?,
+                _ => self.device_under(&path)?,
+            };
+            is_card(&device).then_some(path)
+        })?;
+        let what = format!("the swap {} is on a memory card", path.display());
+        let fix = if self.at("/etc/rpi/swap.conf").exists() {
+            "set Mechanism=zram in /etc/rpi/swap.conf, reboot".into()
+        } else if self.at("/etc/dphys-swapfile").exists() {
+            "systemctl disable --now dphys-swapfile".into()
+        } else {
+            format!("swapoff {path:?}, and take its line out of /etc/fstab")
+        };
+        let found = Finding::warning("machine.swap", "W-PREFLIGHT-SWAP", what)
+            .why("when memory is short the whole machine waits for the card, and wears it out")
+            .fix(fix);
+        Some(found)
+    }
+
+    /// Found only where the node's `storage` is on one.
+    pub(super) fn card(&self, storage: &Path, is_master: bool) -> Option<Finding> {
+        let real = fs::canonicalize(storage).unwrap_or_else(|_| storage.to_owned());
+        self.device_under(&real).filter(|device| is_card(device))?;
+        let check = "machine.card";
+        let what = format!("{} is on a memory card", storage.display());
+        Some(match is_master {
+            true => Finding::warning(check, "W-PREFLIGHT-CARD", what)
+                .why("a master writes the cluster's data day and night, and a worn card loses it without warning")
+                .fix("set node.storage to a folder on an SSD, or let another machine be the master"),
+            false => Finding::ok(check, format!("{what}: an agent writes little, its pods may write more")),
+        })
+    }
+
+    /// The folder in `/sys` of the block device that holds a file.
+    fn device_under(&self, path: &Path) -> Option<PathBuf> {
+        let text = self.read("/proc/self/mountinfo")?;
+        let above = mountinfo::parse(&text).filter(|mount| path.starts_with(&mount.point));
+        let mount = above.max_by_key(|mount| mount.point.components().count())?;
+        // By number first: `/dev/root` is the name of no device.
+        let numbered = self.at("/sys/dev/block").join(mount.device);
+        match numbered.exists() {
+            true => Some(numbered),
+            false => self.device_named(&mount.source),
+        }
+    }
+
+    /// The same of one in `/dev`, whose name may be a link.
+    fn device_named(&self, name: &Path) -> Option<PathBuf> {
+        let real = fs::canonicalize(self.at(name.to_str()?)).ok()?;
+        Some(self.at("/sys/class/block").join(real.file_name()?))
+    }
+}
+
+/// Whether a block device is an SD card, a partition of one, or lies on one as those of LUKS and LVM may. A card in a USB reader
+/// looks like any disk.
+fn is_card(device: &Path) -> bool {
+    if device.join("partition").exists() {
+        return is_card(&device.join(".."));
+    }
+    let below = fs::read_dir(device.join("slaves")).into_iter().flatten();
+    fs::read_to_string(device.join("device/type")).is_ok_and(|kind| kind.trim() == "SD")
+        || below.flatten().any(|lower| is_card(&lower.path()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::super::tests::{found, host};
+    use super::*;
+
+    const MOUNTS: &str = "\
+20 1 179:2 / / rw - ext4 /dev/root rw
+21 20 8:0 / /media/my\\040ssd rw - ext4 /dev/sda rw
+22 20 0:40 / /secret rw - btrfs /dev/mapper/secret rw
+23 20 0:41 / /memory rw - tmpfs tmpfs rw";
+
+    /// With a card, an encrypted device on it, and an SSD.
+    fn board(more: &[(&str, &str)]) -> (tempfile::TempDir, Host) {
+        let files = [
+            ("/proc/self/mountinfo", MOUNTS),
+            ("/sys/devices/mmcblk0/device/type", "SD\n"),
+            ("/sys/devices/mmcblk0/mmcblk0p2/partition", "2\n"),
+            ("/sys/dev/block/8:0/device/type", "0\n"),
+            ("/dev/dm-0", ""),
+            ("/dev/zram0", ""),
+        ];
+        let (root, host) = host(&[&files, more].concat());
+        let partition = "/sys/devices/mmcblk0/mmcblk0p2";
+        for (link, target) in [
+            ("/sys/dev/block/179:2", partition),
+            ("/sys/class/block/dm-0/slaves/mmcblk0p2", partition),
+            ("/dev/mapper/secret", "/dev/dm-0"),
+        ] {
+            fs::create_dir_all(host.at(link).parent().unwrap()).unwrap();
+            symlink(host.at(target), host.at(link)).unwrap();
+        }
+        (root, host)
+    }
+
+    #[test]
+    fn a_master_is_warned_of_a_card_and_of_no_other_disk() {
+        let (_root, host) = board(&[]);
+        for storage in ["/nodes", "/secret/nodes", "/memory2"].map(Path::new) {
+            assert_eq!(
+                found(host.card(storage, true).unwrap(), "SSD"),
+                "W-PREFLIGHT-CARD"
+            );
+            assert_eq!(host.card(storage, false).unwrap().code, None);
+        }
+        for storage in ["/media/my ssd/nodes", "/memory"].map(Path::new) {
+            assert!(host.card(storage, true).is_none(), "{storage:?}");
+        }
+    }
+
+    #[test]
+    fn swap_on_a_card_is_found_with_what_has_made_it() {
+        let swap = |line: &str, maker: &str| {
+            let swaps = format!(
+                "Filename\tType\tSize\tUsed\tPriority\n/dev/zram0 partition\t9\t0\t100\n{line}\t9\t0\t-2\n"
+            );
+            let (_root, host) = board(&[("/proc/swaps", &swaps), (maker, "")]);
+            host.swap()
+        };
+        for (line, maker, fix) in [
+            ("/var/swap file", "/etc/dphys-swapfile", "dphys-swapfile"),
+            ("/var/swap file", "/etc/rpi/swap.conf", "Mechanism=zram"),
+            ("/dev/dm-0 partition", "/etc/fstab", "swapoff \"/dev/dm-0\""),
+        ] {
+            assert_eq!(found(swap(line, maker).unwrap(), fix), "W-PREFLIGHT-SWAP");
+        }
+        assert!(swap("/media/my\\040ssd/swap file", "/etc/fstab").is_none());
+    }
+
+    #[test]
+    fn large_pages_are_found_and_a_raspberry_pi_is_told_its_other_kernel() {
+        let (_root, pi) = host(&[("/boot/firmware/kernel8.img", "")]);
+        assert!(pi.pages(4096).is_none());
+        assert_eq!(
+            found(pi.pages(16_384).unwrap(), "kernel=kernel8.img"),
+            "W-PREFLIGHT-PAGES"
+        );
+        let (_root, other) = host(&[]);
+        assert_eq!(
+            found(other.pages(65_536).unwrap(), "4 KiB"),
+            "W-PREFLIGHT-PAGES"
+        );
+    }
+}
