@@ -107,6 +107,7 @@ fn every_file_of_k3s_is_written_for_root_alone_and_no_secret_is_in_the_config() 
         let home = tempfile::tempdir().unwrap();
         let mut settings = settings(role, home.path());
         prepare(&mut settings).unwrap();
+        write_secrets(&settings).unwrap();
         write_config(home.path(), &settings.arguments).unwrap();
         let etc = outside(home.path(), argument::ETC);
         let mut names: Vec<String> = Vec::new();
