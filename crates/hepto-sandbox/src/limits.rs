@@ -106,12 +106,12 @@ fn properties(limits: &Limits) -> [String; 4] {
     [
         format!("MemoryMax={}", or_infinite(limits.memory)),
         format!("MemorySwapMax={}", or_infinite(limits.memory.map(|_| 0))),
-        // An empty one is none.
+        // An empty one is none. systemd 239 takes whole per cent alone.
         format!(
             "CPUQuota={}",
             limits
                 .cpu
-                .map_or(String::new(), |cpu| format!("{}.{}%", cpu / 10, cpu % 10))
+                .map_or(String::new(), |cpu| format!("{}%", cpu / 10))
         ),
         // systemd's own default would be a few thousand, for a node of any size.
         format!("TasksMax={}", or_infinite(limits.pids.map(u64::from))),

@@ -104,7 +104,7 @@ fn a_scope_is_limited_as_a_whole_and_by_its_properties() {
         [
             "MemoryMax=4294967296",
             "MemorySwapMax=0",
-            "CPUQuota=150.0%",
+            "CPUQuota=150%",
             "TasksMax=4096"
         ]
     );
