@@ -18,7 +18,7 @@ DEMO_ARGS ?=
 VM ?=
 TEST ?=
 
-.PHONY: help demo test sim fuzz test-cluster test-k3s test-apps test-released build static dist dist-check lint form vm clean toolchain deny ansible bench scale rules picture page
+.PHONY: help demo test sim fuzz test-cluster test-k3s test-apps test-released build static dist dist-check lint form vm clean toolchain deny ansible bench processors scale rules picture page
 
 help: ## What can be made
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-12s %s\n", $$1, $$2 }' Makefile
@@ -110,6 +110,10 @@ page: toolchain ## The owner's page in a browser, in every state of a node; its 
 bench: ## Speed beside other WireGuards: table, JSON, pictures in docs/benchmarks (root)
 	@scripts/toolchain.sh iperf3:iperf3 ss:iproute2 ethtool:ethtool >/dev/null
 	@python3 bench/run.py
+
+processors: toolchain ## What a packet costs on old PCs and on ARM, beside a build for that very processor
+	@scripts/toolchain.sh qemu-aarch64-static:qemu-user-static >/dev/null
+	@python3 bench/processors.py
 
 scale: static ## What ten times the usual costs a node: 100 nodes, 1,000 routes, a datastore of 1 GB (root)
 	@scripts/scale.sh

@@ -1,0 +1,33 @@
+//! `packets BURSTS`: takes so many bursts of TCP through the data path without any I/O: cut, sealed, opened, joined. Prints how
+//! many packets that were.
+
+use anyhow::{Context, ensure};
+use hepto_tunnel::internals::{Joiner, SEALING, Session, cut, packet};
+
+/// Payload of a full packet at an MTU of 1420, and packets of a burst.
+const PAYLOAD: usize = 1368;
+const BURST: usize = 42;
+
+fn main() -> anyhow::Result<()> {
+    let bursts = std::env::args().nth(1).context("usage: packets BURSTS")?;
+    let bursts: usize = bursts.parse().context("BURSTS is a number")?;
+    let burst = packet(1, PAYLOAD * BURST);
+    let packets = (0..BURST).map(|number| packet((number * PAYLOAD) as u32, PAYLOAD));
+    let packets: Vec<Vec<u8>> = packets.collect();
+    let length = packets[0].len();
+    let (mut session, mut joiner) = (Session::default(), Joiner::default());
+    let (mut spent, mut sealed) = (burst.clone(), vec![0; SEALING.1]);
+    let mut opened = vec![0; length * BURST + SEALING.1];
+    for _ in 0..bursts {
+        spent.copy_from_slice(&burst);
+        ensure!(cut(&mut spent, PAYLOAD as u16) == BURST, "a burst is cut");
+        for (number, packet) in packets.iter().enumerate() {
+            let end = session.seal(packet, &mut sealed);
+            session.open(&sealed[..end], &mut opened[number * length..]);
+        }
+        let joined = joiner.join(&mut opened[..length * BURST], length);
+        ensure!(joined == BURST, "packets have the checksums that they had");
+    }
+    println!("{}", bursts * BURST);
+    Ok(())
+}
