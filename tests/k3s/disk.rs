@@ -1,10 +1,11 @@
 //! What the host's owner grants pods on his disk: said, held, and taken back.
 
 use std::fs;
+use std::process::Command;
 
 use hepto_tests::{Inventory, Node, isolated, within};
 
-use crate::{SOON, folder, problem, reaches, reloaded, server};
+use crate::{PROGRAM, SOON, folder, problem, reaches, reloaded, server};
 
 const NOTE: &str = "/var/lib/rancher/k3s/storage/pvc-1/note";
 
@@ -17,6 +18,22 @@ fn restarted(node: &mut Node) {
     assert!(node.stop(SOON).success(), "{}", node.log());
     node.start();
     reaches(node, "ready");
+    assert_eq!(node.exec(&["cat", NOTE]).as_deref(), Ok("kept\n"));
+}
+
+/// As the guide backs volumes up, and restores one.
+fn comes_back_from_a_backup(node: &Node) {
+    let script = r#"inside="$0 exec --config $1 --"
+        $inside tar -cz -C /var/lib/rancher/k3s storage | cat >"$1.backup"
+        $inside rm "$2"
+        cat "$1.backup" | $inside tar -xz -C /var/lib/rancher/k3s --wildcards 'storage/pvc-*'"#;
+    let mut shell = Command::new("sh");
+    shell
+        .args(["-ec", script, PROGRAM])
+        .arg(&node.config)
+        .arg(NOTE);
+    let mut shell = node.home().space().spawn(&mut shell).expect("a shell");
+    assert!(shell.wait().expect("it ends").success());
     assert_eq!(node.exec(&["cat", NOTE]).as_deref(), Ok("kept\n"));
 }
 
@@ -62,6 +79,7 @@ fn the_disk_of_pods_is_limited_from_the_next_start_on_and_given_back() {
         within::<_, String>(SOON, "status shows limit and use", used);
         let outside = folder(&node, "rancher/storage/pvc-1");
         assert!(!outside.exists(), "it lies in the file");
+        comes_back_from_a_backup(&node);
         // It takes room inside, and none of the machine's.
         let fill = ["fallocate", "-l", "1750M", "/var/lib/kubelet/all"];
         node.exec(&fill).expect("there is room for that");

@@ -79,6 +79,12 @@ pub fn prepare(directory: &Path, limit: Option<u64>, progress: &Progress) -> Res
     }
 }
 
+/// The file, if it holds something of what seems to lie at `path` in the node's folder: the host sees an empty folder there.
+pub fn holding(directory: &Path, path: &Path) -> Option<PathBuf> {
+    let overlaps = |(_, folder): (_, PathBuf)| folder.starts_with(path) || path.starts_with(folder);
+    Some(image(directory)).filter(|image| image.exists() && Disk(directory).folders().any(overlaps))
+}
+
 /// What the file takes of the host's disk, bytes; 0 where there is none.
 pub fn taken(directory: &Path) -> u64 {
     fs::metadata(image(directory)).map_or(0, |file| file.blocks() * 512)

@@ -10,6 +10,8 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use hepto_sandbox::disk;
+
 use crate::fault::{Exit, Fault};
 use crate::paths::CLAIM;
 use crate::state;
@@ -172,6 +174,14 @@ impl Plan {
             let claim = directory.join(CLAIM);
             self.kept
                 .push((claim, "it says whose folder this is".to_owned()));
+        }
+        if let Some(image) = within
+            .iter()
+            .find_map(|keep| disk::holding(directory, keep))
+        {
+            let reason = "what --keep-data names lies in it (limits.disk)";
+            self.kept.push((image.clone(), reason.to_owned()));
+            self.keep.push(image);
         }
         for keep in within {
             self.kept.push((keep, "--keep-data names it".to_owned()));

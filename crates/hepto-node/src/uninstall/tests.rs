@@ -181,6 +181,22 @@ fn what_is_to_be_kept_is_kept_and_has_to_be_there() {
 }
 
 #[test]
+fn volumes_on_a_limited_disk_are_kept_with_its_file() {
+    for (keep, stays) in [
+        ("rancher/storage", true),
+        ("rancher", true),
+        ("identity", false),
+    ] {
+        let host = Host::new();
+        let image = host.path("srv/mars/disk.img");
+        fs::write(&image, "precious").unwrap();
+        let plan = host.plan(true, &[&format!("srv/mars/{keep}")]).unwrap();
+        plan.carry_out().unwrap();
+        assert_eq!(image.exists(), stays, "{keep}");
+    }
+}
+
+#[test]
 fn a_folder_that_is_not_this_nodes_is_refused() {
     let host = Host::new();
     fs::write(host.path("srv/mars/cluster"), "bases\n").unwrap();
