@@ -25,7 +25,7 @@ pub const MORE_IMAGES: &str = "HEPTO_K3S_IMAGES";
 /// What of the start is ours: until every node has started its k3s.
 const OURS: Duration = Duration::from_secs(2);
 /// From a node that the cluster calls Ready to one that calls itself so.
-const SERVES: Duration = Duration::from_secs(90);
+const SERVES: Duration = Duration::from_secs(20);
 /// Between two looks.
 const PAUSE: Duration = Duration::from_millis(300);
 
@@ -119,7 +119,7 @@ impl Cluster {
             &format!("{:.1} s", all.as_secs_f64()),
         );
         report.check(
-            "and by their own word, which k3s gives once it keeps network policies, at most 90 s later",
+            "and by their own word, which k3s gives once it keeps network policies, at most 20 s later",
             || {
                 let start = Instant::now();
                 self.nodes.iter().try_for_each(serves)?;

@@ -1,4 +1,4 @@
-//! What etcd does to a disk, and a disk to etcd.
+//! What etcd tells of itself, and a slow disk for it.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -10,15 +10,13 @@ use nix::sys::stat::{major, minor};
 
 use crate::cluster::k3s;
 
-/// So many writes a second let a sync take about 50 ms.
+/// What a slow memory card takes in a second.
 pub const WRITES: u32 = 80;
 
 /// What one member has seen since its start.
 pub struct Etcd {
     /// Leaders.
     pub leaders: u64,
-    /// What its k3s has written to the disk, bytes (proc(5)).
-    pub written: u64,
     syncs: f64,
     sync_seconds: f64,
 }
@@ -40,15 +38,8 @@ impl Etcd {
             let value = found.and_then(|(_, value)| value.trim().parse().ok());
             value.ok_or_else(|| format!("etcd of {} does not tell {name}", node.name()))
         };
-        let file = format!("/proc/{}/io", k3s(node)?);
-        let io = fs::read_to_string(file).map_err(|error| error.to_string())?;
-        let mut lines = io.lines();
-        let written = lines.find_map(|line| line.strip_prefix("write_bytes: "));
         Ok(Etcd {
             leaders: value("etcd_server_leader_changes_seen_total")? as u64,
-            written: written
-                .and_then(|bytes| bytes.parse().ok())
-                .ok_or(io.clone())?,
             syncs: value("etcd_disk_wal_fsync_duration_seconds_count")?,
             sync_seconds: value("etcd_disk_wal_fsync_duration_seconds_sum")?,
         })

@@ -13,6 +13,7 @@ mod departed;
 mod etcd;
 mod full;
 mod host;
+mod idle;
 mod life;
 mod masters;
 mod masters_change;
@@ -115,6 +116,15 @@ fn one_master_becomes_three() {
 }
 
 #[test]
+fn masters_at_new_addresses() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("Three masters whose homes get other addresses");
+        masters::redial(&mut report);
+        report.end();
+    });
+}
+
+#[test]
 fn masters_change() {
     isolated_for(LIMIT, || {
         let mut report = Report::new("The masters change");
@@ -173,6 +183,24 @@ fn a_pod_fills_the_disk() {
     isolated_for(LIMIT, || {
         let mut report = Report::new("A pod that fills the disk of its node");
         full::check(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn idle_with_one_master() {
+    isolated_for(LIMIT + masters::calm_spell(), || {
+        let mut report = Report::new("What an idle cluster with one master writes");
+        idle::check(&mut report, 1, [1400, 60, 60]);
+        report.end();
+    });
+}
+
+#[test]
+fn idle_with_several_masters() {
+    isolated_for(LIMIT + masters::calm_spell(), || {
+        let mut report = Report::new("What an idle cluster with three masters writes");
+        idle::check(&mut report, 3, [4500; 3]);
         report.end();
     });
 }

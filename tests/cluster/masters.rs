@@ -8,18 +8,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_net::lab::Internet;
-use hepto_tests::{Filter, Home, Node, Recipe, SlowLine};
+use hepto_tests::{Filter, Home, Node, Recipe, Router, SlowLine};
 
 use crate::PATIENCE;
 use crate::cluster::{
-    Cluster, ask, end_of_log, number, reaches, ready, run, soon, this_k3s, within_limit,
+    Cluster, ask, end_of_log, k3s, number, reaches, ready, run, soon, this_k3s, within_limit,
 };
 use crate::etcd::{self, Etcd};
 use crate::life::same;
 use crate::pods;
 use crate::report::Report;
 use crate::small::is_kubelab;
-use crate::writer::Writer;
+use crate::writer::{Writer, Written};
 
 const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
 /// From one home to another and back, milliseconds, unless `HEPTO_ROUND_TRIP` says so.
@@ -28,6 +28,8 @@ const ROUND_TRIP: u64 = 100;
 const ELECTION: Duration = Duration::from_secs(5);
 /// How long the cluster is watched in a calm spell, seconds, unless `HEPTO_CALM` says so.
 const CALM: u64 = 60;
+/// By then a k3s has ended that could not renew its leases.
+const LEASE: Duration = Duration::from_secs(45);
 /// How long a home is dark.
 const DARK: Duration = Duration::from_secs(30);
 
@@ -64,6 +66,54 @@ pub fn grow(report: &mut Report) {
             Ok(format!("after {took:.1} s"))
         },
     );
+    cluster.stop(report);
+}
+
+/// Two of three masters are behind routers that are given another address, as some providers do each night.
+pub fn redial(report: &mut Report) {
+    if is_kubelab() {
+        return report.saw("checked with a real k3s alone", "masters at new addresses");
+    }
+    // The founder leads, and is one of them.
+    let as_master = |recipe| Recipe {
+        masters: ["venus", "mars", "pluto"].map(str::to_owned).into(),
+        ..recipe
+    };
+    let mut cluster = Cluster::placed(&[(1, "mars")], |_, recipe| as_master(recipe));
+    let routers = [(2, "venus"), (3, "pluto")].map(|(number, name)| {
+        let (router, home) = Router::lay(&cluster.lab, number);
+        router.lose("ip6");
+        cluster.add(&home, as_master(router.recipe(&cluster.lab, name)));
+        router
+    });
+    let start = Instant::now();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    are_ready(&cluster.nodes);
+    let took = format!("{:.1} s", start.elapsed().as_secs_f64());
+    report.saw(
+        "from start to three ready masters, on lines without delay",
+        &took,
+    );
+    pods::start(&cluster, report);
+    for (router, moved) in routers.iter().zip(&cluster.nodes[1..]) {
+        let name = moved.name();
+        let what = format!(
+            "the home of {name} gets another address: the others write on within 5 s, nothing is lost, its k3s and all pods run on"
+        );
+        report.check(&what, || {
+            let (lives, pid) = (pods::lives(cluster.master())?, k3s(moved)?);
+            let ((), written) = Writer::by(cluster.master())?.during(name, || {
+                router.redial();
+                thread::sleep(LEASE);
+            });
+            has_all(moved, &written)?;
+            same(&cluster, &lives)?;
+            if k3s(moved)? != pid {
+                return Err(end_of_log(moved));
+            }
+            within_limit(written.silence, ELECTION)
+        });
+    }
     cluster.stop(report);
 }
 
@@ -129,8 +179,7 @@ pub fn check(report: &mut Report) {
         Ok(format!("{} writes a second", etcd::WRITES))
     });
     let minutes = calm_spell().as_secs() / 60;
-    let what =
-        format!("a calm spell of {minutes} min: no election, and what each k3s writes to its disk");
+    let what = format!("a calm spell of {minutes} min: no election");
     report.check(&what, || calm(&cluster));
     for (home, name) in NAMES.iter().enumerate() {
         let what = format!(
@@ -219,23 +268,17 @@ fn wanted(variable: &str) -> Option<u64> {
 /// Leaves the cluster alone.
 fn calm(cluster: &Cluster) -> Result<String, String> {
     let look = || -> Result<Vec<Etcd>, String> { cluster.nodes.iter().map(Etcd::of).collect() };
-    let (before, start) = (look()?, Instant::now());
+    let before = look()?;
     thread::sleep(calm_spell());
-    let (after, days) = (look()?, start.elapsed().as_secs_f64() / 86_400.0);
+    let after = look()?;
     let pairs = || after.iter().zip(&before);
     let elections = pairs().map(|(after, before)| after.leaders - before.leaders);
     if let Some(elections @ 1..) = elections.max() {
         return Err(format!("{elections} elections"));
     }
     let sync = pairs().map(|(after, before)| 1e3 * after.mean_sync_since(before));
-    let written =
-        pairs().map(|(after, before)| (after.written - before.written) as f64 / days / 1e9);
-    let list = |figures: Vec<f64>| {
-        let figures = figures.iter().map(|figure| format!("{figure:.1}"));
-        figures.collect::<Vec<String>>().join(", ")
-    };
-    let (sync, written) = (list(sync.collect()), list(written.collect()));
-    Ok(format!("{written} GB a day; a sync takes {sync} ms"))
+    let sync: Vec<String> = sync.map(|time| format!("{time:.1}")).collect();
+    Ok(format!("a sync takes {} ms", sync.join(", ")))
 }
 
 /// A client writes by another master while a home is dark; all that was confirmed is there when the home is back, by its own word.
@@ -258,8 +301,23 @@ fn dark(cluster: &Cluster, internet: &Internet, home: usize) -> Result<String, S
         return Err(format!("{} took a write by itself", lost.name()));
     }
     let start = Instant::now();
+    has_all(lost, &written)?;
+    reaches(lost, "ready");
+    let back = start.elapsed();
+    same(cluster, &lives)?;
+    within_limit(written.silence, ELECTION)?;
+    Ok(format!(
+        "nothing written for {:.1} s; {} written in all; back after {:.1} s",
+        written.silence.as_secs_f64(),
+        written.names.len(),
+        back.as_secs_f64()
+    ))
+}
+
+/// Waits until a master has all that was confirmed.
+fn has_all(master: &Node, written: &Written) -> Result<(), String> {
     soon(PATIENCE, || {
-        let there = lost.kubectl(&["get", "configmaps", "-o", "name", "--request-timeout=5s"])?;
+        let there = master.kubectl(&["get", "configmaps", "-o", "name", "--request-timeout=5s"])?;
         let there: HashSet<&str> = there
             .lines()
             .filter_map(|line| line.strip_prefix("configmap/"))
@@ -272,15 +330,6 @@ fn dark(cluster: &Cluster, internet: &Internet, home: usize) -> Result<String, S
             .is_empty()
             .then_some(())
             .ok_or_else(|| format!("{missing:?} are missing"))
-    })?;
-    reaches(lost, "ready");
-    let back = start.elapsed();
-    same(cluster, &lives)?;
-    within_limit(written.silence, ELECTION)?;
-    Ok(format!(
-        "nothing written for {:.1} s; {} written in all; back after {:.1} s",
-        written.silence.as_secs_f64(),
-        written.names.len(),
-        back.as_secs_f64()
-    ))
+    })
+    .map(drop)
 }

@@ -1,8 +1,25 @@
 //! k3s runs, but does not work.
 
-use hepto_tests::isolated_for;
+use hepto_tests::{isolated_for, until};
 
-use crate::{SOON, control, end, k3s, problem, reaches, server, starts};
+use crate::{SOON, control, end, k3s, k3s_log, problem, reaches, server, starts};
+
+#[test]
+fn each_k3s_that_starts_gets_the_heartbeat_that_network_policies_wait_for() {
+    isolated_for(3 * SOON, || {
+        let (_lab, mut node) = server();
+        node.start();
+        for start in 1..=2 {
+            until(SOON, "a heartbeat follows the start", || {
+                let log = k3s_log(&node);
+                let since = log.split_once(&format!("starts for the {start}. time"));
+                since.is_some_and(|(_, since)| since.contains("mars has a new heartbeat"))
+            });
+            control(&node, "crash\n");
+        }
+        end(node);
+    });
+}
 
 #[test]
 fn a_hung_k3s_is_degraded_until_it_answers_again() {

@@ -4,6 +4,8 @@
 //! times. Every string is written as a JSON string, which is a valid YAML scalar and needs no guess about what YAML
 //! would make of `0600`, `yes` or `fd00::1`.
 
+pub(crate) mod timers;
+
 use std::fmt;
 use std::net::IpAddr;
 
@@ -21,15 +23,6 @@ pub const ETC: &str = "/etc/rancher/k3s";
 const PLUGINS: &str = "/var/lib/kubelet/volume-plugins";
 /// The port of the API server, and of k3s's own supervisor API.
 pub const API_PORT: u16 = 6443;
-
-/// For round trips of up to 200 ms between homes: etcd asks for a heartbeat of about one round trip, and for an election after
-/// ten. When the leader's home goes dark, the others write on within 4 s; k3s's own timers take 10.
-const ETCD_TIMERS: &[&str] = &["heartbeat-interval=200", "election-timeout=2000"];
-/// k3s ends when one of its components cannot renew its lease, by default after 10 s. An election and a slow line may take that long.
-const PATIENT_LEASE: &[&str] = &[
-    "leader-elect-lease-duration=45s",
-    "leader-elect-renew-deadline=30s",
-];
 
 /// Flags that the operator's value replaces instead of extending: with `--disable=servicelb` Traefik is back, with `--disable=`
 /// all is. An empty name is never handed on: k3s takes it for everything that it brings (`shouldDisableFile` in its pkg/deploy).
@@ -334,8 +327,8 @@ pub fn check(extra: &[String]) -> Vec<Finding> {
     faults
 }
 
-/// Which of the arguments that passed [`check`] k3s would leave out, or end with; most are mistyped.
-pub fn unknown_flags(extra: &[String], role: Role) -> Vec<Finding> {
+/// Which of the arguments that passed [`check`] k3s would leave out, end with, or work badly with; most are mistyped.
+pub fn warnings(extra: &[String], role: Role) -> Vec<Finding> {
     let arguments = parse(extra).unwrap_or_default();
     let mut names: Vec<&str> = arguments
         .iter()
@@ -343,7 +336,11 @@ pub fn unknown_flags(extra: &[String], role: Role) -> Vec<Finding> {
         .collect();
     names.dedup();
     let judge = |name: &&str| known_flags::judge(name, role);
-    names.iter().filter_map(judge).collect()
+    names
+        .iter()
+        .filter_map(judge)
+        .chain(timers::check(extra))
+        .collect()
 }
 
 fn malformed(position: usize, what: &str, fix: &str) -> Finding {
@@ -472,13 +469,17 @@ fn server(settings: &mut Settings, arguments: &Arguments) {
         ["default-unreachable-toleration-seconds=60"],
     );
     let patience = match arguments.has_several_masters() {
-        true => PATIENT_LEASE,
+        true => timers::LEADER_LEASE,
         false => &[],
     };
     settings.list(
         "kube-controller-manager-arg",
         [
-            "node-monitor-grace-period=120s",
+            format!(
+                "node-monitor-grace-period={}s",
+                timers::NODE_GRACE.as_secs()
+            )
+            .as_str(),
             &format!("flex-volume-plugin-dir={PLUGINS}"),
         ]
         .iter()
@@ -486,9 +487,9 @@ fn server(settings: &mut Settings, arguments: &Arguments) {
         .copied(),
     );
     if arguments.has_several_masters() {
-        settings.list("etcd-arg", ETCD_TIMERS.iter().copied());
+        settings.list("etcd-arg", timers::ETCD.iter().copied());
         for component in ["kube-scheduler-arg", "kube-cloud-controller-manager-arg"] {
-            settings.list(component, PATIENT_LEASE.iter().copied());
+            settings.list(component, timers::LEADER_LEASE.iter().copied());
         }
     }
     if arguments.founded {

@@ -235,19 +235,15 @@ pub fn write_config(directory: &Path, arguments: &Arguments) -> Result<(), Error
 const KUBELET: &str = "agent/etc/kubelet.conf.d";
 /// Ours there. By name it comes behind k3s's own (`00-k3s-defaults.conf`), which it changes, and before the owner's
 /// (`10-cli-config.conf`, of `--kubelet-arg=config=…`).
-const REPORTS_FILE: &str = "05-hepto.conf";
-/// How often kubelet tells the API that all is as before. k3s says that it serves, and keeps network policies, only after
-/// kubelet's next word (`Run` in its pkg/agent/netpol); its own setting is 5 minutes, and half as much again by chance.
-const REPORTS: &str = "\
-apiVersion: kubelet.config.k8s.io/v1beta1
-kind: KubeletConfiguration
-nodeStatusReportFrequency: 30s
-";
+const KUBELET_FILE: &str = "05-hepto.conf";
 
 /// Writes what kubelet takes from a file alone.
-pub fn write_kubelet(directory: &Path) -> Result<(), Error> {
+pub fn write_kubelet(directory: &Path, arguments: &Arguments) -> Result<(), Error> {
     let folder = Folder::open(outside(directory, argument::DATA).join(KUBELET))?;
-    folder.write(REPORTS_FILE, REPORTS.as_bytes())
+    folder.write(
+        KUBELET_FILE,
+        argument::timers::kubelet_file(&arguments.extra).as_bytes(),
+    )
 }
 
 /// k3s's table of tokens.

@@ -24,6 +24,7 @@ pub mod lifecycle;
 mod log_error;
 mod machine_arguments;
 mod no_proxy;
+mod node_heartbeat;
 mod node_object;
 mod old_versions;
 pub mod ready;

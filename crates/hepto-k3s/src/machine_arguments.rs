@@ -2,7 +2,7 @@
 
 use hepto_sandbox as sandbox;
 
-use super::argument::Arguments;
+use super::argument::{Arguments, timers};
 use super::version::Kubernetes;
 
 /// This machine, as far as k3s has to be told of it.
@@ -29,6 +29,9 @@ impl Machine {
         if self.cgroup_v1 && kubernetes.refuses_cgroup_v1() {
             arguments.kubelet.push("fail-cgroupv1=false".into());
         }
+        arguments
+            .extra
+            .extend(timers::without_peer_leases(of, kubernetes));
         arguments
     }
 

@@ -166,9 +166,7 @@ pub fn ask(target: &Target) -> Result<(), NotReady> {
             NotReady::own(what, mute)
         })?;
     }
-    let kubelet = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), KUBELET_PORT);
-    let healthy = expect("the kubelet", api_request::get(kubelet, "/healthz", None));
-    healthy.map_err(|what| NotReady::own(what, true))?;
+    ask_kubelet().map_err(|what| NotReady::own(what, true))?;
     let path = format!("/api/v1/nodes/{}", target.node);
     match api_request::get(target.api(), &path, Some(&credentials)) {
         Ok(answer) if answer.status == 404 => {
@@ -185,6 +183,12 @@ pub fn ask(target: &Target) -> Result<(), NotReady> {
         let fix = error.fix().unwrap_or_default();
         NotReady::waits(format!("no pods come yet: {error}"), &fix)
     })
+}
+
+/// Whether the kubelet calls itself healthy.
+pub(crate) fn ask_kubelet() -> Result<(), String> {
+    let kubelet = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), KUBELET_PORT);
+    expect("the kubelet", api_request::get(kubelet, "/healthz", None))
 }
 
 /// What to do when the cluster does not know the node, or cannot be asked.

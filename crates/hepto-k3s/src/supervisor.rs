@@ -25,9 +25,10 @@ use super::lifecycle::{Action, Event, Lifecycle, Membership, State};
 use super::ready::{self, Enter, NotReady};
 use super::upgrade::Trial;
 use super::version::Kubernetes;
+use super::worker::Worker;
 use super::{
     Arguments, Error, ID, LOG, LOOK, Role, Secret, config_files, exit_reason, log_error,
-    refounding, several_masters,
+    node_heartbeat, refounding, several_masters,
 };
 
 /// How long to wait for a running init to tell of its programs. One that is slower is met all the same: the start of a
@@ -106,6 +107,8 @@ pub struct Supervisor {
     told_machine: bool,
     /// Who spreads the cluster's DNS ends when this is dropped.
     dns: Option<mpsc::Sender<()>>,
+    /// Who writes the first heartbeats of the k3s that runs.
+    heartbeat: Option<Worker<()>>,
     homes: Arc<Mutex<Homes>>,
 }
 
@@ -150,6 +153,7 @@ impl Supervisor {
             log_begin: None,
             told_machine: false,
             dns: None,
+            heartbeat: None,
             homes: Arc::default(),
         };
         if supervisor.sandbox.adopted()
@@ -333,10 +337,12 @@ impl Supervisor {
         let event = match event {
             Heard::Spawned { id, pid } if id == ID => {
                 self.host_pid = self.sandbox.host_pid(pid);
+                self.heartbeat = Some(node_heartbeat::begin(self.target(), self.enter.clone()));
                 Event::Spawned { pid }
             }
             Heard::Failed { id, error } if id == ID => Event::SpawnFailed(error.to_string()),
             Heard::Exited { id, status, .. } if id == ID => {
+                self.heartbeat = None;
                 self.tell_joined(lifecycle);
                 match self.refounded() {
                     Some(moment) => Event::Refounded { moment },

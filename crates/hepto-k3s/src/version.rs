@@ -65,6 +65,12 @@ impl Kubernetes {
         self.minor >= 34
     }
 
+    /// Whether the gates `APIServerIdentity` and `UnknownVersionInteroperabilityProxy` can be closed. An API server ends at a gate that is
+    /// locked or gone, so a later version counts only once its pkg/features/kube_features.go was read.
+    pub fn has_optional_peer_leases(self) -> bool {
+        (28..=36).contains(&self.minor)
+    }
+
     /// Whether the configuration that it writes for containerd names a folder of further files: from v1.36 on, and in the
     /// earlier lines from their releases of March 2026 on.
     pub fn names_further_files(self) -> bool {

@@ -90,6 +90,7 @@ fn several_masters_bear_a_slow_line_and_soon_miss_a_dark_home() {
         serde_json::json!([
             "heartbeat-interval=200",
             "election-timeout=2000",
+            "backend-batch-interval=2000000000",
             "election-timeout=5000"
         ]),
         "the operator's own comes last, and counts"

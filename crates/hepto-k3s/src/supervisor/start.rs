@@ -109,7 +109,7 @@ impl Supervisor {
             machine.can_lower_oom_score,
             kubernetes,
         )?;
-        config_files::write_kubelet(&self.settings.directory)?;
+        config_files::write_kubelet(&self.settings.directory, &self.settings.arguments)?;
         let directory = &self.settings.directory;
         let mut arguments = machine.arguments(&self.settings.arguments, kubernetes);
         arguments.join = join.clone();
@@ -196,6 +196,11 @@ impl Supervisor {
         let command = self.role.command();
         let config = format!("{}/config.yaml", argument::ETC);
         let path = self.settings.store.path(&known.sha256, PROGRAM);
+        let mut env = no_proxy::excepting(sandbox::environment(), &self.settings.unproxied);
+        if self.role == Role::Server && self.settings.arguments.has_several_masters() {
+            let (name, period) = argument::timers::LEADER_VARIABLE;
+            env.push((name.into(), period.into()));
+        }
         Program {
             id: ID.into(),
             argv: vec![
@@ -204,7 +209,7 @@ impl Supervisor {
                 "--config".into(),
                 config,
             ],
-            env: no_proxy::excepting(sandbox::environment(), &self.settings.unproxied),
+            env,
             notify: true,
             log: LOG.into(),
         }

@@ -170,6 +170,9 @@ impl Api {
                 answer(200, self.services.list().to_string())
             }
             ("PATCH", path) => match path.strip_prefix("/api/v1/nodes/") {
+                Some(name) if name.ends_with("/status") => {
+                    self.renew_heartbeat(&who, name.trim_end_matches("/status"), request)
+                }
                 Some(name) if request.body.contains("\"metadata\"") => {
                     self.annotate(&who, name, request)
                 }
@@ -497,7 +500,17 @@ impl Api {
         }
     }
 
-    /// The one thing of a node that is patched.
+    /// Logs the heartbeat of a patch, without which k3s would enforce no network policy for minutes.
+    fn renew_heartbeat(&self, who: &Who, name: &str, request: &Request) -> Answer {
+        let patch = serde_json::from_str::<Value>(&request.body).unwrap_or_default();
+        let node = self.get(who, name);
+        if node.status == 200 && patch["status"]["conditions"][0]["lastHeartbeatTime"].is_string() {
+            eprintln!("{name} has a new heartbeat");
+        }
+        node
+    }
+
+    /// The one thing of a node's `spec` that is patched.
     fn cordon(&self, who: &Who, name: &str, request: &Request) -> Answer {
         if !matches!(who, Who::Admin) && *who != Who::Node(name.to_owned()) {
             return answer(403, "forbidden");
@@ -597,7 +610,7 @@ fn object(name: &str, node: &Node) -> Value {
         "kind": "Node",
         "apiVersion": "v1",
         "metadata": { "name": name, "labels": node.labels, "annotations": node.annotations },
-        "spec": { "unschedulable": node.unschedulable },
+        "spec": { "unschedulable": node.unschedulable, "podCIDR": "10.42.0.0/24" },
         "status": { "addresses": addresses, "conditions": [{ "type": "Ready", "status": ready }] },
     })
 }

@@ -36,7 +36,8 @@ const KERNEL: [(&str, &str); 3] = [
     ("/proc/sys/kernel/panic_on_oops", "1"),
 ];
 /// All that may be in the environment.
-const ENVIRONMENT: [&str; 9] = [
+const ENVIRONMENT: [&str; 10] = [
+    "CATTLE_ELECTION_RETRY_PERIOD",
     "PATH",
     "HOME",
     "NOTIFY_SOCKET",
@@ -242,8 +243,8 @@ fn agent(config: &Config, broken: &mut Broken) {
 fn files(config: &Config, broken: &mut Broken) {
     let kubelet = fs::read_to_string(config.data.join("agent/etc/kubelet.conf.d/05-hepto.conf"));
     broken.unless(
-        kubelet.is_ok_and(|text| text.contains("\nnodeStatusReportFrequency: 30s\n")),
-        "kubelet would report so rarely that k3s does not say for minutes that it serves",
+        kubelet.is_ok_and(|text| text.contains("\nnodeLeaseDurationSeconds: 120\n")),
+        "kubelet would renew its lease so often that it wears the masters' disks",
     );
     let mut secret = vec![config.file.display().to_string()];
     let flags: &[&str] = match config.role {

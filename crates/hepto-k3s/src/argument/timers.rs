@@ -1,0 +1,135 @@
+//! How often the parts of Kubernetes give a sign of life, and how long they wait for one. Each sign is a write to the masters' disks,
+//! and an idle cluster writes little else.
+
+use std::time::Duration;
+
+use super::{Arguments, Role, parse};
+use crate::finding::Finding;
+use crate::version::Kubernetes;
+
+/// For round trips of up to 200 ms between homes: etcd asks for a heartbeat of about one round trip, and for an election after
+/// ten. When the leader's home goes dark, the others write on within 4 s; k3s's own timers take 10.
+///
+/// etcd syncs its log before it confirms a write. Its database follows, by itself ten times a second, at several pages each time. That
+/// interval stays short: k3s reads its own keys from the database alone, before etcd has replayed the log. It is in nanoseconds:
+/// with `2s` k3s ends at its start.
+pub(super) const ETCD: &[&str] = &[
+    "heartbeat-interval=200",
+    "election-timeout=2000",
+    "backend-batch-interval=2000000000",
+];
+/// k3s ends when one of its components cannot renew its lease, by default after 10 s. An election and a slow line may take that long.
+/// Period and deadline together stay below the duration: a leader has ended before the next one begins.
+pub(super) const LEADER_LEASE: &[&str] = &[
+    "leader-elect-lease-duration=45s",
+    "leader-elect-renew-deadline=30s",
+    "leader-elect-retry-period=8s",
+];
+/// The same period for the two leases of k3s itself, which have no flag (pkg/leader of rancher/wrangler).
+pub(crate) const LEADER_VARIABLE: (&str, &str) = ("CATTLE_ELECTION_RETRY_PERIOD", "8s");
+
+/// How long masters wait for a node's sign of life, and so how long its lease holds. kubelet renews it four times as often.
+pub(super) const NODE_GRACE: Duration = Duration::from_secs(120);
+/// Kubernetes' own lease of a node, and the least grace that fits ours.
+const SHORT_GRACE: Duration = Duration::from_secs(40);
+
+/// What kubelet takes from a file alone. `extra` is `k3s.args`: who sets kubelet's pace there may count on the usual lease.
+pub(crate) fn kubelet_file(extra: &[String]) -> String {
+    let lease = if sets_pace(extra) {
+        SHORT_GRACE
+    } else {
+        NODE_GRACE
+    };
+    format!(
+        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nnodeLeaseDurationSeconds: {}\n",
+        lease.as_secs()
+    )
+}
+
+/// The argument that spares the only master two leases, by which API servers find one another. Gates depend on one another, so
+/// whoever sets any has them all their own way.
+pub(crate) fn without_peer_leases(arguments: &Arguments, kubernetes: Kubernetes) -> Option<String> {
+    let is_alone = arguments.role == Role::Server && !arguments.has_several_masters();
+    let has_gates = arguments
+        .extra
+        .iter()
+        .any(|word| word.contains("feature-gates"));
+    let gates = "APIServerIdentity=false,UnknownVersionInteroperabilityProxy=false";
+    (is_alone && !has_gates && kubernetes.has_optional_peer_leases())
+        .then(|| format!("--kube-apiserver-arg=feature-gates={gates}"))
+}
+
+/// That `k3s.args` has nodes count as lost between two of their signs of life.
+pub(super) fn check(extra: &[String]) -> Option<Finding> {
+    let flag = "kube-controller-manager-arg";
+    let grace = given(extra, flag, "node-monitor-grace-period")?;
+    let is_short = humantime::parse_duration(&grace).ok()? < SHORT_GRACE;
+    (is_short && !sets_pace(extra)).then(|| {
+        Finding::new("W-K3S-ARG-GRACE", "with this node-monitor-grace-period healthy nodes count as lost: they report every 30 s")
+            .fix("use 40s or more; or add \"--kubelet-arg=node-status-update-frequency=10s\" to k3s.args on every node")
+            .of_flag(flag)
+    })
+}
+
+fn sets_pace(extra: &[String]) -> bool {
+    given(extra, "kubelet-arg", "node-status-update-frequency").is_some()
+}
+
+/// The last value that a component's setting is given by k3s's `flag`.
+fn given(extra: &[String], flag: &str, setting: &str) -> Option<String> {
+    let arguments = parse(extra).unwrap_or_default();
+    arguments.iter().rev().find_map(|argument| {
+        let (name, value) = argument.value.as_deref()?.split_once('=')?;
+        (argument.name == flag && name.trim_start_matches('-') == setting).then(|| value.to_owned())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(text: &str) -> Vec<String> {
+        text.split_whitespace().map(str::to_owned).collect()
+    }
+
+    const PACE: &str = "--kubelet-arg --node-status-update-frequency=4s";
+
+    #[test]
+    fn who_sets_the_pace_of_kubelet_keeps_the_usual_lease() {
+        assert!(kubelet_file(&words("--kubelet-arg=max-pods=9")).ends_with("Seconds: 120\n"));
+        assert!(kubelet_file(&words(PACE)).ends_with("Seconds: 40\n"));
+    }
+
+    #[test]
+    fn only_a_lone_master_of_a_known_version_does_without_the_leases_of_peers() {
+        let is_spared = |role, masters, extra, version| {
+            let arguments = Arguments {
+                masters: words(masters),
+                extra: words(extra),
+                ..crate::argument::tests::arguments(role)
+            };
+            without_peer_leases(&arguments, Kubernetes::read(version).unwrap()).is_some()
+        };
+        assert!(is_spared(Role::Server, "a", "", "v1.36.3"));
+        assert!(!is_spared(Role::Server, "a", "", "v1.37.0"));
+        assert!(!is_spared(Role::Server, "a", "", "v1.27.9"));
+        assert!(!is_spared(Role::Server, "a b c", "", "v1.36.3"));
+        assert!(!is_spared(Role::Agent, "a", "", "v1.36.3"));
+        let own = "--kubelet-arg=feature-gates=A=true";
+        assert!(!is_spared(Role::Server, "a", own, "v1.36.3"));
+    }
+
+    #[test]
+    fn a_grace_that_no_node_keeps_is_named() {
+        let code = |rest: &str| {
+            let extra = words(&format!(
+                "--kube-controller-manager-arg=node-monitor-grace-period={rest}"
+            ));
+            check(&extra).map(|found| found.code)
+        };
+        assert_eq!(code("30s"), Some("W-K3S-ARG-GRACE"));
+        for fine in ["40s", "1m30s", &format!("20s {PACE}")] {
+            assert_eq!(code(fine), None, "{fine}");
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! A k3s that starts enforces network policies, and on an agent says that it is up, only once its node's condition `Ready` has a
+//! heartbeat from after that start (`Run` in its pkg/agent/netpol). kubelet writes one every five minutes. Each is a whole node
+//! object on the masters' disks, so kubelet keeps its pace, and we write a few in its place while k3s starts.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use serde_json::{Value, json};
+
+use crate::administrator::ask;
+use crate::ready::{self, Enter, Target};
+use crate::several_masters::api::NODES;
+use crate::worker::Worker;
+
+/// Before each heartbeat, seconds. k3s does not tell when it begins to wait: mostly a moment after the node has a pod network.
+const PAUSES: [u64; 7] = [1, 2, 2, 4, 8, 16, 32];
+/// After a long time of failures, the next try waits for this part of it.
+const BACK_OFF: u32 = 20;
+
+/// Writes them for a k3s that was just started, as long as that is wanted.
+pub fn begin(target: Target, enter: Enter) -> Worker<()> {
+    Worker::begin("hepto-heartbeat", enter, move |context| {
+        for pause in PAUSES.map(Duration::from_secs) {
+            let since = Instant::now();
+            loop {
+                if !context.goes_on(pause.max(since.elapsed() / BACK_OFF)) {
+                    return;
+                }
+                match write(&target) {
+                    Ok(()) => break,
+                    Err(why) => tracing::trace!(why, "the node has no heartbeat yet"),
+                }
+            }
+        }
+    })
+}
+
+fn write(target: &Target) -> Result<(), String> {
+    // Kubernetes takes it for a sign of kubelet's life.
+    ready::ask_kubelet()?;
+    let path = format!("{NODES}/{}", target.node);
+    let node = ask(target, "GET", &path, None)?.ok_or("it is not registered")?;
+    let patch = renewed(node, SystemTime::now()).ok_or("it is not Ready, or has no pod network")?;
+    ask::<Value>(target, "PATCH", &format!("{path}/status"), Some(&patch)).map(drop)
+}
+
+/// The merge patch that changes that time and nothing else. The API refuses it when the node has changed meanwhile.
+fn renewed(mut node: Value, now: SystemTime) -> Option<Value> {
+    node["spec"]["podCIDR"].as_str()?;
+    let mut conditions = node
+        .pointer_mut("/status/conditions")?
+        .as_array_mut()?
+        .iter_mut();
+    let ready = conditions.find(|it| it["type"] == "Ready" && it["status"] == "True")?;
+    ready["lastHeartbeatTime"] = humantime::format_rfc3339_seconds(now).to_string().into();
+    Some(json!({
+        "metadata": { "resourceVersion": node["metadata"]["resourceVersion"] },
+        "status": { "conditions": node["status"]["conditions"] },
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_time_of_a_ready_node_with_a_pod_network_changes() {
+        let status = |ready: &str, time: &str| {
+            json!({ "conditions": [
+                { "type": "DiskPressure", "status": "True", "lastHeartbeatTime": "earlier" },
+                { "type": "Ready", "status": ready, "lastHeartbeatTime": time },
+            ] })
+        };
+        let metadata = json!({ "resourceVersion": "7" });
+        let patch = |ready: &str, pods: Option<&str>| {
+            let spec = json!({ "podCIDR": pods });
+            let node =
+                json!({ "metadata": metadata, "spec": spec, "status": status(ready, "earlier") });
+            renewed(node, SystemTime::UNIX_EPOCH)
+        };
+        let wanted =
+            json!({ "metadata": metadata, "status": status("True", "1970-01-01T00:00:00Z") });
+        assert_eq!(patch("True", Some("10.42.0.0/24")), Some(wanted));
+        assert_eq!(patch("Unknown", Some("10.42.0.0/24")), None);
+        assert_eq!(patch("True", None), None);
+    }
+}
