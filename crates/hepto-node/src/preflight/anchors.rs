@@ -357,7 +357,7 @@ fn reached(
     };
     Some(
         Finding::warning(check, "W-PREFLIGHT-REACH", what)
-            .why(format!("this node reaches only nodes that are open themselves; of two closed ones neither reaches the other{also}"))
+            .why(format!("to reach another closed home this node needs an open one, which may have to pass their packets on{also}"))
             .fix(fix),
     )
 }

@@ -110,7 +110,7 @@ fn arguments(texts: Option<&Vec<Text>>, role: Role, checking: &mut Checking<'_>)
         let found = Diagnostic::error(fault.code, fault.what.as_str());
         report(fault, found);
     }
-    for fault in argument::unknown_flags(&arguments, role) {
+    for fault in argument::warnings(&arguments, role) {
         let found = Diagnostic::warning(fault.code, fault.what.as_str());
         report(fault, found);
     }
