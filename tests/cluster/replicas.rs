@@ -272,7 +272,10 @@ fn elsewhere(master: &Node) -> Result<Vec<Life>, String> {
 
 fn cut_off(cluster: &Cluster) -> Result<String, String> {
     let master = cluster.master();
-    settled(master, APP, &[])?;
+    // Pods that had to leave a dark home may still be ending.
+    for app in PLAIN.iter().chain([&APP]) {
+        settled(master, app, &[])?;
+    }
     let before = elsewhere(master)?;
     let internet = &cluster.lab.internet;
     internet
