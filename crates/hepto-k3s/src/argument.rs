@@ -463,11 +463,7 @@ fn server(settings: &mut Settings, arguments: &Arguments) {
     settings.text("egress-selector-mode", "disabled");
     settings.text("agent-token-file", format!("{ETC}/agent-token"));
     settings.text("write-kubeconfig-mode", "0600");
-    // Pods leave a home that stays dark a minute after it counts as lost; five are Kubernetes' own.
-    settings.list(
-        "kube-apiserver-arg",
-        ["default-unreachable-toleration-seconds=60"],
-    );
+    settings.list("kube-apiserver-arg", [timers::TOLERATION]);
     let patience = match arguments.has_several_masters() {
         true => timers::LEADER_LEASE,
         false => &[],

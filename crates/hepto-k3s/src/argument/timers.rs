@@ -30,6 +30,8 @@ pub(crate) const LEADER_VARIABLE: (&str, &str) = ("CATTLE_ELECTION_RETRY_PERIOD"
 
 /// How long masters wait for a node's sign of life, and so how long its lease holds. kubelet renews it four times as often.
 pub(super) const NODE_GRACE: Duration = Duration::from_secs(120);
+/// Pods leave a home that stays dark a minute after it counts as lost; five are Kubernetes' own.
+pub(super) const TOLERATION: &str = "default-unreachable-toleration-seconds=60";
 /// Kubernetes' own lease of a node, and the least grace that fits ours.
 const SHORT_GRACE: Duration = Duration::from_secs(40);
 
