@@ -83,7 +83,7 @@ form: toolchain
 ansible: build ## The Ansible collection, with a real ansible-core: the guide's inventory, refusals, packages, ansible-lint
 	@tests/ansible/run.sh
 
-vm: toolchain ## Debian 12 and 11 in virtual machines: ipvlan, systemd, kernels 6.1 and 5.10, 64-bit ARM (root); VM=… TEST=… choose
+vm: toolchain ## Debian 11 to 13 in virtual machines: ipvlan, systemd, older kernels, 64-bit ARM (root); VM=… TEST=… choose
 	@VM="$(VM)" TEST="$(TEST)" tests/vm/run.sh
 
 rules: ## The alert rules in dist/, checked and tried by promtool of Debian's prometheus

@@ -22,7 +22,12 @@ case $name in
         packages="$packages wireguard-go busybox-static"
         release=bookworm architecture=arm64 kernel_package=linux-image-arm64
         ;;
-    *) echo "vm: there is no VM named $name: bookworm, bullseye or arm" >&2; exit 2 ;;
+    # What Raspberry Pi OS is made of, and pages of 16 KiB as on a Raspberry Pi 5.
+    pi5)
+        packages="$packages wireguard-go busybox-static e2fsprogs"
+        release=trixie architecture=arm64 kernel_package=linux-image-arm64-16k
+        ;;
+    *) echo "vm: there is no VM named $name: bookworm, bullseye, arm or pi5" >&2; exit 2 ;;
 esac
 
 stamp=$(cat "$0" tests/vm/guest/hepto-vm.service | sha256sum | cut -d' ' -f1)
@@ -82,6 +87,7 @@ mmdebstrap --quiet --mode=root --variant=minbase --architectures=$architecture \
 kernel=$place/kernel.d
 dpkg-deb -x "$root"/boot/linux-image-*.deb "$kernel"
 rm "$root"/boot/linux-image-*.deb
+[ -d "$kernel/lib" ] || ln -s usr/lib "$kernel/lib"
 version=$(ls "$kernel/lib/modules")
 mkdir -p "$root/lib/modules"
 cp -r "$kernel/lib/modules/$version" "$root/lib/modules/"
@@ -113,8 +119,9 @@ ln -s busybox "$initrd/bin/sh"
 for module in virtio_pci virtio_blk ext4; do
     modprobe -d "$root" -S "$version" --show-depends "$module"
 done | sed -n 's/^insmod \([^ ]*\).*/\1/p' | awk '!seen[$0]++' | while read -r file; do
-    cp "$file" "$initrd/modules/"
-    echo "insmod /modules/${file##*/}"
+    module=$(basename "$file" .xz)
+    xz --decompress --stdout --force "$file" >"$initrd/modules/$module"
+    echo "insmod /modules/$module"
 done >"$initrd/load"
 cat >"$initrd/init" <<'INIT'
 #!/bin/sh

@@ -4,19 +4,19 @@
 set -eu -o pipefail
 cd "$(dirname "$0")/../.."
 
-vms=${VM:-bookworm bullseye noipv6 arm}
+vms=${VM:-bookworm bullseye noipv6 hybrid arm pi5}
 place=target/vm
 
 say() { echo "vm: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
-machine_of() { if [ "$1" = arm ]; then echo aarch64; else echo x86_64; fi; }
+machine_of() { case $1 in arm | pi5) echo aarch64 ;; *) echo x86_64 ;; esac; }
 
 install_tools() {
     local missing=() pair
     local tools=(qemu-system-x86_64:qemu-system-x86 mmdebstrap:mmdebstrap mke2fs:e2fsprogs cpio:cpio depmod:kmod
-        busybox:busybox-static strip:binutils jq:jq)
-    [[ " $vms " != *" arm "* ]] || tools+=(qemu-system-aarch64:qemu-system-arm qemu-aarch64-static:qemu-user-static arch-test:arch-test)
+        busybox:busybox-static strip:binutils jq:jq xz:xz-utils)
+    [[ ! " $vms " =~ \ (arm|pi5)\  ]] || tools+=(qemu-system-aarch64:qemu-system-arm qemu-aarch64-static:qemu-user-static arch-test:arch-test)
     for pair in "${tools[@]}"; do
         command -v "${pair%%:*}" >/dev/null || missing+=("${pair##*:}")
     done
@@ -71,8 +71,8 @@ gather() {
     fi
 }
 
-# noipv6 is bookworm, started without IPv6.
-image_of() { if [ "$1" = noipv6 ]; then echo bookworm; else echo "$1"; fi; }
+# noipv6 is started without IPv6, and hybrid with the control groups of older distributions.
+image_of() { case $1 in noipv6) echo bookworm ;; hybrid) echo bullseye ;; *) echo "$1" ;; esac; }
 
 # The tests for one VM, those that may take longest last, so that they keep no other from being seen; a test without a line
 # `# on:` is for bookworm and bullseye.
@@ -99,12 +99,21 @@ accelerator() {
     fi
 }
 
+# Whether a node of this machine's own is to be on the VM's cable.
+has_peer() { grep -qx x86-peer "$place/share/list"; }
+
 # Runs one VM with its tests, and writes what it tells to $place/NAME.told. Nothing of its disk is kept.
 boot() {
     local vm=$1 told=$place/$1.told said
     tests_of "$vm" >"$place/share/list"
     [ -s "$place/share/list" ] || { say "$vm: no such test"; return; }
-    rm -f "$place/share.disk"
+    if has_peer; then
+        cargo build --workspace --bins --test e2e --locked
+        rm -rf "$place/peer" "$place/share/peer.key"
+        target/debug/hepto-node keys generate overlay --out "$place/share/peer.key"
+    fi
+    rm -f "$place/share.disk" "$place/card"
+    truncate -s 64M "$place/card"
     truncate -s 3G "$place/share.disk"
     mke2fs -q -t ext4 -O ^has_journal -d "$place/share" "$place/share.disk"
     cp --sparse=always "$place/$(image_of "$vm")/disk" "$place/$vm.disk"
@@ -126,14 +135,21 @@ start() {
     [ -z "${HEPTO_K3S:-}" ] || memory=8192
     image=$place/$(image_of "$vm")
     [ "$vm" != noipv6 ] || append="ipv6.disable=1 $append"
-    case $(machine_of "$vm") in
-        x86_64) machine="q35 -cpu max" ;;
-        # The processor of a Raspberry Pi 4. This machine has one serial line of its own.
-        aarch64) machine="virt,gic-version=2 -cpu cortex-a72" console=ttyAMA0 second="-device pci-serial,chardev=told" ;;
+    [ "$vm" != hybrid ] || append="systemd.unified_cgroup_hierarchy=0 $append"
+    case $vm in
+        # The processors of a Raspberry Pi 4 and 5.
+        arm) machine="virt,gic-version=2 -cpu cortex-a72" ;;
+        pi5) machine="virt,gic-version=2 -cpu cortex-a76
+            -drive id=card,file=$place/card,if=none,format=raw -device sdhci-pci -device sd-card,drive=card" ;;
+        *) machine="q35 -cpu max" ;;
     esac
+    # That machine has one serial line of its own.
+    [ "$(machine_of "$vm")" != aarch64 ] || console=ttyAMA0 second="-device pci-serial,chardev=told"
+    local beside=()
+    ! has_peer || beside=(unshare --mount --net --pid --fork --kill-child --mount-proc tests/vm/peer.sh)
     # Two network cards on one cable.
     # shellcheck disable=SC2086  # words on purpose
-    timeout --kill-after=10 "${HEPTO_VM_LIMIT:-10800}" "qemu-system-$(machine_of "$vm")" \
+    timeout --kill-after=10 "${HEPTO_VM_LIMIT:-10800}" "${beside[@]}" "qemu-system-$(machine_of "$vm")" \
         ${HEPTO_VM_ACCEL:-$(accelerator "$vm")} \
         -machine $machine -smp 1 -m "$memory" -display none -nodefaults -monitor none -no-reboot \
         -kernel "$image/vmlinuz" -initrd "$image/initrd" \
@@ -160,7 +176,7 @@ report() {
     grep -q '^end' "$told.clean" || { say "$vm ended early; its console:"; tail -n 40 "$place/$vm.console" >&2; failed=1; }
 }
 
-row() { printf '%-9s  %-22s  %-7s  %-16s  %-11s  %7s\n' "$@" >>"$place/table"; }
+row() { printf '%-9s  %-24s  %-7s  %-16s  %-11s  %7s\n' "$@" >>"$place/table"; }
 
 [ "$(id -u)" = 0 ] || fail "make vm needs root: it builds disk images of Debian; try: sudo -E make vm"
 [ "$(uname -m)" = x86_64 ] || fail "it builds its VMs on an amd64 machine alone"

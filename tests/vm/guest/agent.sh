@@ -6,6 +6,9 @@ set -u
 place=/var/lib/hepto-vm
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8
 
+# Until the cards have their drivers.
+udevadm settle
+
 # The second serial line.
 case $(uname -m) in
     aarch64) line=/dev/ttyS0 ;;

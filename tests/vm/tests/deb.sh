@@ -1,5 +1,5 @@
 # what: the deb: installed, upgraded with pods untouched, removed with the node running on, purged
-# on: bookworm bullseye arm
+# on: bookworm bullseye arm pi5
 # limit: 1800
 . /share/guest/steps.sh
 . /share/guest/node.sh

@@ -1,5 +1,5 @@
 # what: what `make demo` shows: three homes, a cut, and nothing left
-# on: arm
+# on: arm pi5
 . /share/guest/steps.sh
 . /share/guest/node.sh
 

@@ -1,5 +1,5 @@
 # what: whole nodes behind ipvlan uplinks meet, over both families; hepto-net's own tests
-# on: bookworm bullseye arm
+# on: bookworm bullseye arm pi5
 # limit: 3000
 . /share/guest/steps.sh
 

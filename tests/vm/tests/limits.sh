@@ -1,4 +1,5 @@
-# what: [limits] under systemd and cgroup v2: what meets one stays inside of the node, and the node tells of it
+# what: [limits] under systemd: what meets one stays inside of the node, and the node tells of it
+# on: bookworm bullseye hybrid
 # limit: 1800
 . /share/guest/steps.sh
 . /share/guest/node.sh
@@ -39,7 +40,12 @@ step "the limits are the scope's, and the supervisor is not in it"
 [ "$(of_scope MemorySwapMax)" = 0 ]
 [ "$(of_scope CPUQuotaPerSecUSec)" = 500ms ]
 [ "$(of_scope TasksMax)" = 512 ]
-[ "$(cat "/sys/fs/cgroup$(property mars ControlGroup)/memory.max")" = max ]
+own=$(property mars ControlGroup)
+if [ -d /sys/fs/cgroup/memory ]; then
+    [ "$(cat "/sys/fs/cgroup/memory$own/memory.limit_in_bytes")" -gt $((1 << 60)) ]
+else
+    [ "$(cat "/sys/fs/cgroup$own/memory.max")" = max ]
+fi
 status mars '.limits | .memory_bytes.limit == 1073741824 and .cpu_thousandths.limit == 500 and .pids.limit == 512'
 hepto-node exec --net --config /etc/hepto/mars.toml -- tc class show dev uplink | grep 'ceil 20Mbit'
 

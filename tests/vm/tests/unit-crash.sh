@@ -1,5 +1,5 @@
 # what: a killed supervisor is started again and takes k3s and pods over; so is one that hangs
-# on: bookworm bullseye arm
+# on: bookworm bullseye arm hybrid
 . /share/guest/steps.sh
 . /share/guest/node.sh
 

@@ -1,5 +1,5 @@
 # what: the unit starts, is ready, shows its status, stops, and leaves nothing
-# on: bookworm bullseye arm
+# on: bookworm bullseye arm pi5
 . /share/guest/steps.sh
 . /share/guest/node.sh
 

@@ -1,5 +1,5 @@
 # what: two nodes on one host, behind ipvlans of one card, and one behind another card of the same cable
-# on: bookworm bullseye arm
+# on: bookworm bullseye arm pi5 hybrid
 . /share/guest/steps.sh
 . /share/guest/node.sh
 

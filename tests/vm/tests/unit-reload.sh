@@ -1,4 +1,5 @@
 # what: systemctl reload takes up a new config and a new program; k3s and pods run on
+# on: bookworm bullseye hybrid
 . /share/guest/steps.sh
 . /share/guest/node.sh
 
