@@ -41,7 +41,7 @@ if [ -n "$missing" ]; then
     say "installing Debian packages:$missing"
     apt-get -qq update >&2
     # shellcheck disable=SC2086  # a list of words on purpose
-    DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends $missing >/dev/null
+    DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=300 install -y --no-install-recommends $missing >/dev/null
     command -v rustup >/dev/null 2>&1 && have_rustup=yes
 fi
 
