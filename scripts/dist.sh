@@ -4,7 +4,7 @@
 #   PROGRAM=PATH      packs this program and builds none
 #   ONLY="deb rpm"    makes these alone, of deb, rpm, tarball, sbom
 #   OUT=FOLDER        in place of target/dist
-#   ARCH="aarch64 x86_64"   for these architectures; without it, for this machine's
+#   ARCH=x86_64       for these architectures alone, of aarch64, x86_64
 #
 # The same commit, built by the same toolchain, gives the same bytes.
 set -euo pipefail
@@ -159,10 +159,23 @@ Releases come from rustup's toolchain (docs/decisions/003-toolchain.md)"
     rm -r "$package"
 }
 
+# Both, where this machine can build for the other one.
+architectures() {
+    if [ -n "${PROGRAM:-}${EMBED_K3S:-}" ]; then
+        echo "$own"
+    elif [ "$own" = x86_64 ] && command -v apt-get >/dev/null && rustup target add aarch64-unknown-linux-musl >/dev/null 2>&1; then
+        # Its own comes last, and stays in target/hepto-node.
+        echo aarch64 x86_64
+    else
+        say "for $own alone: both architectures take an x86_64 machine with apt and rustup"
+        echo "$own"
+    fi
+}
+
 built_for=$(scripts/toolchain.sh | tail -n 1)
 rm -rf "$out"/hepto-node[_-]* "$out/SHA256SUMS"
 mkdir -p "$out"
-for wanted in ${ARCH:-$own}; do pack "$wanted"; done
+for wanted in ${ARCH:-$(architectures)}; do pack "$wanted"; done
 (cd "$out" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
 tell_k3s
 [ -z "${warning:-}" ] || say "$warning"
