@@ -2,6 +2,7 @@
 
 mod diff;
 mod documents;
+mod floors;
 mod released;
 mod schema;
 

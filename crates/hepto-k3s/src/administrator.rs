@@ -9,8 +9,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::api_request::{self, Credentials, Request};
-use super::ready::{self, Target};
-use super::{argument, config_files};
+use super::api_target::{self, Target};
+use super::paths::{DATA, outside};
 
 /// More than all services or nodes of a cluster at home, bytes.
 const MOST: usize = 16 << 20;
@@ -19,8 +19,8 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 /// The certificates, in the folder of a master, `<storage>/<node>`.
 pub fn credentials(directory: &Path) -> Credentials {
-    let data = config_files::outside(directory, argument::DATA);
-    ready::credentials(&data.join("server/tls"), "client-admin")
+    let data = outside(directory, DATA);
+    api_target::credentials(&data.join("server/tls"), "client-admin")
 }
 
 /// What is sent along, if anything.

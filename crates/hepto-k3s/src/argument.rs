@@ -12,12 +12,10 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::finding::Finding;
+use super::paths::{DATA, ETC};
+use super::role::Role;
 use super::{known_flags, refused_flags};
 
-/// Where k3s keeps its data, as the sandbox sees it.
-pub const DATA: &str = "/var/lib/rancher/k3s";
-/// Where k3s's settings are, as the sandbox sees it.
-pub const ETC: &str = "/etc/rancher/k3s";
 /// Where kubelet and the controller manager look for plug-ins of volumes. They make that folder, by themselves in the host's
 /// /usr/libexec; this one is the node's own.
 const PLUGINS: &str = "/var/lib/kubelet/volume-plugins";
@@ -27,25 +25,6 @@ pub const API_PORT: u16 = 6443;
 /// Flags that the operator's value replaces instead of extending: with `--disable=servicelb` Traefik is back, with `--disable=`
 /// all is. An empty name is never handed on: k3s takes it for everything that it brings (`shouldDisableFile` in its pkg/deploy).
 const REPLACED_LISTS: &[&str] = &["disable"];
-
-/// What this node is to the cluster.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
-    /// The master: API server, datastore, and a kubelet too.
-    Server,
-    /// Every other node.
-    Agent,
-}
-
-impl Role {
-    /// k3s's subcommand.
-    pub fn command(self) -> &'static str {
-        match self {
-            Role::Server => "server",
-            Role::Agent => "agent",
-        }
-    }
-}
 
 /// How k3s comes to its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::administrator::{ask, list};
-use super::ready::Target;
+use super::api_target::Target;
 use super::several_masters::api::NODES;
 use super::version::Kubernetes;
 

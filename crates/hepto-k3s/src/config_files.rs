@@ -9,10 +9,10 @@ use std::time::UNIX_EPOCH;
 
 use blake2::{Blake2s256, Digest};
 use hepto_base::atomic_file;
-use hepto_sandbox as sandbox;
 use zeroize::Zeroizing;
 
-use super::{Arguments, Error, Role, Settings, argument};
+use super::paths::{DATA, ETC, outside};
+use super::{Arguments, Error, Role, Secret, Settings, argument};
 
 /// k3s's settings.
 const CONFIG: &str = "config.yaml";
@@ -20,22 +20,6 @@ const CONFIG: &str = "config.yaml";
 const RESOLV_CONF: &str = "resolv.conf";
 /// What says that hepto-node founded the cluster whose data lies here, so that its defaults still hold.
 pub(crate) const FOUNDED: &str = "founded-by-hepto";
-
-/// The secrets that k3s is given; in files alone.
-pub enum Secret {
-    /// The master's: the cluster key, and the agents' key derived from it.
-    Server {
-        /// The cluster key.
-        token: Zeroizing<String>,
-        /// What agents join with.
-        agent_token: Zeroizing<String>,
-    },
-    /// An agent's.
-    Agent {
-        /// The agents' key.
-        token: Zeroizing<String>,
-    },
-}
 
 impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -111,13 +95,13 @@ const STARTED: &str = "started-with";
 
 /// Writes the tokens that k3s is about to read.
 pub fn write_secrets(settings: &Settings) -> Result<(), Error> {
-    let etc = Folder::open(outside(&settings.directory, argument::ETC))?;
+    let etc = Folder::open(outside(&settings.directory, ETC))?;
     etc.secrets(&settings.secret)
 }
 
 /// Notes that the k3s that runs, or is about to, needs no other start for these settings.
 pub fn record_start(settings: &Settings) -> Result<(), Error> {
-    let etc = Folder::open(outside(&settings.directory, argument::ETC))?;
+    let etc = Folder::open(outside(&settings.directory, ETC))?;
     etc.write(STARTED, started_with(settings).as_bytes())
 }
 
@@ -142,7 +126,7 @@ pub fn started_with(settings: &Settings) -> String {
 
 /// Whether k3s was started in this folder before, so that its node keeps its overlay addresses.
 pub fn has_run(directory: &Path) -> bool {
-    outside(directory, argument::ETC).join(CONFIG).exists()
+    outside(directory, ETC).join(CONFIG).exists()
 }
 
 /// The name of the node whose k3s a folder was last started for.
@@ -168,7 +152,7 @@ pub fn was_server(directory: &Path) -> bool {
 
 /// A value that k3s was last started with.
 fn last_told(directory: &Path, flag: &str) -> Option<String> {
-    let settings = outside(directory, argument::ETC).join(CONFIG);
+    let settings = outside(directory, ETC).join(CONFIG);
     let text = fs::read_to_string(settings).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(flag))?;
     serde_json::from_str(value).ok()
@@ -176,16 +160,16 @@ fn last_told(directory: &Path, flag: &str) -> Option<String> {
 
 /// Whether k3s was last started to found its cluster anew, and to end then.
 pub fn was_reset(directory: &Path) -> bool {
-    let settings = outside(directory, argument::ETC).join(CONFIG);
+    let settings = outside(directory, ETC).join(CONFIG);
     let text = fs::read_to_string(settings).unwrap_or_default();
     text.lines().any(|line| line == "cluster-reset: true")
 }
 
 /// Writes what is the same for every k3s; whether one was last started with other settings.
 pub fn prepare(settings: &mut Settings) -> Result<bool, Error> {
-    let etc = Folder::open(outside(&settings.directory, argument::ETC))?;
+    let etc = Folder::open(outside(&settings.directory, ETC))?;
     if settings.arguments.role == Role::Server {
-        settings.arguments.founded = etc.founded(&outside(&settings.directory, argument::DATA))?;
+        settings.arguments.founded = etc.founded(&outside(&settings.directory, DATA))?;
     }
     keep_password(&settings.directory)?;
     etc.write(RESOLV_CONF, settings.resolv_conf.as_bytes())?;
@@ -216,7 +200,7 @@ fn keep_password(directory: &Path) -> Result<(), Error> {
 
 /// Where the resolvers lie that kubelet hands to each pod that starts, as the host sees it.
 pub fn resolv_conf(directory: &Path) -> PathBuf {
-    outside(directory, argument::ETC).join(RESOLV_CONF)
+    outside(directory, ETC).join(RESOLV_CONF)
 }
 
 /// Replaces them under a k3s that runs.
@@ -227,7 +211,7 @@ pub fn write_resolv_conf(path: &Path, text: &str) -> Result<(), Error> {
 
 /// Writes k3s's config file, before each start: some of it depends on the version.
 pub fn write_config(directory: &Path, arguments: &Arguments) -> Result<(), Error> {
-    let etc = Folder::open(outside(directory, argument::ETC))?;
+    let etc = Folder::open(outside(directory, ETC))?;
     etc.write(CONFIG, argument::render(arguments).as_bytes())
 }
 
@@ -239,7 +223,7 @@ const KUBELET_FILE: &str = "05-hepto.conf";
 
 /// Writes what kubelet takes from a file alone.
 pub fn write_kubelet(directory: &Path, arguments: &Arguments) -> Result<(), Error> {
-    let folder = Folder::open(outside(directory, argument::DATA).join(KUBELET))?;
+    let folder = Folder::open(outside(directory, DATA).join(KUBELET))?;
     folder.write(
         KUBELET_FILE,
         argument::timers::kubelet_file(&arguments.extra).as_bytes(),
@@ -255,19 +239,13 @@ const TOKENS: &str = "server/cred/passwd";
 /// key, or where the datastore is of a k3s without a token of the agents' own. An old file gives way to the copy, and is
 /// written anew a moment later.
 pub fn age_tokens(directory: &Path) -> Result<(), Error> {
-    let path = outside(directory, argument::DATA).join(TOKENS);
+    let path = outside(directory, DATA).join(TOKENS);
     let aged = File::options().write(true).open(&path);
     match aged.and_then(|file| file.set_modified(UNIX_EPOCH)) {
         // Before a server's first start.
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         aged => aged.map_err(|source| Error::file("change the time of", &path, source)),
     }
-}
-
-/// Where the host sees a file of k3s.
-pub fn outside(directory: &Path, inside: &str) -> PathBuf {
-    sandbox::outside(directory, Path::new(inside))
-        .expect("k3s's folders are among those that the sandbox binds")
 }
 
 #[cfg(test)]

@@ -6,9 +6,10 @@
 
 use std::path::Path;
 
-use super::config_files::{Folder, outside};
+use super::Error;
+use super::config_files::Folder;
+use super::paths::{DATA, outside};
 use super::version::Kubernetes;
-use super::{Error, argument};
 
 /// Where k3s looks for templates, and for the folder of further files, below its data.
 const FOLDER: &str = "agent/etc/containerd";
@@ -23,7 +24,7 @@ const OURS: &str = "# Written by hepto-node";
 
 /// Writes what a k3s of this version needs, and removes what it does not.
 pub fn prepare(directory: &Path, can_lower: bool, kubernetes: Kubernetes) -> Result<(), Error> {
-    let path = outside(directory, argument::DATA).join(FOLDER);
+    let path = outside(directory, DATA).join(FOLDER);
     let further = path.join(FURTHER);
     if can_lower && !path.exists() {
         return Ok(());
@@ -56,10 +57,7 @@ pub fn prepare(directory: &Path, can_lower: bool, kubernetes: Kubernetes) -> Res
 }
 
 fn imports() -> String {
-    format!(
-        "imports = [\"{}/{FOLDER}/{FURTHER}/*.toml\"]",
-        argument::DATA
-    )
+    format!("imports = [\"{}/{FOLDER}/{FURTHER}/*.toml\"]", DATA)
 }
 
 /// k3s's own template, `base`, with the line before it: what stands behind would belong to the last table.

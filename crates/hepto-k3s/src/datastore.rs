@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
 
-use super::argument;
-use super::config_files::outside;
+use crate::paths::{DATA, outside};
 
 /// How long a copy waits for a lock that k3s holds: at its start, while it recovers or moves the WAL.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -108,7 +107,7 @@ impl Error {
 
 /// Where the datastore of the node in `<storage>/<node>` lies, as the host sees it.
 pub fn path(directory: &Path) -> PathBuf {
-    outside(directory, &format!("{}/server/db/state.db", argument::DATA))
+    outside(directory, &format!("{}/server/db/state.db", DATA))
 }
 
 /// Copies the datastore `from` to the one file `to`, mode 0600, as it is at one moment, whether k3s runs or not. When

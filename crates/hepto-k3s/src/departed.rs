@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::administrator::{ask, list};
+use super::api_target::Target;
 use super::node_object::Node;
-use super::ready::Target;
 use super::several_masters::api::NODES;
 
 /// Deletes the nodes of these names, and gives those that there were. Blocks; to be called inside the node's network.

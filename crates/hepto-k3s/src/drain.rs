@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::api_request::{self, Request};
-use super::ready::Target;
+use super::api_target::Target;
 
 /// The mark in the node's folder.
 const MARK: &str = "drained";

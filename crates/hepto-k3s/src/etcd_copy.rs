@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::api_request::{self, Request, Response};
+use super::api_target::Target;
 use super::datastore::Error;
-use super::ready::Target;
-use super::{Role, argument, config_files, several_masters};
+use super::paths::{DATA, outside};
+use super::{Role, config_files, several_masters};
 
 /// Where k3s keeps the copies that it makes by itself, in its data folder. It is given by name, since the owner may have told k3s
 /// another one.
@@ -31,7 +32,7 @@ const PLACE: &str = "server/db/restored-etcd";
 
 /// The same of the node in `<storage>/<node>`, as the host sees it.
 pub fn place(directory: &Path) -> PathBuf {
-    config_files::outside(directory, argument::DATA).join(PLACE)
+    outside(directory, DATA).join(PLACE)
 }
 
 /// What k3s says that it has done.
@@ -48,19 +49,16 @@ struct Made {
 /// When k3s has no etcd, does not answer or refuses, when the copy is damaged, or the disk refuses.
 pub fn copy(directory: &Path, node: &str, token: &str, to: &Path) -> Result<u64, Error> {
     if !several_masters::has_etcd(directory) {
-        return Err(Error::Absent(config_files::outside(
-            directory,
-            argument::DATA,
-        )));
+        return Err(Error::Absent(outside(directory, DATA)));
     }
-    let folder = config_files::outside(directory, argument::DATA).join(FOLDER);
+    let folder = outside(directory, DATA).join(FOLDER);
     // Of a supervisor that was ended while k3s made one.
     sweep(&folder);
     let address = config_files::bound_to(directory).unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
     let target = Target::new(Role::Server, node.to_owned(), directory, address);
     let order = |operation: &str, name: &str| {
         json!({
-            "operation": operation, "name": [name], "dir": format!("{}/{FOLDER}", argument::DATA),
+            "operation": operation, "name": [name], "dir": format!("{}/{FOLDER}", DATA),
             "compress": false, "retention": 0,
         })
     };

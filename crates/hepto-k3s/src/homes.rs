@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 
 use self::zones::Zones;
 use super::administrator::{Body, Said, ask_at, list};
+use super::api_target::Target;
 use super::node_object::Node;
-use super::ready::Target;
 use super::several_masters::api::NODES;
 
 /// The names of nodes that are in one home now.

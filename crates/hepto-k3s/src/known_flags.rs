@@ -3,9 +3,9 @@
 
 use hepto_base::nearest;
 
-use super::argument::Role;
 use super::finding::Finding;
 use super::refused_flags;
+use super::role::Role;
 
 /// What `k3s agent` knows, and `k3s server` too.
 const BOTH: &[&str] = &[

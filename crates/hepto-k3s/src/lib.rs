@@ -7,8 +7,8 @@
 pub mod acquire;
 pub mod administrator;
 mod api_request;
+pub mod api_target;
 pub mod argument;
-pub mod binary;
 mod cluster_dns;
 pub mod config_files;
 mod containerd;
@@ -27,10 +27,13 @@ mod no_proxy;
 mod node_heartbeat;
 mod node_object;
 mod old_versions;
+pub mod paths;
 pub mod ready;
 pub mod refounding;
 mod refused_flags;
+mod role;
 mod service_lb;
+mod settings;
 pub mod several_masters;
 mod supervisor;
 pub mod unpacking;
@@ -42,13 +45,13 @@ mod worker;
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use self::argument::{Arguments, Join, Role};
-pub use self::config_files::Secret;
+pub use self::argument::{Arguments, Join};
 pub use self::finding::Finding;
 pub use self::lifecycle::{Lifecycle, State};
-
+pub use self::role::Role;
+pub use self::settings::{Secret, Settings};
 pub use self::supervisor::{
-    Report, Settings, Step, Supervisor, clusterless, growing, masterless, quorumless, sleep_until,
+    Report, Step, Supervisor, clusterless, growing, masterless, quorumless, sleep_until,
 };
 
 /// k3s's id in the sandbox.

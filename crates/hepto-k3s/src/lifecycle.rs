@@ -36,10 +36,10 @@ use self::health::Health;
 use self::mesh::Mesh;
 use self::stage::{After, Probe, Running, Stage};
 pub use self::state::State;
-pub(crate) use self::timeouts::SETTLED;
 pub use self::timeouts::Timeouts;
-use super::argument::{Join, Role};
+use super::argument::Join;
 use super::ready::NotReady;
+use super::role::Role;
 use super::upgrade::{Past, Plan, Upgrade};
 
 /// Whether k3s may be ended: a master's needs the others to be there, and an agent's gives way to a newer one after theirs.

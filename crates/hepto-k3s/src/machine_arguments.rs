@@ -57,7 +57,8 @@ impl Machine {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::argument::{Role, render, tests::arguments};
+    use crate::argument::{render, tests::arguments};
+    use crate::role::Role;
 
     #[test]
     fn a_kubelet_that_refuses_cgroup_v1_is_told_to_take_it() {

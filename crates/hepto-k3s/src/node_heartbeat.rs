@@ -7,7 +7,8 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 
 use crate::administrator::ask;
-use crate::ready::{self, Enter, Target};
+use crate::api_target::{Enter, Target};
+use crate::ready;
 use crate::several_masters::api::NODES;
 use crate::worker::Worker;
 

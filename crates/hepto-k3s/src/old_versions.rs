@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{Flock, FlockArg};
 
-use super::argument::DATA;
-use super::config_files::outside;
+use crate::paths::{DATA, outside};
 
 /// The links that k3s keeps.
 const LINKS: [&str; 2] = ["current", "previous"];

@@ -5,85 +5,16 @@
 //! `/readyz` (with the administrator's certificate: anonymous gets 401), and that this node is registered. Whether the
 //! API calls a node Ready is not one of them: it goes on saying so for the whole grace period after a node's death.
 
-use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::api_request::{self, Credentials};
-use super::argument::{self, API_PORT, Role};
-use super::{config_files, drain};
+use super::api_target::{Enter, Target};
+use super::role::Role;
+use super::{api_request, drain};
 
 /// The kubelet's health port, on the node's loopback alone.
 const KUBELET_PORT: u16 = 10248;
-/// Where an agent's k3s forwards to the server's API.
-const AGENT_API_PORT: u16 = 6444;
-
-/// Moves the calling thread into the node's network namespace, for good.
-pub type Enter = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
-
-/// What to ask, and with whose certificates.
-#[derive(Debug, Clone)]
-pub struct Target {
-    /// Server or agent.
-    pub role: Role,
-    /// The node's name in Kubernetes.
-    pub node: String,
-    /// The node's own folder, `<storage>/<node>`.
-    pub directory: PathBuf,
-    /// k3s's data folder, as the host sees it.
-    pub data: PathBuf,
-    /// Where the kubelet and the server listen: loopback, unless they are bound to the overlay.
-    pub address: std::net::IpAddr,
-}
-
-impl Target {
-    /// Whom to ask about the node of this folder.
-    pub fn new(role: Role, node: String, directory: &Path, address: std::net::IpAddr) -> Self {
-        Target {
-            role,
-            node,
-            directory: directory.to_owned(),
-            data: config_files::outside(directory, argument::DATA),
-            address,
-        }
-    }
-
-    /// The API as this node reaches it.
-    pub fn api(&self) -> SocketAddr {
-        match self.role {
-            Role::Server => SocketAddr::new(self.address, API_PORT),
-            Role::Agent => SocketAddr::new(Ipv4Addr::LOCALHOST.into(), AGENT_API_PORT),
-        }
-    }
-
-    /// Who knows whether the node is registered.
-    fn registry(&self) -> &'static str {
-        match self.role {
-            Role::Server => "the API server",
-            Role::Agent => "the master's API server, by way of k3s",
-        }
-    }
-
-    /// The administrator's certificate on a server, the kubelet's own on an agent: each may see this node.
-    pub fn credentials(&self) -> Credentials {
-        match self.role {
-            Role::Server => credentials(&self.data.join("server/tls"), "client-admin"),
-            Role::Agent => credentials(&self.data.join("agent"), "client-kubelet"),
-        }
-    }
-}
-
-/// A client's certificates, as k3s names them.
-pub(crate) fn credentials(folder: &Path, name: &str) -> Credentials {
-    Credentials {
-        authority: folder.join("server-ca.crt"),
-        certificate: folder.join(format!("{name}.crt")),
-        key: folder.join(format!("{name}.key")),
-    }
-}
 
 /// What is missing for the node to be ready.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,8 +8,9 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use super::config_files::{Folder, outside};
-use super::{Error, Role, argument, etcd_copy, several_masters};
+use super::config_files::Folder;
+use super::paths::{DATA, ETC, outside};
+use super::{Error, Role, etcd_copy, several_masters};
 
 /// When the cluster was founded anew whose datastore lies here, or by which an agent joined: seconds since 1970.
 const REFOUNDED: &str = "refounded";
@@ -36,12 +37,12 @@ pub fn order(directory: &Path, moment: u64) -> Result<(), Error> {
 
 /// Whether that was ordered, and is not done.
 pub fn is_ordered(directory: &Path) -> bool {
-    outside(directory, argument::ETC).join(ORDER).exists()
+    outside(directory, ETC).join(ORDER).exists()
 }
 
 /// The copy from which k3s is to do it, as k3s sees it. It can begin after this.
 pub(crate) fn begin(directory: &Path) -> Result<Option<String>, Error> {
-    let data = outside(directory, argument::DATA);
+    let data = outside(directory, DATA);
     let begun = data.join(BEGUN);
     match fs::remove_file(&begun) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -51,7 +52,7 @@ pub(crate) fn begin(directory: &Path) -> Result<Option<String>, Error> {
     }
     let copy = etcd_copy::place(directory);
     let inside = copy.strip_prefix(&data).ok().filter(|_| copy.is_file());
-    Ok(inside.map(|inside| format!("{}/{}", argument::DATA, inside.display())))
+    Ok(inside.map(|inside| format!("{}/{}", DATA, inside.display())))
 }
 
 /// Notes that k3s has done it; when the cluster was founded anew.
@@ -65,7 +66,7 @@ pub(crate) fn done(directory: &Path) -> Result<u64, Error> {
         }
         _ => {}
     }
-    Folder::open(outside(directory, argument::ETC))?.remove(ORDER)?;
+    Folder::open(outside(directory, ETC))?.remove(ORDER)?;
     Ok(moment)
 }
 
@@ -75,7 +76,7 @@ pub(crate) fn follow(directory: &Path, role: Role, joined: u64) -> Result<(), Er
         return Ok(());
     }
     if role == Role::Server && several_masters::has_etcd(directory) {
-        let datastore = outside(directory, argument::DATA).join(DATASTORE);
+        let datastore = outside(directory, DATA).join(DATASTORE);
         let aside = datastore.with_file_name(format!("db.before-{joined}"));
         fs::rename(&datastore, &aside).map_err(|error| Error::file("move", &datastore, error))?;
         tracing::warn!(
@@ -89,12 +90,12 @@ pub(crate) fn follow(directory: &Path, role: Role, joined: u64) -> Result<(), Er
 }
 
 fn read(directory: &Path, name: &str) -> Option<u64> {
-    let text = fs::read_to_string(outside(directory, argument::ETC).join(name)).ok()?;
+    let text = fs::read_to_string(outside(directory, ETC).join(name)).ok()?;
     text.trim().parse().ok()
 }
 
 fn write(directory: &Path, name: &str, moment: u64) -> Result<(), Error> {
-    let etc = Folder::open(outside(directory, argument::ETC))?;
+    let etc = Folder::open(outside(directory, ETC))?;
     etc.write(name, format!("{moment}\n").as_bytes())
 }
 
@@ -112,13 +113,13 @@ mod tests {
         assert_eq!(begin(path).expect("begun"), None, "from what there is");
         let copy = etcd_copy::place(path);
         fs::create_dir_all(copy.parent().expect("a folder")).expect("a folder");
-        for file in [&copy, &outside(path, argument::DATA).join(BEGUN)] {
+        for file in [&copy, &outside(path, DATA).join(BEGUN)] {
             fs::write(file, "").expect("a file");
         }
         let from = begin(path).expect("begun");
         let inside = "/var/lib/rancher/k3s/server/db/restored-etcd";
         assert_eq!(from.as_deref(), Some(inside));
-        assert!(!outside(path, argument::DATA).join(BEGUN).exists());
+        assert!(!outside(path, DATA).join(BEGUN).exists());
         assert_eq!((moment(path), done(path).expect("done")), (0, 7));
         assert!(!is_ordered(path) && !copy.exists() && moment(path) == 7);
     }
@@ -126,7 +127,7 @@ mod tests {
     #[test]
     fn an_older_datastore_is_moved_aside_once() {
         let node = tempfile::tempdir().expect("a folder");
-        let data = outside(node.path(), argument::DATA);
+        let data = outside(node.path(), DATA);
         let log = data.join("server/db/etcd/member/wal");
         fs::create_dir_all(&log).expect("a datastore");
         let follow = |moment| follow(node.path(), Role::Server, moment).expect("followed");

@@ -8,8 +8,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::administrator::{ask, list};
-use super::argument::{self, Arguments, Role};
-use super::ready::Target;
+use super::api_target::Target;
+use super::argument::{self, Arguments};
+use super::role::Role;
 
 /// The mark: a finalizer of every cloud's load balancer (`LoadBalancerCleanupFinalizer` in Kubernetes' cloud-provider).
 const MARK: &str = "service.kubernetes.io/load-balancer-cleanup";

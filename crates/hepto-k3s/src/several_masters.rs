@@ -15,10 +15,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::argument::{self, Join, Role};
-use super::config_files::{FOUNDED, Folder, outside};
+use super::argument::Join;
+use super::config_files::{FOUNDED, Folder};
 use super::finding::Finding;
 use super::lifecycle::Membership;
+use super::paths::{DATA, ETC, outside};
+use super::role::Role;
 use super::{Error, config_files, datastore};
 
 /// k3s's etcd.
@@ -187,11 +189,11 @@ fn founds(directory: &Path) -> bool {
 }
 
 fn etc(directory: &Path) -> PathBuf {
-    outside(directory, argument::ETC)
+    outside(directory, ETC)
 }
 
 fn data(directory: &Path, name: &str) -> PathBuf {
-    outside(directory, argument::DATA).join(name)
+    outside(directory, DATA).join(name)
 }
 
 #[cfg(test)]

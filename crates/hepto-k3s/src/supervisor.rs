@@ -5,7 +5,6 @@ mod others;
 mod problem;
 mod start;
 
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
@@ -13,48 +12,26 @@ use hepto_sandbox::{self as sandbox, Sandbox};
 use nix::sys::signal::Signal;
 use tokio::sync::oneshot;
 
-pub(crate) use self::once_ready::begin;
 use self::others::Others;
 use self::problem::{after_end, recent_fall};
 pub use self::problem::{clusterless, growing, masterless, quorumless};
 use self::start::DiskWork;
-use super::acquire::Store;
+use super::api_target::Enter;
 use super::homes::Homes;
 use super::lifecycle::{Action, Event, Lifecycle, Membership, State};
-
-use super::ready::{self, Enter, NotReady};
+use super::paths::outside;
+use super::ready::{self, NotReady};
 use super::upgrade::Trial;
 use super::version::Kubernetes;
 use super::worker::Worker;
 use super::{
-    Arguments, Error, ID, LOG, LOOK, Role, Secret, config_files, exit_reason, log_error,
+    Arguments, Error, ID, LOG, LOOK, Role, Secret, Settings, config_files, exit_reason, log_error,
     node_heartbeat, refounding, several_masters,
 };
 
 /// How long to wait for a running init to tell of its programs. One that is slower is met all the same: the start of a
 /// second k3s is refused, and the first one's events arrive.
 const REPLAY: Duration = Duration::from_secs(1);
-
-/// What is supervised, and how.
-#[derive(Debug)]
-pub struct Settings {
-    /// What the config file is made from; `founded` is found out here.
-    pub arguments: Arguments,
-    /// The tokens.
-    pub secret: Secret,
-    /// The node's own folder, `<storage>/<node>`.
-    pub directory: PathBuf,
-    /// The node's `/etc/hosts`, as the host sees it.
-    pub hosts: PathBuf,
-    /// Where k3s lies, also as the node sees it.
-    pub store: Store,
-    /// The resolvers that pods get: the text of a resolv.conf.
-    pub resolv_conf: String,
-    /// Names and prefixes of the cluster, which no proxy may see.
-    pub unproxied: Vec<String>,
-    /// How long k3s and its pods may take to end.
-    pub drain: Duration,
-}
 
 /// What one [`Supervisor::step`] came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -309,7 +286,7 @@ impl Supervisor {
     /// When it was ordered, if the k3s that has ended was started to found the cluster anew, and has done so.
     fn refounded(&self) -> Option<u64> {
         let directory = &self.settings.directory;
-        let log = config_files::outside(directory, LOG);
+        let log = outside(directory, LOG);
         if !config_files::was_reset(directory) || !log_error::says_reset(&log, self.log_begin) {
             return None;
         }
@@ -327,7 +304,7 @@ impl Supervisor {
 
     /// The last error in the log of the k3s that was started last.
     fn last_error(&self) -> Option<String> {
-        let log = config_files::outside(&self.settings.directory, LOG);
+        let log = outside(&self.settings.directory, LOG);
         log_error::last_error(&log, self.log_begin)
     }
 

@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use super::acquire::{History, Known};
 use super::config_files;
-use super::lifecycle::SETTLED;
 
+/// After so long a health of a new k3s, the way back to the earlier one ends: its datastore is of no more use.
+const SETTLED: Duration = Duration::from_secs(600);
 /// A new k3s that ends so often before it is ready need not be waited for.
 const ENDS: u32 = 5;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::administrator::ask;
+use super::api_target::Target;
 use super::node_object::Node;
-use super::ready::Target;
 use super::several_masters::api::NODES;
 
 /// Before the other node's name: a round trip takes at most so many milliseconds.

@@ -1,12 +1,12 @@
 //! Work that takes its time, on a thread of its own inside the node's network.
 
 use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
 use std::time::Duration;
 
 use tokio::sync::mpsc as channel;
 
-use crate::ready::Enter;
-use crate::supervisor;
+use crate::api_target::Enter;
 
 /// How far it is, for the supervisor. Dropping it ends the worker at its next pause.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl<T: Clone + PartialEq + Send + 'static> Worker<T> {
     pub fn begin(name: &str, enter: Enter, run: impl FnOnce(&Context<T>) + Send + 'static) -> Self {
         let (still_wanted, wanted) = mpsc::channel();
         let (tell, heard) = channel::unbounded_channel();
-        supervisor::begin(name, move || match enter() {
+        spawn(name, move || match enter() {
             Ok(()) => run(&Context { wanted, tell }),
             Err(error) => tracing::debug!(%error, "the node's network cannot be entered"),
         });
@@ -67,5 +67,19 @@ impl<T> Context<T> {
     /// Pauses; whether it is still wanted then.
     pub fn goes_on(&self, pause: Duration) -> bool {
         self.wanted.recv_timeout(pause) == Err(RecvTimeoutError::Timeout)
+    }
+}
+
+/// Does `work` on a thread of its own, which may stay in the node's network.
+pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) {
+    let started = thread::Builder::new().name(name.into()).spawn(work);
+    if let Err(error) = started {
+        tracing::warn!(
+            code = "E-RUN-THREAD",
+            fix = "raise the limit of tasks (TasksMax= of the unit)",
+            %error,
+            name,
+            "a part of the node's work could not be started; it is tried again when the node is next ready"
+        );
     }
 }

@@ -7,6 +7,7 @@
 //! facts) and [`seal`] (messages on the wire).
 
 pub mod address;
+mod anchor;
 pub mod core;
 pub mod identity;
 #[cfg(feature = "internals")]

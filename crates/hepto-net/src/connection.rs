@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use crate::error::Error;
 use crate::interface::{Interface, ask_kernel};
 use crate::netlink;
-use crate::state::{Address, Link, Origin, Route};
+use crate::state::{Address, Link, Origin, Route, is_link_local};
 
 /// An interface that leads to a router.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,7 +90,7 @@ fn way(link: &Link, addresses: &[Address], routes: &[Route], v4: bool) -> Option
         )
     };
     let own = own.min_by_key(rank)?;
-    let is_link_local = netlink::is_link_local(router);
+    let is_link_local = is_link_local(router);
     Some(Way {
         router,
         onlink: !is_link_local && !own.net.contains(&router),

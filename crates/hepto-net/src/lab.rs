@@ -67,7 +67,7 @@ impl Internet {
     /// Makes the bridge; `gateways` are its own addresses, by which it answers as everyone's router.
     pub fn open(gateways: &[IpNet]) -> Result<Internet, Error> {
         let space = Space::private()?;
-        netlink::within(&space, async |wire| {
+        space::within(&space, async |wire| {
             wire.bridge(BRIDGE).await?;
             wire.address(BRIDGE, gateways).await
         })?;
@@ -86,12 +86,12 @@ impl Internet {
     /// `addresses` are the host's own on [`LAN`]. The line carries packets when this returns.
     pub fn home(&self, port: &str, addresses: &[IpNet]) -> Result<Home, Error> {
         let space = Space::private()?;
-        netlink::within(&self.space, async |wire| {
-            wire.veth(port, LAN, &space).await?;
+        space::within(&self.space, async |wire| {
+            wire.veth(port, LAN, space.network()).await?;
             wire.plug(port, Some(BRIDGE)).await?;
             wire.switch(port, true).await
         })?;
-        netlink::within(&space, async |wire| wire.address(LAN, addresses).await)?;
+        space::within(&space, async |wire| wire.address(LAN, addresses).await)?;
         // The network lives as long as any of its homes, also when its maker has gone.
         space.pin(&self.space, "/run/internet")?;
         let home = Home {
@@ -133,12 +133,12 @@ impl Internet {
     /// Takes a home off the bridge: its link stays up and nothing arrives, as when a line dies
     /// somewhere beyond the router.
     pub fn cut(&self, home: &Home) -> Result<(), Error> {
-        netlink::within(&self.space, async |wire| wire.plug(&home.port, None).await)
+        space::within(&self.space, async |wire| wire.plug(&home.port, None).await)
     }
 
     /// Undoes [`Internet::cut`].
     pub fn heal(&self, home: &Home) -> Result<(), Error> {
-        netlink::within(&self.space, async |wire| {
+        space::within(&self.space, async |wire| {
             wire.plug(&home.port, Some(BRIDGE)).await
         })
     }
@@ -148,7 +148,7 @@ impl Internet {
     /// carries the frames between them.
     pub fn divert(&self, home: &Home, near: &str, far: &str) -> Result<(), Error> {
         let detour = format!("{near}-br");
-        netlink::within(&self.space, async |wire| {
+        space::within(&self.space, async |wire| {
             wire.bridge(&detour).await?;
             for (link, bridge) in [
                 (home.port.as_str(), detour.as_str()),
@@ -164,7 +164,7 @@ impl Internet {
 
     /// Pulls the home's cable, or puts it back: its `lan0` sees the carrier go and come.
     pub fn carrier(&self, home: &Home, on: bool) -> Result<(), Error> {
-        netlink::within(&self.space, async |wire| wire.switch(&home.port, on).await)
+        space::within(&self.space, async |wire| wire.switch(&home.port, on).await)
     }
 }
 
@@ -188,7 +188,7 @@ impl Home {
 
     /// Whether this kernel makes ipvlan links; without them a node takes macvlan.
     pub fn has_ipvlan(&self) -> bool {
-        let tried = netlink::within(&self.space, async |wire| {
+        let tried = space::within(&self.space, async |wire| {
             wire.ipvlan("probe", LAN).await?;
             wire.remove("probe").await
         });
@@ -206,11 +206,11 @@ impl Space {
     ) -> Result<(), Error> {
         let (name, addresses) = here;
         let (other, other_name, other_addresses) = there;
-        netlink::within(self, async |wire| {
-            wire.veth(name, other_name, other).await?;
+        space::within(self, async |wire| {
+            wire.veth(name, other_name, other.network()).await?;
             wire.address(name, addresses).await
         })?;
-        netlink::within(other, async |wire| {
+        space::within(other, async |wire| {
             wire.address(other_name, other_addresses).await
         })
     }
@@ -222,29 +222,29 @@ impl Space {
         gateway: IpAddr,
         link: Option<&str>,
     ) -> Result<(), Error> {
-        netlink::within(self, async |wire| {
+        space::within(self, async |wire| {
             wire.route(destination, gateway, link).await
         })
     }
 
     /// Adds addresses to a link, without duplicate address detection, and switches it on.
     pub fn address(&self, link: &str, addresses: &[IpNet]) -> Result<(), Error> {
-        netlink::within(self, async |wire| wire.address(link, addresses).await)
+        space::within(self, async |wire| wire.address(link, addresses).await)
     }
 
     /// Sets the largest packet that a link carries, bytes.
     pub fn limit(&self, link: &str, mtu: u32) -> Result<(), Error> {
-        netlink::within(self, async |wire| wire.limit(link, mtu).await)
+        space::within(self, async |wire| wire.limit(link, mtu).await)
     }
 
     /// Gives a link another name.
     pub fn rename(&self, link: &str, name: &str) -> Result<(), Error> {
-        netlink::within(self, async |wire| wire.rename(link, name).await)
+        space::within(self, async |wire| wire.rename(link, name).await)
     }
 
     /// Switches a link on or off.
     pub fn switch(&self, link: &str, on: bool) -> Result<(), Error> {
-        netlink::within(self, async |wire| wire.switch(link, on).await)
+        space::within(self, async |wire| wire.switch(link, on).await)
     }
 }
 

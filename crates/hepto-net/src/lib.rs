@@ -44,13 +44,12 @@ pub use firewall::Loaded;
 pub use interface::{Interface, interfaces};
 pub use namespace::Entry;
 pub use network::{Converged, Network, Trouble, UplinkState};
-pub use parent::Standing;
 pub use plan::Step;
 pub use settings::{
     Firewall, Gateway, HOST_LINK, OpenPort, Overlay, Proto, Settings, UNFRAGMENTED, UPLINK, Uplink,
     UplinkKind,
 };
-pub use state::{HostLink, Parent, Tuning};
+pub use state::{HostLink, Parent, Standing, Tuning};
 pub use sysctl::{IPV6_ON, gives_ipv6, has_ipv6};
 pub use teardown::teardown;
 pub use watch::{Event, ParentChange, PodRoute};

@@ -23,11 +23,10 @@ use rtnetlink::{AddressMessageBuilder, RouteMessageBuilder};
 use tokio::task::JoinHandle;
 
 use crate::error::Error;
-use crate::state::{Address, Origin, Route};
+use crate::state::{Address, Origin, Route, is_link_local};
 
 pub use link::NewLink;
 pub(crate) use link::no_driver;
-pub(crate) use message::is_link_local;
 pub(crate) use subscription::{Group, Notice, Subscription, SubscriptionSocket};
 pub(crate) use traffic::Tree;
 
@@ -218,7 +217,7 @@ fn address_message(link: u32, net: IpNet) -> AddressMessage {
             .address(net.addr(), net.prefix_len())
             .build(),
     };
-    if message::is_link_local(net.addr()) {
+    if is_link_local(net.addr()) {
         message.header.scope = AddressScope::Link;
     }
     message

@@ -3,17 +3,13 @@
 //! An interface may be renamed, and another take its name, also while no node looks. So the uplink itself says what it is
 //! on, as its alias: the name that the interface was looked for by, and its index, which lasts as long as the interface.
 
-use crate::state::Link;
+use crate::state::{Link, Parent, Standing};
 
-/// How the interface that carries the uplink stands to the one that the settings name.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Standing {
-    /// It goes by that name, also as an alternative one.
-    Named,
-    /// It went by that name when the uplink was made.
-    Renamed,
-    /// It is another, which carries the uplink until the one that is asked for appears.
-    Former,
+impl Parent {
+    /// What an uplink on it says of that, as its alias, where the settings call it `wanted`.
+    pub(crate) fn alias(&self, wanted: &str) -> Option<String> {
+        (self.standing != Standing::Former).then(|| alias(wanted, self.link.index))
+    }
 }
 
 /// The alias of an uplink on the interface with this index, which was looked for by this name.

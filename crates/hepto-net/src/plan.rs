@@ -8,12 +8,10 @@ use ipnet::IpNet;
 
 use crate::bandwidth::Direction;
 use crate::error::Error;
-use crate::netlink::is_link_local;
-use crate::parent::Standing;
 use crate::settings::{Gateway, UNFRAGMENTED, UplinkKind};
 use crate::state::{
     Address, Desired, DesiredOverlay, DesiredUplink, Kind, Observed, ObservedLink, Origin, Parent,
-    Route, Tuning,
+    Route, Standing, Tuning, is_link_local,
 };
 
 pub use host_link::host_end;

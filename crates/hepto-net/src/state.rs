@@ -8,8 +8,6 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::bandwidth::{Direction, Rates};
 use crate::firewall::Loaded;
-use crate::netlink::is_link_local;
-use crate::parent::{self, Standing};
 use crate::settings::{Gateway, UplinkKind};
 
 /// A link as the kernel shows it.
@@ -319,6 +317,17 @@ impl ObservedLimits {
     }
 }
 
+/// How the interface that carries the uplink stands to the one that the settings name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    /// It goes by that name, also as an alternative one.
+    Named,
+    /// It went by that name when the uplink was made.
+    Renamed,
+    /// It is another, which carries the uplink until the one that is asked for appears.
+    Former,
+}
+
 /// The host's interface for the uplink.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parent {
@@ -334,13 +343,6 @@ pub struct Parent {
     pub carries: Option<UplinkKind>,
     /// How it stands with forwarding joined UDP datagrams, when that was asked for.
     pub tuning: Option<Tuning>,
-}
-
-impl Parent {
-    /// What an uplink on it says of that, as its alias, where the settings call it `wanted`.
-    pub(crate) fn alias(&self, wanted: &str) -> Option<String> {
-        (self.standing != Standing::Former).then(|| parent::alias(wanted, self.link.index))
-    }
 }
 
 /// How the host's interface stands with `rx-udp-gro-forwarding`.
@@ -369,4 +371,12 @@ pub struct ObservedLink {
     pub addresses: Vec<Address>,
     /// Its routes.
     pub routes: Vec<Route>,
+}
+
+/// Link-local of either family (RFC 3927, RFC 4291).
+pub(crate) fn is_link_local(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => address.is_link_local(),
+        IpAddr::V6(address) => address.is_unicast_link_local(),
+    }
 }

@@ -11,10 +11,9 @@ use ipnet::IpNet;
 use tokio::time::{Instant, sleep_until};
 
 use crate::firewall::TABLES;
-use crate::netlink::{Group, Notice, Subscription, SubscriptionSocket, is_link_local};
-use crate::parent::Standing;
+use crate::netlink::{Group, Notice, Subscription, SubscriptionSocket};
 use crate::settings::{HOST_LINK, UPLINK};
-use crate::state::{Observed, ObservedLink, Parent};
+use crate::state::{Observed, ObservedLink, Parent, Standing, is_link_local};
 
 /// Duplicate address detection takes 1.1 to 1.5 s; an address that is not usable after this is worth a word.
 const PATIENCE: Duration = Duration::from_secs(3);

@@ -14,7 +14,7 @@ use rustix::process::Pid;
 
 use super::cleanup_record::CleanupRecord;
 use super::messages::{self, Reply, Request, Running, VERSION};
-use super::{Error, SOCKET, cgroup, launch};
+use super::{Error, SOCKET, cgroup};
 
 /// init answers from a poll loop that never waits; one that takes longer is stopped or frozen.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -106,7 +106,7 @@ pub fn enter(run_directory: &Path) -> Result<(), Error> {
             .iter()
             .try_for_each(|cgroup| cgroup::join(cgroup))?;
     }
-    join(&connection).map_err(|error| launch::namespace("enter the node's namespaces", error))
+    join(&connection).map_err(|error| Error::namespace("enter the node's namespaces", error))
 }
 
 /// Enters init's namespaces by their files in `/proc`: setns(2) takes a pidfd only since Linux 5.8.

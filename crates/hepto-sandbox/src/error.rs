@@ -191,6 +191,13 @@ fn no_resolver(refused: &[String]) -> String {
 }
 
 impl Error {
+    pub(crate) fn namespace(verb: &str, why: impl ToString) -> Error {
+        Error::Namespace {
+            verb: verb.into(),
+            why: why.to_string(),
+        }
+    }
+
     /// The stable code; each has a page in the reference.
     pub fn code(&self) -> &'static str {
         match self {

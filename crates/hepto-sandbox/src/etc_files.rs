@@ -9,7 +9,7 @@ use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::net::IpAddr;
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hepto_base::atomic_file;
 
@@ -206,14 +206,6 @@ fn write_once(path: &Path, shape: impl Fn(&str) -> String) -> Result<(), Error> 
         .map_err(|error| Error::file("write", path, error))
 }
 
-/// What to hide of a key file: its folder, or the file alone where the folder holds more than secrets.
-pub fn mask(key_file: &Path) -> PathBuf {
-    match key_file.parent() {
-        Some(folder) if !super::mount::vital(folder) => folder.to_owned(),
-        _ => key_file.to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -340,12 +332,5 @@ mod tests {
             let anew = made();
             assert!(anew.len() == 33 && anew != first, "{left:?}");
         }
-    }
-
-    #[test]
-    fn a_key_in_a_folder_of_the_system_hides_the_file_alone() {
-        assert_eq!(mask(Path::new("/etc/hepto/a.key")), Path::new("/etc/hepto"));
-        assert_eq!(mask(Path::new("/etc/a.key")), Path::new("/etc/a.key"));
-        assert_eq!(mask(Path::new("/root/a.key")), Path::new("/root/a.key"));
     }
 }

@@ -89,8 +89,7 @@ struct Init {
 impl Init {
     fn new(birth: &launch::InitSettings) -> Result<Self, Error> {
         // A terminal's signals are for the supervisor; and the service's own score is no pod's.
-        rustix::process::setsid()
-            .map_err(|error| launch::namespace("leave the terminal", error))?;
+        rustix::process::setsid().map_err(|error| Error::namespace("leave the terminal", error))?;
         score(SPARED);
         // What is left for k3s of a full disk; runc takes the group from every container.
         let _ = set_thread_groups(&[Gid::from_raw(disk::GROUP)]);
@@ -100,10 +99,10 @@ impl Init {
         blocked.add(Signal::SIGTERM);
         blocked
             .thread_block()
-            .map_err(|error| launch::namespace("block signals", error))?;
+            .map_err(|error| Error::namespace("block signals", error))?;
         let signals =
             SignalFd::with_flags(&blocked, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
-                .map_err(|error| launch::namespace("wait for signals", error))?;
+                .map_err(|error| Error::namespace("wait for signals", error))?;
 
         // Before /run becomes private: this is the host's.
         let socket = birth.settings.run_directory.join(super::SOCKET);
@@ -119,7 +118,7 @@ impl Init {
             &birth.hierarchies,
         )?)?;
         rustix::system::sethostname(birth.settings.node.as_bytes())
-            .map_err(|error| launch::namespace("set the hostname", error))?;
+            .map_err(|error| Error::namespace("set the hostname", error))?;
         let unified = cgroup::unified(&birth.hierarchies);
         if unified {
             cgroup::arrange()?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, setns, unshare};
+use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::time::timeout;
@@ -18,7 +18,7 @@ use super::async_fd::watch;
 use super::cgroup::{self, Hierarchy};
 use super::cleanup_record::CleanupRecord;
 use super::mount::{self, Host};
-use super::{Error, Settings, disk, etc_files, inherited_fds, messages};
+use super::{Error, Settings, disk, etc_files, inherited_fds, messages, network};
 
 /// What the supervisor tells `sandbox`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -202,14 +202,14 @@ fn make(order: LaunchRequest) -> Result<(), Error> {
     }
     .write(&settings.run_directory)?;
     cgroup::create(&hierarchies)?;
-    enter_network(&settings.netns)?;
+    network::enter(&settings.netns)?;
     cgroup::enter(&hierarchies)?;
     let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWPID
         | CloneFlags::CLONE_NEWUTS
         | CloneFlags::CLONE_NEWIPC
         | CloneFlags::CLONE_NEWCGROUP;
-    unshare(flags).map_err(|error| namespace("make the node's namespaces", error))?;
+    unshare(flags).map_err(|error| Error::namespace("make the node's namespaces", error))?;
     cgroup::descend(&hierarchies)?;
     start_init(InitSettings {
         settings,
@@ -229,20 +229,6 @@ fn resolved(mut settings: Settings) -> Settings {
     settings.visible.sort();
     settings.visible.dedup();
     settings
-}
-
-/// Enters a pinned network namespace.
-pub(super) fn enter_network(pin: &Path) -> Result<(), Error> {
-    let verb = || format!("enter the network namespace {}", pin.display());
-    let file = fs::File::open(pin).map_err(|error| namespace(&verb(), error))?;
-    setns(file, CloneFlags::CLONE_NEWNET).map_err(|error| namespace(&verb(), error))
-}
-
-pub(super) fn namespace(verb: &str, why: impl ToString) -> Error {
-    Error::Namespace {
-        verb: verb.into(),
-        why: why.to_string(),
-    }
 }
 
 /// Starts init and hears how far it came.

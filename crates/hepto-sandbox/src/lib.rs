@@ -25,6 +25,7 @@ pub mod limits;
 mod messages;
 mod mount;
 mod mountpoint;
+mod network;
 mod program_log;
 mod teardown;
 pub mod wg_folder;
@@ -37,14 +38,14 @@ pub use connection::{enter, lives, programs, understands};
 pub use environment::environment;
 pub use error::Error;
 pub use etc_files::{
-    HOSTS, HostAddresses, RESOLV_CONF, hosts, mask, nameservers, resolv_conf, write_hosts,
-    write_network, write_resolv_conf,
+    HOSTS, HostAddresses, RESOLV_CONF, hosts, nameservers, resolv_conf, write_hosts, write_network,
+    write_resolv_conf,
 };
 pub use handle::{Sandbox, cleanup};
 pub use init::init;
 pub use launch::sandbox;
 pub use limits::Limits;
-pub use mount::{Remounts, enter_beside, enter_network};
+pub use mount::{Remounts, enter_beside, enter_network, mask};
 
 /// init's socket in the run directory.
 const SOCKET: &str = "init.sock";

@@ -47,11 +47,19 @@ const SHARED: [&str; 8] = [
 ];
 
 /// Whether a folder holds more than one would want to hide as a whole.
-pub(super) fn vital(folder: &Path) -> bool {
+fn vital(folder: &Path) -> bool {
     SYSTEM
         .iter()
         .chain(&SHARED)
         .any(|vital| folder == Path::new(vital))
+}
+
+/// What to hide of a key file: its folder, or the file alone where the folder holds more than secrets.
+pub fn mask(key_file: &Path) -> PathBuf {
+    match key_file.parent() {
+        Some(folder) if !vital(folder) => folder.to_owned(),
+        _ => key_file.to_owned(),
+    }
 }
 
 /// What the plan needs to know of the host.

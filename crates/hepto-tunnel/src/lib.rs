@@ -23,6 +23,7 @@ pub mod tunnel;
 
 mod batch;
 mod burst_trial;
+mod control_message;
 mod delivery;
 mod echo;
 mod ecn;
@@ -39,15 +40,15 @@ mod padding;
 mod pages;
 mod path_mtu;
 mod peer;
-#[cfg(feature = "without-crypto")]
-mod plaintext;
 mod protocol;
 mod queue;
 mod relay;
 mod round_trip;
 mod rx;
 mod scheduling;
+mod shared;
 mod silence;
+mod sink;
 mod socket_address;
 mod table;
 mod timer;
@@ -61,9 +62,10 @@ pub use observer::{Observer, View};
 pub use offload::capability::Offload;
 pub use peer::{PeerConfig, PeerReport};
 pub use relay::RelayReport;
+pub use sink::{Datagram, Sink};
 pub use socket::{Messenger, Socket};
 pub use tun::Tun;
-pub use tunnel::{Datagram, Options, Sink, Tunnel};
+pub use tunnel::{Options, Tunnel};
 
 /// False in a build of the benchmark's ceiling, which leaves the cipher out. hepto-node asserts that it is true.
 pub const ENCRYPTS: bool = cfg!(not(feature = "without-crypto"));

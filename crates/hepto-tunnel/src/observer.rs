@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 use crate::peer::PeerReport;
 use crate::protocol::OVERHEAD;
-use crate::tunnel::Shared;
+use crate::shared::Shared;
 
 /// Looks at a tunnel without keeping it: its socket and interface close when it stops, whoever still looks.
 #[derive(Clone)]

@@ -11,10 +11,8 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use crate::echo::{self, Way};
-use crate::protocol::{HANDSHAKE, OVERHEAD};
-use crate::table::Entry;
-use crate::tunnel::Shared;
+use crate::echo;
+use crate::protocol::OVERHEAD;
 
 /// What every way with IPv6 carries, IP header included (RFC 8200, 5).
 const LEAST: u16 = 1280;
@@ -38,8 +36,8 @@ const PAUSE: Duration = Duration::from_secs(5);
 const AGAIN: Duration = Duration::from_secs(600);
 
 /// The second byte of a label; the first is the number of the length. Those of burst trials are smaller.
-const LONG_REQUEST: u8 = 0x10;
-const SHORT_REQUEST: u8 = 0x11;
+pub(crate) const LONG_REQUEST: u8 = 0x10;
+pub(crate) const SHORT_REQUEST: u8 = 0x11;
 
 /// What is known of the way to one peer. Lengths have the IP header in them.
 #[derive(Debug)]
@@ -76,13 +74,13 @@ struct Search {
 
 /// A length to be tried.
 #[derive(Debug, PartialEq, Eq)]
-struct Question {
-    number: u8,
-    size: u16,
+pub(crate) struct Question {
+    pub(crate) number: u8,
+    pub(crate) size: u16,
 }
 
 /// Bytes of a datagram before and after an inner packet.
-const fn headers(v6: bool) -> usize {
+pub(crate) const fn headers(v6: bool) -> usize {
     OVERHEAD + 8 + if v6 { 40 } else { 20 }
 }
 
@@ -149,7 +147,7 @@ impl PathMtu {
     }
 
     /// Lets time pass, while there is a session and full packets make datagrams of `full` bytes. Returns what is to be asked.
-    fn tick(&mut self, full: u16, now: Instant) -> Option<Question> {
+    pub(crate) fn tick(&mut self, full: u16, now: Instant) -> Option<Question> {
         let passed = |since: Instant, time| now.saturating_duration_since(since) >= time;
         let Some(search) = &mut self.search else {
             return self.begin(full, now);
@@ -230,51 +228,6 @@ impl PathMtu {
         // The peer fell silent half-way.
         self.is_new |= !self.is_settled();
         self.asked = Some(now);
-    }
-}
-
-/// What asks all peers, with its buffers.
-#[derive(Default)]
-pub(crate) struct Asker {
-    packet: Vec<u8>,
-    sealed: Vec<u8>,
-}
-
-impl Asker {
-    /// Lets time pass for one peer, which is asked by `way`.
-    pub(crate) fn tick(&mut self, entry: &Entry, way: Way, now: Instant, shared: &Shared) {
-        let mut state = entry.peer.lock();
-        let Some(endpoint) = entry
-            .peer
-            .endpoint()
-            .filter(|_| state.protocol.session_age().is_some())
-        else {
-            return;
-        };
-        let headers = headers(endpoint.remote.is_ipv6());
-        let Ok(full) = u16::try_from(shared.mtu() + headers) else {
-            return;
-        };
-        let Some(Question { number, size }) = state.path_mtu.tick(full, now) else {
-            return;
-        };
-        let Some(mut sealer) = state.protocol.sealer() else {
-            return;
-        };
-        for (kind, length) in [
-            (LONG_REQUEST, usize::from(size) - headers),
-            (SHORT_REQUEST, echo::SHORTEST),
-        ] {
-            self.packet.clear();
-            self.packet.resize(length, 0);
-            way.request([number, kind], &mut self.packet[..echo::SHORTEST]);
-            self.sealed.resize((length + OVERHEAD).max(HANDSHAKE), 0);
-            let sealed = sealer.seal(&self.packet, &mut self.sealed);
-            // One that does not leave is one that does not arrive.
-            let _ = shared.socket.try_send(&self.sealed[..sealed], &endpoint);
-            entry.peer.traffic.sent(1, length as u64);
-            shared.meter.sent(1, length as u64);
-        }
     }
 }
 

@@ -10,6 +10,8 @@
 
 mod handshake_filter;
 mod message;
+#[cfg(feature = "without-crypto")]
+mod plaintext;
 mod recipient;
 mod source_limit;
 
@@ -58,7 +60,7 @@ pub(crate) struct Protocol {
     /// The session of our last answer, by the index that the peer's data will bear, and when we gave it.
     answered: Option<([u8; 4], Instant)>,
     #[cfg(feature = "without-crypto")]
-    clear: crate::plaintext::Clear,
+    clear: plaintext::Clear,
 }
 
 /// What a datagram turned out to be.
@@ -121,7 +123,7 @@ impl Protocol {
             established: None,
             answered: None,
             #[cfg(feature = "without-crypto")]
-            clear: crate::plaintext::Clear::default(),
+            clear: plaintext::Clear::default(),
         }
     }
 

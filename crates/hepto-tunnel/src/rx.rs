@@ -16,9 +16,10 @@ use crate::peer::{Peer, State};
 use crate::protocol::{Admission, HANDSHAKE, Message, Opened};
 use crate::relay::Passage;
 use crate::scheduling::Policy;
+use crate::shared::Shared;
+use crate::sink::{Datagram, Sink};
 use crate::socket_address::Endpoint;
 use crate::table::Table;
-use crate::tunnel::{Datagram, Shared, Sink};
 
 /// Messages a receive while the kernel joins datagrams.
 const JOINED: usize = 4;

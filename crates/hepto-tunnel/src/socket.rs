@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use crate::batch::{Control, UDP_GRO, UDP_SEGMENT, empty_header};
+use crate::control_message::{Control, UDP_GRO, UDP_SEGMENT, empty_header};
 use crate::ecn;
 use crate::error::Error;
 use crate::offload::capability::Offload;

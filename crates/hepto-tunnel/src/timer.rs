@@ -1,20 +1,23 @@
 //! `hepto-timer`: lets time pass for every peer, four times a second.
 
+mod burst_sender;
+mod mtu_sender;
+
 use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::time::Instant;
 
-use crate::burst_trial::Trials;
+use self::burst_sender::Trials;
+use self::mtu_sender::Asker;
 use crate::counter::Reason;
 use crate::echo::Way;
 use crate::ecn;
-use crate::path_mtu::Asker;
 use crate::peer::Peer;
 use crate::protocol::HANDSHAKE;
+use crate::shared::Shared;
 use crate::silence::{Missed, Patience};
 use crate::socket_address::Endpoint;
 use crate::table::Table;
-use crate::tunnel::Shared;
 
 /// Between two ticks, in milliseconds: the accuracy of every timeout.
 const TICK: u32 = 250;

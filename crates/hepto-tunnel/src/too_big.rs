@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use crate::icmp;
 use crate::packet;
+use crate::shared::Shared;
 use crate::tun::HEADROOM;
-use crate::tunnel::Shared;
 
 /// Told in a quarter of a second at most.
 const OFTEN: u8 = 25;

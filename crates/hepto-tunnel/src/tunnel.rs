@@ -1,10 +1,9 @@
 //! The tunnel as its owner sees it: start, peers, stop.
 
-use std::collections::HashSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -12,7 +11,6 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use zeroize::Zeroizing;
 
-use crate::batch::{Flushed, Refusal};
 use crate::counter::{Counters, Meter};
 use crate::error::Error;
 use crate::event_fd::Flag;
@@ -23,27 +21,12 @@ use crate::peer::{Peer, PeerConfig, PeerReport, Timeouts};
 use crate::protocol::{HANDSHAKE, HandshakeFilter};
 use crate::relay::{Relay, RelayReport};
 use crate::rx::Receiver;
+use crate::shared::Shared;
+use crate::sink::Sink;
 use crate::socket::{Messenger, Socket};
 use crate::table::{Entry, Table};
 use crate::tun::Tun;
 use crate::tx::Sender;
-
-/// A datagram on the tunnel's socket that is not WireGuard.
-#[derive(Clone, Copy, Debug)]
-pub struct Datagram<'a> {
-    /// Its payload.
-    pub bytes: &'a [u8],
-    /// Its source; never a v4-mapped address.
-    pub from: SocketAddr,
-    /// Our address that it was sent to: answers must leave from there.
-    pub to: Option<IpAddr>,
-    /// Whether `from` is the address of a peer with a session. Source addresses can be forged: this sorts, it does
-    /// not prove.
-    pub from_peer: bool,
-}
-
-/// Takes the datagrams that are not WireGuard, on the receiving thread: it must neither block nor take long.
-pub type Sink = Box<dyn FnMut(Datagram<'_>) + Send>;
 
 /// How a tunnel is to be.
 #[derive(Clone, Debug)]
@@ -77,58 +60,6 @@ impl Options {
             addresses: Vec::new(),
             try_bursts: true,
             relay_limit: None,
-        }
-    }
-}
-
-/// What the threads share.
-pub(crate) struct Shared {
-    pub(crate) tun: Tun,
-    pub(crate) socket: Arc<Socket>,
-    pub(crate) handshake_filter: HandshakeFilter,
-    pub(crate) table: ArcSwap<Table>,
-    pub(crate) relay: Relay,
-    pub(crate) meter: Meter,
-    pub(crate) heartbeats: Heartbeats,
-    pub(crate) capabilities: Capabilities,
-    /// The TUN's MTU, which no padded packet exceeds.
-    mtu: AtomicUsize,
-    /// Addresses of peers with a session.
-    pub(crate) live: ArcSwap<HashSet<SocketAddr>>,
-    pub(crate) timeouts: Timeouts,
-    /// Our own addresses inside.
-    pub(crate) addresses: ArcSwap<Vec<IpAddr>>,
-    pub(crate) tries_bursts: bool,
-    pub(crate) stop: Flag,
-    pub(crate) changed: Flag,
-}
-
-impl Shared {
-    /// Follows the TUN's MTU, which its owner may change at any time.
-    pub(crate) fn look_at_mtu(&self) {
-        // An interface that someone deleted has none, and nothing to pad.
-        if let Ok(mtu) = self.tun.mtu(self.socket.as_fd()) {
-            self.mtu.store(mtu, Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn mtu(&self) -> usize {
-        self.mtu.load(Ordering::Relaxed)
-    }
-
-    /// Counts what a flush lost and acts on what it found.
-    pub(crate) fn flushed(&self, flushed: Flushed, table: &Table) {
-        self.meter
-            .drop(crate::counter::Reason::SendFailed, flushed.lost);
-        match flushed.refusal {
-            Some(Refusal::Support) => self.capabilities.drop_segments(),
-            Some(Refusal::Length(length)) => self.capabilities.limit_segments(length),
-            None => {}
-        }
-        if flushed.unbound.is_some() {
-            for entry in table.entries() {
-                entry.peer.unbind(flushed.unbound);
-            }
         }
     }
 }

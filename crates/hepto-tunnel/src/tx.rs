@@ -21,10 +21,10 @@ use crate::path_mtu::SHORT;
 use crate::peer::{Peer, State};
 use crate::protocol::{HANDSHAKE, OVERHEAD};
 use crate::scheduling::Policy;
+use crate::shared::Shared;
 use crate::table::Table;
 use crate::too_big::Teller;
 use crate::tun::{HEADROOM, LARGEST};
-use crate::tunnel::Shared;
 
 /// Bytes of a batch after which it is sealed and sent.
 const BATCH: usize = 65_536;

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::store::write_whole;
+use super::write_whole;
 use super::{Acquired, Digest, Error};
 
 /// The file's name in the node's folder.

@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::{Cancel, Digest, Error, Images, store};
-use crate::{argument, config_files};
+use crate::paths::{DATA, outside};
 
 /// The name of our archive in k3s's folder, without its form.
 const NAME: &str = "hepto-airgap-images";
@@ -49,7 +49,7 @@ pub(super) fn place(
     images: Option<&Images>,
     cancel: &Cancel,
 ) -> Result<(), Error> {
-    let agent = config_files::outside(node_directory, &format!("{}/agent", argument::DATA));
+    let agent = outside(node_directory, &format!("{}/agent", DATA));
     let folder = agent.join("images");
     let wanted = images.map(|images| {
         let form = form(&images.path).unwrap_or(".tar");
@@ -93,8 +93,7 @@ mod tests {
     #[test]
     fn an_archive_is_placed_replaced_and_removed() {
         let node = tempfile::tempdir().unwrap();
-        let folder =
-            config_files::outside(node.path(), &format!("{}/agent/images", argument::DATA));
+        let folder = outside(node.path(), &format!("{}/agent/images", DATA));
         let there = || -> Vec<(String, String)> {
             let entries = fs::read_dir(&folder).into_iter().flatten().flatten();
             let read = |path: PathBuf| fs::read_to_string(path).unwrap();

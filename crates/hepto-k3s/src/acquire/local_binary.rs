@@ -8,8 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::store::{self, Locked};
-use super::{Acquired, Cancel, Digest, Error, Order, PROGRAM, Stage, Store, from_store};
-use crate::binary;
+use super::{Acquired, Cancel, Digest, Error, Order, PROGRAM, Stage, Store, binary, from_store};
 
 /// The program as it is now. Where the store has it already, the two are compared, and nothing is written.
 ///

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::store::write_whole;
+use super::write_whole;
 use super::{Digest, Error, Known, Version};
 
 /// The file's name in the store.

@@ -13,6 +13,7 @@
 //!   there.
 
 mod acquisition;
+pub mod binary;
 mod cancel;
 #[cfg(test)]
 mod compression;
@@ -30,7 +31,9 @@ mod release;
 mod store;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use hepto_base::atomic_file;
 
 pub use self::acquisition::{Acquisition, pause};
 pub use self::cancel::Cancel;
@@ -233,6 +236,12 @@ fn keep(order: &Order, acquired: &Acquired) -> Result<bool, Error> {
         remember(order, acquired)?;
     }
     Ok(there)
+}
+
+/// Writes a file whole or not at all, mode 0644, and so that it outlives a power cut.
+fn write_whole(path: &Path, text: &str) -> Result<(), Error> {
+    atomic_file::write(path, 0o644, text.as_bytes())
+        .map_err(|source| Error::disk("write", path, source))
 }
 
 #[cfg(test)]

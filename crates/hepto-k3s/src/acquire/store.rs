@@ -15,7 +15,6 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hepto_base::atomic_file;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
@@ -355,15 +354,6 @@ fn same(one: &File, other: &Path) -> io::Result<bool> {
 /// So that a rename in it outlives a power cut.
 fn sync_folder(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
-}
-
-/// Writes a file whole or not at all, mode 0644, and so that it outlives a power cut.
-///
-/// # Errors
-/// When the disk refuses.
-pub(super) fn write_whole(path: &Path, text: &str) -> Result<(), Error> {
-    atomic_file::write(path, 0o644, text.as_bytes())
-        .map_err(|source| Error::disk("write", path, source))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use super::*;
 use crate::Arguments;
+use crate::paths::ETC;
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o7777
@@ -109,7 +110,7 @@ fn every_file_of_k3s_is_written_for_root_alone_and_no_secret_is_in_the_config() 
         prepare(&mut settings).unwrap();
         write_secrets(&settings).unwrap();
         write_config(home.path(), &settings.arguments).unwrap();
-        let etc = outside(home.path(), argument::ETC);
+        let etc = outside(home.path(), ETC);
         let mut names: Vec<String> = Vec::new();
         for entry in std::fs::read_dir(&etc).unwrap() {
             let entry = entry.unwrap();
@@ -169,7 +170,7 @@ fn a_change_of_the_config_is_noticed() {
         prepare(&mut other).unwrap(),
         "a token is no line of the config"
     );
-    let text = outside(home.path(), argument::ETC).join(STARTED);
+    let text = outside(home.path(), ETC).join(STARTED);
     let text = std::fs::read_to_string(text).unwrap();
     assert!(!text.contains("token"), "{text}");
 }

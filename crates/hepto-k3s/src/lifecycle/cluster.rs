@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-use super::mesh::{ALONE, COMPARED};
-use crate::argument::{Join, Role};
+use super::timeouts::{ALONE, COMPARED};
+use crate::argument::Join;
+use crate::role::Role;
 
 /// What the other nodes say of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -4,16 +4,11 @@
 //! the mesh has had its say on them: an agent's until the master has been a live peer for a moment, a server's until any
 //! node has, or for a few seconds, since the first node of a cluster is alone.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use super::super::argument::Role;
+use super::super::role::Role;
 use super::cluster::Several;
-
-/// How long after its first session the mesh surely knows who has which address: the books are compared beside the
-/// handshake, and again when it is done.
-pub(super) const COMPARED: Duration = Duration::from_millis(500);
-/// How long a server that has never run waits for another member.
-pub(super) const ALONE: Duration = Duration::from_secs(5);
+use super::timeouts::{ALONE, COMPARED};
 
 /// What the mesh says.
 #[derive(Debug)]

@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use super::backoff;
 
-/// After so long a health of a new k3s, the way back to the earlier one ends: its datastore is of no more use.
-pub const SETTLED: Duration = Duration::from_secs(600);
+/// How long after its first session the mesh surely knows who has which address: the books are compared beside the
+/// handshake, and again when it is done.
+pub(super) const COMPARED: Duration = Duration::from_millis(500);
+/// How long a server that has never run waits for another member.
+pub(super) const ALONE: Duration = Duration::from_secs(5);
 
 /// How long each thing may take.
 #[derive(Debug, Clone)]

@@ -3,8 +3,9 @@
 use std::time::Instant;
 
 use super::super::acquire::Known;
-use super::super::argument::{Join, Role};
+use super::super::argument::Join;
 use super::super::ready::NotReady;
+use super::super::role::Role;
 use super::super::upgrade::{Stage as TrialStage, Trial};
 use super::cluster::Membership;
 use super::health::Health;

@@ -10,8 +10,8 @@ use serde_json::Value;
 use super::member::{Listed, Member, Nodes};
 use crate::administrator::{Body, Said, ask_at};
 use crate::api_request;
+use crate::api_target::Target;
 use crate::argument::API_PORT;
-use crate::ready::Target;
 
 /// Where nodes are.
 pub const NODES: &str = "/api/v1/nodes";

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::administrator::{Body, Said, ask_at};
-use crate::ready::{self, Enter, Target};
+use crate::api_target::{self, Enter, Target};
 use crate::worker::Worker;
 
 /// Where k3s's etcd takes questions in JSON, on the node's loopback alone (`listenClientHTTPURLs` in k3s's pkg/etcd).
@@ -58,7 +58,7 @@ fn ask<T: serde::de::DeserializeOwned>(
     question: &Value,
 ) -> Result<T, String> {
     let address = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), JSON_PORT);
-    let credentials = ready::credentials(&target.data.join("server/tls/etcd"), "client");
+    let credentials = api_target::credentials(&target.data.join("server/tls/etcd"), "client");
     let path = format!("/v3/cluster/member/{call}");
     match ask_at(address, &credentials, "POST", &path, Body::New(question))? {
         Said::Object(answer) => Ok(answer),

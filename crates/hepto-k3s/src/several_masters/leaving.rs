@@ -14,7 +14,7 @@ use super::member::{ADDRESS, ETCD_LABEL, Member, NAME, Node, REMOVE, REMOVED, SE
 use super::turn::{Standing, Turn};
 use super::{is_removed, member_name, note_left};
 use crate::administrator::{Body, Said};
-use crate::ready::{Enter, Target};
+use crate::api_target::{Enter, Target};
 use crate::worker::Worker;
 
 /// Between two looks.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::api::{Api, Masters};
 use super::lease::{Lease, RENEWED};
-use crate::ready::Enter;
+use crate::api_target::Enter;
 use crate::worker::Worker;
 
 /// Between two tries to have the turn.

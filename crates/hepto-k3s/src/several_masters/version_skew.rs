@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::api::Masters;
 use super::turn::{SILENT, Standing};
 use crate::administrator::{Body, Said, ask_at};
-use crate::ready::Enter;
+use crate::api_target::Enter;
 use crate::version::Kubernetes;
 use crate::worker::Worker;
 

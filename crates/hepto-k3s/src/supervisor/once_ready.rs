@@ -1,10 +1,8 @@
 //! What the node does beside k3s once it is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::PoisonError;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Instant;
 
 use crate::homes::Home;
@@ -12,6 +10,7 @@ use crate::lifecycle::{Lifecycle, State};
 use crate::ways::{self, Way};
 use crate::{
     Join, Role, Supervisor, cluster_dns, departed, old_versions, service_lb, several_masters,
+    worker,
 };
 
 impl Supervisor {
@@ -51,7 +50,7 @@ impl Supervisor {
             return;
         }
         let (target, enter) = (self.target(), self.enter.clone());
-        begin("hepto-balancer", move || {
+        worker::spawn("hepto-balancer", move || {
             let entered = enter().map_err(|error| error.to_string());
             match entered.and_then(|()| service_lb::release(&target)) {
                 Ok(services) if services.is_empty() => {}
@@ -77,7 +76,7 @@ impl Supervisor {
         let (target, enter) = (self.target(), self.enter.clone());
         let (alive, end) = mpsc::channel();
         self.dns = Some(alive);
-        begin("hepto-dns", move || {
+        worker::spawn("hepto-dns", move || {
             let mut spread = cluster_dns::Spread::default();
             let mut failures = 0_u32;
             loop {
@@ -116,7 +115,7 @@ impl Supervisor {
             return;
         }
         let (target, enter) = (self.target(), self.enter.clone());
-        begin("hepto-departed", move || {
+        worker::spawn("hepto-departed", move || {
             let entered = enter().map_err(|error| error.to_string());
             match entered.and_then(|()| departed::remove(&target, &names)) {
                 Ok(nodes) if nodes.is_empty() => {}
@@ -140,7 +139,7 @@ impl Supervisor {
             return;
         }
         let (target, enter, known) = (self.target(), self.enter.clone(), self.homes.clone());
-        begin("hepto-homes", move || {
+        worker::spawn("hepto-homes", move || {
             let entered = enter().map_err(|error| error.to_string());
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             if let Err(why) = entered.and_then(|()| known.look(&target, &homes, Instant::now())) {
@@ -157,7 +156,7 @@ impl Supervisor {
     /// Has the labels of this node, which is ready, say what was measured of the ways to the others.
     pub fn measured(&self, ways: BTreeMap<String, Way>) {
         let (target, enter) = (self.target(), self.enter.clone());
-        begin("hepto-ways", move || {
+        worker::spawn("hepto-ways", move || {
             let entered = enter().map_err(|error| error.to_string());
             match entered.and_then(|()| ways::tell(&target, &ways)) {
                 Ok(changed) => tracing::debug!(changed, "Kubernetes knows how far the others are"),
@@ -167,19 +166,5 @@ impl Supervisor {
                 }
             }
         });
-    }
-}
-
-/// Does `work` on a thread of its own, which may stay in the node's network.
-pub(crate) fn begin(name: &str, work: impl FnOnce() + Send + 'static) {
-    let started: io::Result<_> = thread::Builder::new().name(name.into()).spawn(work);
-    if let Err(error) = started {
-        tracing::warn!(
-            code = "E-RUN-THREAD",
-            fix = "raise the limit of tasks (TasksMax= of the unit)",
-            %error,
-            name,
-            "a part of the node's work could not be started; it is tried again when the node is next ready"
-        );
     }
 }

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use super::Supervisor;
 use crate::finding::Finding;
 use crate::lifecycle::{Lifecycle, State};
+use crate::paths::outside;
 use crate::{Arguments, LOG, LOOK, config_files, log_error};
 
 /// A master that starts beside its agents is reached by then.
@@ -118,7 +119,7 @@ impl Supervisor {
 
     /// That the master knows this node by another password: k3s waits for ever then.
     fn refused(&self, state: State, since: Duration) -> Option<Finding> {
-        let log = config_files::outside(&self.settings.directory, LOG);
+        let log = outside(&self.settings.directory, LOG);
         let refused = state == State::Joining
             && since >= EARLY
             && log_error::says_password_refused(&log, self.log_begin);

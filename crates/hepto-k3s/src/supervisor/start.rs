@@ -7,10 +7,11 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::acquire::{History, Known, PROGRAM};
+use crate::api_target::Target;
 use crate::drain::{self, By};
 use crate::lifecycle::{Event, Lifecycle};
 use crate::machine_arguments::Machine;
-use crate::ready::Target;
+use crate::paths::{ETC, outside};
 use crate::upgrade::{Plan, Stage, Trial, progress_file};
 use crate::version::Kubernetes;
 use crate::{
@@ -79,8 +80,7 @@ impl Supervisor {
         };
         fitted.map_err(|error| error.to_string())?;
         let program = self.program(known);
-        self.log_begin =
-            log_error::Place::end(&config_files::outside(&self.settings.directory, LOG));
+        self.log_begin = log_error::Place::end(&outside(&self.settings.directory, LOG));
         let spawned = self.sandbox.spawn(&program).await;
         spawned.map_err(|error| error.to_string())
     }
@@ -194,7 +194,7 @@ impl Supervisor {
 
     fn program(&self, known: &Known) -> Program {
         let command = self.role.command();
-        let config = format!("{}/config.yaml", argument::ETC);
+        let config = format!("{}/config.yaml", ETC);
         let path = self.settings.store.path(&known.sha256, PROGRAM);
         let mut env = no_proxy::excepting(sandbox::environment(), &self.settings.unproxied);
         if self.role == Role::Server && self.settings.arguments.has_several_masters() {

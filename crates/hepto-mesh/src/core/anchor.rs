@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::event::Anchor;
 use super::report::{AnchorReport, AnchorState};
+use crate::anchor::Anchor;
 use crate::wire::plain_socket;
 
 /// Addresses of one anchor that are asked.

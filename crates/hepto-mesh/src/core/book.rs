@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use blake2::{Blake2s256, Digest};
 
-use super::refusal::Refusal;
+use super::refusal::{NAMES_MAX, Refusal};
 use super::roster::Roster;
 use super::saved::SavedMember;
 use super::stopwatch::Stopwatch;
@@ -24,8 +24,8 @@ use crate::statement::Statement;
 #[cfg(test)]
 mod tests;
 
-/// Most names, our own included.
-pub const NAMES_MAX: usize = 256;
+/// Our own time without contact after which a node is no peer of the tunnel any more, and is not asked.
+const DORMANT_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// New names that are let in at once.
 const NEW_BURST: u32 = 128;
 /// Then one in this time.
@@ -124,7 +124,7 @@ impl Entry {
 
     /// Whether it is known and no more: not asked, and no peer of the tunnel.
     pub fn is_dormant(&self, now: Instant) -> bool {
-        self.idle(now) >= super::schedule::DORMANT_AFTER
+        self.idle(now) >= DORMANT_AFTER
     }
 
     /// Has it be a peer of the tunnel from now on. Says whether it was none.

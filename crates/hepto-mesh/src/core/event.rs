@@ -6,12 +6,18 @@ use std::time::Duration;
 
 use zeroize::Zeroizing;
 
-use super::membership::{LOST_AFTER, SESSION_LIFETIME};
 use super::notice::Notice;
 use crate::address::Prefixes;
+use crate::anchor::Anchor;
 use crate::key::Derived;
 use crate::name::{ClusterName, NodeName};
 use crate::record::Datastore;
+
+/// WireGuard's REJECT_AFTER_TIME: an older session carries nothing.
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(180);
+/// Questions in vain, asked through the session twice a second, after which the peer counts as lost.
+/// At 5 % loss each way one silence in a hundred million ends so.
+pub(super) const LOST_AFTER: Duration = Duration::from_secs(4);
 
 /// What a core is told once.
 #[derive(Debug, Clone)]
@@ -47,24 +53,6 @@ impl Settings {
     /// The master whose address nobody else takes.
     pub(super) fn first_master(&self) -> Option<&NodeName> {
         self.masters.first()
-    }
-}
-
-/// A place where some member of the cluster can be asked.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub struct Anchor {
-    /// A DNS name or an address without brackets.
-    pub host: String,
-    /// UDP port.
-    pub port: u16,
-}
-
-impl fmt::Display for Anchor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.parse::<IpAddr>() {
-            Ok(ip) => SocketAddr::new(ip, self.port).fmt(f),
-            Err(_) => write!(f, "{}:{}", self.host, self.port),
-        }
     }
 }
 

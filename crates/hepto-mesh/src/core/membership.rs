@@ -8,19 +8,15 @@ use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
 use super::book::{Book, Entry};
-use super::event::{GossipState, Output, Peer, PeerChange, Session};
+use super::event::{GossipState, LOST_AFTER, Output, Peer, PeerChange, SESSION_LIFETIME, Session};
 use super::keyring::Keyring;
-use super::relay::Relayed;
+use super::relayed::Relayed;
 use super::saved::SavedMember;
 use crate::address::Prefixes;
 use crate::name::NodeName;
 
-/// WireGuard's REJECT_AFTER_TIME: an older session carries nothing.
-pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(180);
 /// Questions in vain, asked through the session twice a second, after which its path is doubted: other ways are tried.
 const DOUBTED_AFTER: Duration = Duration::from_secs(1);
-/// The same until the peer counts as lost. At 5 % loss each way one silence in a hundred million ends so.
-pub(super) const LOST_AFTER: Duration = Duration::from_secs(4);
 /// Between two HELLOs of who does not hear our answers. Who does asks again at once.
 const UNHEARD: Range<Duration> = Duration::from_secs(1)..Duration::from_secs(10);
 /// HELLOs of one peer that wait for the tunnel: one a candidate.

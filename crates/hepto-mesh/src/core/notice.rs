@@ -3,8 +3,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use super::event::Anchor;
 use crate::address::Addressing;
+use crate::anchor::Anchor;
 use crate::name::NodeName;
 use crate::record::RecordError;
 

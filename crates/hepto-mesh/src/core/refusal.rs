@@ -1,8 +1,10 @@
 //! Why the book does not take a record.
 
-use super::book::NAMES_MAX;
 use crate::name::NodeName;
 use crate::record::RecordError;
+
+/// Most names, our own included.
+pub const NAMES_MAX: usize = 256;
 
 /// Why a record was not taken in.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -13,6 +13,7 @@ use rand_core::Rng;
 use super::book::Entry;
 use super::membership::PeerState;
 use super::pending_hello::Pending;
+use super::relayed::Asked;
 use super::{BootId, Core, Output};
 use crate::name::NodeName;
 use crate::seal::message::{Head, Kind};
@@ -22,47 +23,12 @@ use crate::seal::relay::{QUESTION_MIN, Relay, Verdict};
 const DIRECT_FIRST: Duration = Duration::from_secs(4);
 /// Members that are asked at a time.
 const ASKED: usize = 3;
-/// When one that refused is asked again, and one that did not answer, at first.
-const REFUSED: Duration = Duration::from_secs(60);
-/// One that does not reach the peer either is asked ever more rarely, up to this: who is off for days is missed by all, and asks
-/// them itself when it is back.
-const APART: Duration = Duration::from_secs(600);
-const UNANSWERED: Duration = Duration::from_secs(4);
 /// Between two attempts to find a direct way to a peer that is reached through another, at first and in the end.
 const DIRECT_INTERVAL: Duration = Duration::from_secs(15);
 const DIRECT_INTERVAL_LATER: Duration = Duration::from_secs(600);
 const ONCE_MORE: Duration = Duration::from_secs(4);
 /// The least time between two, to a peer that is reached through another and looks for a direct way.
 const BETWEEN_GREETINGS: Duration = Duration::from_secs(2);
-
-/// What a member said that was asked to relay.
-#[derive(Debug, Clone, Copy)]
-struct Asked {
-    at: Instant,
-    times: u32,
-    verdict: Option<Verdict>,
-}
-
-impl Asked {
-    fn is_due(&self, now: Instant) -> bool {
-        let pause = match self.verdict {
-            Some(Verdict::Off) => REFUSED,
-            Some(Verdict::Apart) => (UNANSWERED * (1 << self.times.min(8))).min(APART),
-            Some(Verdict::Yes) | None => (UNANSWERED * (1 << self.times.min(4))).min(REFUSED),
-        };
-        now.saturating_duration_since(self.at) >= pause
-    }
-}
-
-/// How a peer is reached through others.
-#[derive(Debug, Default)]
-pub(super) struct Relayed {
-    /// Members that agreed, by their WireGuard keys, and where they are.
-    by: BTreeMap<[u8; 32], SocketAddr>,
-    /// Since when the peer's packets go there.
-    since: Option<Instant>,
-    asked: BTreeMap<[u8; 32], Asked>,
-}
 
 impl PeerState {
     /// Who passes on what we send to the peer.

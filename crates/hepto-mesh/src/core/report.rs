@@ -3,12 +3,13 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::event::{Anchor, GossipState};
+use super::event::GossipState;
 use super::membership::PeerState;
 use super::operator::Applicant;
 use super::rotation::Rotation;
 use super::unreached::Unreached;
 use super::{Core, book};
+use crate::anchor::Anchor;
 use crate::identity::fingerprint;
 use crate::name::NodeName;
 use crate::order::Facts;

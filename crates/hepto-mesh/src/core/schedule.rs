@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use rand_core::Rng;
 
 use super::book::Entry;
-use super::event::{Anchor, Session};
+use super::event::Session;
 use super::membership::PeerState;
 use super::token_bucket::Bucket;
 use super::{Core, Notice, Output};
+use crate::anchor::Anchor;
 use crate::record::ENDPOINTS_MAX;
 
 /// Between two HELLOs to a peer without a session, at first and later. It grows by a second for each 50 of silence: a home that is
@@ -43,8 +44,6 @@ pub(super) const SILENCE: Duration = Duration::from_secs(10);
 /// The book is written this long after a change, and the time without contact this often.
 const SAVE_DELAY: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_secs(3600);
-/// Our own time without contact after which a node is no peer of the tunnel any more, and is not asked.
-pub(super) const DORMANT_AFTER: Duration = Duration::from_secs(30 * 24 * 3600);
 /// A node that has had a session for so long keeps its addresses.
 const SETTLE_AFTER: Duration = Duration::from_secs(60);
 /// Conversations that ended at their limit and are begun again at once.

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::refusal::Refusal;
+use super::refusal::{NAMES_MAX, Refusal};
 use crate::name::NodeName;
 use crate::record::Content as Record;
 use crate::statement::{CLOSED, NOBODY, Statement, StatementKind};
-
-use super::book::NAMES_MAX;
 
 /// Most statements: an acceptance, a revocation, an invitation and sealed keys a name; lock and rotation.
 pub const STATEMENTS_MAX: usize = 4 * NAMES_MAX + 2;

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressFlags};
@@ -10,18 +10,10 @@ use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, RouteMessageBuilder};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
 
-use super::{Error, Space};
+use super::Error;
 
 /// A netlink handle on the namespace of the thread that opened it.
 pub(super) struct LabNetlink(Handle);
-
-/// Talks to the kernel inside `space`.
-pub(super) fn within<T: Send>(
-    space: &Space,
-    talk: impl AsyncFnOnce(LabNetlink) -> Result<T, Error> + Send,
-) -> Result<T, Error> {
-    space.run(|| here(talk))?
-}
 
 /// Talks to the kernel in the namespace of the calling thread, which must have no runtime.
 pub(super) fn here<T>(talk: impl AsyncFnOnce(LabNetlink) -> Result<T, Error>) -> Result<T, Error> {
@@ -43,10 +35,10 @@ impl LabNetlink {
     }
 
     /// A veth pair, its second end in another network.
-    pub async fn veth(&self, name: &str, peer: &str, peer_space: &Space) -> Result<(), Error> {
+    pub async fn veth(&self, name: &str, peer: &str, network: &OwnedFd) -> Result<(), Error> {
         let far = LinkMessageBuilder::<LinkUnspec>::new()
             .name(peer)
-            .setns_by_fd(peer_space.network().as_raw_fd())
+            .setns_by_fd(network.as_raw_fd())
             .build();
         let link = LinkMessageBuilder::<LinkUnspec>::new_with_info_kind(InfoKind::Veth)
             .name(name)

@@ -12,6 +12,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
 use super::Error;
+use super::netlink::{self, LabNetlink};
 use crate::namespace::is_namespace;
 
 /// A network namespace together with a mount namespace. Both end with their last process or
@@ -44,7 +45,7 @@ impl Space {
                 network: open("/proc/thread-self/ns/net")?,
                 mounts: open("/proc/thread-self/ns/mnt")?,
             };
-            super::netlink::here(async |wire| wire.switch("lo", true).await)?;
+            netlink::here(async |wire| wire.switch("lo", true).await)?;
             Ok(space)
         })
     }
@@ -141,4 +142,12 @@ fn open(path: impl AsRef<Path>) -> Result<OwnedFd, Error> {
     let file = fs::File::open(path);
     file.map(OwnedFd::from)
         .map_err(|error| Error::new(format!("cannot open {}", path.display()), error))
+}
+
+/// Talks to the kernel inside `space`.
+pub(super) fn within<T: Send>(
+    space: &Space,
+    talk: impl AsyncFnOnce(LabNetlink) -> Result<T, Error> + Send,
+) -> Result<T, Error> {
+    space.run(|| netlink::here(talk))?
 }

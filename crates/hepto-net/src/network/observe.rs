@@ -8,14 +8,14 @@ use ipnet::IpNet;
 use super::Network;
 use crate::error::Error;
 use crate::firewall::{Loaded, Ruleset};
-use crate::netlink::{self, is_link_local};
-use crate::parent::{self, Standing};
+use crate::netlink;
+use crate::parent;
 use crate::plan::{Step, plan};
 use crate::settings::{HOST_LINK, Settings, UPLINK, UplinkKind};
 use crate::stable_address;
 use crate::state::{
     Address, Desired, DesiredHostLink, DesiredOverlay, DesiredUplink, HostLink, Kind, Link,
-    Observed, ObservedHostLink, ObservedLink, Parent, Route,
+    Observed, ObservedHostLink, ObservedLink, Parent, Route, Standing, is_link_local,
 };
 use crate::sysctl;
 

@@ -7,9 +7,10 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 use super::step::{Action, PairRoute, Step, Subject};
 use super::{METRIC, Steps, addresses, connected, kept, outdated, sysctls};
-use crate::netlink::is_link_local;
 use crate::stable_address::{PAIR_V6, digest, pair_v4};
-use crate::state::{Address, Desired, DesiredHostLink, DesiredUplink, Observed, ObservedLink};
+use crate::state::{
+    Address, Desired, DesiredHostLink, DesiredUplink, Observed, ObservedLink, is_link_local,
+};
 use crate::state::{Origin, Route};
 
 /// The name of the host's end of a node's pair: its program, the first letters of the node, and what tells it from

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use hepto_k3s as k3s;
+use hepto_k3s::api_target;
 use hepto_k3s::drain::{self, By, Drained};
-use hepto_k3s::ready;
 use hepto_sandbox as sandbox;
 
 use super::Target;
@@ -74,7 +74,7 @@ pub fn uncordon(args: UncordonArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Finds the node and enters its network, from where its API server is reached; its name, and whom to ask.
-fn enter(target: &Target) -> anyhow::Result<(String, ready::Target)> {
+fn enter(target: &Target) -> anyhow::Result<(String, api_target::Target)> {
     let run = target::resolve(target)?;
     let absent = |why: &str| {
         let fault = Fault::new("E-DRAIN-ABSENT", format!("{} {why}", run.name()));
@@ -99,7 +99,7 @@ fn enter(target: &Target) -> anyhow::Result<(String, ready::Target)> {
         .iter()
         .find(|address| address.is_ipv4());
     let bound = overlay.filter(|_| status.network.firewall == "off");
-    let node = ready::Target::new(
+    let node = api_target::Target::new(
         role,
         record.node,
         &record.directory,

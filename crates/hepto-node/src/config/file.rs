@@ -346,6 +346,14 @@ impl<'de> Deserialize<'de> for RelayValue {
     }
 }
 
+impl NetworkSection {
+    /// Whether routers' advertisements are followed.
+    pub fn is_auto(&self) -> bool {
+        let mut texts = self.addresses.iter().flatten();
+        texts.any(|text| text.get_ref() == AUTO)
+    }
+}
+
 /// The word of `network.addresses` for what routers announce.
 pub const AUTO: &str = "auto";
 

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hepto_k3s::{binary, version};
+use hepto_k3s::acquire::binary;
+use hepto_k3s::version;
 
 use crate::fault::Fault;
 

@@ -10,11 +10,9 @@ use hepto_mesh::name::ClusterName;
 use hepto_sandbox as sandbox;
 use zeroize::Zeroizing;
 
-use super::secret_patterns;
+use super::secret_patterns::{self, HIDDEN, names_a_secret};
 use crate::text_file;
 
-/// What stands in a secret's place.
-pub(super) const HIDDEN: &str = "[hidden]";
 /// What is shorter is no secret of ours, and would black out ordinary words.
 const SHORTEST: usize = 16;
 /// The same for what stands behind the word "password".
@@ -174,15 +172,6 @@ impl Secrets {
         self.0.push(Zeroizing::new(hex.to_uppercase()));
         self.0.push(Zeroizing::new(hex));
     }
-}
-
-/// The name of a file or of a setting that holds a secret.
-pub(super) fn names_a_secret(name: &str) -> bool {
-    let name = name.to_lowercase();
-    let words = [
-        "key", "token", "password", "passwd", "psk", "secret", "auth",
-    ];
-    words.iter().any(|word| name.contains(word))
 }
 
 /// What a file holds, if it is there and no longer than one with secrets.

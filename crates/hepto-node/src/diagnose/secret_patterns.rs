@@ -1,7 +1,8 @@
 //! Secrets that are told by their form alone, whoever wrote them down: private keys, the tokens of k3s and of service accounts,
 //! passwords within addresses and on command lines.
 
-use super::redact::{HIDDEN, names_a_secret};
+/// What stands in a secret's place.
+pub(super) const HIDDEN: &str = "[hidden]";
 
 /// The text without them.
 pub fn hide(text: &str) -> String {
@@ -95,6 +96,15 @@ fn each_word(text: &str, change: impl Fn(&str) -> Option<String>) -> String {
     text.split_inclusive(char::is_whitespace)
         .map(|word| change(word).unwrap_or_else(|| word.to_owned()))
         .collect()
+}
+
+/// The name of a file or of a setting that holds a secret.
+pub(super) fn names_a_secret(name: &str) -> bool {
+    let name = name.to_lowercase();
+    let words = [
+        "key", "token", "password", "passwd", "psk", "secret", "auth",
+    ];
+    words.iter().any(|word| name.contains(word))
 }
 
 #[cfg(test)]

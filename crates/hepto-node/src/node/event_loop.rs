@@ -1,6 +1,7 @@
 //! The loop of a running node: hears of everything, asks [`Core`] what follows, and has the parts do it.
 
 mod kubernetes;
+mod pauses;
 mod problems;
 mod requests;
 mod standing;
@@ -22,6 +23,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Interval, MissedTickBehavior, interval, timeout};
 
+use self::pauses::Pauses;
 use super::anchor_addresses::{Resolved, Resolver};
 use super::core::{Action, Core};
 use super::departed::Departed;
@@ -29,7 +31,6 @@ use super::history::History;
 use super::host::Host;
 use super::key_file::KeyFile;
 use super::limits::{DiskRoom, Processors, Shortage};
-use super::pause::Pauses;
 use super::port_mapping::PortMapping;
 use super::reload::Reload;
 use super::roll_call::RollCall;

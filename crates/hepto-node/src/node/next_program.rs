@@ -8,6 +8,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -18,7 +19,6 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::new_masters;
-use super::reload_guard::Guard;
 use super::service::watched;
 use crate::config::Config;
 use crate::fault::{Exit, Fault};
@@ -100,9 +100,13 @@ impl Successor {
     ///
     /// # Errors
     /// Why; this process is then as it was.
-    pub(super) fn replace(&self, state: &State, guard: Option<&Guard>) -> io::Result<Infallible> {
+    pub(super) fn replace(
+        &self,
+        state: &State,
+        guard: Option<&UnixStream>,
+    ) -> io::Result<Infallible> {
         let mut arguments = self.arguments(state.descriptor());
-        if let Some(Guard { socket, .. }) = guard {
+        if let Some(socket) = guard {
             fcntl_setfd(socket, FdFlags::empty())?;
             let number = socket.as_raw_fd().to_string();
             arguments.extend(["--guard", &number].map(OsString::from));

@@ -96,7 +96,8 @@ impl Reload {
                     tracing::debug!(%error, "the next program is not told what this one lives with");
                 }
                 let guard = self.post_guard(state, &version);
-                let refused = match self.successor.replace(state, guard.as_ref()) {
+                let socket = guard.as_ref().map(|guard| &guard.socket);
+                let refused = match self.successor.replace(state, socket) {
                     Ok(never) => match never {},
                     Err(error) => error,
                 };

@@ -22,19 +22,10 @@ pub use process::keep;
 pub use socket::inherit;
 
 use super::next_program::{SELF, Successor};
+use super::service::word;
 
 /// How long the guard may take to be there.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-/// What the program on trial tells its guard, a byte each.
-pub(super) mod word {
-    /// It has taken the node over.
-    pub const READY: u8 = b'r';
-    /// It goes on without a guard.
-    pub const PROVEN: u8 = b'p';
-    /// It stops in order: its end is no failure.
-    pub const STOPPING: u8 = b's';
-}
 
 /// What a guard is told at its start.
 #[derive(Debug, Clone)]

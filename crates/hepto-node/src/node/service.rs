@@ -8,7 +8,6 @@ use nix::sys::signal::{SigSet, Signal as Number};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::reload_guard::word;
 use crate::fault::Fault;
 
 /// What may tell the node to end, or to reload.
@@ -53,6 +52,16 @@ pub(super) fn unavailable(error: std::io::Error) -> Fault {
 pub(super) struct Process {
     pub signals: Signals,
     pub manager: Manager,
+}
+
+/// What the program on trial tells its guard, a byte each.
+pub(super) mod word {
+    /// It has taken the node over.
+    pub const READY: u8 = b'r';
+    /// It goes on without a guard.
+    pub const PROVEN: u8 = b'p';
+    /// It stops in order: its end is no failure.
+    pub const STOPPING: u8 = b's';
 }
 
 /// Who runs this process: the service manager, where there is one; and while this program is on trial after a reload,

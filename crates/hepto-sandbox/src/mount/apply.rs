@@ -14,7 +14,7 @@ use rustix::mount::{
 };
 
 use super::super::cleanup_record::CleanupRecord;
-use super::super::{BINDS, Error, disk, etc_files, launch, mountpoint, wg_folder};
+use super::super::{BINDS, Error, disk, etc_files, mountpoint, network, wg_folder};
 use super::{EMPTY, Step, end_of_links};
 
 /// Applies a plan to the mount namespace of the calling process, which must be its own.
@@ -115,9 +115,9 @@ fn mount_fresh(kind: &str, target: &Path, data: &str) -> io::Result<()> {
 pub fn enter_network(pin: &Path, run_directory: &Path) -> Result<(), Error> {
     let propagation =
         |error: rustix::io::Errno| mount_error("the propagation", Path::new("/"), error.into());
-    launch::enter_network(pin)?;
+    network::enter(pin)?;
     unshare(CloneFlags::CLONE_NEWNS)
-        .map_err(|error| launch::namespace("make a mount namespace", error))?;
+        .map_err(|error| Error::namespace("make a mount namespace", error))?;
     mount_change(
         "/",
         MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,

@@ -15,7 +15,7 @@ use rustix::mount::{MoveMountFlags, OpenTreeFlags, mount_bind, move_mount, open_
 
 use super::super::cleanup_record::CleanupRecord;
 use super::super::connection::InitConnection;
-use super::super::{Error, Settings, etc_files, launch};
+use super::super::{Error, Settings, etc_files};
 use super::apply::{make_file, mask};
 use super::{end_of_links, private};
 
@@ -128,7 +128,7 @@ fn cover(run_directory: &Path) -> Result<(), Error> {
     };
     let own = own_files(&settings).map(OwnFile::open);
     let own = own.collect::<Result<Vec<_>, Error>>()?;
-    let failed = |error: io::Error| launch::namespace("enter the node's mounts", error);
+    let failed = |error: io::Error| Error::namespace("enter the node's mounts", error);
     let inside = connection.namespace("mnt").map_err(failed)?;
     // A thread's alone, as soon as it shares its root folder with no other (setns(2)).
     let work = move || -> io::Result<()> {

@@ -150,3 +150,10 @@ fn a_link_is_followed_to_an_end_that_does_not_exist() {
         root.join("run/resolve/stub.conf")
     );
 }
+
+#[test]
+fn a_key_in_a_folder_of_the_system_hides_the_file_alone() {
+    assert_eq!(mask(Path::new("/etc/hepto/a.key")), Path::new("/etc/hepto"));
+    assert_eq!(mask(Path::new("/etc/a.key")), Path::new("/etc/a.key"));
+    assert_eq!(mask(Path::new("/root/a.key")), Path::new("/root/a.key"));
+}

@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::ptr;
 
-use super::{Control, ControlData, DATAGRAM, Frames, read_control};
+use super::{DATAGRAM, Frames};
+use crate::control_message::{Control, ControlData, read_control};
 use crate::pages::give_back;
 use crate::socket::Socket;
 use crate::socket_address::{Endpoint, Name};

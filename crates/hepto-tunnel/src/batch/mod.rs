@@ -4,11 +4,10 @@
 mod inbox;
 mod outbox;
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ptr;
 
-use crate::ecn;
-use crate::socket_address::{Endpoint, Family, Name, in_addr};
+use crate::control_message::{Control, empty_header};
+use crate::socket_address::Name;
 
 pub(crate) use inbox::{Inbox, SLOTS, Slice};
 pub(crate) use outbox::{Flushed, Outbox, Refusal};
@@ -18,87 +17,6 @@ pub(crate) const MESSAGES: usize = 64;
 
 /// Largest UDP datagram, and the room for each that arrives.
 pub(crate) const DATAGRAM: usize = 65_536;
-
-/// `UDP_SEGMENT` and `UDP_GRO` of linux/udp.h, which not every libc names.
-pub(crate) const UDP_SEGMENT: libc::c_int = 103;
-pub(crate) const UDP_GRO: libc::c_int = 104;
-
-/// Control messages of one datagram: our address, its mark of congestion, and the size of its segments.
-#[derive(Clone, Copy)]
-#[repr(C, align(8))]
-pub(crate) struct Control([u8; 128]);
-
-impl Control {
-    pub(crate) const EMPTY: Control = Control([0; 128]);
-
-    /// Writes the local address, the mark and the segment size, where there are any. Returns the bytes used.
-    pub(crate) fn fill(
-        &mut self,
-        family: Family,
-        Endpoint { remote, local }: &Endpoint,
-        mark: u8,
-        segment: u16,
-    ) -> usize {
-        let mut used = 0;
-        match (family, *local) {
-            // A dual socket takes this for an IPv4 destination, too. It fits the kernel's stack; IPv6's is allocated each time.
-            (_, Some(IpAddr::V4(ip))) => {
-                let info = libc::in_pktinfo {
-                    ipi_ifindex: 0,
-                    ipi_spec_dst: in_addr(ip),
-                    ipi_addr: in_addr(Ipv4Addr::UNSPECIFIED),
-                };
-                used += self.put(used, libc::IPPROTO_IP, libc::IP_PKTINFO, info);
-            }
-            (Family::Dual, Some(IpAddr::V6(ip))) => {
-                let ipi6_addr = libc::in6_addr {
-                    s6_addr: ip.octets(),
-                };
-                let info = libc::in6_pktinfo {
-                    ipi6_addr,
-                    ipi6_ifindex: 0,
-                };
-                used += self.put(used, libc::IPPROTO_IPV6, libc::IPV6_PKTINFO, info);
-            }
-            (Family::V4, Some(IpAddr::V6(_))) | (_, None) => {}
-        }
-        if mark != ecn::NOT_ECT {
-            let class = libc::c_int::from(mark);
-            used += match remote {
-                SocketAddr::V4(_) => self.put(used, libc::IPPROTO_IP, libc::IP_TOS, class),
-                SocketAddr::V6(_) => self.put(used, libc::IPPROTO_IPV6, libc::IPV6_TCLASS, class),
-            };
-        }
-        if segment != 0 {
-            used += self.put(used, libc::SOL_UDP, UDP_SEGMENT, segment);
-        }
-        used
-    }
-
-    fn put<T>(&mut self, at: usize, level: libc::c_int, kind: libc::c_int, value: T) -> usize {
-        let size = size_of::<T>() as libc::c_uint;
-        // SAFETY: CMSG_SPACE and CMSG_LEN only compute.
-        let (space, length) = unsafe { (libc::CMSG_SPACE(size) as usize, libc::CMSG_LEN(size)) };
-        assert!(at + space <= self.0.len(), "three control messages fit");
-        // SAFETY: `at` is a sum of CMSG_SPACEs, so the header is aligned, and `space` bytes from there are in bounds.
-        unsafe {
-            let message = self.0.as_mut_ptr().add(at).cast::<libc::cmsghdr>();
-            // Some libcs have private padding in it, which the kernel reads.
-            ptr::write_bytes(message, 0, 1);
-            (*message).cmsg_level = level;
-            (*message).cmsg_type = kind;
-            (*message).cmsg_len = length as _;
-            ptr::write_unaligned(libc::CMSG_DATA(message).cast::<T>(), value);
-        }
-        space
-    }
-}
-
-/// An empty message header. Some libcs have private padding in it, so it cannot be written as a literal.
-pub(crate) fn empty_header() -> libc::msghdr {
-    // SAFETY: `msghdr` is plain old data, for which zeroes are a value.
-    unsafe { std::mem::zeroed() }
-}
 
 /// The arrays that one call takes.
 struct Frames {
@@ -151,54 +69,6 @@ impl Frames {
         }
         self.headers.as_mut_ptr()
     }
-}
-
-/// What the kernel says of a datagram.
-#[derive(Default)]
-struct ControlData {
-    /// Our address that it was sent to.
-    to: Option<IpAddr>,
-    /// Its mark of congestion. Datagrams of different ones are not joined.
-    mark: u8,
-    /// The size of joined datagrams.
-    segment: Option<usize>,
-}
-
-fn read_control(header: &libc::msghdr) -> ControlData {
-    let mut told = ControlData::default();
-    // SAFETY: the kernel filled the control buffer and set its length; the CMSG functions stay inside it, and each
-    // payload has the type that its level and kind say.
-    unsafe {
-        let mut message = libc::CMSG_FIRSTHDR(header);
-        while !message.is_null() {
-            let data = libc::CMSG_DATA(message);
-            match ((*message).cmsg_level, (*message).cmsg_type) {
-                (libc::IPPROTO_IPV6, libc::IPV6_PKTINFO) => {
-                    let info: libc::in6_pktinfo = ptr::read_unaligned(data.cast());
-                    let ip = Ipv6Addr::from(info.ipi6_addr.s6_addr);
-                    told.to = Some(ip.to_ipv4_mapped().map_or(IpAddr::V6(ip), IpAddr::V4));
-                }
-                (libc::IPPROTO_IP, libc::IP_PKTINFO) => {
-                    let info: libc::in_pktinfo = ptr::read_unaligned(data.cast());
-                    told.to = Some(IpAddr::V4(Ipv4Addr::from(
-                        info.ipi_addr.s_addr.to_ne_bytes(),
-                    )));
-                }
-                (libc::IPPROTO_IP, libc::IP_TOS) => told.mark = ecn::mark(*data),
-                (libc::IPPROTO_IPV6, libc::IPV6_TCLASS) => {
-                    let class: libc::c_int = ptr::read_unaligned(data.cast());
-                    told.mark = ecn::mark(class as u8);
-                }
-                (libc::SOL_UDP, UDP_GRO) => {
-                    let size: libc::c_int = ptr::read_unaligned(data.cast());
-                    told.segment = usize::try_from(size).ok().filter(|&size| size > 0);
-                }
-                _ => {}
-            }
-            message = libc::CMSG_NXTHDR(header, message);
-        }
-    }
-    told
 }
 
 #[cfg(test)]

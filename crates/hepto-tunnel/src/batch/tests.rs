@@ -1,11 +1,12 @@
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use rustix::event::{PollFd, PollFlags, poll};
 
 use super::*;
+use crate::ecn;
 use crate::offload::capability::Offload;
 use crate::socket::Socket;
-use crate::socket_address::Endpoint;
+use crate::socket_address::{Endpoint, Family};
 
 fn pair(family: Family) -> (Socket, Socket) {
     let open = || Socket::open_as(family, 0).expect("a free port");

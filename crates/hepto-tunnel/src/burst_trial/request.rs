@@ -3,10 +3,10 @@
 use crate::echo::{self, Way};
 
 /// Requests of one send, numbered from 0.
-pub(super) const BURST: u8 = 4;
+pub(crate) const BURST: u8 = 4;
 
 /// The number of the lone one, which follows.
-pub(super) const LONE: u8 = BURST;
+pub(crate) const LONE: u8 = BURST;
 
 /// What each of the burst is padded to.
 const PADDED: usize = LONGEST - STEP;
@@ -16,10 +16,10 @@ const STEP: usize = 16;
 
 /// The lone request, the longest: its answer does not end a burst either. As long as every tunnel carries, since IPv6 asks for so
 /// much, and so nearly as long as bulk.
-pub(super) const LONGEST: usize = 1280;
+pub(crate) const LONGEST: usize = 1280;
 
 /// Writes a request with its padding. Returns its length without, and with.
-pub(super) fn write(way: Way, round: u8, number: u8, out: &mut [u8; LONGEST]) -> (usize, usize) {
+pub(crate) fn write(way: Way, round: u8, number: u8, out: &mut [u8; LONGEST]) -> (usize, usize) {
     let length = LONGEST - usize::from(LONE - number) * STEP;
     let (packet, padding) = out.split_at_mut(length);
     way.request([round, number], packet);
@@ -28,7 +28,7 @@ pub(super) fn write(way: Way, round: u8, number: u8, out: &mut [u8; LONGEST]) ->
 }
 
 /// Round and number of the request of ours that a packet answers.
-pub(super) fn answered(packet: &[u8]) -> Option<(u8, u8)> {
+pub(crate) fn answered(packet: &[u8]) -> Option<(u8, u8)> {
     echo::answered(packet).map(|[round, number]| (round, number))
 }
 
@@ -41,7 +41,7 @@ fn way() -> Way {
 
 /// The answer to a request, for tests: the request with another type.
 #[cfg(test)]
-pub(super) fn answer(round: u8, number: u8) -> Vec<u8> {
+pub(crate) fn answer(round: u8, number: u8) -> Vec<u8> {
     let mut packet = [0; LONGEST];
     let (length, _) = write(way(), round, number, &mut packet);
     packet[20] = 0;

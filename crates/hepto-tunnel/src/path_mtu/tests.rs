@@ -1,4 +1,5 @@
 use super::*;
+use crate::echo::Way;
 
 const FULL: u16 = 1400;
 const TICK: Duration = Duration::from_millis(250);

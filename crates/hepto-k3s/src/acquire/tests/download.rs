@@ -422,8 +422,7 @@ fn the_images_of_the_release_come_under_the_same_rules() {
         acquired.images.as_ref().map(|images| images.digest),
         Some(digest(b"images"))
     );
-    let folder =
-        crate::config_files::outside(&order.node_directory, "/var/lib/rancher/k3s/agent/images");
+    let folder = crate::paths::outside(&order.node_directory, "/var/lib/rancher/k3s/agent/images");
     assert_eq!(
         fs::read(folder.join("hepto-airgap-images.tar.zst")).unwrap(),
         b"images"

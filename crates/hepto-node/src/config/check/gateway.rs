@@ -4,8 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use super::network::{is_auto, is_link_local};
-use super::{Checking, Diagnostic};
+use super::{Checking, Diagnostic, is_link_local};
 use crate::config::Gateway;
 use crate::config::file::{AUTO, GatewayValue, NetworkSection, Spanned};
 
@@ -37,7 +36,7 @@ pub(super) fn gateways(
             None => good.push((gateway, text)),
         }
     }
-    let alone = is_auto(file) && addresses.iter().all(|net| net.addr().is_ipv6());
+    let alone = file.is_auto() && addresses.iter().all(|net| net.addr().is_ipv6());
     if file.gateways.as_ref().is_none_or(Vec::is_empty)
         && !alone
         && !checking.was_wrong("network", "gateways")
@@ -80,7 +79,7 @@ fn gateway(
     let found = if via.is_unspecified() || via.is_loopback() || via.is_multicast() {
         Diagnostic::error("E-NET-GW-FORM", format!("{via} cannot be a gateway"))
             .fix("write your router's address")
-    } else if is_auto(file) && via.is_ipv6() {
+    } else if file.is_auto() && via.is_ipv6() {
         Diagnostic::error(
             "E-NET-GW-AUTO",
             format!(

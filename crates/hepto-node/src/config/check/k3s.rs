@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hepto_k3s::Finding;
 use hepto_k3s::acquire::{Archive, EMBEDDED, Source};
-use hepto_k3s::argument::{self, Role};
+use hepto_k3s::{Role, argument};
 
 use super::{Checking, Diagnostic, k3s_source};
 use crate::config::file::{K3sSection, Text};

@@ -324,5 +324,9 @@ fn addresses_of(texts: Option<&Vec<Text>>) -> Vec<(IpAddr, Range<usize>)> {
     texts.into_iter().flatten().filter_map(parsed).collect()
 }
 
+fn is_link_local(address: IpAddr) -> bool {
+    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
+}
+
 #[cfg(test)]
 mod tests;

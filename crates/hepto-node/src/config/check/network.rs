@@ -64,7 +64,7 @@ pub(super) fn network(file: &NetworkSection, checking: &mut Checking<'_>) -> Opt
         interface: interface?,
         mode: mode?,
         addresses,
-        auto: is_auto(file),
+        auto: file.is_auto(),
         gateways,
         dns,
         mtu: mtu?,
@@ -187,12 +187,6 @@ fn firewall(text: &Text, checking: &mut Checking<'_>) -> Option<FirewallMode> {
         checking.report(found.fix("install nft (package nftables) and remove this line"));
     }
     Some(mode)
-}
-
-/// Whether routers' advertisements are followed.
-pub(super) fn is_auto(file: &NetworkSection) -> bool {
-    let mut texts = file.addresses.iter().flatten();
-    texts.any(|text| text.get_ref() == AUTO)
 }
 
 fn addresses(file: &NetworkSection, checking: &mut Checking<'_>) -> Vec<IpNet> {
@@ -398,10 +392,6 @@ pub(super) fn outside_overlay(
         |text: &Spanned<GatewayValue>| Some((text.get_ref().via.parse().ok()?, text.span()));
     let gateways: Vec<_> = file.gateways.iter().flatten().filter_map(gateway).collect();
     refuse_inner(checking, prefixes, &gateways, "a gateway");
-}
-
-pub(super) fn is_link_local(address: IpAddr) -> bool {
-    matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local())
 }
 
 /// Whether others could ever reach this address from elsewhere.

@@ -5,8 +5,7 @@ use std::net::IpAddr;
 use hepto_net::Interface;
 use ipnet::IpNet;
 
-use super::network::{is_auto, is_link_local};
-use super::{Checking, Diagnostic};
+use super::{Checking, Diagnostic, is_link_local};
 use crate::config::file::{NetworkSection, Text};
 
 /// glibc, musl and kubelet look at no more resolvers.
@@ -34,7 +33,7 @@ pub(super) fn resolvers(
 
 /// Whether the node has addresses, and none of this one's family.
 fn lacks_family(address: IpAddr, file: &NetworkSection, addresses: &[IpNet]) -> bool {
-    let given = is_auto(file).then_some(true);
+    let given = file.is_auto().then_some(true);
     let written = addresses.iter().map(|net| net.addr().is_ipv6());
     let mut families = given.into_iter().chain(written).peekable();
     families.peek().is_some() && families.all(|ipv6| ipv6 != address.is_ipv6())

@@ -3,7 +3,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::protocol::{Message, OVERHEAD, Opened};
+use super::{Message, OVERHEAD, Opened};
 
 /// Type, receiver index and counter stand before the packet.
 const HEADER: usize = 16;

@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use super::acquire::Error;
+use super::Error;
 
 /// Refuses what cannot be a k3s, with the reason.
 ///
