@@ -1,4 +1,4 @@
-//! The host's interface gets other names while its node runs.
+//! What happens at the host's interface while its node runs: it gets other names, a neighbour takes the node's address.
 
 use std::fs;
 use std::process::Command;
@@ -45,6 +45,37 @@ fn name_in_config(node: &Node, from: &str, to: &str) {
         .into();
     assert!(text.contains(&from), "{text}");
     fs::write(&node.config, text.replace(&from, &to)).expect("its config");
+}
+
+#[test]
+fn a_device_that_takes_the_nodes_address_is_named() {
+    isolated(|| {
+        let (lab, node) = running();
+        let address = node
+            .recipe
+            .uplink
+            .iter()
+            .find(|it| it.is_ipv4())
+            .expect("IPv4");
+        let printer = lab.home(2);
+        ip(&printer, "link set lan0 address 02:00:00:00:00:07");
+        ip(&printer, &format!("address add {address}/24 dev lan0"));
+        until(SOON, "status names the device", || {
+            let mut ping = Command::new("ping");
+            ping.args(format!("-q -c 1 -W 1 -I {address} 192.168.77.99").split(' '));
+            let mut ping = printer.space().spawn(&mut ping).expect("ping");
+            ping.wait().expect("ours");
+            problem(&node, "E-NET-ADDR-DUP").is_some()
+        });
+        let what = format!(
+            "the device 02:00:00:00:00:07 on lan0's network uses this node's address {address}"
+        );
+        assert_eq!(
+            problem(&node, "E-NET-ADDR-DUP").expect("it stands")["what"],
+            what
+        );
+        assert_eq!(node.log().matches(&what).count(), 1, "{}", node.log());
+    });
 }
 
 #[test]

@@ -1,5 +1,8 @@
 //! Whether another machine has an IPv4 address. The kernel looks for duplicates of IPv6 alone.
 
+mod conflict;
+mod frame;
+
 use std::fs;
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
@@ -7,6 +10,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::sys::socket::{setsockopt, sockopt};
+
+pub use conflict::{Conflict, Conflicts};
+pub use frame::Mac;
 
 /// An answer takes milliseconds, over Wi-Fi that slept a few hundred.
 const ANSWER: Duration = Duration::from_millis(1_000);

@@ -4,7 +4,7 @@
 //! What is there and what should be are two pictures ([`state`]); [`plan`] turns them into steps, purely; `apply` is
 //! the only place that changes anything. Running it twice changes nothing the second time. The kernel announces what
 //! changes by itself ([`Event`]); nothing is polled but a firewall
-//! that iptables holds.
+//! that iptables holds, and [`arp::Conflicts`].
 //!
 //! It never knows of the mesh or the tunnel: it is handed addresses and prefixes, and hands out descriptors and events.
 //! It never moves the calling thread into another namespace, but for [`Entry::enter`].

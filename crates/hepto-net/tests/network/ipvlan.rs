@@ -74,6 +74,18 @@ fn an_ipvlan_flipped_by_another_tool_is_put_back() {
 }
 
 #[test]
+fn a_conflict_is_told_while_it_lasts() {
+    isolated("ipvlan::a_conflict_is_told_while_it_lasts", async || {
+        wire();
+        let Some(network) = made(ipvlan()).await else {
+            return;
+        };
+        crate::conflict::is_told_while_it_lasts(&network, &ipvlan());
+        close(network).await;
+    });
+}
+
+#[test]
 fn an_address_of_another_ipvlan_is_refused() {
     isolated(
         "ipvlan::an_address_of_another_ipvlan_is_refused",

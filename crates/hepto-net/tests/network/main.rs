@@ -6,6 +6,7 @@ mod adoption;
 mod advertisement;
 mod bandwidth;
 mod bridge;
+mod conflict;
 mod firewall;
 mod host_link;
 mod ipvlan;

@@ -15,6 +15,7 @@ use hepto_mesh::core::Notice;
 use hepto_mesh::name::NodeName;
 use hepto_mesh::record::Datastore;
 use hepto_mesh_io::driver::{Command, Event as MeshEvent, Mesh, Report};
+use hepto_net::arp::Conflicts;
 use hepto_net::{Event as NetworkEvent, Network, UplinkState};
 use hepto_sandbox::{self as sandbox, async_fd};
 use hepto_tunnel::Tunnel;
@@ -114,6 +115,7 @@ pub(super) struct EventLoop<'a> {
     metrics: Metrics,
     resolver: Resolver,
     way_outs: WayOuts,
+    conflicts: Conflicts,
     key_file: KeyFile,
     roll_call: RollCall,
     /// Whom the operator has taken from the cluster.
@@ -168,6 +170,7 @@ impl<'a> EventLoop<'a> {
             metrics: Metrics::serve(directory, config.metrics.listen, requests),
             resolver: Resolver::new(settings::anchors(config)),
             way_outs: WayOuts::new(parts.network.entry()),
+            conflicts: Conflicts::new(&settings::network(config, setup.attempt).uplink),
             key_file: KeyFile::default(),
             roll_call: RollCall::default(),
             departed: Departed::default(),
@@ -240,6 +243,7 @@ impl<'a> EventLoop<'a> {
                     self.shortage.look();
                     self.processors.look(self.setup.state.run_directory());
                     self.disk.look();
+                    self.look_for_conflicts();
                     self.look_back();
                     log::tell_unsaid();
                 }

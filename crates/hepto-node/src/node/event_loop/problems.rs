@@ -48,6 +48,8 @@ impl EventLoop<'_> {
             what: format!("{address} is in use by another machine on {}'s network", uplink.parent),
             fix: Some("give this node another address in network.addresses, or take it from the other machine".into()),
         }));
+        let conflicts = self.conflicts.standing();
+        problems.extend(conflicts.map(|conflict| Problem::from(&self.conflict_fault(conflict))));
         problems.extend(self.parts.network.troubles().iter().map(Problem::from));
         problems.extend(self.host.resolvers.problem().cloned());
         let unlinked = self.setup.config.network.host_link

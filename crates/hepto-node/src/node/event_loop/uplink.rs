@@ -1,8 +1,10 @@
 //! The node's network while it runs: what changes there by itself, and what follows.
 
 use std::io;
+use std::time::Instant;
 
 use hepto_mesh_io::driver::Command;
+use hepto_net::arp::Conflict;
 use hepto_net::{Event as NetworkEvent, ParentChange, Standing, UplinkState};
 
 use hepto_tunnel::Socket;
@@ -88,6 +90,23 @@ impl EventLoop<'_> {
                 tracing::warn!(code = fault.code, fix = fault.remedy(), "{}", fault.what);
             }
         }
+    }
+
+    /// Listens whether another machine has taken an IPv4 address of the node's.
+    pub(super) fn look_for_conflicts(&mut self) {
+        let parent = self.parts.network.parent().map(|parent| &parent.link);
+        for conflict in self.conflicts.look(parent, Instant::now()) {
+            self.conflict_fault(conflict).log();
+        }
+    }
+
+    pub(super) fn conflict_fault(&self, Conflict { address, rival }: Conflict) -> Fault {
+        let parent = self.parent();
+        let what =
+            format!("the device {rival} on {parent}'s network uses this node's address {address}");
+        Fault::new("E-NET-ADDR-DUP", what).fix(
+            "write an address that the router does not hand out (DHCP) into network.addresses, then hepto-node reload; or give that device another one",
+        )
     }
 
     /// The host's interface, as it is called now.
