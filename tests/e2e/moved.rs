@@ -1,12 +1,26 @@
 //! A node that was brought up from a snapshot on another machine, and its old machine, powered on again.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
 use hepto_tests::{Node, Recipe, isolated_for};
 
 use crate::{SOON, new_lab, seconds};
+
+/// Copies a folder as it is.
+pub fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.expect("cp").success());
+}
+
+/// What `restore` does for a node with k3s, from a copy of its folder.
+pub fn restore_from(folder: &Path, recipe: &Recipe) {
+    let restored = recipe.storage.join(&recipe.name);
+    copy(folder, &restored);
+    fs::write(restored.join("mesh/restored"), "1700000000\n").expect("the storage");
+}
 
 #[test]
 fn the_old_machine_gives_way_and_does_not_start_again() {
@@ -18,19 +32,12 @@ fn the_old_machine_gives_way_and_does_not_start_again() {
         Node::all_meet(&all, Instant::now(), SOON);
         let mut old = nodes.remove(0);
         assert!(old.stop(SOON).success(), "{}", old.log());
-        // What `restore` does for a node with k3s.
         let elsewhere = Recipe {
             master: "mars".to_owned(),
             ..lab.recipe(4, "mars")
         };
         fs::create_dir(&elsewhere.storage).expect("a storage");
-        let mut copy = Command::new("cp");
-        copy.arg("-a")
-            .arg(old.recipe.storage.join("mars"))
-            .arg(&elsewhere.storage);
-        assert!(copy.status().expect("cp").success());
-        let note = elsewhere.storage.join("mars/mesh/restored");
-        fs::write(note, "1700000000\n").expect("the storage");
+        restore_from(&old.recipe.storage.join("mars"), &elsewhere);
         let recipe = old.recipe.clone();
         let home = old.home().clone();
         drop(old);

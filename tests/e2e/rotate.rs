@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use hepto_tests::{Echo, Lab, Node, Recipe, isolated_for, until};
 use serde_json::{Value, json};
 
+use crate::moved::{copy, restore_from};
 use crate::trust::{does, has, has_peer, has_problem, list, order, told};
 use crate::{PROGRAM, SOON, new_lab, seconds};
 
@@ -152,6 +153,57 @@ fn all_but_the_thief_have_another_key_and_no_packet_is_lost() {
             "an invitation with the earlier key ends",
             || !has(&list(&members[1]), "invited", "juno") && key(&members[1]) != new,
         );
+    });
+}
+
+#[test]
+fn a_snapshot_from_before_brings_the_master_back_and_not_the_thief() {
+    isolated_for(seconds(180), || {
+        let lab = new_lab();
+        let mut nodes = nodes(&lab, &["mars", "venus", "ceres"], None);
+        nodes.iter_mut().for_each(Node::start);
+        Node::all_meet(&nodes.iter().collect::<Vec<_>>(), Instant::now(), SOON);
+        let snapshot = |node: &Node| lab.directory.join(format!("snapshot-of-{}", node.name()));
+        for node in nodes.iter_mut().step_by(2) {
+            stop(node);
+            copy(&node.recipe.storage.join(node.name()), &snapshot(node));
+            node.start();
+        }
+        Node::all_meet(&nodes.iter().collect::<Vec<_>>(), Instant::now(), SOON);
+        does(&nodes[0], &["node", "revoke", "ceres"]);
+        does(&nodes[0], &["keys", "rotate"]);
+        until(SOON, "both have the new key", || {
+            key(&nodes[0]) != FIRST && key(&nodes[1]) == key(&nodes[0])
+        });
+        let new = key(&nodes[1]);
+        let restore = |node: &mut Node| {
+            stop(node);
+            fs::remove_dir_all(node.recipe.storage.join(node.name())).expect("its data");
+            restore_from(&snapshot(node), &node.recipe);
+            fs::write(&node.recipe.overlay_key, FIRST).expect("the key file");
+            node.start();
+            until(SOON, "it runs", || node.status().is_ok());
+        };
+
+        restore(&mut nodes[2]);
+        until(SOON, "the thief is refused", || {
+            has_problem(&nodes[2], "E-MESH-SHUT-OUT")
+        });
+        assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
+
+        restore(&mut nodes[0]);
+        until(SOON, "the master has learnt what it had decided", || {
+            key(&nodes[0]) == new && has(&list(&nodes[0]), "shut_out", "ceres")
+        });
+        Node::all_meet(&[&nodes[0], &nodes[1]], Instant::now(), SOON);
+        assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
+        assert_eq!(key(&nodes[2]), FIRST);
+
+        // And what it decides now counts for more than that.
+        does(&nodes[0], &["keys", "rotate"]);
+        until(SOON, "both have a third key", || {
+            key(&nodes[1]) != new && key(&nodes[1]) == key(&nodes[0])
+        });
     });
 }
 
