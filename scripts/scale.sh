@@ -14,9 +14,8 @@ HEPTO_NODE=$PWD/target/hepto-node HEPTO_SCALE_TABLE=$table \
 {
     echo "# Ten times the usual"
     echo
-    echo "Written by \`make scale\`, on $(nproc) cores of an $(sed -n 's/^model name\t: //p' /proc/cpuinfo | head -n 1), which all nodes"
-    echo "share, and Linux $(uname -r | cut -d. -f1,2). Memory is all that the program has at that time, or had at most. Homes join ten at a"
-    echo "time, and each newcomer is a little work for all."
+    echo "Written by \`make scale\`, with Linux $(uname -r | cut -d. -f1,2). All nodes share $(nproc) cores of an $(sed -n 's/^model name\t: //p' /proc/cpuinfo | head -n 1)."
+    echo "Memory is all that the program has at that time, or had at most."
     echo
     echo "| what | usual | ten times as much | time, times | memory, times |"
     echo "|---|---|---|---|---|"

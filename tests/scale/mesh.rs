@@ -12,42 +12,57 @@ use crate::{SOON, program};
 /// For how long an idle mesh is watched.
 const WATCHED: Duration = Duration::from_secs(60);
 
-/// What a node takes until it has reached all others, and in an idle minute after it.
-fn mesh(number: usize) -> [Cost; 2] {
+/// Waits until each of these reaches so many nodes, itself among them.
+fn reach(nodes: &[Node], number: usize) {
+    for node in nodes {
+        within(SOON, "it reaches all others", || {
+            let reached = node.status()?["mesh"]["reachable"].as_u64().unwrap_or(0);
+            (reached == number as u64)
+                .then_some(())
+                .ok_or_else(|| format!("{} reaches {reached} of {number}", node.name()))
+        });
+    }
+}
+
+/// What these take on average while `work` is done.
+fn during(nodes: &[Node], work: impl FnOnce()) -> Cost {
+    let worked = || nodes.iter().map(cost::worked).sum::<Duration>();
+    let before = worked();
+    work();
+    let memory: u64 = nodes.iter().map(|node| node.memory().resident).sum();
+    Cost {
+        time: (worked() - before) / nodes.len() as u32,
+        memory: memory / nodes.len() as u64,
+    }
+}
+
+/// What the last of so many nodes takes in its first minute, each of the others meanwhile, and each in an idle minute after it.
+fn mesh(number: usize) -> [Cost; 3] {
     let lab = Lab::new(&program());
     let names: Vec<String> = (1..=number).map(|number| format!("n{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut nodes = lab.nodes(&names);
-    // One home after another, as in life: here they share a few processors, which a start of all at once would overload.
-    for started in (10..=number).step_by(10) {
-        nodes[started - 10..started]
-            .iter_mut()
-            .for_each(Node::start);
-        for node in &nodes[..started] {
-            within(SOON, "it reaches all others", || {
-                let reached = node.status()?["mesh"]["reachable"].as_u64().unwrap_or(0);
-                // It counts itself.
-                (reached == started as u64)
-                    .then_some(())
-                    .ok_or_else(|| format!("{} reaches {reached} of {started}", node.name()))
-            });
-        }
+    let (newcomer, members) = nodes.split_last_mut().expect("nodes");
+    // Some homes after others, as in life: here they share a few processors, which a start of all at once would overload.
+    for first in (0..members.len()).step_by(10) {
+        let started = members.len().min(first + 10);
+        members[first..started].iter_mut().for_each(Node::start);
+        reach(&members[..started], started);
     }
-    let each = |of: &dyn Fn(&Node) -> u64| nodes.iter().map(of).sum::<u64>() / number as u64;
-    let worked = || each(&|node| cost::worked(node).as_nanos() as u64);
-    let memory = || each(&|node| node.memory().resident);
-    let start = Cost {
-        time: Duration::from_nanos(worked()),
-        memory: memory(),
-    };
     thread::sleep(WATCHED / 3);
-    let before = worked();
-    thread::sleep(WATCHED);
-    let idle = Cost {
-        time: Duration::from_nanos(worked() - before),
-        memory: memory(),
+    // Nobody is asked meanwhile: an answer names all nodes.
+    let welcome = during(members, || {
+        newcomer.start();
+        thread::sleep(WATCHED);
+    });
+    let start = Cost {
+        time: cost::worked(newcomer),
+        memory: newcomer.memory().resident,
     };
-    [start, idle]
+    let reached = newcomer.status().expect("it runs")["mesh"]["reachable"].clone();
+    assert_eq!(reached, number, "it has met all within that time");
+    reach(&nodes, number);
+    [start, welcome, during(&nodes, || thread::sleep(WATCHED))]
 }
 
 #[test]
@@ -56,7 +71,8 @@ fn nodes() {
         let [usual, more] = [mesh(10), mesh(100)];
         let sizes = ["10 nodes", "100 nodes"];
         let what = [
-            "a node until it has reached all others, processor time",
+            "a new node's first minute, in which it meets all others, processor time",
+            "each of the others in that minute, processor time",
             "a node in an idle minute, processor time",
         ];
         for (at, what) in what.iter().enumerate() {
