@@ -354,7 +354,7 @@ fn leave(fault: &Fault, config: &Config, guarded: bool, found: bool) {
     if found && !FINAL.contains(&fault.code) {
         tracing::warn!(
             code = "W-RUN-LEFT",
-            fix = "mend that and start the node again, which takes it over; or end it: hepto-node stop",
+            fix = "fix that and start the node again, which takes it over; or end it: hepto-node stop",
             "this start fails; what an earlier one left of the node stays, and k3s and pods run on"
         );
         end_as_a_crash(fault);

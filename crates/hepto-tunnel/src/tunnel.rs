@@ -372,7 +372,7 @@ impl Drop for AbortOnPanic {
                 code = "E-TUNNEL-THREAD",
                 fix = "report its log: hepto-node diagnose",
                 thread = self.0,
-                "a tunnel thread panicked: the process ends, so that it is started anew"
+                "a tunnel thread panicked: the process ends, so that it is started again"
             );
             // The log may not reach anyone any more.
             eprintln!("hepto-tunnel: thread {} panicked; aborting", self.0);

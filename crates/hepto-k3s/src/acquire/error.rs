@@ -232,7 +232,7 @@ impl Error {
             }
             Error::Machine => "build k3s for it yourself, and name it in `k3s.binary`",
             Error::LockFile { .. } => {
-                "mend it, or move it away: then the digests that releases publish now are taken as good"
+                "repair it, or move it away: then the digests that releases publish now are taken as good"
             }
             Error::Authority { .. } => {
                 "name a file of PEM certificates in `k3s.ca_file`, or take the line and SSL_CERT_FILE away"

@@ -267,7 +267,7 @@ impl Notice {
                 format!("rename {name}, or move the cluster to a larger mesh.ipv4 prefix")
             }
             Notice::AddressingDiffers { .. } => {
-                "give all nodes of the cluster the same mesh.addressing, and start those anew that had another".into()
+                "give all nodes of the cluster the same mesh.addressing, and restart those that had another".into()
             }
             Notice::ShutOut => {
                 "if that was a mistake, ask the cluster's administrators: hepto-node node accept NAME, on a master".into()

@@ -283,7 +283,7 @@ impl NewNode {
     fn unfit(&self) -> Fault {
         let what = format!("{} cannot run on this machine yet", self.node);
         Fault::new("E-SETUP-PREFLIGHT", what)
-            .fix("mend what stands above, then run the same command again: it goes on from here")
+            .fix("fix what stands above, then run the same command again: it goes on from here")
     }
 
     /// Starts the node, now and with the machine. `false` where only its owner can.

@@ -157,7 +157,7 @@ pub struct ClusterSection {
     pub pod_cidrs: Option<Vec<Text>>,
     /// The services' prefixes.
     pub service_cidrs: Option<Vec<Text>>,
-    /// Who decides which nodes belong to the cluster, by the fingerprint of his key: without it, the masters.
+    /// Who decides which nodes belong to the cluster, by the fingerprint of their key: without it, the masters.
     pub operator: Option<Text>,
 }
 

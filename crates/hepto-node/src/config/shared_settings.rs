@@ -125,7 +125,7 @@ impl Shared {
                 path.display()
             );
             Fault::new("E-CONFIG-FINGERPRINT", what)
-                .fix("have it made anew there: hepto-node config fingerprint FILE")
+                .fix("have it made again there: hepto-node config fingerprint FILE")
                 .exit(Exit::BadConfig)
         };
         let Ok(text) = text::read(path) else {

@@ -25,7 +25,7 @@ pub fn read(text: &str) -> (Inventory, Vec<Diagnostic>) {
         Ok(list) => list,
         Err(at) => {
             let found = Diagnostic::error("E-INV-JSON", "from here on this is not JSON").at(at..at);
-            let fix = "have it printed anew: ansible-inventory -i INVENTORY --list";
+            let fix = "have it printed again: ansible-inventory -i INVENTORY --list";
             return (inventory, vec![found.fix(fix)]);
         }
     };

@@ -201,7 +201,7 @@ fn refuse(changes: &[Change]) -> Fault {
     }
     let what = format!("a running node keeps what it was made from: {words}");
     Fault::new("E-RELOAD-FIXED", what)
-        .fix("put the earlier value back; or end the node and its pods and begin anew: hepto-node stop, then run")
+        .fix("put the earlier value back; or end the node and its pods and start again: hepto-node stop, then run")
 }
 
 fn text(word: &OsStr) -> io::Result<CString> {

@@ -65,7 +65,7 @@ impl Watchdog {
             Some((thread, silent)) => tracing::error!(
                 code = "E-RUN-HUNG",
                 thread,
-                fix = "nothing now: the service manager starts the node anew, and pods run on; report its log",
+                fix = "nothing now: the service manager restarts the node, and pods run on; report its log",
                 "this thread has not moved for {} s",
                 silent.as_secs()
             ),

@@ -123,7 +123,7 @@ fn samples() -> Vec<Sample> {
                 status.problems.insert(0, problem(
                 "W-K3S-BACKOFF",
                 "k3s ended: no space left on device; it is started again in a moment",
-                "mend what the message names; for more: hepto-node exec -- tail /var/log/k3s.log",
+                "fix what the message names; for more: hepto-node exec -- tail /var/log/k3s.log",
             ));
             }),
         ),

@@ -161,7 +161,7 @@ fn unreached_problems(members: &[Member], port: u16) -> Vec<Problem> {
                     "{name} answers, and still there has been no session with it for {time}"
                 ),
                 fix: Some(format!(
-                    "mend what hepto-node status says on {name}; if that is nothing, the network of one of the two drops WireGuard's packets: try another line"
+                    "fix what hepto-node status says on {name}; if that is nothing, the network of one of the two drops WireGuard's packets: try another line"
                 )),
             }),
             Why::NoCommonFamily { ipv6 } => {

@@ -255,7 +255,7 @@ impl Plan {
 
 fn left(path: &Path, error: &std::io::Error) -> Fault {
     let what = format!("cannot remove {}: {error}", path.display());
-    Fault::new("E-UNINSTALL-LEFTOVERS", what).fix("mend that, then run this command again")
+    Fault::new("E-UNINSTALL-LEFTOVERS", what).fix("fix that, then run this command again")
 }
 
 #[cfg(test)]
