@@ -424,10 +424,10 @@ impl Supervisor {
                 "the node is not ready any more"
             ),
             State::Restarting => {
-                tracing::info!(why, "k3s is ended and started anew; pods run on");
+                tracing::info!(why, "k3s is ended and started again; pods run on");
             }
             State::Lost => {
-                tracing::info!("the node's init process is gone; the sandbox is made anew");
+                tracing::info!("the node's init process is gone; the sandbox is made again");
             }
             State::MeshUp => {
                 let Arguments { masters, .. } = &self.settings.arguments;

@@ -17,7 +17,7 @@ pub struct NotText {
 impl NotText {
     /// What mends it.
     pub const FIX: &str =
-        "save the file anew as UTF-8: editors ask for the encoding under \"Save as\"";
+        "save the file again as UTF-8: editors ask for the encoding under \"Save as\"";
 }
 
 /// The text of a file: UTF-8 or UTF-16, with or without a mark. Outside quotes a no-break space is a space, what

@@ -34,7 +34,7 @@ impl Others {
         tokio::select! {
             standing = news(turn) => match standing {
                 Some(Standing::Waits(what)) => {
-                    tracing::info!("k3s is to be started anew, and waits until {what}");
+                    tracing::info!("k3s is to be restarted, and waits until {what}");
                     None
                 }
                 // None: nobody could be asked at all.
@@ -61,9 +61,9 @@ impl Others {
         let turn = self.turn.as_ref().filter(|_| lifecycle.awaits_turn())?;
         Some(match &turn.last {
             Some(Standing::Waits(what)) => {
-                format!("its turn to be started anew, until {what}")
+                format!("its turn to be restarted, until {what}")
             }
-            Some(Standing::Ours) | None => "its turn to be started anew".into(),
+            Some(Standing::Ours) | None => "its turn to be restarted".into(),
         })
     }
 }

@@ -166,7 +166,7 @@ pub(super) fn after_end(why: &str) -> &'static str {
     // `join`'s text in k3s's pkg/etcd: a master that has lost its disk comes back as another one of the same name.
     if why.contains("duplicate node name found") {
         return "the other masters still count on the datastore that this node had: if that is lost, take the node out on one of them, \
-                by its name, and it joins anew: hepto-node kubectl delete node NAME";
+                by its name, and it joins again: hepto-node kubectl delete node NAME";
     }
     // `ErrDifferentToken`'s text in k3s's pkg/cluster: its data is encrypted with the token, which is the cluster key.
     match why.contains("encrypted with different token") {

@@ -28,7 +28,7 @@ pub(super) const SET: u64 = 1_577_836_800;
 /// The bytes are not a book: not written by this program, or damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the book is damaged; it is set aside and filled again by the other nodes, whose identities are pinned anew"
+    "the book is damaged; it is set aside and filled again by the other nodes, whose identities are pinned again"
 )]
 pub struct Damaged;
 

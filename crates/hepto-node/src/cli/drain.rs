@@ -41,7 +41,7 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let Drained { gone, left, bare } =
         drain::drain(&node, By::Owner, deadline, &tell).map_err(Fault::from)?;
     for pod in &bare {
-        eprintln!("{pod} stays: nobody would make it anew");
+        eprintln!("{pod} stays: nothing would start it elsewhere");
     }
     if left.is_empty() {
         let went = match gone.len() {

@@ -171,7 +171,7 @@ fn revoke(standing: &Standing, sequence: u64, name: &NodeName) -> Result<Decisio
     }
     if node.master {
         follows.push_str(
-            "It is a master: whoever has it has all secrets of the cluster, and the cluster has to be made anew. Take it out of cluster.masters on all nodes, too.\n",
+            "It is a master: whoever has it has all secrets of the cluster, and you need a new cluster. Take it out of cluster.masters on all nodes, too.\n",
         );
     }
     follows.push_str(

@@ -79,7 +79,7 @@ pub(super) fn text_of(path: &Path) -> Result<String, Report> {
     if text.trim().is_empty() {
         let what = format!("{} is empty", path.display());
         let found = Diagnostic::error("E-CONFIG-READ", what).fix(
-            "copy it from a backup, or begin anew: `hepto-node config default` prints a file to start from",
+            "copy it from a backup, or start again: `hepto-node config default` prints a file to start from",
         );
         return Err(alone(path, found));
     }
@@ -134,7 +134,7 @@ mod tests {
         assert!(refused(folder.path()).contains("it is not a file"));
         fs::write(&path, b"[node]\nname = \"\xff\"\n").expect("a file");
         assert!(refused(&path).contains("line 2 is not UTF-8 text"));
-        assert!(refused(&path).contains("save the file anew as UTF-8"));
+        assert!(refused(&path).contains("save the file again as UTF-8"));
         for left in [&b""[..], b"\n", &[0; 400]] {
             fs::write(&path, left).expect("a file");
             let said = refused(&path);

@@ -444,7 +444,7 @@ impl<'a> EventLoop<'a> {
             tracing::warn!(
                 code = error.code(),
                 fix = "make room in /run",
-                "new nodes are not found by name until this is mended: {error}"
+                "new nodes are not found by name until this is fixed: {error}"
             );
         }
     }

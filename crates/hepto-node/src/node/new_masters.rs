@@ -55,7 +55,7 @@ fn follows(node: &str, before: &str, now: &str, has_etcd: bool) -> Vec<String> {
         (true, true) if before.len() == 1 && !has_etcd => said.push(format!(
             "{node} moves the cluster's data to another datastore, as soon as all masters are reached: this cannot be taken back"
         )),
-        (true, true) => said.push("k3s is started anew, when no other master's is".into()),
+        (true, true) => said.push("k3s is restarted, when no other master's is".into()),
     }
     if now.len() == 1 && before.len() > 1 {
         said.push(format!(

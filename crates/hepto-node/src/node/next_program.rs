@@ -224,7 +224,7 @@ fn refused(program: &Path, status: ExitStatus, said: &[u8]) -> Fault {
             "E-RELOAD-REFUSED",
             format!("{program} refuses the config file:\n{said}"),
         )
-        .fix("mend what it names; until then the node goes on as it was")
+        .fix("fix what it names; until then the node goes on as it was")
         .exit(Exit::BadConfig);
     }
     unusable(format!("{program} cannot take over ({status}): {said}"))

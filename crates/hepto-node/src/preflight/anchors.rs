@@ -352,7 +352,7 @@ fn reached(
     let fix = match v6 {
         true => format!("in your gateway's IPv6 firewall, let UDP port {outside} in to {own}"),
         false => format!(
-            "in your gateway, switch on UPnP, or forward UDP port {outside} to {own}, port {inside}; where your provider shares one IPv4 address among homes it cannot be mended, and IPv6 has to do"
+            "in your gateway, switch on UPnP, or forward UDP port {outside} to {own}, port {inside}; where your provider shares one IPv4 address among homes it cannot be fixed, and IPv6 has to do"
         ),
     };
     Some(

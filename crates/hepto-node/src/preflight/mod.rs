@@ -189,7 +189,7 @@ impl Report {
             (0, _) if !self.passed => writeln!(out, "not all was tried"),
             (0, 0) => writeln!(out, "a node can live here"),
             (0, warnings) => writeln!(out, "a node can live here; {warnings} to look at"),
-            (errors, _) => writeln!(out, "a node cannot live here yet: {errors} to mend"),
+            (errors, _) => writeln!(out, "a node cannot live here yet: {errors} to fix"),
         };
         out
     }

@@ -221,7 +221,7 @@ pub fn moment(config: &Config) -> Result<u64, Fault> {
     let changed = changed.map_or(0, |changed| Timestamp::from(changed).0);
     match changed >= PLAUSIBLE {
         true => {
-            tracing::info!(path = %path.display(), "a power cut had emptied this file, which is written anew");
+            tracing::info!(path = %path.display(), "a power cut had emptied this file, which is written again");
             let text = format!("{changed}\n");
             atomic_file::write(&path, 0o600, text.as_bytes())
                 .map_err(|error| refuse(&error.to_string()))?;

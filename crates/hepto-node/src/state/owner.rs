@@ -76,7 +76,7 @@ pub(super) fn claim(directory: &Path, config: &Config) -> Result<(), Fault> {
             "if it is this node's, of the cluster {ours}: echo {ours} >{file}"
         )));
     }
-    tracing::info!(path = %path.display(), "a power cut had left nothing of the cluster's name, which is written anew");
+    tracing::info!(path = %path.display(), "a power cut had left nothing of the cluster's name, which is written again");
     write(&path, ours).map_err(|error| failed("write", error))
 }
 

@@ -156,7 +156,7 @@ impl GuardProcess {
         let version = &orders.version;
         tracing::error!(
             code = "W-RELOAD-BACK",
-            fix = "mend what it ended with, then hepto-node reload",
+            fix = "fix what it ended with, then hepto-node reload",
             "hepto-node {version} {why}; the program from before the reload takes the node back"
         );
         // One that has ended cannot be killed.

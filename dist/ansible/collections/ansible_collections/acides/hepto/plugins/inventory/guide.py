@@ -101,7 +101,7 @@ def decode(path, number, line):
     except UnicodeDecodeError as error:
         comment = COMMENT.search(line)
         if comment is None or comment.start() > error.start:
-            raise AnsibleParserError("%s: line %d is not UTF-8 text: save the file anew as UTF-8" % (path, number)) from error
+            raise AnsibleParserError("%s: line %d is not UTF-8 text: save the file again as UTF-8" % (path, number)) from error
         return line.decode("latin-1")
 
 
