@@ -1,17 +1,9 @@
-//! What etcd tells of itself, and a slow disk for it.
+//! What etcd tells of itself.
 
-use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::unix::fs::MetadataExt;
 
 use hepto_tests::Node;
-use nix::sys::stat::{major, minor};
-
-use crate::cluster::k3s;
-
-/// What a slow memory card takes in a second.
-pub const WRITES: u32 = 80;
 
 /// What one member has seen since its start.
 pub struct Etcd {
@@ -49,20 +41,4 @@ impl Etcd {
     pub fn mean_sync_since(&self, before: &Etcd) -> f64 {
         (self.sync_seconds - before.sync_seconds) / (self.syncs - before.syncs).max(1.0)
     }
-}
-
-/// Lets the node's k3s write to its disk only so often, by the control group that it is in.
-pub fn slow_disk(node: &Node) -> Result<(), String> {
-    let say = |error: std::io::Error| error.to_string();
-    let groups = fs::read_to_string(format!("/proc/{}/cgroup", k3s(node)?)).map_err(say)?;
-    let mut lines = groups.lines();
-    let group = lines.find_map(|line| line.split_once(":blkio:"));
-    let (_, group) = group.ok_or("there is no control group of version 1 for disks")?;
-    let device = fs::metadata(&node.recipe.storage).map_err(say)?.dev();
-    let device = format!("{}:{}", major(device), minor(device));
-    // A partition is slow with its disk.
-    let disk = format!("/sys/dev/block/{device}/../dev");
-    let disk = fs::read_to_string(disk).map_or(device, |disk| disk.trim().to_owned());
-    let file = format!("/sys/fs/cgroup/blkio{group}/blkio.throttle.write_iops_device");
-    fs::write(&file, format!("{disk} {WRITES}")).map_err(|error| format!("{file}: {error}"))
 }

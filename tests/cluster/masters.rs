@@ -8,13 +8,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_net::lab::Internet;
-use hepto_tests::{Filter, Home, Node, Recipe, Router, SlowLine};
+use hepto_tests::{Filter, Home, Node, Recipe, Router, SlowDisks, SlowLine};
 
 use crate::PATIENCE;
 use crate::cluster::{
     Cluster, ask, end_of_log, k3s, number, reaches, ready, run, soon, this_k3s, within_limit,
 };
-use crate::etcd::{self, Etcd};
+use crate::etcd::Etcd;
 use crate::life::same;
 use crate::pods;
 use crate::report::Report;
@@ -24,6 +24,8 @@ use crate::writer::{Writer, Written};
 const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
 /// From one home to another and back, milliseconds, unless `HEPTO_ROUND_TRIP` says so.
 const ROUND_TRIP: u64 = 100;
+/// What a slow memory card takes to sync.
+const SYNC: Duration = Duration::from_millis(50);
 /// How long nothing may be written after a home went dark: etcd's election.
 const ELECTION: Duration = Duration::from_secs(5);
 /// How long the cluster is watched in a calm spell, seconds, unless `HEPTO_CALM` says so.
@@ -136,14 +138,9 @@ pub fn check(report: &mut Report) {
     if is_kubelab() {
         return report.saw("checked with a real k3s alone", "three masters");
     }
-    // Elsewhere tests keep all in memory, which is no disk to be slow.
-    let disk = tempfile::tempdir_in("/var/tmp").expect("a folder on a disk");
+    let disks = SlowDisks::prepare();
     let mut cluster = placed(&NAMES, |recipe| {
-        let open = recipe.with("network", "open = [\"tcp/6443\"]");
-        Recipe {
-            storage: disk.path().join(&open.name),
-            ..open
-        }
+        recipe.with("network", "open = [\"tcp/6443\"]")
     });
     let homes: Vec<Arc<Home>> = cluster
         .nodes
@@ -174,12 +171,9 @@ pub fn check(report: &mut Report) {
         || from_elsewhere(&cluster),
     );
     pods::start(&cluster, report);
-    report.check("their disks become slow, as cards are", || {
-        cluster.nodes.iter().try_for_each(etcd::slow_disk)?;
-        Ok(format!("{} writes a second", etcd::WRITES))
-    });
+    disks.slow_down(SYNC);
     let minutes = calm_spell().as_secs() / 60;
-    let what = format!("a calm spell of {minutes} min: no election");
+    let what = format!("disks become slow; a calm spell of {minutes} min: no election");
     report.check(&what, || calm(&cluster));
     for (home, name) in NAMES.iter().enumerate() {
         let what = format!(
@@ -276,9 +270,15 @@ fn calm(cluster: &Cluster) -> Result<String, String> {
     if let Some(elections @ 1..) = elections.max() {
         return Err(format!("{elections} elections"));
     }
-    let sync = pairs().map(|(after, before)| 1e3 * after.mean_sync_since(before));
-    let sync: Vec<String> = sync.map(|time| format!("{time:.1}")).collect();
-    Ok(format!("a sync takes {} ms", sync.join(", ")))
+    let sync = pairs().map(|(after, before)| after.mean_sync_since(before));
+    let shown: Vec<String> = sync
+        .clone()
+        .map(|time| format!("{:.1}", 1e3 * time))
+        .collect();
+    let seen = format!("a sync takes {} ms", shown.join(", "));
+    // One may have begun before.
+    let is_slow = sync.clone().all(|time| time > 0.9 * SYNC.as_secs_f64());
+    is_slow.then(|| seen.clone()).ok_or(seen)
 }
 
 /// A client writes by another master while a home is dark; all that was confirmed is there when the home is back, by its own word.

@@ -3,7 +3,9 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Capture, Echo, Filter, Home, Inventory, SlowLine, echo, isolated, until};
+use hepto_tests::{
+    Capture, Echo, Filter, Home, Inventory, SlowDisks, SlowLine, echo, isolated, until,
+};
 
 use crate::{SOON, new_lab, seconds};
 
@@ -67,6 +69,22 @@ fn a_filter_loses_what_it_should_and_nothing_later() {
         assert!(!hears(&homes[0], 3));
         drop(filter);
         until(SOON, "the loss is over", || hears(&homes[0], 3));
+    });
+}
+
+#[test]
+fn slow_disks_hold_up_the_syncs_of_what_is_started() {
+    isolated(|| {
+        let disks = SlowDisks::prepare();
+        let sync = || {
+            let start = Instant::now();
+            let synced = Command::new("sync").arg(hepto_tests::directory()).status();
+            assert!(synced.expect("sync, of coreutils").success());
+            start.elapsed()
+        };
+        sync();
+        disks.slow_down(seconds(1));
+        assert!(sync() >= seconds(1));
     });
 }
 

@@ -21,8 +21,10 @@ mod pod;
 mod released;
 mod router;
 mod schema;
+pub mod seccomp;
 mod secret;
 mod slow;
+mod slow_disk;
 mod stand_in;
 mod wait;
 
@@ -41,5 +43,6 @@ pub use router::Router;
 pub use schema::{fits, fits_schema, schema};
 pub use secret::{exposed, readable};
 pub use slow::SlowLine;
+pub use slow_disk::SlowDisks;
 pub use stand_in::{sha256, stand_in, stored};
 pub use wait::{patience, until, within};

@@ -1,12 +1,13 @@
 //! Runs a program as on Linux 4.18: `linux-4-18 PROGRAM ARGUMENT…`. System calls and options that came later answer to it, and to
 //! all that it starts, as they did there: they are unknown (seccomp(2)).
-#![allow(unsafe_code)] // A filter has no safe wrapper.
+#![allow(unsafe_code)] // The call that shows it has no safe wrapper.
 
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
-use libc::{c_int, c_long, sock_filter, sock_fprog};
+use hepto_tests::seccomp::{self, ANSWER, FROM, HAS, IS, LOAD, NUMBER, argument, instruction};
+use libc::{c_int, c_long, sock_filter};
 
 /// The first system call that came later. Its number counts on in the order of their coming, on each architecture.
 const LATER: u32 = if cfg!(target_arch = "aarch64") {
@@ -14,28 +15,6 @@ const LATER: u32 = if cfg!(target_arch = "aarch64") {
 } else {
     335 // After rseq on x86-64.
 };
-
-/// Where the filter finds a call's number and its arguments (`struct seccomp_data`): the lower half of each.
-const NUMBER: u32 = 0;
-const fn argument(index: u32) -> u32 {
-    16 + 8 * index
-}
-
-const LOAD: u32 = libc::BPF_LD | libc::BPF_W | libc::BPF_ABS;
-const IS: u32 = libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K;
-const FROM: u32 = libc::BPF_JMP | libc::BPF_JGE | libc::BPF_K;
-const HAS: u32 = libc::BPF_JMP | libc::BPF_JSET | libc::BPF_K;
-const ANSWER: u32 = libc::BPF_RET | libc::BPF_K;
-
-/// An instruction; a test that fails passes over `skip` of those that follow.
-fn instruction(code: u32, k: u32, skip: u8) -> sock_filter {
-    sock_filter {
-        code: code as u16,
-        jt: 0,
-        jf: skip,
-        k,
-    }
-}
 
 fn refuse(error: c_int) -> sock_filter {
     instruction(ANSWER, libc::SECCOMP_RET_ERRNO | error as u32, 0)
@@ -80,22 +59,7 @@ fn filter() -> Vec<sock_filter> {
 }
 
 fn be_old() -> io::Result<()> {
-    let mut filter = filter();
-    let program = sock_fprog {
-        len: filter.len().try_into().map_err(io::Error::other)?,
-        filter: filter.as_mut_ptr(),
-    };
-    // SAFETY: the program and its instructions live until the call returns; the kernel copies them.
-    let set = unsafe {
-        libc::prctl(
-            libc::PR_SET_SECCOMP,
-            libc::SECCOMP_MODE_FILTER,
-            &raw const program,
-        )
-    };
-    if set != 0 {
-        return Err(io::Error::last_os_error());
-    }
+    seccomp::install(&mut filter(), 0)?;
     // SAFETY: it makes a descriptor at most.
     let answer = unsafe { libc::syscall(libc::SYS_pidfd_open, std::process::id(), 0) };
     match io::Error::last_os_error() {
