@@ -13,6 +13,7 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
+from itertools import pairwise
 from pathlib import Path
 
 CRATES = Path(__file__).resolve().parent.parent / "crates"
@@ -108,7 +109,7 @@ def circles(found: Imports) -> Iterator[str]:
             return
         except CycleError as error:
             ring = error.args[1]
-        steps = list(zip(ring, ring[1:]))
+        steps = list(pairwise(ring))
         yield "a circle of imports:" + "".join(f"\n  {found[step]} imports {'::'.join(step[1])}" for step in steps)
         graph[steps[0][1]].remove(steps[0][0])
 
@@ -116,7 +117,7 @@ def circles(found: Imports) -> Iterator[str]:
 def upwards(main: Path, found: Imports) -> Iterator[str]:
     """The imports from a higher floor."""
     groups = [re.findall(r"^mod (\w+);", group, re.MULTILINE) for group in main.read_text().split("\n\n")]
-    floor = {(module,): height for height, group in enumerate(groups) for module in group}
+    floor: dict[Name, int] = {(module,): height for height, group in enumerate(groups) for module in group}
     for (importer, imported), path in found.items():
         if floor.get(imported, 0) > floor.get(importer, 0):
             yield f"{path} imports {imported[0]}, which stands on a higher floor of {main.name}"
@@ -124,7 +125,7 @@ def upwards(main: Path, found: Imports) -> Iterator[str]:
 
 def main() -> int:
     """Tells every import that breaks a rule."""
-    wrong = []
+    wrong: list[str] = []
     crates = Path(sys.argv[1]) if sys.argv[1:] else CRATES
     for source in sorted(crates.glob("*/src")):
         found = side_by_side(imports(modules(source)))
