@@ -2,17 +2,20 @@
 
 use std::fs;
 use std::net::IpAddr;
+use std::path::Path;
 use std::time::Instant;
 
-use hepto_tests::{Lab, Node, Recipe, isolated_for, listed, releases, unpack_storage};
+use hepto_tests::{LAN, Lab, Node, Recipe, isolated_for, until};
+use hepto_tests::{listed, releases, releases_with, unpack_storage};
 use serde_json::Value;
 
-use crate::{SOON, new_lab, seconds};
+use crate::trust::{has, list};
+use crate::{PROGRAM, SOON, new_lab, seconds};
 
 const NAMES: [&str; 3] = ["grumpy", "sleepy", "happy"];
 
 /// The nodes of the release's cluster, each on the storage that it then had.
-fn nodes(lab: &Lab, release: &std::path::Path) -> Vec<Node> {
+fn nodes(lab: &Lab, release: &Path) -> Vec<Node> {
     lab.secret("overlay.key", "aB3dE6gH9jK2mN5pQ8sT1vW4xY7zA0cD");
     lab.secret("cluster.key", "Zz9Yy8Xx7Ww6Vv5Uu4Tt3Ss2Rr1Qq0Pp");
     let node = |(number, name): (u8, &str)| {
@@ -28,6 +31,18 @@ fn nodes(lab: &Lab, release: &std::path::Path) -> Vec<Node> {
     (1..).zip(NAMES).map(node).collect()
 }
 
+/// Removes the previous release's nodes: the labs of one test share a directory.
+fn clear_storage(lab: &Lab) {
+    for (number, name) in (1..).zip(NAMES) {
+        let storage = lab.directory.join(format!("storage{number}"));
+        if storage.exists() {
+            fs::remove_dir_all(storage).expect("its storage");
+            let note = lab.directory.join(format!("labo.{name}.toml.identity"));
+            fs::remove_file(note).expect("the note of its identity");
+        }
+    }
+}
+
 fn identity(node: &Node) -> Vec<u8> {
     let folder = node.recipe.storage.join(node.name());
     fs::read(folder.join("identity/node.key")).expect("an identity")
@@ -39,6 +54,7 @@ fn a_storage_of_an_earlier_release_opens_whole() {
     isolated_for(seconds(90), || {
         for release in releases() {
             let lab = new_lab();
+            clear_storage(&lab);
             let mut nodes = nodes(&lab, &release);
             let before: Vec<_> = nodes.iter().map(identity).collect();
             nodes.iter_mut().for_each(Node::start);
@@ -64,6 +80,45 @@ fn a_storage_of_an_earlier_release_opens_whole() {
                     "it holds its lock"
                 );
             }
+            for node in &mut nodes {
+                assert!(node.stop(SOON).success(), "{}", node.log());
+            }
+        }
+    });
+}
+
+/// The key files hold the first overlay key: the rotated one has to come from the peer store.
+#[test]
+fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
+    isolated_for(seconds(90), || {
+        for release in releases_with("token.txt") {
+            let lab = new_lab();
+            clear_storage(&lab);
+            let mut nodes = nodes(&lab, &release);
+            nodes.iter_mut().for_each(Node::start);
+            Node::all_meet(&nodes.iter().collect::<Vec<_>>(), Instant::now(), SOON);
+            let rotated = listed(&release, "overlay.key").concat();
+            let key_in = |path: &Path| fs::read_to_string(path).unwrap_or_default();
+            until(SOON, "the key file has the rotated key", || {
+                key_in(&nodes[0].recipe.overlay_key).trim() == rotated
+            });
+            for node in &nodes {
+                let list = list(node);
+                let is_kept = has(&list, "shut_out", "doc") && has(&list, "invited", "bashful");
+                assert!(is_kept && list["closed"] == true, "{list:#}");
+            }
+
+            // These homes have no resolver, so `join` stops after it has fetched the keys.
+            let (home, out) = (lab.home(4), lab.directory.join("bashful"));
+            fs::create_dir(&out).expect("a directory");
+            let mut join = std::process::Command::new(PROGRAM);
+            join.args(["join", &listed(&release, "token.txt").concat(), "--yes"]);
+            join.args(["--interface", LAN, "--address", "192.168.77.104"]);
+            join.args(["--gateway", "192.168.77.254"]);
+            join.arg("--out").arg(&out).arg("--storage").arg(&out);
+            let mut join = home.space().spawn(&mut join).expect("it starts");
+            join.wait().expect("it ends");
+            assert_eq!(key_in(&out.join("labo.overlay.key")).trim(), rotated);
             for node in &mut nodes {
                 assert!(node.stop(SOON).success(), "{}", node.log());
             }

@@ -24,6 +24,7 @@ mod masters;
 mod masters_snapshots;
 mod old_kernel;
 mod pause;
+mod released;
 mod reload;
 mod secret;
 mod snapshot;

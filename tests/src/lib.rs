@@ -38,7 +38,7 @@ pub use mirror::{Asked, Fault, Identity, Mirror};
 pub use node::{Memory, Node, replace_file};
 pub use old_kernel::on_linux_4_18;
 pub use pod::{PODS, Pod};
-pub use released::{listed, releases, unpack_storage};
+pub use released::{listed, releases, releases_with, unpack, unpack_storage};
 pub use router::Router;
 pub use schema::{fits, fits_schema, schema};
 pub use secret::{exposed, readable};

@@ -21,6 +21,18 @@ pub fn releases() -> Vec<PathBuf> {
     found
 }
 
+/// The folders of the releases that have this file: earlier ones did not have its format yet.
+///
+/// # Panics
+/// When none has it.
+#[must_use]
+pub fn releases_with(file: &str) -> Vec<PathBuf> {
+    let mut found = releases();
+    found.retain(|release| release.join(file).exists());
+    assert!(!found.is_empty(), "no release has {file}");
+    found
+}
+
 /// The lines of a release's list.
 ///
 /// # Panics
@@ -40,10 +52,17 @@ pub fn listed(release: &Path, list: &str) -> Vec<String> {
 /// # Panics
 /// When `tar` fails.
 pub fn unpack_storage(release: &Path, node: &str, storage: &Path) {
-    let archive = release.join(format!("storage-{node}.tar.gz"));
+    unpack(&release.join(format!("storage-{node}.tar.gz")), storage);
+}
+
+/// Extracts a release's archive below the folder `storage`.
+///
+/// # Panics
+/// When `tar` fails.
+pub fn unpack(archive: &Path, storage: &Path) {
     let unpacked = Command::new("tar")
         .args(["--extract", "--gzip", "--no-same-owner", "--file"])
-        .arg(&archive)
+        .arg(archive)
         .arg("--directory")
         .arg(storage)
         .status();

@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use hepto_tests::{fits, listed, releases};
+use hepto_tests::{fits, listed, releases, releases_with};
 use rusqlite::Connection;
 
 use super::documents::{explained_codes, read, root};
@@ -115,9 +115,14 @@ fn every_variable_of_an_inventory_becomes_what_it_became() {
         ];
         let (code, _, errors) = said(&hepto(&arguments));
         assert_eq!(code, Some(0), "{errors}");
-        for node in ["grumpy", "happy", "sleepy"] {
-            let then = settings(&listed(&release, &format!("imported/{node}.toml")).join("\n"));
-            let now = settings(&read(&out.join(format!("{node}.toml"))));
+        let imported = fs::read_dir(release.join("imported")).expect("imported configs");
+        let files = imported.map(|entry| entry.expect("an entry").file_name());
+        let files = files.map(|name| name.into_string().expect("text"));
+        let configs: Vec<String> = files.filter(|name| name.ends_with(".toml")).collect();
+        assert!(configs.len() >= 3, "{configs:?}");
+        for node in configs {
+            let then = settings(&read(&release.join("imported").join(&node)));
+            let now = settings(&read(&out.join(&node)));
             assert!(then.len() > 15, "{then:?}");
             for (setting, value) in then {
                 assert_eq!(now.get(&setting), Some(&value), "{setting} of {node}");
@@ -177,6 +182,13 @@ fn a_snapshot_of_then_is_restored_whole() {
             &key,
             &fs::read(release.join("operator.key")).expect("a key"),
         );
+        // Format 2 holds etcd, which only one of several masters restores.
+        let is_etcd = read(&release.join("restored.txt")).contains("restored-etcd");
+        if is_etcd {
+            let masters = r#"masters = ["grumpy", "sleepy", "happy"]"#;
+            let text = read(&config).replace(r#"master = "grumpy""#, masters);
+            fs::write(&config, text).expect("a config");
+        }
         let snapshot = release.join("master.age");
         let restore = [
             "restore",
@@ -205,18 +217,50 @@ fn a_snapshot_of_then_is_restored_whole() {
             );
             assert_eq!(hepto_tests::sha256(&file), digest, "{path}");
         }
-        let token = fs::read_link(node.join("rancher/server/node-token")).expect("a link");
-        assert_eq!(token, Path::new("/var/lib/rancher/k3s/server/token"));
+        if !is_etcd {
+            assert_sqlite_is_complete(&node);
+        }
+    }
+}
 
-        let store =
-            Connection::open(node.join("rancher/server/db/state.db")).expect("the datastore");
-        let count = "SELECT count(*), max(id) FROM kine WHERE id <= 269";
-        let rows = store.query_row(count, [], |row| Ok((row.get(0)?, row.get(1)?)));
-        assert_eq!(rows.expect("k3s's table"), (269, 269));
-        let kept = "SELECT value FROM kine WHERE name = '/registry/configmaps/default/kept'";
-        let kept: Vec<u8> = store
-            .query_row(kept, [], |row| row.get(0))
-            .expect("the configmap");
-        assert!(String::from_utf8_lossy(&kept).contains("e9b63ff"));
+/// SQLite's backup is not the same file each time, so its rows are compared instead of a digest.
+fn assert_sqlite_is_complete(node: &Path) {
+    let token = fs::read_link(node.join("rancher/server/node-token")).expect("a link");
+    assert_eq!(token, Path::new("/var/lib/rancher/k3s/server/token"));
+
+    let store = Connection::open(node.join("rancher/server/db/state.db")).expect("the datastore");
+    let count = "SELECT count(*), max(id) FROM kine WHERE id <= 269";
+    let rows = store.query_row(count, [], |row| Ok((row.get(0)?, row.get(1)?)));
+    assert_eq!(rows.expect("k3s's table"), (269, 269));
+    let kept = "SELECT value FROM kine WHERE name = '/registry/configmaps/default/kept'";
+    let kept: Vec<u8> = store
+        .query_row(kept, [], |row| row.get(0))
+        .expect("the configmap");
+    assert!(String::from_utf8_lossy(&kept).contains("e9b63ff"));
+}
+
+#[test]
+fn configs_written_by_create_and_join_are_valid_and_agree() {
+    for release in releases_with("created") {
+        let (place, created) = (Place::new(), release.join("created"));
+        for purpose in ["overlay", "cluster", "agent"] {
+            let name = format!("labo.{purpose}.key");
+            secret(&place.path(&name), read(&created.join(&name)).as_bytes());
+        }
+        let configs = ["grumpy.toml", "sleepy.toml"].map(|name| {
+            let config = read(&created.join(name))
+                .replace("/srv/disk", "/srv")
+                .replace("/srv", text(&place.path("srv")))
+                .replace("/etc/hepto/", text(&place.path("")))
+                .replace("/usr/local/bin/k3s", text(&place.path("k3s")));
+            fs::write(place.path(name), config).expect("a config");
+            let (code, output, errors) =
+                said(&hepto(&["config", "check", text(&place.path(name))]));
+            assert_eq!(code, Some(0), "{output}{errors}");
+            place.path(name)
+        });
+        let diff = ["config", "diff", text(&configs[0]), text(&configs[1])];
+        let (code, output, errors) = said(&hepto(&diff));
+        assert_eq!(code, Some(0), "{output}{errors}");
     }
 }

@@ -205,6 +205,14 @@ mod tests {
     }
 
     #[test]
+    fn history_of_a_release_is_read() {
+        for release in hepto_tests::releases_with("stored/history") {
+            let quarters = History::read(&release.join("stored")).quarters;
+            assert_eq!((quarters.latest, quarters.states), (1_998_046, vec![Well]));
+        }
+    }
+
+    #[test]
     fn what_is_no_history_is_none() {
         for text in ["", "7", "x w", "7 wz", &format!("7 {}", "w".repeat(97))] {
             assert_eq!(Quarters::parse(text), None, "{text:?}");

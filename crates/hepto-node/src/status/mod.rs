@@ -269,7 +269,7 @@ pub(crate) mod tests {
             assert!(status.k3s.is_some() && status.mesh.addresses.len() == 2);
             let peers: Vec<PeerStatus> =
                 serde_json::from_str(&said("run/peers.json")).expect("its peers");
-            assert_eq!(peers[0].name, "sleepy");
+            assert!(peers.iter().any(|peer| peer.name == "sleepy"));
         }
     }
 

@@ -1,0 +1,26 @@
+//! The `disk.img` of an earlier release is mounted with its volumes.
+
+use hepto_tests::{Lab, Recipe, isolated, releases_with, unpack};
+
+use crate::{PROGRAM, end, reaches, with_k3s};
+
+#[test]
+fn disk_image_of_a_release_keeps_its_volumes() {
+    isolated(|| {
+        for (number, release) in (1..).zip(releases_with("disk.tar.gz")) {
+            let lab = Lab::new(PROGRAM);
+            let recipe = Recipe {
+                cluster: "labo".to_owned(),
+                ..lab.recipe(number, "grumpy")
+            };
+            let recipe = with_k3s(recipe).with("limits", "disk = \"2G\"");
+            let mut node = lab.node(&lab.home(number), recipe);
+            unpack(&release.join("disk.tar.gz"), &node.recipe.storage);
+            node.start();
+            reaches(&node, "ready");
+            let note = node.exec(&["cat", "/var/lib/rancher/k3s/storage/pvc-1/note"]);
+            assert_eq!(note.as_deref(), Ok("kept\n"));
+            end(node);
+        }
+    });
+}
