@@ -10,7 +10,7 @@ use hepto_tests::{Node, isolated, within};
 use crate::{SOON, new_lab, seconds};
 
 /// What a browser in the node's home gets from an address such as `127.0.0.1:9586`: head and body.
-fn browse(node: &Node, address: &str, request: &str) -> Result<(String, String), String> {
+pub fn browse(node: &Node, address: &str, request: &str) -> Result<(String, String), String> {
     let (address, request) = (address.to_owned(), request.to_owned());
     let talk = move || {
         let mut stream = TcpStream::connect(&address)?;
@@ -101,6 +101,25 @@ fn an_owner_sees_the_other_nodes_and_a_problem_with_its_fix_in_his_language() {
         let request = "GET /?lang=fr HTTP/1.1\r\nHost: 127.0.0.1:9586\r\n\r\n";
         let (_, body) = browse(venus, "127.0.0.1:9586", request).expect("a page");
         assert!(body.contains("<th scope=\"row\">mars</th>"), "{body}");
+        for (host, client, status) in [
+            ("venus.example.org", "User-Agent: Prometheus/2.42.0", 200),
+            ("venus.example.org", "User-Agent: curl/7.88.1", 200),
+            ("127.0.0.1:9586", "User-Agent: Mozilla/5.0", 200),
+            ("evil.example", "User-Agent: Mozilla/5.0", 421),
+            (
+                "evil.example",
+                "User-Agent: Prometheus/2\r\nAccept-Language:",
+                421,
+            ),
+        ] {
+            let request = format!("GET /metrics HTTP/1.1\r\nHost: {host}\r\n{client}\r\n\r\n");
+            let (head, body) = browse(venus, "127.0.0.1:9586", &request).expect("a response");
+            assert!(
+                head.starts_with(&format!("HTTP/1.1 {status} ")),
+                "{request}{head}"
+            );
+            assert_eq!(body.contains("hepto_node_info"), status == 200, "{request}");
+        }
         for node in &mut nodes {
             assert!(node.stop(SOON).success());
         }

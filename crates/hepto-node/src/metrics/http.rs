@@ -39,13 +39,17 @@ impl Request {
 
     /// What a field says; empty without it.
     pub fn field(&self, name: &str) -> &str {
-        let fields = self
-            .0
+        let mut found = self
+            .fields()
+            .filter(|(field, _)| field.eq_ignore_ascii_case(name));
+        found.next().map_or("", |(_, value)| value.trim())
+    }
+
+    fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0
             .lines()
             .skip(1)
-            .map_while(|line| line.split_once(':'));
-        let mut found = fields.filter(|(field, _)| field.eq_ignore_ascii_case(name));
-        found.next().map_or("", |(_, value)| value.trim())
+            .map_while(|line| line.split_once(':'))
     }
 
     /// Whether the browser has come by an address, and not by a name. A name may be somebody else's who has it point here (DNS
@@ -66,6 +70,18 @@ impl Request {
         // Browsers take this name for the machine itself, whatever a resolver says.
         let is_own = is_address || name.eq_ignore_ascii_case("localhost");
         is_own && port.bytes().all(|digit| digit.is_ascii_digit())
+    }
+
+    /// Whether a browser sent it. A script can change `User-Agent`, but it cannot remove
+    /// `Accept-Language`, which a browser adds to every request and a scraper does not.
+    pub fn is_from_browser(&self) -> bool {
+        let is_telling = |name: &str| {
+            let name = name.to_ascii_lowercase();
+            ["accept-language", "origin", "referer"].contains(&&*name)
+                || name.starts_with("sec-fetch-")
+        };
+        self.fields().any(|(name, _)| is_telling(name))
+            || self.field("user-agent").starts_with("Mozilla/")
     }
 }
 

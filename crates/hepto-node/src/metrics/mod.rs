@@ -41,6 +41,8 @@ const AGAIN: Duration = Duration::from_secs(10);
 const OPENMETRICS: &str =
     "Content-Type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
 
+const TEXT: &str = "Content-Type: text/plain; charset=utf-8\r\n";
+
 /// The servers, which end when this is dropped.
 pub struct Metrics {
     servers: Vec<JoinHandle<()>>,
@@ -200,6 +202,11 @@ async fn converse(mut stream: Box<dyn Stream>, node: &Requests) -> io::Result<()
     };
     let (status, fields, body) = match request.asks() {
         Some(("GET", "/", query)) => page(&request, query, node).await,
+        // DNS rebinding needs a browser. A scraper may use any name.
+        Some(("GET", "/metrics", _)) if request.is_from_browser() && !request.is_by_address() => {
+            let body = "A browser gets the metrics by address alone, such as http://127.0.0.1:9586/metrics\n";
+            ("421 Misdirected Request", TEXT.into(), body.into())
+        }
         Some(("GET", "/metrics", _)) => match look(node).await {
             Some((status, peers)) => ("200 OK", OPENMETRICS.into(), family::text(&status, &peers)),
             None => ("503 Service Unavailable", OPENMETRICS.into(), String::new()),
@@ -216,7 +223,6 @@ async fn converse(mut stream: Box<dyn Stream>, node: &Requests) -> io::Result<()
 
 /// The page for the node's owner: status, fields and body.
 async fn page(request: &Request, query: &str, node: &Requests) -> (&'static str, String, String) {
-    const TEXT: &str = "Content-Type: text/plain; charset=utf-8\r\n";
     if !request.is_by_address() {
         let body = "This page is shown by address alone, such as http://127.0.0.1:9586/\n";
         return ("421 Misdirected Request", TEXT.into(), body.into());
