@@ -286,7 +286,7 @@ impl Talk {
     fn end(&self) {
         let saved = self.node.saved(self.now);
         let guest = self.guest.guest(&cluster()).public();
-        for held in &saved.statements {
+        for held in saved.log.iter().map(|logged| &logged.statement) {
             let by_guest =
                 *held.signer() == guest && held.content().name == self.said[0].content().name;
             assert!(by_guest || self.said.contains(held), "{held:?}");

@@ -48,8 +48,9 @@ fuzz_target!(|data: &[u8]| {
     assert!(core.holds(&raw));
     let facts = core.report(now).facts;
     let next = facts.next(&operator.public());
-    let is_last = statement.content().sequence >> 8 == u64::MAX >> 8;
-    assert!(is_last || next > statement.content().sequence);
+    // A sequence that would make the clock overflow does not advance it.
+    let is_huge = statement.content().sequence >= 1 << 62;
+    assert!(is_huge || next > statement.content().sequence);
     order::close(&facts, next);
     let saved = core.saved(now);
     assert_eq!(Saved::decode(&saved.encode(), &cluster()), Ok(saved));

@@ -40,6 +40,8 @@ mod released;
 mod reload;
 mod renumber;
 mod restart;
+mod retired_key;
+mod revocation;
 mod rotate;
 mod scan;
 mod secret;

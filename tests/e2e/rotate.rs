@@ -12,10 +12,10 @@ use crate::moved::{copy, restore_from};
 use crate::trust::{does, has, has_peer, has_problem, list, order, told};
 use crate::{PROGRAM, SOON, new_lab, seconds};
 
-const FIRST: &str = "0verlayKey0verlayKey0verlayKey01";
+pub const FIRST: &str = "0verlayKey0verlayKey0verlayKey01";
 
 /// Nodes that have the same overlay key, each in a file and folder of its own; the first is the master.
-fn nodes(lab: &Lab, names: &[&str], setting: Option<&str>) -> Vec<Node> {
+pub fn nodes(lab: &Lab, names: &[&str], setting: Option<&str>) -> Vec<Node> {
     let node = |(number, name): (u8, &&str)| {
         fs::create_dir(lab.directory.join(name)).expect("a folder");
         let recipe = Recipe {
@@ -32,7 +32,7 @@ fn nodes(lab: &Lab, names: &[&str], setting: Option<&str>) -> Vec<Node> {
     (1..).zip(names).map(node).collect()
 }
 
-fn key(node: &Node) -> String {
+pub fn key(node: &Node) -> String {
     let text = fs::read_to_string(&node.recipe.overlay_key).expect("the key file");
     text.trim().to_owned()
 }
@@ -42,7 +42,7 @@ fn rotation(node: &Node) -> Value {
     node.status().expect("it runs")["mesh"]["rotation"].clone()
 }
 
-fn stop(node: &mut Node) {
+pub fn stop(node: &mut Node) {
     assert!(node.stop(SOON).success(), "{}", node.log());
 }
 

@@ -118,7 +118,7 @@ fn a_stolen_node_is_shut_out_everywhere_and_comes_back_under_no_name() {
         Node::all_meet(&[&nodes[0], &nodes[1]], Instant::now(), SOON);
 
         let (_, said) = order(&nodes[0], &["node", "accept", "pluto"]);
-        assert!(said.contains("which was shut out"), "{said}");
+        assert!(said.contains("which was revoked"), "{said}");
 
         // It was found again, and its disk was wiped before it went back to work.
         assert!(nodes[2].stop(SOON).success(), "{}", nodes[2].log());
@@ -141,7 +141,7 @@ fn a_stolen_node_is_shut_out_everywhere_and_comes_back_under_no_name() {
 }
 
 /// Leaves nothing of a node that is off but its config.
-fn wipe(node: &Node) {
+pub fn wipe(node: &Node) {
     fs::remove_dir_all(node.recipe.storage.join(node.name())).expect("its data");
     let mut note = node.config.clone().into_os_string();
     note.push(".identity");
@@ -325,11 +325,14 @@ fn an_invitation_hands_the_keys_over_once() {
             let out = lab.directory.join(format!("home{number}"));
             fs::create_dir(&out).expect("a directory");
             let mut command = std::process::Command::new(PROGRAM);
-            command.args(&line).args(["--yes", "--interface", LAN]);
+            // On standard input, where `ps` does not show it.
+            fs::write(out.join("token"), &line[1]).expect("a file");
+            command.args(["join", "--yes", "--interface", LAN]);
             command.args(["--address", &format!("192.168.77.{}", 100 + number)]);
             command.args(["--gateway", "192.168.77.254"]);
             command.arg("--out").arg(&out).arg("--storage").arg(&out);
-            command.stdin(Stdio::null()).stdout(Stdio::piped());
+            let token = fs::File::open(out.join("token")).expect("the token");
+            command.stdin(token).stdout(Stdio::piped());
             command.stderr(Stdio::piped());
             let child = home.space().spawn(&mut command).expect("it starts");
             let output = child.wait_with_output().expect("the process is ours");
@@ -421,7 +424,13 @@ fn a_lost_operators_key_is_replaced_and_new_nodes_learn_who_is_who() {
         }
         let (well, said) = order(&nodes[0], &["cluster", "unlock", "--yes", "--key", &lost]);
         assert!(!well && said.contains("E-OPERATOR-KEY"), "{said}");
-        does(&nodes[0], &["cluster", "lock", "--key", &kept]);
+        until(SOON, "it reports what new nodes would ignore", || {
+            has_problem(&nodes[1], "W-MESH-UNCONFIRMED")
+        });
+        does(&nodes[0], &["cluster", "confirm", "--key", &kept]);
+        until(SOON, "it is confirmed", || {
+            !has_problem(&nodes[1], "W-MESH-UNCONFIRMED")
+        });
         let mut ceres = node((3, "ceres", &*new));
         ceres.start();
         until(SOON, "it asks to come in", || {

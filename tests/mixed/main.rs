@@ -1,10 +1,12 @@
 //! An earlier release and this program in one mesh, and in one node's life: `make test-released` runs it, with the program that
 //! `HEPTO_RELEASED` names.
 
+mod membership;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
@@ -27,6 +29,13 @@ fn released() -> Vec<u8> {
 
 fn ours() -> Vec<u8> {
     fs::read(PROGRAM).expect("the program under test")
+}
+
+/// Whether the earlier release enforces revocations and takes rotated keys: the first one did neither.
+fn released_enforces() -> bool {
+    let mut help = Command::new(std::env::var_os("HEPTO_RELEASED").expect("the earlier release"));
+    let output = help.args(["keys", "rotate", "--help"]).output();
+    output.expect("it starts").status.success()
 }
 
 /// Where the node's program is installed.
@@ -218,7 +227,7 @@ fn a_node_is_taken_over_from_the_earlier_release_and_given_back() {
     });
 }
 
-/// A node of the earlier release takes no key. It is a member until that ends, and has the new one as soon as it is updated.
+/// A node of a release that takes no key is a member until the earlier key expires, and has the new one as soon as it is updated.
 #[test]
 fn a_new_overlay_key_waits_for_who_is_updated() {
     isolated_for(6 * SOON, || {
@@ -252,13 +261,15 @@ fn a_new_overlay_key_waits_for_who_is_updated() {
         let output = output.expect("the process is ours");
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(
-            output.status.success() && said.contains("Too old for it: venus"),
+            output.status.success()
+                && said.contains("Too old for it: venus") != released_enforces(),
             "{said}"
         );
         let key = |node: &Node| fs::read_to_string(&node.recipe.overlay_key).expect("a key");
-        let earlier = key(&nodes[1]);
         until(SOON, "the others have it", || {
-            key(&nodes[0]) != earlier && key(&nodes[0]) == key(&nodes[2])
+            !key(&nodes[0]).starts_with("0verlayKey")
+                && key(&nodes[0]) == key(&nodes[2])
+                && (key(&nodes[0]) == key(&nodes[1])) == released_enforces()
         });
         meet(&nodes);
         assert!(nodes[2].stop(SOON).success(), "{}", nodes[2].log());

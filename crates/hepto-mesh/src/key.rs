@@ -110,6 +110,11 @@ impl OverlayKey {
         hmac(&self.0, &[b"hepto v1 digest"])
     }
 
+    /// The prefix of the [digest](Self::digest) by which a rotation names a key that it replaces.
+    pub fn short_digest(&self) -> [u8; 4] {
+        short_digest(&self.digest())
+    }
+
     /// The key as a key file has it.
     pub fn expose(&self) -> Zeroizing<String> {
         let text = std::str::from_utf8(&self.0).ok();
@@ -124,6 +129,11 @@ impl OverlayKey {
     pub(crate) fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
+}
+
+/// The first 4 bytes of a key's digest or of an identity.
+pub(crate) fn short_digest(digest: &[u8; 32]) -> [u8; 4] {
+    *digest.first_chunk().expect("32 bytes hold 4")
 }
 
 impl FromStr for OverlayKey {

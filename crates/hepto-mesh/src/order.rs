@@ -1,13 +1,15 @@
 //! What an administrator decides, as the statements that are to be signed for it.
 //!
-//! Pure: a node tells what it knows, a command signs, wherever the operator's key is.
+//! Pure: a node reports its [`Facts`], and a command signs, wherever the operator's key is. In each
+//! list, the last statement is the decision itself; those before it prepare it.
 
 use serde::{Deserialize, Serialize};
 
 use crate::invitation::Secret;
+use crate::key::short_digest;
 use crate::name::{ClusterName, NodeName};
 use crate::sealed_keys::{Keys, Underived};
-use crate::statement::{CLOSED, Content, NOBODY, StatementKind, Tail};
+use crate::statement::{CLOSED, Content, DecisionId, NOBODY, StatementKind, Tail};
 
 /// What a node knows that an order depends on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,13 +18,67 @@ pub struct Facts {
     pub cluster: ClusterName,
     /// The highest sequence of a statement that is held.
     pub sequence: u64,
-    /// Every node that is known, the one that says this included.
+    /// Every node that is known, the reporting one first.
     pub nodes: Vec<Node>,
-    /// Names that somebody asks for, with his identity.
+    /// Names that a refused machine has applied for, with its identity.
     pub applicants: Vec<(NodeName, [u8; 32])>,
     /// The overlay keys that hold, the one in force first; empty from a node whose program does not replace them.
     #[serde(default)]
     pub overlay_keys: Vec<HeldKey>,
+    /// What follows from the statement log; `None` from a node of a release that keeps none.
+    #[serde(default)]
+    pub log: Option<LogFacts>,
+}
+
+/// The part of [`Facts`] that comes from the statement log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogFacts {
+    /// Every revocation, void and lifted ones too.
+    pub revocations: Vec<Revocation>,
+    /// The locks in force.
+    pub locks: Vec<DecisionId>,
+    /// Each accepted name with its identity, whether or not this node has met it.
+    pub accepted: Vec<(NodeName, [u8; 32])>,
+    /// Each forgotten name with the sequence of that decision.
+    pub forgotten: Vec<(NodeName, u64)>,
+    /// Each invitation that no machine has redeemed.
+    pub invitations: Vec<Invitation>,
+    /// Decisions that hold and lack the signature of whoever signs here, other than `votes`.
+    pub unsigned: Vec<Content>,
+    /// Revocations of masters that hold and lack that signature.
+    pub votes: Vec<Content>,
+    /// The short digest of the key that the latest rotation made.
+    pub rotated_key: Option<[u8; 4]>,
+    /// This node's position in `cluster.masters`, or 0.
+    pub master_index: usize,
+}
+
+/// A revocation in the log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revocation {
+    /// Its ID.
+    pub id: DecisionId,
+    /// The name that the node had.
+    pub name: NodeName,
+    /// The revoked identity.
+    pub identity: [u8; 32],
+    /// Whether it keeps the identity out.
+    pub is_in_force: bool,
+    /// Whether an accept has named it as lifted.
+    pub is_lifted: bool,
+    /// Whether the identity is a master's by this node's config.
+    pub is_of_master: bool,
+}
+
+/// An invitation that no machine has redeemed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitation {
+    /// The invited name.
+    pub name: NodeName,
+    /// The sequence of its statement.
+    pub sequence: u64,
+    /// When it expires, seconds since 1970.
+    pub until: u64,
 }
 
 /// What tells one overlay key from another.
@@ -51,6 +107,9 @@ pub struct Node {
     /// Whether its program takes another overlay key when it is given one.
     #[serde(default)]
     pub takes_keys: bool,
+    /// Whether it may sign statements, as a master in a cluster without an operator key.
+    #[serde(default)]
+    pub signs: bool,
 }
 
 /// Why there is nothing to sign.
@@ -67,16 +126,79 @@ pub enum OrderError {
     Keys(#[from] Underived),
 }
 
+static NO_LOG: LogFacts = LogFacts {
+    revocations: Vec::new(),
+    locks: Vec::new(),
+    accepted: Vec::new(),
+    forgotten: Vec::new(),
+    invitations: Vec::new(),
+    unsigned: Vec::new(),
+    votes: Vec::new(),
+    rotated_key: None,
+    master_index: 0,
+};
+
 impl Facts {
     /// The sequence of the next statements: past all others, and not that of another signer who begins at the same moment.
     pub fn next(&self, signer: &[u8; 32]) -> u64 {
         ((self.sequence >> 8) + 1) << 8 | u64::from(signer[0])
     }
 
-    fn node(&self, name: &NodeName) -> Result<&Node, OrderError> {
-        let mut nodes = self.nodes.iter();
-        let node = nodes.find(|node| node.name == *name);
-        node.ok_or_else(|| OrderError::Unknown(name.clone()))
+    /// The facts of the log; empty for a node that keeps none.
+    pub fn log(&self) -> &LogFacts {
+        self.log.as_ref().unwrap_or(&NO_LOG)
+    }
+
+    /// The identity that has this name, or that was revoked under it.
+    pub fn identity_of(&self, name: &NodeName) -> Option<[u8; 32]> {
+        let log = self.log();
+        let known = self.node(name).map(|node| node.identity);
+        let accepted = log.accepted.iter().find(|(it, _)| it == name);
+        let revoked = (log.revocations.iter()).find(|it| it.is_in_force && it.name == *name);
+        (known.or(accepted.map(|(_, identity)| *identity))).or(revoked.map(|it| it.identity))
+    }
+
+    /// The identity that `node accept` would give this name: the applicant's, or, to settle a
+    /// conflict, that of a member or a master with a revocation to lift.
+    pub fn candidate(&self, name: &NodeName) -> Option<[u8; 32]> {
+        let applicant = self.applicants.iter().find(|(it, _)| it == name);
+        let is_settleable = |it: &&Revocation| {
+            let is_member = self
+                .node(name)
+                .is_some_and(|node| node.identity == it.identity);
+            it.name == *name && !it.is_lifted && (is_member || it.is_in_force && it.is_of_master)
+        };
+        let revoked = self.log().revocations.iter().find(is_settleable);
+        (applicant.map(|(_, identity)| *identity)).or(revoked.map(|it| it.identity))
+    }
+
+    /// Whether this identity is a master's that signs, or did until it was revoked.
+    pub fn is_master(&self, identity: &[u8; 32]) -> bool {
+        let mut revocations = self.log().revocations.iter();
+        self.nodes
+            .iter()
+            .any(|it| it.signs && it.identity == *identity)
+            || revocations.any(|it| it.is_of_master && it.identity == *identity)
+    }
+
+    fn node(&self, name: &NodeName) -> Option<&Node> {
+        self.nodes.iter().find(|node| node.name == *name)
+    }
+
+    /// A tail with this node as the origin.
+    fn tail(&self) -> Tail {
+        let own = self.nodes.first().map(|node| short_digest(&node.identity));
+        Tail {
+            origin: Some(own.unwrap_or_default()),
+            ..Tail::default()
+        }
+    }
+
+    fn lifting(&self, id: DecisionId) -> Tail {
+        Tail {
+            lifts: Some(id),
+            ..self.tail()
+        }
     }
 }
 
@@ -96,75 +218,122 @@ pub(crate) fn about(
     }
 }
 
-/// Takes in no new names but those that are accepted or invited. Who is a member now stays one everywhere, also on nodes that
-/// have not met it yet.
+/// Signs every decision that holds and that this signer has not signed, except the revocations of
+/// masters.
+pub fn confirm(facts: &Facts) -> Vec<Content> {
+    facts.log().unsigned.clone()
+}
+
+/// Admits only names that are accepted or invited. Every present member is accepted, so that it
+/// stays one on nodes that have not met it yet.
 pub fn close(facts: &Facts, sequence: u64) -> Vec<Content> {
-    let members = facts.nodes.iter().filter(|node| !node.accepted);
-    let accepted = members.map(|node| {
-        let (name, identity) = (&node.name, node.identity);
-        about(
-            StatementKind::Accept,
-            sequence,
-            name,
-            identity,
-            &Tail::default(),
-        )
-    });
-    accepted.chain([lock(sequence, CLOSED)]).collect()
+    let accept = |node: &Node| {
+        // The lowest sequence that takes the name: so a concurrent decision about it wins, on the
+        // nodes of older releases too.
+        let mut forgotten = facts.log().forgotten.iter();
+        let forgotten = forgotten.find(|(name, _)| *name == node.name);
+        let sequence = forgotten
+            .map_or(0, |(_, sequence)| *sequence)
+            .saturating_add(1);
+        // Without this node as its origin: masters that lock concurrently sign the same decision.
+        Content::claim(&node.name, sequence, node.identity)
+    };
+    let accepts = facts.nodes.iter().filter(|node| !node.accepted).map(accept);
+    let lock = lock(sequence, CLOSED, &facts.tail());
+    confirm(facts)
+        .into_iter()
+        .chain(accepts)
+        .chain([lock])
+        .collect()
 }
 
-/// Takes in new names again.
-pub fn open(sequence: u64) -> Vec<Content> {
-    vec![lock(sequence, NOBODY)]
+/// Admits new names again. A concurrent lock stays in force.
+pub fn open(facts: &Facts, sequence: u64) -> Vec<Content> {
+    let tails = facts.log().locks.iter().map(|id| facts.lifting(*id));
+    let tails = tails.chain(facts.log().locks.is_empty().then(|| facts.tail()));
+    tails.map(|tail| lock(sequence, NOBODY, &tail)).collect()
 }
 
-fn lock(sequence: u64, subject: [u8; 32]) -> Content {
+fn lock(sequence: u64, subject: [u8; 32], tail: &Tail) -> Content {
     Content {
         kind: StatementKind::Lock,
         sequence,
         name: None,
         subject,
-        tail: Vec::new(),
+        tail: tail.encode(),
     }
 }
 
-/// Shuts a node out, and closes the cluster: who has the overlay key would come back under another name.
+/// Revokes a node, and locks the cluster: whoever has the overlay key would come back under another
+/// name. A node that is revoked already is revoked once more.
 ///
 /// # Errors
 /// A node that is not known.
 pub fn revoke(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Content>, OrderError> {
-    let identity = facts.node(name)?.identity;
-    let revoked = about(
+    let identity = facts.identity_of(name);
+    let identity = identity.ok_or_else(|| OrderError::Unknown(name.clone()))?;
+    let mut others = facts.clone();
+    others
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.accepted |= node.name == *name);
+    let mut contents = close(&others, sequence);
+    if facts.is_master(&identity) {
+        // Its votes become void, and the masters that it revoked have to stay out.
+        contents.extend_from_slice(&facts.log().votes);
+    }
+    contents.push(about(
         StatementKind::Revoke,
         sequence,
         name,
         identity,
-        &Tail::default(),
-    );
-    let mut others = facts.clone();
-    others.nodes.retain(|node| node.name != *name);
-    Ok([revoked]
-        .into_iter()
-        .chain(close(&others, sequence))
-        .collect())
+        &facts.tail(),
+    ));
+    Ok(contents)
 }
 
-/// Gives a name to who asks for it: a node that lost its disk, or a new one where the cluster is closed.
-///
-/// # Errors
-/// When nobody asks.
-pub fn accept(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Content>, OrderError> {
-    let mut applicants = facts.applicants.iter();
-    let (_, identity) = applicants
-        .find(|(asked, _)| asked == name)
-        .ok_or_else(|| OrderError::NobodyAsks(name.clone()))?;
-    Ok(vec![about(
-        StatementKind::Accept,
+/// Revokes the master that has this name, unless it is `successor`: a machine that lost the name
+/// must not keep its vote.
+fn depose(facts: &Facts, sequence: u64, name: &NodeName, successor: &[u8; 32]) -> Vec<Content> {
+    let master = facts
+        .node(name)
+        .filter(|it| it.signs && it.identity != *successor);
+    let Some(master) = master else {
+        return Vec::new();
+    };
+    let revoke = about(
+        StatementKind::Revoke,
         sequence,
         name,
-        *identity,
-        &Tail::default(),
-    )])
+        master.identity,
+        &facts.tail(),
+    );
+    let votes = facts.log().votes.iter().cloned();
+    confirm(facts)
+        .into_iter()
+        .chain(votes)
+        .chain([revoke])
+        .collect()
+}
+
+/// Gives a name to its [candidate](Facts::candidate), and lifts every revocation of that identity
+/// which is known here.
+///
+/// # Errors
+/// When there is no candidate.
+pub fn accept(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Content>, OrderError> {
+    let identity = facts.candidate(name);
+    let identity = identity.ok_or_else(|| OrderError::NobodyAsks(name.clone()))?;
+    let revocations = facts.log().revocations.iter();
+    let revocations = revocations.filter(|it| it.identity == identity && !it.is_lifted);
+    let mut tails: Vec<Tail> = revocations.map(|it| facts.lifting(it.id)).collect();
+    if tails.is_empty() {
+        tails.push(facts.tail());
+    }
+    let accept = |tail| about(StatementKind::Accept, sequence, name, identity, tail);
+    let mut contents = depose(facts, sequence, name, &identity);
+    contents.extend(tails.iter().map(accept));
+    Ok(contents)
 }
 
 /// Removes a node that is gone from everybody's list; its name is free. Should it start again, it is a new node.
@@ -172,11 +341,16 @@ pub fn accept(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Conte
 /// # Errors
 /// A node that is not known.
 pub fn forget(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Content>, OrderError> {
-    // All that it says before its next start.
-    let record = facts.node(name)?.record | u64::from(u32::MAX);
+    let is_accepted = facts.log().accepted.iter().any(|(it, _)| it == name);
+    let record = match facts.node(name) {
+        // All that it publishes before its next start.
+        Some(node) => node.record | u64::from(u32::MAX),
+        None if is_accepted => 0,
+        None => return Err(OrderError::Unknown(name.clone())),
+    };
     let tail = Tail {
         record: Some(record),
-        ..Tail::default()
+        ..facts.tail()
     };
     Ok(vec![about(
         StatementKind::Accept,
@@ -187,7 +361,7 @@ pub fn forget(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Conte
     )])
 }
 
-/// Invites a machine under a name, until then.
+/// Invites a machine under a name, until then. An earlier invitation for the name is withdrawn.
 ///
 /// # Errors
 /// An agents' key that was made by hand.
@@ -206,13 +380,13 @@ pub fn invite(
         ..Tail::default()
     };
     let subject = secret.guest(cluster).public();
-    Ok(vec![about(
-        StatementKind::Invite,
-        sequence,
-        name,
-        subject,
-        &tail,
-    )])
+    let earlier = facts.log().invitations.iter().filter(|it| it.name == *name);
+    let between = earlier
+        .map(|it| it.sequence.saturating_add(1))
+        .filter(|it| *it < sequence);
+    let withdrawn = between.flat_map(|sequence| withdraw(sequence, name));
+    let invitation = about(StatementKind::Invite, sequence, name, subject, &tail);
+    Ok(withdrawn.chain([invitation]).collect())
 }
 
 /// Takes an invitation back.

@@ -168,6 +168,10 @@ pub const FLAG_WESHER: u16 = 2;
 /// Flag bit: the node takes another overlay key when the operator gives it one. An earlier program says nothing of it.
 pub const FLAG_TAKES_KEYS: u16 = 1 << 4;
 
+/// Flag bit: the node keeps every statement and merges them so that revocations win. Without it, a
+/// node keeps the highest sequence of each kind and name.
+pub const FLAG_MERGES: u16 = 1 << 5;
+
 /// What one of several masters has of the cluster's datastore: two flag bits, of which an earlier program says nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Datastore {
@@ -206,7 +210,7 @@ impl Datastore {
 pub struct Content {
     /// Which of its possible overlay addresses the node uses.
     pub attempt: u8,
-    /// Bits: [`FLAG_SETTLED`], [`FLAG_WESHER`], [`FLAG_TAKES_KEYS`], those of [`Datastore`]. Unknown ones are ignored.
+    /// Bits: [`FLAG_SETTLED`], [`FLAG_WESHER`], [`FLAG_TAKES_KEYS`], [`FLAG_MERGES`], those of [`Datastore`]. Unknown ones are ignored.
     pub flags: u16,
     /// The node's name.
     pub name: NodeName,
@@ -274,6 +278,17 @@ pub(crate) fn tail(restored: u64, refounded: u64) -> Vec<u8> {
     tail
 }
 
+/// In the tail: [`Record::membership_hash`], 8 bytes.
+const TAIL_MEMBERSHIP: u8 = 5;
+
+/// Appends the membership hash to a tail that has only lower types.
+pub(crate) fn put_membership_hash(tail: &mut Vec<u8>, hash: Option<[u8; 8]>) {
+    if let Some(hash) = hash {
+        tail.push(TAIL_MEMBERSHIP);
+        put_short(tail, &hash);
+    }
+}
+
 /// A record whose signature holds.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Record {
@@ -334,6 +349,18 @@ impl Record {
     /// Whether the node takes another overlay key: see [`FLAG_TAKES_KEYS`].
     pub fn takes_keys(&self) -> bool {
         self.content.flags & FLAG_TAKES_KEYS != 0
+    }
+
+    /// Whether the node has [`FLAG_MERGES`].
+    pub fn merges(&self) -> bool {
+        self.content.flags & FLAG_MERGES != 0
+    }
+
+    /// The hash of the membership that the node enforces; `None` before any decision.
+    pub fn membership_hash(&self) -> Option<[u8; 8]> {
+        tail_value(&self.content.tail, TAIL_MEMBERSHIP)?
+            .try_into()
+            .ok()
     }
 
     /// What the node says that it has of the cluster's datastore.

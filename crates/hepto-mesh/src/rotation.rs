@@ -3,7 +3,7 @@
 //! One statement names the new key by its digest, which keys it replaces, and for how long those let known members in. Beside
 //! it there is one for each member, with the key [sealed](crate::sealed_keys) by what the member's WireGuard key and an
 //! X25519 key of this one rotation agree on. So any member passes all of them on, who was away finds its own later, and nobody
-//! else opens it.
+//! else opens it. A member that has no share, because it was accepted later, gets the key [from a peer](seal_for_peer).
 
 use std::time::Duration;
 
@@ -17,13 +17,17 @@ use crate::order::{Facts, Node, about, withdraw};
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, REPLACED_MAX, StatementKind, Tail};
 
+/// Masters draw key IDs from so many disjoint classes, so that concurrent rotations never share one.
+const ID_CLASSES: usize = 8;
+
 /// A new key, whose number on the wire is none of those that hold.
 pub fn generate(facts: &Facts, rng: &mut impl CryptoRng) -> OverlayKey {
     loop {
         let key: OverlayKey =
             (OverlayKey::generate(rng).parse()).expect("a key that was just made");
         let id = key.derive(&facts.cluster).key_id;
-        if facts.overlay_keys.iter().all(|held| held.id != id) {
+        let is_own_class = usize::from(id) % ID_CLASSES == facts.log().master_index % ID_CLASSES;
+        if is_own_class && facts.overlay_keys.iter().all(|held| held.id != id) {
             return key;
         }
     }
@@ -40,11 +44,17 @@ pub fn order(
     rng: &mut impl CryptoRng,
 ) -> Vec<Content> {
     let sealer = Identity::generate(rng);
-    let replaced = facts.overlay_keys.iter().map(|held| held.digest);
+    let mut replaced: Vec<[u8; 4]> = facts.overlay_keys.iter().map(|held| held.digest).collect();
+    // The latest rotation's key is retired even if this node never had it.
+    if let Some(rotated) = facts.log().rotated_key.filter(|it| !replaced.contains(it)) {
+        replaced.insert(replaced.len().min(1), rotated);
+    }
+    replaced.truncate(REPLACED_MAX);
     let tail = Tail {
         grace: Some(grace),
         sealer: Some(sealer.wireguard_public()),
-        replaced: replaced.take(REPLACED_MAX).collect(),
+        replaced,
+        revocations: Some(facts.log().revocations.len().try_into().unwrap_or(u16::MAX)),
         ..Tail::default()
     };
     let rotate = Content {
@@ -80,6 +90,30 @@ pub fn open(rotate: &Content, share: &Content, member: &Identity) -> Option<Over
     belongs.then(|| keys.overlay.clone())
 }
 
+/// The current key for the member with the WireGuard key `peer`. It needs no signature: the rotation
+/// names the key's digest.
+pub fn seal_for_peer(key: &OverlayKey, own: &Identity, peer: &[u8; 32]) -> Option<[u8; 32]> {
+    mask(key.as_bytes(), &key.digest(), own, peer)
+}
+
+/// Opens what [`seal_for_peer`] made; `None` unless it is the key that `rotate` names.
+pub fn open_from_peer(
+    rotate: &Content,
+    sealed: &[u8; 32],
+    own: &Identity,
+    peer: &[u8; 32],
+) -> Option<OverlayKey> {
+    let key = OverlayKey::from_bytes(mask(sealed, &rotate.subject, own, peer)?);
+    (key.digest() == rotate.subject).then_some(key)
+}
+
+/// XOR with a pad that is unique to the pair of nodes and the key.
+fn mask(bytes: &[u8; 32], digest: &[u8; 32], own: &Identity, peer: &[u8; 32]) -> Option<[u8; 32]> {
+    let agreed = own.agree(peer)?;
+    let pad = Zeroizing::new(hmac(&agreed[..], &[&b"hepto v1 key handover"[..], digest]));
+    Some(std::array::from_fn(|at| bytes[at] ^ pad[at]))
+}
+
 fn secret(own: &Identity, other: &[u8; 32]) -> Option<Zeroizing<[u8; 32]>> {
     let agreed = own.agree(other)?;
     Some(Zeroizing::new(hmac(&agreed[..], &[b"hepto v1 rotation"])))
@@ -89,7 +123,7 @@ fn secret(own: &Identity, other: &[u8; 32]) -> Option<Zeroizing<[u8; 32]>> {
 mod tests {
     use super::*;
     use crate::core::testing;
-    use crate::order::HeldKey;
+    use crate::order::{HeldKey, LogFacts};
     use crate::statement::NOBODY;
     use rand_chacha::ChaCha20Rng;
     use rand_core::SeedableRng;
@@ -104,6 +138,7 @@ mod tests {
                 accepted: false,
                 wireguard: identity.wireguard_public(),
                 takes_keys: true,
+                signs: false,
             }
         };
         let id = |id| HeldKey {
@@ -116,7 +151,29 @@ mod tests {
             nodes: names.iter().map(node).collect(),
             applicants: Vec::new(),
             overlay_keys: (0..255).map(id).collect(),
+            log: Some(LogFacts {
+                master_index: 7,
+                ..LogFacts::default()
+            }),
         }
+    }
+
+    #[test]
+    fn only_the_addressed_peer_opens_a_handover() {
+        let rng = &mut ChaCha20Rng::seed_from_u64(1);
+        let facts = facts(&["mars"]);
+        let key = generate(&facts, rng);
+        let rotate = order(&facts, 7, &key, Duration::ZERO, &[], rng)
+            .pop()
+            .expect("the rotation");
+        let [mars, venus, pluto] = ["mars", "venus", "pluto"].map(testing::identity_of);
+        let sealed = seal_for_peer(&key, &mars, &venus.wireguard_public()).expect("a valid key");
+        let open = |sealed, by| open_from_peer(&rotate, sealed, by, &mars.wireguard_public());
+        assert_eq!(open(&sealed, &venus), Some(key));
+        assert_eq!(
+            (open(&sealed, &pluto), open(&[0; 32], &venus)),
+            (None, None)
+        );
     }
 
     #[test]

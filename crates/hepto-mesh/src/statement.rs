@@ -10,10 +10,16 @@
 //! | operator's ed25519 public key | 32 |
 //! | ed25519 signature over `hepto statement v1`, 0, cluster, 0, all of the above | 64 |
 //!
-//! Whoever holds an invitation signs one statement too: that the invited name is its own.
+//! Whoever holds an invitation signs one statement too, a *claim*: that the invited name is its own.
+//!
+//! A *decision* is a statement's [`Content`]. Several keys may sign the same decision: that is how a
+//! master confirms what another one decided.
 
 use std::sync::Arc;
 use std::time::Duration;
+
+use blake2::{Blake2s256, Digest};
+use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
 use crate::name::{ClusterName, NODE_MAX, NodeName};
@@ -45,11 +51,21 @@ const TAIL_SEALER: u8 = 5;
 /// In the tail: the first 4 bytes of the hash of each overlay key that is replaced.
 const TAIL_REPLACED: u8 = 6;
 
-/// So many overlay keys fit into one statement as replaced.
-pub const REPLACED_MAX: usize = 5;
+/// In the tail: [`Tail::origin`], 4 bytes.
+const TAIL_ORIGIN: u8 = 7;
+/// In the tail: [`Tail::lifts`], 20 bytes.
+const TAIL_LIFTS: u8 = 8;
+/// In the tail: [`Tail::revocations`], 2 bytes.
+const TAIL_REVOCATIONS: u8 = 9;
+
+/// Max number of replaced overlay keys that fit into one statement.
+pub const REPLACED_MAX: usize = 4;
+
+/// Identifies a decision, whoever signed it: a BLAKE2s digest of its [`Content`].
+pub type DecisionId = [u8; 20];
 
 /// What the operator does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum StatementKind {
     /// The name belongs to the subject's identity from now on; of [`NOBODY`]: the node is forgotten.
     Accept = 1,
@@ -86,11 +102,12 @@ impl StatementKind {
 }
 
 /// What a statement says.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content {
     /// What is done.
     pub kind: StatementKind,
-    /// Newer wins among those of one kind and name.
+    /// A logical clock, with a byte of the signer in the lowest 8 bits. It orders decisions about
+    /// one name, and never lifts a revocation that has an [origin](Tail::origin).
     pub sequence: u64,
     /// The node it is about; `None` for the cluster.
     pub name: Option<NodeName>,
@@ -101,6 +118,44 @@ pub struct Content {
 }
 
 impl Content {
+    /// An accept that lifts nothing and names no origin. A machine redeems the invitation that has
+    /// this `sequence` with it.
+    pub fn claim(name: &NodeName, sequence: u64, identity: [u8; 32]) -> Self {
+        let tail = Tail {
+            origin: Some([0; 4]),
+            ..Tail::default()
+        };
+        Self {
+            kind: StatementKind::Accept,
+            sequence,
+            name: Some(name.clone()),
+            subject: identity,
+            tail: tail.encode(),
+        }
+    }
+
+    /// The ID of the decision.
+    pub fn id(&self) -> DecisionId {
+        let digest =
+            Blake2s256::new_with_prefix(b"hepto v1 decision\0").chain_update(self.encode());
+        *digest.finalize().first_chunk().expect("32 bytes hold 20")
+    }
+
+    /// The logical clock without the signer's byte. Decisions with the same value were concurrent.
+    pub fn clock(&self) -> u64 {
+        self.sequence >> 8
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let name = self.name.as_ref().map_or("", |name| name.as_str());
+        let mut raw = vec![VERSION, self.kind as u8];
+        raw.extend_from_slice(&self.sequence.to_be_bytes());
+        put_short(&mut raw, name.as_bytes());
+        raw.extend_from_slice(&self.subject);
+        put_short(&mut raw, &self.tail);
+        raw
+    }
+
     /// What its tail says.
     pub fn tail(&self) -> Tail {
         let value = |kind| tail_value(&self.tail, kind);
@@ -119,6 +174,11 @@ impl Content {
             replaced: value(TAIL_REPLACED)
                 .map(|value| value.as_chunks().0.to_vec())
                 .unwrap_or_default(),
+            origin: value(TAIL_ORIGIN).and_then(|value| value.try_into().ok()),
+            lifts: value(TAIL_LIFTS).and_then(|value| value.try_into().ok()),
+            revocations: value(TAIL_REVOCATIONS)
+                .and_then(|value| value.try_into().ok())
+                .map(u16::from_be_bytes),
         }
     }
 }
@@ -139,6 +199,13 @@ pub struct Tail {
     /// Overlay keys that are replaced, each by the start of its [digest](crate::key::OverlayKey::digest); at most
     /// [`REPLACED_MAX`].
     pub replaced: Vec<[u8; 4]>,
+    /// Prefix of the identity of the node that prepared the decision. It keeps concurrent decisions
+    /// distinct. Releases that merge statements by sequence alone do not write it.
+    pub origin: Option<[u8; 4]>,
+    /// The revocation that an accept lifts, or the lock that an unlock lifts.
+    pub lifts: Option<DecisionId>,
+    /// Number of revocations that were known when a key rotation was prepared.
+    pub revocations: Option<u16>,
 }
 
 impl Tail {
@@ -166,6 +233,12 @@ impl Tail {
                 TAIL_REPLACED,
                 (!self.replaced.is_empty()).then(|| self.replaced.concat()),
             ),
+            (TAIL_ORIGIN, self.origin.map(Vec::from)),
+            (TAIL_LIFTS, self.lifts.map(Vec::from)),
+            (
+                TAIL_REVOCATIONS,
+                self.revocations.map(|count| count.to_be_bytes().to_vec()),
+            ),
         ];
         let mut tail = Vec::new();
         for (kind, value) in values {
@@ -190,12 +263,7 @@ impl Statement {
     /// Signs a statement as `signer`.
     pub fn sign(content: Content, cluster: &ClusterName, signer: &Identity) -> Self {
         debug_assert_eq!(content.kind.is_about_node(), content.name.is_some());
-        let name = content.name.as_ref().map_or("", |name| name.as_str());
-        let mut raw = vec![VERSION, content.kind as u8];
-        raw.extend_from_slice(&content.sequence.to_be_bytes());
-        put_short(&mut raw, name.as_bytes());
-        raw.extend_from_slice(&content.subject);
-        put_short(&mut raw, &content.tail);
+        let mut raw = content.encode();
         raw.extend_from_slice(&signer.public());
         let signature = signer.sign(&signed_message(cluster, &raw));
         raw.extend_from_slice(&signature);

@@ -2,6 +2,7 @@
 //!
 //! The socket is root's alone, twice: by its mode and by the kernel's word on who connected (`SO_PEERCRED`).
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hepto_base::process::Process;
+use hepto_mesh::core::Enforcement;
 use hepto_mesh::order::Facts;
 use rustix::net::sockopt::socket_peercred;
 use serde::{Deserialize, Serialize};
@@ -26,7 +28,7 @@ pub const SOCKET: &str = "control.sock";
 /// The version of the requests and answers.
 const VERSION: u32 = 1;
 /// The longest request, bytes: statements about as many nodes as a cluster can have.
-const REQUEST_LIMIT: u64 = 1 << 18;
+const REQUEST_LIMIT: u64 = 1 << 22;
 /// How long a command waits for an answer.
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 
@@ -70,6 +72,15 @@ pub struct Standing {
     pub operator: Option<String>,
     /// Where a machine that is invited may ask.
     pub addresses: Vec<SocketAddr>,
+    /// How far each other member enforces the decisions, by name.
+    #[serde(default)]
+    pub enforcement: BTreeMap<String, Enforcement>,
+    /// Whether the node itself is revoked.
+    #[serde(default)]
+    pub is_revoked: bool,
+    /// Applicants that lack the overlay key and cannot receive it from a peer.
+    #[serde(default)]
+    pub needs_key_file: Vec<String>,
 }
 
 /// What the node answers.
@@ -94,6 +105,13 @@ pub enum Answer {
     Nodes(Box<Standing>),
     /// To `Statements`: how many of them the node holds now.
     Held(usize),
+    /// To `Statements`: they apply for now, but could not be written to disk.
+    NotStored {
+        /// The error.
+        what: String,
+        /// What to do about it.
+        fix: String,
+    },
     /// To `Reload`, `Pause`, `Resume`, `Snapshot` and `Recover`: it cannot be, for this reason.
     Refused(String),
     /// The request was not understood.

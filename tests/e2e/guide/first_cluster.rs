@@ -83,7 +83,7 @@ fn the_first_cluster_is_walked_as_the_guide_says() {
         );
 
         // One is stolen: it is shut out, and the others get another key.
-        let [revoke, rotate, reload, _snapshots] = blocks(STOLEN);
+        let [revoke, list, rotate, reload, _snapshots] = blocks(STOLEN);
         let all_reached = |limit| {
             for friend in [grumpy, sleepy] {
                 until(limit, "2 of 2 nodes reachable", || {
@@ -96,6 +96,7 @@ fn the_first_cluster_is_walked_as_the_guide_says() {
         };
         grumpy.walk(&format!("{} --yes", revoke.trim()));
         all_reached(seconds(5));
+        assert!(grumpy.walk(&list).contains("revoked"));
         grumpy.walk(&format!("{} --yes", rotate.trim()));
         for friend in [grumpy, sleepy] {
             until(seconds(10), "all have the new overlay key", || {

@@ -7,8 +7,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// More than the book can be: 256 records and as many statements are below 300 kB.
-const LONGEST: u64 = 4 * 1024 * 1024;
+/// More than the file can be: a full statement log is below 17 MB.
+const LONGEST: u64 = 32 * 1024 * 1024;
 
 /// The book's name in the mesh's folder.
 pub(super) const BOOK: &str = "book";

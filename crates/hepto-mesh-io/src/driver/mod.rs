@@ -137,8 +137,9 @@ pub enum Command {
         /// When it was last founded anew, seconds since 1970; 0 for never.
         refounded: u64,
     },
-    /// Takes in statements that were signed on this machine. Answers how many of them hold.
-    Statements(Vec<Vec<u8>>, oneshot::Sender<usize>),
+    /// Applies the statements of one command. Responds with how many of them hold, or with why they
+    /// could not be stored.
+    Statements(Vec<Vec<u8>>, oneshot::Sender<Result<usize, DiskTrouble>>),
     /// Asks for all there is to show.
     Report(oneshot::Sender<Report>),
     /// Writes the book now, and answers when that is done: this process is about to be another program's.

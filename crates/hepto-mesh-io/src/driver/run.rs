@@ -202,13 +202,9 @@ impl Driver {
                 refounded,
             }),
             Command::Statements(statements, reply) => {
-                for raw in &statements {
-                    self.handle(Input::Statement(raw));
-                }
-                // Who decided something relies on it from now on.
+                let held = self.core.submit(&statements, Instant::now());
                 self.save();
-                let held = statements.iter().filter(|raw| self.core.holds(raw));
-                let _ = reply.send(held.count());
+                let _ = reply.send(self.disk.clone().map_or(Ok(held), Err));
             }
             Command::Report(reply) => {
                 // Who asked may have lost patience.
@@ -245,6 +241,7 @@ impl Driver {
     fn perform(&mut self, output: Output) {
         match output {
             Output::Save => self.ask_save(),
+            Output::SaveNow => self.save(),
             Output::Transmit { to, from, bytes } => {
                 // A route or an uplink may be missing for a while; the core asks again by itself.
                 if let Err(error) = (self.send)(&bytes, to, from) {

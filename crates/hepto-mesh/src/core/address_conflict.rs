@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 
 use super::{Core, Notice, Output, Settings, notice};
 use crate::address::Addressing;
-use crate::record::{Datastore, FLAG_SETTLED, FLAG_TAKES_KEYS, FLAG_WESHER};
+use crate::record::{Datastore, FLAG_MERGES, FLAG_SETTLED, FLAG_TAKES_KEYS, FLAG_WESHER};
 
 /// The flags of our own record.
 pub(super) fn flags(settings: &Settings, settled: bool, datastore: Datastore) -> u16 {
     let wesher = settings.prefixes.addressing() == Addressing::Wesher;
     let flag = |set: bool, bit: u16| if set { bit } else { 0 };
-    FLAG_TAKES_KEYS | flag(settled, FLAG_SETTLED) | flag(wesher, FLAG_WESHER) | datastore.flags()
+    FLAG_TAKES_KEYS
+        | FLAG_MERGES
+        | flag(settled, FLAG_SETTLED)
+        | flag(wesher, FLAG_WESHER)
+        | datastore.flags()
 }
 
 impl Core {

@@ -18,8 +18,8 @@ use super::trust::{Taken, Trust};
 use crate::address::Prefixes;
 use crate::name::NodeName;
 use crate::record::{Content, Endpoint, Record, Sequence, Unverified};
-use crate::seal::message::{Item, KIND_RECORD};
-use crate::statement::Statement;
+use crate::seal::message::{Item, KIND_LOG, KIND_RECORD};
+use crate::statement::{Statement, StatementKind};
 
 #[cfg(test)]
 mod tests;
@@ -32,6 +32,8 @@ const NEW_BURST: u32 = 128;
 const NEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Members that make a stranger a member by knowing it too.
 const VOUCHERS: usize = 2;
+/// Max merges in a row; two are usual.
+const MAX_MERGE_ROUNDS: usize = 8;
 
 /// What became of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -150,16 +152,43 @@ pub(super) struct Book {
     entries: BTreeMap<NodeName, Entry>,
     trust: Trust,
     newcomers: Bucket,
-    digest: Vec<Item>,
-    hash: [u8; 32],
+    /// Whether the view of `trust` has changed since [`Book::take_merged`].
+    is_merged: bool,
+    legacy_digest: BookDigest,
+    log_digest: BookDigest,
+}
+
+/// All that we vouch for, our own record included.
+#[derive(Debug, Default)]
+pub(super) struct BookDigest {
+    /// In ascending order.
+    pub items: Vec<Item>,
+    /// BLAKE2s-256 over the items: two nodes with the same hash have nothing to exchange.
+    pub hash: [u8; 32],
+}
+
+impl BookDigest {
+    fn new(items: impl Iterator<Item = Item>) -> Self {
+        let mut items: Vec<Item> = items.collect();
+        items.sort_unstable();
+        let mut hasher = Blake2s256::new_with_prefix(b"hepto v1 book\0");
+        for item in &items {
+            hasher.update(item.hash.to_be_bytes());
+            hasher.update([item.kind]);
+            hasher.update(item.sequence.to_be_bytes());
+        }
+        let hash = hasher.finalize().into();
+        Self { items, hash }
+    }
 }
 
 impl Book {
+    /// `trust` is merged here.
     pub fn new(
         prefixes: Prefixes,
         own: Record,
         members: Vec<SavedMember>,
-        statements: Vec<Statement>,
+        trust: Trust,
         now: Instant,
     ) -> Self {
         let entry = |member: SavedMember| Entry {
@@ -181,12 +210,13 @@ impl Book {
             prefixes,
             own,
             entries,
-            trust: Trust::new(statements),
+            trust,
             newcomers,
-            digest: Vec::new(),
-            hash: [0; 32],
+            is_merged: false,
+            legacy_digest: BookDigest::default(),
+            log_digest: BookDigest::default(),
         };
-        book.enforce();
+        book.merge();
         book.refresh();
         book
     }
@@ -226,24 +256,26 @@ impl Book {
         &self.trust
     }
 
-    /// BLAKE2s-256 over the digest: two books with the same hash have nothing to tell each other.
-    pub fn hash(&self) -> &[u8; 32] {
-        &self.hash
-    }
-
-    /// All that we vouch for, our own record included, in ascending order.
-    pub fn digest(&self) -> &[Item] {
-        &self.digest
+    /// The digest for a peer that keeps the whole statement log, or else for one of an older release.
+    pub fn digest(&self, has_log: bool) -> &BookDigest {
+        if has_log {
+            &self.log_digest
+        } else {
+            &self.legacy_digest
+        }
     }
 
     /// The object behind a digest's item.
     pub fn object(&self, kind: u8, hash: u64) -> Option<Object<'_>> {
+        if kind == KIND_LOG {
+            return self.trust.by_hash(hash).map(Object::Statement);
+        }
         if kind != KIND_RECORD {
             let is_meant = |held: &&Statement| {
                 let content = held.content();
                 content.kind as u8 == kind && name_hash(content.name.as_ref()) == hash
             };
-            let mut statements = self.trust.statements();
+            let mut statements = self.trust.legacy_statements();
             return statements.find(is_meant).map(Object::Statement);
         }
         if name_hash(Some(self.own.name())) == hash {
@@ -264,6 +296,7 @@ impl Book {
         }
         match self.object(kind, hash)? {
             Object::Record(record) => Some(record.content().sequence.into()),
+            Object::Statement(_) if kind == KIND_LOG => Some(0),
             Object::Statement(statement) => Some(statement.content().sequence),
         }
     }
@@ -326,6 +359,8 @@ impl Book {
         }
         let entry = Entry::new(record, &self.prefixes, now);
         self.entries.insert(name, entry);
+        // It may be a master, whose statements follow in the same datagram.
+        self.merge();
         Ok(Offered::New)
     }
 
@@ -336,9 +371,15 @@ impl Book {
         if presented == own.identity && sequence <= own.sequence && restored <= own.restored() {
             return Ok(Offered::Known);
         }
-        offered.verify(self.prefixes.cluster())?;
+        let record = offered.verify(self.prefixes.cluster())?;
         if presented != own.identity {
-            return Err(Refusal::NameTaken { presented });
+            // A node that was restored from a backup still relays this name's former identity.
+            let is_former = self.trust.judge(record.content(), true).is_err();
+            let name = own.name.clone();
+            return Err(match is_former {
+                true => Refusal::Forgotten { name },
+                false => Refusal::NameTaken { presented },
+            });
         }
         if restored > self.own.content().restored() {
             return Ok(Offered::Moved);
@@ -353,27 +394,47 @@ impl Book {
         self.by_key(wireguard).map(|entry| entry.record.name())
     }
 
-    /// Takes in a statement of an operator, or of who was invited, and parts from those whom it shuts out.
-    pub fn offer_statement(&mut self, statement: Statement, by_operator: bool) -> Taken {
-        let taken = self.trust.offer(statement, by_operator);
-        if taken == Taken::New {
-            self.enforce();
+    /// Adds a statement to the log, as [`Trust::offer`] does. It takes effect at [`Book::merge`].
+    pub fn offer_statement(&mut self, statement: Statement, is_vouched: bool) -> Taken {
+        self.trust.offer(statement, is_vouched)
+    }
+
+    /// Merges the log, and removes the nodes that are no members by it.
+    pub fn merge(&mut self) {
+        let mut has_changed = false;
+        // Removing a master changes who may sign, which may change the members again. Each round but
+        // the last removes an entry or a pin; the limit is for a log made to alternate.
+        for _ in 0..MAX_MERGE_ROUNDS {
+            let (own, entries) = (&self.own, &self.entries);
+            let known = |name: &NodeName| {
+                let record = entries.get(name).map(|entry| &entry.record);
+                let record = record.or(Some(own).filter(|own| own.name() == name));
+                record.map(|record| record.content().identity)
+            };
+            if !self.trust.merge(known) {
+                break;
+            }
+            has_changed = true;
+            let trust = &self.trust;
+            (self.entries)
+                .retain(|_, entry| trust.judge(entry.record.content(), entry.confirmed).is_ok());
+        }
+        if has_changed {
+            self.is_merged = true;
             self.refresh();
         }
-        taken
+    }
+
+    /// Whether the view has changed since the last call.
+    pub fn take_merged(&mut self) -> bool {
+        std::mem::take(&mut self.is_merged)
     }
 
     /// Forgets a node, for now: its record may come again.
     pub fn part(&mut self, name: &NodeName) {
         self.entries.remove(name);
+        self.merge();
         self.refresh();
-    }
-
-    /// Parts from all who are no members by the operator's word.
-    fn enforce(&mut self) {
-        let trust = &self.trust;
-        let stays = |entry: &Entry| trust.judge(entry.record.content(), entry.confirmed).is_ok();
-        self.entries.retain(|_, entry| stays(entry));
     }
 
     /// A handshake with this node has completed. Says whether that made it a member.
@@ -473,21 +534,19 @@ impl Book {
         let confirmed = self.entries.values().filter(|entry| entry.confirmed);
         let records = confirmed.map(|entry| item(entry.hash, &entry.record));
         let own = item(name_hash(Some(self.own.name())), &self.own);
-        let item_of = |statement: &Statement| Item {
+        let records = records.chain([own]);
+        let legacy = self.trust.legacy_statements().map(|statement| Item {
             hash: name_hash(statement.content().name.as_ref()),
             kind: statement.content().kind as u8,
             sequence: statement.content().sequence,
-        };
-        let statements = self.trust.statements().map(item_of);
-        self.digest = records.chain(statements).chain([own]).collect();
-        self.digest.sort_unstable();
-        let mut hasher = Blake2s256::new_with_prefix(b"hepto v1 book\0");
-        for item in &self.digest {
-            hasher.update(item.hash.to_be_bytes());
-            hasher.update([item.kind]);
-            hasher.update(item.sequence.to_be_bytes());
-        }
-        self.hash = hasher.finalize().into();
+        });
+        let log = self.trust.shared().map(|hash| Item {
+            hash,
+            kind: KIND_LOG,
+            sequence: 0,
+        });
+        self.legacy_digest = BookDigest::new(records.clone().chain(legacy));
+        self.log_digest = BookDigest::new(records.chain(log));
     }
 }
 
@@ -498,4 +557,18 @@ pub(super) enum Object<'a> {
     Record(&'a Record),
     /// What the operator says.
     Statement(&'a Statement),
+}
+
+impl Object<'_> {
+    /// Sort key for sending: what an object depends on comes before it. A master's record comes
+    /// before its statements, and a lock after its accepts.
+    pub fn send_order(&self) -> (u8, u8) {
+        match self {
+            Object::Record(_) => (0, 0),
+            Object::Statement(statement) => match statement.content().kind {
+                StatementKind::Invite => (1, 0),
+                kind => (2, kind as u8),
+            },
+        }
+    }
 }

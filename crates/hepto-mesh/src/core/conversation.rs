@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
+
+use rand_core::Rng;
 
 use super::Core;
 use super::book::{Object, name_hash};
@@ -14,13 +17,16 @@ use super::refusal::Refusal;
 use crate::name::NodeName;
 use crate::record::{RecordError, Unverified};
 use crate::seal::message::{
-    FLAG_MORE, FLAG_REFUSED, Head, Hello, Item, KIND_RECORD, Kind, Part, Sync, SyncWriter,
+    FLAG_LOG, FLAG_MORE, FLAG_REFUSED, Head, Hello, Item, KIND_RECORD, Kind, LOG_HASH_LENGTH, Part,
+    Sync, SyncWriter,
 };
 use crate::seal::replay::Window;
 use crate::statement::StatementKind;
 
 /// Datagrams of one conversation, each way.
 pub(super) const DATAGRAMS_MAX: usize = 16;
+/// Items that a digest has at most, on average: it leaves a few datagrams for what is requested.
+const DIGEST_WINDOW: usize = 700;
 /// Conversations at once.
 const CONVERSATIONS_MAX: usize = 32;
 /// An idle conversation is over.
@@ -157,6 +163,20 @@ impl Conversations {
     }
 }
 
+/// The part of a digest that fits one conversation: all of it, or a random range of hashes.
+fn window<'a>(items: &'a [Item], rng: &mut impl Rng) -> (&'a [Item], RangeInclusive<u64>) {
+    let windows = items.len().div_ceil(DIGEST_WINDOW) as u64;
+    if windows <= 1 {
+        return (items, 0..=u64::MAX);
+    }
+    let width = u64::MAX / windows + 1;
+    let first = width * (rng.next_u64() % windows);
+    let last = first.saturating_add(width - 1);
+    let start = items.partition_point(|item| item.hash < first);
+    let end = items.partition_point(|item| item.hash <= last);
+    (&items[start..end], first..=last)
+}
+
 impl Core {
     /// Reads what the other side of `conversation` sent, and answers while either side wants something.
     pub(super) fn converse(
@@ -167,15 +187,20 @@ impl Core {
         now: Instant,
     ) {
         let voucher = self.voucher(&conversation, now);
+        let mut statements = Vec::new();
         for part in &sync.parts {
             match part {
                 Part::Record(raw) => self.told(raw, voucher.as_ref(), &mut conversation, now),
                 Part::Statement(raw) => {
-                    let refused = sync.flags & FLAG_REFUSED != 0;
-                    self.told_statement(raw, refused, &mut conversation);
+                    statements.extend(self.take_statement(raw, voucher.as_ref()))
                 }
+                Part::Key(sealed) => self.receive_key(conversation.name.as_ref(), sealed, now),
                 Part::Own(_) | Part::Digest { .. } | Part::Wants(_) => {}
             }
+        }
+        self.merge_statements();
+        for (content, taken) in statements.iter().filter(|_| sync.flags & FLAG_REFUSED != 0) {
+            self.refused_for(content, *taken);
         }
         let mut wants = Vec::new();
         let mut gives: Vec<(u8, u64)> = Vec::new();
@@ -183,8 +208,8 @@ impl Core {
             match part {
                 Part::Digest { first, last, items } => {
                     self.compare(
-                        *first,
-                        *last,
+                        *first..=*last,
+                        sync.flags & FLAG_LOG != 0,
                         items,
                         voucher.as_ref(),
                         &mut wants,
@@ -192,16 +217,18 @@ impl Core {
                     );
                 }
                 Part::Wants(wanted) => gives.extend(wanted),
-                Part::Own(_) | Part::Record(_) | Part::Statement(_) => {}
+                Part::Own(_) | Part::Record(_) | Part::Statement(_) | Part::Key(_) => {}
             }
         }
         wants.retain(|want| conversation.asked.insert(*want));
         let objects = gives
             .iter()
             .filter_map(|(kind, hash)| self.book.object(*kind, *hash));
+        let mut objects: Vec<Object<'_>> = objects.collect();
+        objects.sort_by_key(Object::send_order);
         let packing = Packing {
             wants,
-            objects: objects.collect(),
+            objects,
             ..Packing::default()
         };
         let (pages, more) = self.write(&packing, &mut conversation, head.counter, 0, now);
@@ -227,9 +254,11 @@ impl Core {
             && !self
                 .conversations
                 .has_digest(conversation.boot, conversation.remote, now);
+        let items = &self.book.digest(flags & FLAG_LOG != 0).items;
         let packing = Packing {
             own: Some(self.book.own().raw()),
-            digest: digest.then(|| self.book.digest()),
+            key: (conversation.name.as_ref()).and_then(|name| self.key_for_peer(name)),
+            digest: digest.then(|| window(items, &mut self.rng)),
             ..Packing::default()
         };
         let (pages, _) = self.write(&packing, &mut conversation, counter, flags, now);
@@ -251,7 +280,7 @@ impl Core {
             let entry = self.book.get(name);
             entry.map(|entry| Object::Record(&entry.record))
         };
-        let said = |kind, name| self.book.trust().get(kind, name).map(Object::Statement);
+        let said = |kind, name| self.book.trust().latest(kind, name).map(Object::Statement);
         let proof = match refusal {
             Refusal::TunnelKey { holder, .. } => pinned(holder),
             Refusal::Revoked { name } => said(StatementKind::Revoke, Some(name)),
@@ -336,22 +365,11 @@ impl Core {
         }
     }
 
-    fn told_statement(&mut self, raw: &[u8], refused: bool, conversation: &mut Conversation) {
-        let Some((content, taken)) = self.take_statement(raw) else {
-            return;
-        };
-        let key = (content.kind as u8, name_hash(content.name.as_ref()));
-        conversation.asked.remove(&key);
-        if refused {
-            self.refused_for(&content, taken);
-        }
-    }
-
     /// Finds what each side lacks within one range of hashes.
     fn compare(
         &mut self,
-        first: u64,
-        last: u64,
+        range: RangeInclusive<u64>,
+        has_log: bool,
         items: &[Item],
         voucher: Option<&NodeName>,
         wants: &mut Vec<(u8, u64)>,
@@ -373,9 +391,10 @@ impl Core {
         let theirs: BTreeSet<(u64, u8)> = items.iter().map(|item| (item.hash, item.kind)).collect();
         let ours = self
             .book
-            .digest()
+            .digest(has_log)
+            .items
             .iter()
-            .filter(|item| (first..=last).contains(&item.hash));
+            .filter(|item| range.contains(&item.hash));
         gives.extend(
             ours.filter(|item| !theirs.contains(&(item.hash, item.kind)))
                 .map(|item| (item.kind, item.hash)),
@@ -386,10 +405,11 @@ impl Core {
     pub(super) fn pending_hello(&mut self, to: SocketAddr, again: bool, now: Instant) {
         for key in self.keys_for(to) {
             let head = self.head(Kind::Hello, to, now);
+            let log_hash = &self.book.digest(true).hash[..LOG_HASH_LENGTH];
             let hello = Hello {
-                hash: *self.book.hash(),
-                flags: 0,
-                record: self.book.own().raw(),
+                hash: self.book.digest(false).hash,
+                flags: FLAG_LOG,
+                record: &[self.book.own().raw(), log_hash].concat(),
             };
             let body = hello.write(&head);
             let nonce = self.transmit_under(key, to, None, &body);

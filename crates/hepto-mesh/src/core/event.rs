@@ -158,6 +158,8 @@ pub enum Output {
     /// Write [`super::Core::saved`] to disk, synced. A later [`Output::Transmit`] may depend on it. A full disk is logged
     /// and survived.
     Save,
+    /// The same without delay: the next [`Output::Transmit`] must not leave before it.
+    SaveNow,
     /// Send a datagram, from a given local address if there is one.
     Transmit {
         /// Destination.

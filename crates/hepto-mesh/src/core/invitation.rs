@@ -89,7 +89,7 @@ impl Core {
 
     /// The invitation that has this name on the wire.
     fn invitation(&self, name: [u8; 8]) -> Option<Statement> {
-        let mut statements = self.book.trust().statements();
+        let mut statements = self.book.trust().legacy_statements();
         let is_meant = |statement: &&Statement| {
             let content = statement.content();
             content.kind == StatementKind::Invite
@@ -123,10 +123,23 @@ impl Core {
         if invited.tail().until.is_none_or(|until| until <= clock) {
             return Err(Some(Reason::Over));
         }
-        self.take(guest);
-        let trust = self.book.trust();
+        if self.book.trust().is_revoked(&asked.subject) {
+            return Err(Some(Reason::Revoked));
+        }
+        // A second claim would contest the first, so it is not admitted at all.
+        if self
+            .book
+            .trust()
+            .open_invitations()
+            .any(|open| open == invited)
+        {
+            self.book.offer_statement(guest, false);
+            self.merge_statements();
+            // On disk before the keys leave: after a crash the invitation would be unused again.
+            self.outputs.push_back(Output::SaveNow);
+        }
         match &asked.name {
-            Some(name) if trust.accepts(name, &asked.subject) => Ok(()),
+            Some(name) if self.book.trust().accepts(name, &asked.subject) => Ok(()),
             _ => Err(Some(Reason::Used)),
         }
     }

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant};
 use crate::key::{Derived, OverlayKey};
 use crate::order::HeldKey;
 use crate::seal::Seal;
-use crate::statement::REPLACED_MAX;
 
+/// Max keys that hold at once.
+const MAX_KEYS: usize = 5;
 /// Until then gossip speaks under the key before, for members that are reached and have the new one not yet.
 const GOSSIP_WAITS: Duration = Duration::from_secs(600);
 
@@ -51,6 +52,11 @@ impl Keyring {
         self.held.len() > 1
     }
 
+    /// All keys that hold, the newest first.
+    pub fn keys(&self) -> impl Iterator<Item = &OverlayKey> {
+        self.held.iter().map(|held| held.keys.overlay())
+    }
+
     /// The numbers on the wire of all that hold.
     pub fn ids(&self) -> impl Iterator<Item = u8> {
         self.held.iter().map(|held| held.keys.key_id)
@@ -85,6 +91,8 @@ impl Keyring {
     /// Has `keys` be in force. The one before holds beside it until `until`, and so do earlier ones as long as they did.
     pub fn replace(&mut self, keys: Derived, until: Instant, now: Instant) {
         self.held[0].until.get_or_insert(until);
+        self.held
+            .retain(|held| held.keys.overlay() != keys.overlay());
         self.held.insert(0, Held::new(keys, None));
         self.gossip_at = Some(now + GOSSIP_WAITS);
         self.expire(now);
@@ -107,7 +115,7 @@ impl Keyring {
         let before = self.held.len();
         self.held
             .retain(|held| held.until.is_none_or(|until| now < until));
-        self.held.truncate(REPLACED_MAX);
+        self.held.truncate(MAX_KEYS);
         if !self.is_rotating() {
             self.gossip_at = None;
         }
@@ -158,15 +166,10 @@ impl Keyring {
     /// What an administrator's orders depend on.
     pub fn facts(&self) -> impl Iterator<Item = HeldKey> {
         self.held.iter().map(|held| HeldKey {
-            digest: start(&held.keys.overlay().digest()),
+            digest: held.keys.overlay().short_digest(),
             id: held.keys.key_id,
         })
     }
-}
-
-/// The start of a digest, by which a rotation names the keys that it replaces.
-fn start(digest: &[u8; 32]) -> [u8; 4] {
-    *digest.first_chunk().expect("32 bytes hold 4")
 }
 
 #[cfg(test)]

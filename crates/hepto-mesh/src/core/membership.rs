@@ -14,6 +14,7 @@ use super::relayed::Relayed;
 use super::saved::SavedMember;
 use crate::address::Prefixes;
 use crate::name::NodeName;
+use crate::seal::message::LOG_HASH_LENGTH;
 
 /// Questions in vain, asked through the session twice a second, after which its path is doubted: other ways are tried.
 const DOUBTED_AFTER: Duration = Duration::from_secs(1);
@@ -30,6 +31,8 @@ pub(super) struct Waiting {
     pub boot: [u8; 8],
     pub counter: u64,
     pub hash: [u8; 32],
+    /// The hash of its records and statement log, if it keeps one.
+    pub log_hash: Option<[u8; LOG_HASH_LENGTH]>,
 }
 
 /// Sessions that are thought to carry nothing any more.

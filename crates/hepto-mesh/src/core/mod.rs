@@ -12,10 +12,14 @@
 mod address_conflict;
 mod admission;
 mod anchor;
+mod applicant;
 mod book;
+mod conflict;
 mod conversation;
+mod current_key;
 mod endpoint;
 mod event;
+mod facts;
 mod handshake;
 mod invitation;
 mod keyring;
@@ -52,30 +56,34 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
 pub use crate::anchor::Anchor;
+pub use applicant::Applicant;
+pub use conflict::Conflict;
 pub use event::{GossipState, Input, Output, Peer, PeerChange, Session, Settings};
 pub use notice::Notice;
-pub use operator::Applicant;
 pub use refusal::{NAMES_MAX, Refusal};
-pub use report::{AnchorReport, AnchorState, Counters, Member, Report};
+pub use report::{AnchorReport, AnchorState, Counters, Enforcement, Member, Report};
 pub use roster::Roster;
 pub use rotation::Rotation;
-pub use saved::{Damaged, EarlierKey, Saved, SavedMember};
+pub use saved::{Damaged, EarlierKey, KeyHistory, LoggedStatement, Saved, SavedMember};
+pub use trust::Holder;
 pub use unreached::{Unreached, Why};
 
 use admission::Admission;
 use anchor::Anchors;
+use applicant::Applicants;
 use book::{Book, Offered};
 use conversation::Conversations;
+use current_key::KeyState;
 use endpoint::{Change, Endpoints};
 use keyring::Keyring;
 use membership::Membership;
-use operator::Applicants;
+use operator::Enforced;
 use own_record::{JUMP_INTERVAL, JUMPS, past};
 use pending_hello::PendingHellos;
 use schedule::Schedule;
 use source_port::SourcePort;
 use token_bucket::Bucket;
-use trust::Taken;
+use trust::{Authorities, Taken, Trust};
 
 use crate::identity::{Identity, fingerprint};
 use crate::key::OverlayKey;
@@ -84,7 +92,6 @@ use crate::record::{
 };
 use crate::seal::Nonce;
 use crate::seal::message::{Head, Kind};
-use crate::statement::StatementKind;
 
 /// Random at each start: tells a node's runs apart, and its own messages from others'.
 pub type BootId = [u8; 8];
@@ -96,8 +103,8 @@ pub struct Core {
     keyring: Keyring,
     /// When those are parted from who were given no new overlay key.
     part_at: Option<Instant>,
-    /// Whether it was told that the operator has put the overlay key in force.
-    told_replacement: bool,
+    keys: KeyState,
+    enforced: Enforced,
     /// From where the message came that is being read, and the number of the key that it was under.
     answering: Option<(SocketAddr, u8)>,
     rng: ChaCha20Rng,
@@ -164,10 +171,14 @@ impl Core {
         };
         let own = Record::sign(content, &settings.cluster, &identity);
         let membership = Membership::new(&saved.members, &settings.prefixes);
+        let authorities =
+            Authorities::new(settings.operator, settings.masters.clone(), saved.masters);
+        let trust = Trust::new(authorities, saved.log, saved.statements);
         let mut core = Self {
             keyring: Keyring::new(settings.keys.clone()),
             part_at: None,
-            told_replacement: false,
+            keys: KeyState::default(),
+            enforced: Enforced::default(),
             answering: None,
             rng,
             boot,
@@ -175,13 +186,7 @@ impl Core {
             settled: saved.settled,
             datastore: Datastore::default(),
             refounded: 0,
-            book: Book::new(
-                settings.prefixes.clone(),
-                own,
-                saved.members,
-                saved.statements,
-                now,
-            ),
+            book: Book::new(settings.prefixes.clone(), own, saved.members, trust, now),
             book_changed: true,
             membership,
             endpoints: Endpoints::new(
@@ -206,8 +211,8 @@ impl Core {
             settings,
             identity,
         };
-        core.resume_keys(saved.earlier_keys, now);
-        core.look_at_own_standing();
+        core.resume_statements();
+        core.resume_keys(saved.key_history, saved.earlier_keys, now);
         core.run(now);
         core
     }
@@ -224,7 +229,7 @@ impl Core {
                 clock,
             } => self.invited(bytes, from, to, clock, now),
             Input::Statement(raw) => {
-                if let Some((_, Taken::New)) = self.take_statement(raw) {
+                if let Some((_, Taken::New)) = self.take_statement(raw, None) {
                     self.schedule.tell_everyone();
                 }
             }
@@ -268,7 +273,10 @@ impl Core {
             attempt: own.attempt,
             settled: self.settled,
             members,
-            statements: self.book.trust().statements().cloned().collect(),
+            statements: self.book.trust().legacy_statements().cloned().collect(),
+            log: self.book.trust().logged(),
+            masters: self.book.trust().authorities().pins(),
+            key_history: self.keys.history.clone(),
             earlier_keys: (self.keyring.earlier(now))
                 .map(|(key, left)| EarlierKey { key, left })
                 .collect(),
@@ -279,13 +287,6 @@ impl Core {
     /// The overlay key that is in force.
     pub fn overlay_key(&self) -> &OverlayKey {
         self.keyring.newest().overlay()
-    }
-
-    /// The overlay key, if the operator has replaced an earlier one by it.
-    pub fn replacement(&self) -> Option<&OverlayKey> {
-        let rotate = self.book.trust().get(StatementKind::Rotate, None)?;
-        let key = self.overlay_key();
-        (key.digest() == rotate.content().subject).then_some(key)
     }
 
     /// The numbers on the wire of all overlay keys that hold.
@@ -443,10 +444,15 @@ impl Core {
 
     /// Brings peers, hosts and our own address in line with the book.
     fn follow_book(&mut self, now: Instant) {
+        self.merge_statements();
+        self.drop_unaccepted(now);
         if !std::mem::take(&mut self.book_changed) {
             return;
         }
         self.follow_rotation(now);
+        if self.book.own().membership_hash() != self.book.trust().view().hash() {
+            self.republish(now);
+        }
         self.compare_addressing();
         self.avoid_collision();
         let master = self.settings.first_master();
@@ -454,7 +460,7 @@ impl Core {
         self.outputs.extend(changes);
         self.outputs.push_back(Output::Roster);
         self.schedule.save_soon(now);
-        self.schedule.spread_soon(self.book.hash(), now);
+        self.schedule.spread_soon(&self.book.digest(true).hash, now);
         self.book_changed = false;
     }
 

@@ -12,6 +12,8 @@ use crate::record::RecordError;
 pub(super) const ADDRESSING: &str = "E-MESH-ADDRESSING";
 /// The code of [`Notice::ForeignKey`].
 pub(super) const FOREIGN_KEY: &str = "W-MESH-FOREIGN-KEY";
+/// The code of [`Notice::NameTaken`].
+pub(super) const NAME_TAKEN: &str = "E-MESH-NAME-TAKEN";
 /// The code of [`Notice::EarlierKey`].
 pub(super) const EARLIER_KEY: &str = "W-MESH-EARLIER-KEY";
 
@@ -133,6 +135,10 @@ pub enum Notice {
     KeyReplaced,
     /// The operator has replaced the overlay key, and this node was not given the new one.
     OldKey,
+    /// The key file had a key that a rotation retired; the node uses the current one.
+    RetiredKeyInFile,
+    /// The key file has a key that no rotation made, and the node uses it.
+    KeyChangedByHand,
     /// A node that nobody knows asks to come in with an overlay key that was replaced.
     EarlierKey {
         /// The name that it would like.
@@ -160,7 +166,7 @@ impl Notice {
             Notice::AnchorAnswers { .. } => "I-MESH-ANCHOR",
             Notice::ForeignKey { .. } => FOREIGN_KEY,
             Notice::IdentityRefused { .. } => "E-MESH-IDENTITY",
-            Notice::NameTaken { .. } => "E-MESH-NAME-TAKEN",
+            Notice::NameTaken { .. } => NAME_TAKEN,
             Notice::TunnelKeyRefused { .. } => "E-MESH-TUNNEL-KEY",
             Notice::Copy { .. } => "E-MESH-COPY",
             Notice::BookFull { .. } => "E-MESH-FULL",
@@ -180,6 +186,8 @@ impl Notice {
             Notice::Uninvited { .. } => "W-MESH-UNINVITED",
             Notice::KeyReplaced => "I-MESH-KEY",
             Notice::OldKey => "E-MESH-OLD-KEY",
+            Notice::RetiredKeyInFile => "W-MESH-KEY-IGNORED",
+            Notice::KeyChangedByHand => "W-MESH-KEY-MANUAL",
             Notice::EarlierKey { .. } => EARLIER_KEY,
             Notice::Settled { .. } => "I-MESH-SETTLED",
             Notice::SymmetricNat { .. } => "W-MESH-SYMMETRIC-NAT",
@@ -198,16 +206,20 @@ impl Notice {
             (Notice::AddressingAgrees { name }, Notice::AddressingDiffers { name: other, .. }) => {
                 name == other
             }
-            (Notice::LetIn, Notice::ShutOut | Notice::Closed) => true,
+            (Notice::LetIn, Notice::ShutOut | Notice::Closed | Notice::NameTaken { .. }) => true,
             // Others may have had the new key before.
             (
                 Notice::KeyReplaced,
-                Notice::OldKey | Notice::EarlierKey { .. } | Notice::ForeignKey { .. },
+                Notice::OldKey
+                | Notice::KeyChangedByHand
+                | Notice::EarlierKey { .. }
+                | Notice::ForeignKey { .. },
             ) => true,
             (
                 Notice::Settled { name },
                 Notice::IdentityRefused { name: other, .. }
                 | Notice::Returned { name: other, .. }
+                | Notice::EarlierKey { name: other, .. }
                 | Notice::Uninvited { name: other, .. },
             ) => name == other,
             _ => false,
@@ -286,8 +298,14 @@ impl Notice {
                  invitation"
                     .into()
             }
-            Notice::EarlierKey { .. } => {
-                "if it is one of yours, copy the overlay key's file there from another node, then: hepto-node reload".into()
+            Notice::EarlierKey { name, .. } => {
+                format!("if it is one of yours, compare its identity with its own status, then: hepto-node node accept {name}")
+            }
+            Notice::RetiredKeyInFile => {
+                "copy the key file's content into whatever wrote the retired key, such as the Ansible inventory".into()
+            }
+            Notice::KeyChangedByHand => {
+                "nothing, if you replaced the key on all nodes; if an old inventory or backup wrote it: hepto-node keys rotate".into()
             }
             Notice::SymmetricNat { .. } => {
                 "forward a UDP port to this node and write it into mesh.endpoints; otherwise some nodes reach it only \
@@ -399,7 +417,7 @@ impl fmt::Display for Notice {
             Notice::AddressingAgrees { name } => {
                 write!(f, "{name} has the same mesh.addressing now")
             }
-            Notice::ShutOut => write!(f, "the cluster's operator has shut this node out"),
+            Notice::ShutOut => write!(f, "the cluster's administrators have revoked this node"),
             Notice::Closed => write!(
                 f,
                 "the cluster is closed: it takes in only nodes that are invited or accepted"
@@ -407,13 +425,21 @@ impl fmt::Display for Notice {
             Notice::LetIn => write!(f, "this node is a member by the operator's word"),
             Notice::Returned { name, from } => write!(
                 f,
-                "{name}, which was shut out, asked from {from} to come in again, and was refused"
+                "{name}, which is revoked, tried to rejoin from {from}, and was refused"
             ),
             Notice::Uninvited { name, presented } => write!(
                 f,
                 "{name}, identity {presented}, asks to come in and was refused: the cluster is closed"
             ),
             Notice::KeyReplaced => write!(f, "the operator has replaced the overlay key"),
+            Notice::RetiredKeyInFile => write!(
+                f,
+                "the key file had a retired overlay key; the node keeps the current key, and writes it back"
+            ),
+            Notice::KeyChangedByHand => write!(
+                f,
+                "the key file has another overlay key than the last rotation made, and the node uses it"
+            ),
             Notice::OldKey => write!(
                 f,
                 "the cluster's overlay key was replaced, and this node has an earlier one"

@@ -6,7 +6,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::Rng;
 
 use super::{Core, Notice, Output, address_conflict};
-use crate::record::{Content, Record, Sequence, tail};
+use crate::record::{Content, Record, Sequence, put_membership_hash, tail};
 
 /// The other nodes have told all that they hold by then.
 const OLD_NEWS: Duration = Duration::from_secs(10);
@@ -55,6 +55,7 @@ impl Core {
         content.endpoints = self.endpoints.own(now);
         content.flags = address_conflict::flags(&self.settings, self.settled, self.datastore);
         content.tail = tail(self.settings.restored, self.refounded);
+        put_membership_hash(&mut content.tail, self.book.trust().view().hash());
         content.key_ids = self.keyring.in_record();
         if content != *self.book.own().content() {
             content.sequence.change = content.sequence.change.saturating_add(1);

@@ -1,5 +1,7 @@
 //! Spreading what is to be said in one turn of a conversation over as many datagrams as it takes.
 
+use std::ops::RangeInclusive;
+
 use super::book::Object;
 use crate::seal::message::{FLAG_MORE, Item, Part, SyncWriter};
 
@@ -7,7 +9,10 @@ use crate::seal::message::{FLAG_MORE, Item, Part, SyncWriter};
 #[derive(Debug, Default)]
 pub(super) struct Packing<'a> {
     pub own: Option<&'a [u8]>,
-    pub digest: Option<&'a [Item]>,
+    /// Items, and the range of hashes that they are complete for.
+    pub digest: Option<(&'a [Item], RangeInclusive<u64>)>,
+    /// The current overlay key, sealed for the receiver.
+    pub key: Option<[u8; 32]>,
     pub wants: Vec<(u8, u64)>,
     pub objects: Vec<Object<'a>>,
 }
@@ -28,8 +33,11 @@ impl Packing<'_> {
         if let Some(own) = self.own {
             more |= !pages.push(&mut begin, &Part::Own(own));
         }
-        if let Some(digest) = self.digest {
-            more |= !pages.push_digest(&mut begin, digest);
+        if let Some(key) = self.key {
+            more |= !pages.push(&mut begin, &Part::Key(key));
+        }
+        if let Some((items, range)) = &self.digest {
+            more |= !pages.push_digest(&mut begin, items, range) || *range != (0..=u64::MAX);
         }
         more |= !pages.push_wants(&mut begin, &self.wants);
         for object in &self.objects {
@@ -73,9 +81,14 @@ impl Pages {
     }
 
     /// Splits the digest by ranges of hashes that leave no gap, so that what is missing is known to be missing.
-    fn push_digest(&mut self, begin: &mut impl FnMut() -> SyncWriter, digest: &[Item]) -> bool {
+    fn push_digest(
+        &mut self,
+        begin: &mut impl FnMut() -> SyncWriter,
+        digest: &[Item],
+        range: &RangeInclusive<u64>,
+    ) -> bool {
         let mut rest = digest;
-        let mut first = 0;
+        let mut first = *range.start();
         loop {
             let room = self.page.as_ref().map_or(0, SyncWriter::digest_room);
             let room = if room >= 8 {
@@ -93,7 +106,7 @@ impl Pages {
             }
             let (items, after) = rest.split_at(length);
             let last = if after.is_empty() {
-                u64::MAX
+                *range.end()
             } else {
                 items.last().map_or(first, |item| item.hash)
             };

@@ -12,7 +12,7 @@ use super::{BootId, Core, Notice};
 use crate::name::NodeName;
 use crate::record::{RecordError, Unverified};
 use crate::seal::DATAGRAM_MAX;
-use crate::seal::message::{HELLO_MIN, Head, Hello, Kind, Part, Sync, TokenReply};
+use crate::seal::message::{FLAG_LOG, HELLO_MIN, Head, Hello, Kind, Part, Sync, TokenReply};
 use crate::wire::{plain, plain_socket};
 
 /// After a HELLO of a peer we leave it this time before we say HELLO ourselves.
@@ -91,13 +91,17 @@ impl Core {
                 return Some(());
             }
         };
-        let (name, identity) = (record.content().name.clone(), record.content().identity);
+        let (name, applicant) = (record.content().name.clone(), record.content().clone());
+        let after_record = hello.record[record.raw().len()..].first_chunk();
         let waiting = Waiting {
             from,
             to,
             boot: head.boot,
             counter: head.counter,
             hash: hello.hash,
+            log_hash: after_record
+                .copied()
+                .filter(|_| hello.flags & FLAG_LOG != 0),
         };
         let outcome = match self.expect_key(&record) {
             Ok(()) => self.learn(record, now),
@@ -109,7 +113,7 @@ impl Core {
             Ok(_) => self.greeted(&name, waiting, now),
             Err(Refusal::Record(_) | Refusal::Limited { .. } | Refusal::Hash { .. }) => {}
             Err(refusal) => {
-                self.applied(&refusal, identity, from.ip(), now);
+                self.applied(&refusal, &applicant, from.ip(), now);
                 let mut conversation = Conversation::answered(from, to, head.boot, now);
                 self.refuse(&mut conversation, head.counter, &refusal, now);
             }
@@ -208,7 +212,13 @@ impl Core {
         let flags = state.answering(waiting.from, own_key, now);
         let mut conversation = Conversation::answered(waiting.from, waiting.to, waiting.boot, now);
         conversation.name = Some(state.peer.name.clone());
-        let differs = waiting.hash != *self.book.hash();
+        let (differs, flags) = match waiting.log_hash {
+            Some(hash) => (
+                !self.book.digest(true).hash.starts_with(&hash),
+                flags | FLAG_LOG,
+            ),
+            None => (waiting.hash != self.book.digest(false).hash, flags),
+        };
         self.begin(conversation, waiting.counter, differs, flags, now);
     }
 

@@ -3,10 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use super::applicant::Applicant;
+use super::conflict::Conflict;
 use super::event::GossipState;
 use super::membership::PeerState;
-use super::operator::Applicant;
 use super::rotation::Rotation;
+use super::trust::Holder;
 use super::unreached::Unreached;
 use super::{Core, book};
 use crate::anchor::Anchor;
@@ -14,7 +16,6 @@ use crate::identity::fingerprint;
 use crate::name::NodeName;
 use crate::order::Facts;
 use crate::record::{Content, Endpoint};
-use crate::statement::Statement;
 
 /// All there is to show.
 #[derive(Debug, Clone)]
@@ -33,8 +34,12 @@ pub struct Report {
     pub observed: Vec<SocketAddr>,
     /// Whether observers disagree on our port.
     pub symmetric_nat: bool,
-    /// What the operator has said, as far as it holds.
-    pub statements: Vec<Statement>,
+    /// What the operator's decisions make of each name that they mention.
+    pub holders: Vec<(NodeName, Holder)>,
+    /// What needs a person.
+    pub conflicts: Vec<Conflict>,
+    /// Whether this node is revoked or forgotten, or its name was given away.
+    pub is_revoked: bool,
     /// Whether the cluster takes in only who is invited or accepted.
     pub closed: bool,
     /// Whether this node's own identity speaks for the operator.
@@ -82,6 +87,21 @@ pub struct Member {
     pub dormant: bool,
     /// Since when and why it is not reached; `None`: it is.
     pub unreached: Option<Unreached>,
+    /// How far it enforces the operator's decisions.
+    pub enforcement: Enforcement,
+}
+
+/// How far a member enforces the operator's decisions, by its latest record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub enum Enforcement {
+    /// Its release ignores them.
+    Ignores,
+    /// Its release keeps the highest sequence of each kind and name, and does not report its state.
+    Legacy,
+    /// It enforces something else than this node, perhaps only because news is on its way.
+    Differs,
+    /// It enforces the same as this node.
+    Agrees,
 }
 
 /// An anchor.
@@ -168,9 +188,13 @@ impl Core {
             ),
             observed: self.endpoints.observed(now),
             symmetric_nat: self.endpoints.symmetric_nat(now).is_some(),
-            statements: self.book.trust().statements().cloned().collect(),
+            holders: (self.book.trust().view().holders.iter())
+                .map(|(name, (holder, _))| (name.clone(), *holder))
+                .collect(),
+            conflicts: self.conflicts(now),
+            is_revoked: self.is_revoked(),
             closed: self.book.trust().is_closed(),
-            is_operator: self.speaks_for_operator(&own.identity),
+            is_operator: self.is_operator(),
             rotation: self.rotation(now),
             applicants: self.applicants.list(now),
             facts: self.facts(now),
@@ -205,6 +229,12 @@ impl Core {
             provisional: !entry.is_confirmed(),
             dormant: state.is_none(),
             unreached: self.unreached(entry, now),
+            enforcement: match &entry.record {
+                record if !record.takes_keys() => Enforcement::Ignores,
+                record if !record.merges() => Enforcement::Legacy,
+                _ if self.agrees(entry) => Enforcement::Agrees,
+                _ => Enforcement::Differs,
+            },
         }
     }
 }

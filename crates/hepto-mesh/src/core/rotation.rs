@@ -1,19 +1,14 @@
-//! A new overlay key: when this node takes it, under which key it speaks with whom meanwhile, and whom the earlier one lets in.
+//! During a rotation: which key this node uses with each peer, and whom the earlier key admits.
 //!
 //! The earlier key is known to who was shut out. So it opens the door only to members that are known by their identity.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::notice::{EARLIER_KEY, FOREIGN_KEY};
 use super::refusal::Refusal;
-use super::saved::EarlierKey;
-use super::{Core, Notice, Output};
-use crate::key::OverlayKey;
+use super::{Core, Output};
 use crate::name::NodeName;
 use crate::record::{Content, Record, Unverified};
-use crate::rotation;
-use crate::statement::{Statement, StatementKind};
 
 /// By then all statements are there that came with a new key. Who was met under the earlier one alone, and was given no new one,
 /// is parted from: a thief may have met a home that was off before the operator's word did.
@@ -31,56 +26,9 @@ pub struct Rotation {
 }
 
 impl Core {
-    /// Takes the key that the operator has replaced ours by, once our share of it is there.
-    pub(super) fn follow_rotation(&mut self, now: Instant) {
-        if let Some((key, grace)) = self.given_key() {
-            let keys = key.derive(&self.settings.cluster);
-            self.keyring.replace(keys, now + grace, now);
-            self.part_at = Some(now + ALL_SAID);
-            // What is said of keys from now on is news again.
-            let codes = [Notice::OldKey.code(), EARLIER_KEY, FOREIGN_KEY];
-            self.noticed.retain(|(code, _)| !codes.contains(code));
-            self.notice(Notice::KeyReplaced);
-            self.keys_changed(now);
-        } else if !self.told_replacement && self.replacement().is_some() {
-            // Who came with the new key hears only now that it is one.
-            self.outputs.push_back(Output::OverlayKeys);
-        }
-        self.told_replacement |= self.replacement().is_some();
-    }
-
-    /// What the operator has replaced a key of ours by, and for how long that one still holds.
-    fn given_key(&self) -> Option<(OverlayKey, Duration)> {
-        let trust = self.book.trust();
-        let rotate = trust.get(StatementKind::Rotate, None)?.content();
-        if self.keyring.newest().overlay().digest() == rotate.subject {
-            return None;
-        }
-        let tail = rotate.tail();
-        // Who was given yet another key by hand since then goes on with that.
-        let mut held = self.keyring.facts();
-        if !held.any(|held| tail.replaced.contains(&held.digest)) {
-            return None;
-        }
-        let share = trust.get(StatementKind::Keys, Some(&self.settings.node))?;
-        let key = rotation::open(rotate, share.content(), &self.identity)?;
-        Some((key, tail.grace.unwrap_or_default()))
-    }
-
-    /// Goes on with the keys of the last run: earlier ones count beside the one that replaced them, and no other.
-    pub(super) fn resume_keys(&mut self, earlier: Vec<EarlierKey>, now: Instant) {
-        self.told_replacement = self.replacement().is_some();
-        self.follow_rotation(now);
-        let rotate = self.book.trust().get(StatementKind::Rotate, None);
-        let newest = self.keyring.newest().overlay().digest();
-        if rotate.is_some_and(|rotate| rotate.content().subject == newest) {
-            for EarlierKey { key, left } in earlier {
-                let keys = key.derive(&self.settings.cluster);
-                self.keyring.allow(keys, now + left);
-            }
-            self.part_at = self.keyring.is_rotating().then(|| now + ALL_SAID);
-            self.republish(now);
-        }
+    /// Starts the wait after which members without a share of the current key are dropped.
+    pub(super) fn expect_shares(&mut self, now: Instant) {
+        self.part_at = self.keyring.is_rotating().then(|| now + ALL_SAID);
     }
 
     /// Parts from those who were given no new key, ends earlier keys that are over, and has gossip follow to the new one.
@@ -90,13 +38,16 @@ impl Core {
                 let content = record.content();
                 !self.has_newest(record)
                     && !self.book.trust().accepts(&content.name, &content.identity)
-                    && !self.was_given_key(&content.name)
+                    && self.book.trust().share(&content.name).is_none()
             };
             let strangers = self.book.entries().map(|entry| &entry.record);
             let strangers = strangers.filter(|record| goes(record));
             let strangers: Vec<NodeName> = strangers.map(|it| it.name().clone()).collect();
             self.book_changed |= !strangers.is_empty();
             strangers.iter().for_each(|name| self.book.part(name));
+        }
+        if self.keys.leave_void_at.is_some_and(|at| at <= now) {
+            self.follow_rotation(now);
         }
         let ended = self.keyring.expire(now);
         let has_newest = |name| {
@@ -111,26 +62,21 @@ impl Core {
         }
     }
 
-    /// Whether the operator had a share of the newest key for this node.
-    fn was_given_key(&self, name: &NodeName) -> bool {
-        let trust = self.book.trust();
-        let rotate = trust.get(StatementKind::Rotate, None);
-        let share = trust.get(StatementKind::Keys, Some(name));
-        let sequence = |it: &Statement| it.content().sequence;
-        share.is_some() && share.map(sequence) == rotate.map(sequence)
-    }
-
     /// When [`Core::follow_keys`] has something to do.
     pub(super) fn keys_due(&self) -> Option<Instant> {
-        self.keyring.due().into_iter().chain(self.part_at).min()
+        let leave_void_at = self.keys.leave_void_at.filter(|at| *at > self.now);
+        [self.keyring.due(), self.part_at, leave_void_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    fn keys_changed(&mut self, now: Instant) {
+    pub(super) fn keys_changed(&mut self, now: Instant) {
         self.republish(now);
         self.outputs.push_back(Output::OverlayKeys);
     }
 
-    fn has_newest(&self, record: &Record) -> bool {
+    pub(super) fn has_newest(&self, record: &Record) -> bool {
         let newest = self.keyring.newest().key_id;
         record.content().key_ids.contains(&newest)
     }

@@ -4,15 +4,18 @@
 //! statements 2, each length 2, statement; the first 8 bytes of the BLAKE2s-256 of all that.
 //!
 //! Among the statements some may be none. 0: seconds since 1970 when the book was written 8; for each member the seconds
-//! without a session 4. 255: an overlay key that was replaced 32, and the seconds for which it still holds 4. Earlier programs
-//! pass over what is no statement, and nothing else in here may grow.
+//! without a session 4. 255: an overlay key that was replaced 32, and the seconds for which it still holds 4. 254: whether it is a
+//! claim 1, and a statement of the log. 253: a master's identity 32 and name. 252: the last overlay key that worked 32, and 4 for
+//! each key before it. Earlier programs pass over what is no statement, and nothing else in here may grow.
+//!
+//! The plain statements are what an earlier program should enforce after a rollback. They are read only if there is no log.
 
 use std::time::Duration;
 
 use blake2::{Blake2s256, Digest};
 
 use crate::key::OverlayKey;
-use crate::name::ClusterName;
+use crate::name::{ClusterName, NodeName};
 use crate::record::{Record, Unverified};
 use crate::statement::Statement;
 use crate::wire::Reader;
@@ -22,6 +25,11 @@ const SETTLED: u8 = 1;
 /// In place of a statement's version.
 const TIMES: u8 = 0;
 const EARLIER_KEY: u8 = 255;
+const LOGGED: u8 = 254;
+const MASTER: u8 = 253;
+const KEY_HISTORY: u8 = 252;
+/// What an earlier release holds at most: four kinds for each of 256 names, a lock and a rotation.
+const MAX_PLAIN_STATEMENTS: usize = 1026;
 /// The year 2020: a clock that is behind that was never set.
 pub(super) const SET: u64 = 1_577_836_800;
 
@@ -51,12 +59,60 @@ pub struct Saved {
     /// Every node that has been met or vouched for: its identity is pinned. Of those with one IPv4 address, who has it comes
     /// first.
     pub members: Vec<SavedMember>,
-    /// Statements of the operator.
+    /// The latest valid statement of each kind and name: all that an earlier release reads and writes.
     pub statements: Vec<Statement>,
+    /// The statement log.
+    pub log: Vec<LoggedStatement>,
+    /// The last known identity of each node that is or was a master.
+    pub masters: Vec<(NodeName, [u8; 32])>,
+    /// The overlay keys that this node has used.
+    pub key_history: Option<KeyHistory>,
     /// Overlay keys that were replaced, and still let in members that are known.
     pub earlier_keys: Vec<EarlierKey>,
     /// When this was written, seconds since 1970 by the machine's clock; 0 where nobody said.
     pub written: u64,
+}
+
+/// An entry of the statement log.
+#[derive(Debug, Clone, PartialEq)]
+pub struct LoggedStatement {
+    /// The statement.
+    pub statement: Statement,
+    /// Whether an invitation's key signed it, and not an authority.
+    pub is_claim: bool,
+}
+
+/// The overlay keys that a node has used.
+#[derive(Debug, Clone, PartialEq)]
+pub struct KeyHistory {
+    /// The last key that a rotation gave it, or under which it had a session.
+    pub current: OverlayKey,
+    /// Short digests of the keys before it, oldest first.
+    pub retired: Vec<[u8; 4]>,
+}
+
+impl KeyHistory {
+    fn encode(&self) -> Vec<u8> {
+        [
+            &[KEY_HISTORY][..],
+            self.current.as_bytes(),
+            self.retired.as_flattened(),
+        ]
+        .concat()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (current, retired) = bytes.split_first_chunk()?;
+        Some(Self {
+            current: OverlayKey::from_bytes(*current),
+            retired: retired.as_chunks().0.to_vec(),
+        })
+    }
+}
+
+fn decode_master(bytes: &[u8]) -> Option<(NodeName, [u8; 32])> {
+    let (identity, name) = bytes.split_first_chunk()?;
+    Some((std::str::from_utf8(name).ok()?.parse().ok()?, *identity))
 }
 
 /// An overlay key that was replaced.
@@ -120,9 +176,22 @@ impl Saved {
             out.extend_from_slice(member.record.raw());
         }
         let times = (self.written > 0).then(|| self.times());
-        let keys: Vec<Vec<u8>> = self.earlier_keys.iter().map(EarlierKey::encode).collect();
-        let statements = self.statements.iter().map(Statement::raw);
-        let others = times.iter().chain(&keys).map(Vec::as_slice);
+        let logged =
+            |it: &LoggedStatement| [&[LOGGED, it.is_claim.into()], it.statement.raw()].concat();
+        let master = |(name, identity): &(NodeName, [u8; 32])| {
+            [&[MASTER][..], identity, name.as_str().as_bytes()].concat()
+        };
+        let extensions: Vec<Vec<u8>> = (self.earlier_keys.iter().map(EarlierKey::encode))
+            .chain(self.log.iter().map(logged))
+            .chain(self.masters.iter().map(master))
+            .chain(self.key_history.iter().map(KeyHistory::encode))
+            .collect();
+        let statements = self
+            .statements
+            .iter()
+            .take(MAX_PLAIN_STATEMENTS)
+            .map(Statement::raw);
+        let others = times.iter().chain(&extensions).map(Vec::as_slice);
         let items: Vec<&[u8]> = statements.chain(others).collect();
         out.extend_from_slice(&count(items.len()));
         for item in items {
@@ -177,6 +246,16 @@ impl Saved {
             match reader.take(length)? {
                 [TIMES, times @ ..] => saved.set_times(times)?,
                 [EARLIER_KEY, key @ ..] => saved.earlier_keys.extend(EarlierKey::decode(key)),
+                [LOGGED, is_claim, raw @ ..] => {
+                    let is_claim = *is_claim != 0;
+                    let logged = |statement| LoggedStatement {
+                        statement,
+                        is_claim,
+                    };
+                    saved.log.extend(Statement::open(raw, cluster).map(logged));
+                }
+                [MASTER, master @ ..] => saved.masters.extend(decode_master(master)),
+                [KEY_HISTORY, history @ ..] => saved.key_history = KeyHistory::decode(history),
                 statement => saved.statements.extend(Statement::open(statement, cluster)),
             }
         }
@@ -204,7 +283,7 @@ fn seconds(time: Duration) -> [u8; 4] {
 
 fn count(number: usize) -> [u8; 2] {
     u16::try_from(number)
-        .expect("at most 256 names, and records and statements of less than 512 bytes")
+        .expect("the log and the number of names are bounded, and no item has 512 bytes")
         .to_be_bytes()
 }
 
@@ -235,7 +314,16 @@ mod tests {
             attempt: 2,
             settled: true,
             members: members.into(),
-            statements: vec![statement],
+            statements: vec![statement.clone()],
+            log: vec![LoggedStatement {
+                statement,
+                is_claim: true,
+            }],
+            masters: vec![("mars".parse().expect("a name"), [5; 32])],
+            key_history: Some(KeyHistory {
+                current: OverlayKey::from_bytes([8; 32]),
+                retired: vec![[1; 4], [2; 4]],
+            }),
             earlier_keys: vec![EarlierKey {
                 key: OverlayKey::from_bytes([7; 32]),
                 left: Duration::from_secs(99),

@@ -152,6 +152,7 @@ impl Core {
         let schedule = &self.schedule;
         let mut next = schedule.save_at;
         next = self.keys_due().map_or(next, |due| next.min(due));
+        next = (self.enforced.drop_unaccepted_at).map_or(next, |due| next.min(due));
         if self.anchors.need_resolver() {
             next = next.min(self.resolve_at(self.now));
         }
@@ -240,6 +241,7 @@ impl Core {
             state.next_try = state.next_try.min(soon);
         }
         self.follow_relays(now);
+        self.track_disagreement(now);
     }
 
     /// Follows sessions that were made or have run out.
@@ -260,6 +262,7 @@ impl Core {
         }
         for (public_key, name) in met {
             self.book_changed |= self.book.met(&name);
+            self.remember_key(now);
             let peers = self.membership.peers.values_mut();
             peers.for_each(|state| state.forget_relay_answer(&public_key));
         }

@@ -1,142 +1,392 @@
-//! What the operator has said of the nodes, and who may be a member by it.
+//! The operator's decisions, and who may be a member by them. Decision 022 has the design.
+//!
+//! Statements are admitted to the `log` by their signer's `authority`. The `view` is a pure function
+//! of the log, after the `vote` has found which signers are revoked. `confirm` makes decisions
+//! outlive their author, `conflicts` finds what needs a person, and `legacy` serves older releases.
+
+mod authority;
+mod confirm;
+mod conflicts;
+mod legacy;
+mod legacy_accept;
+mod log;
+mod view;
+mod vote;
 
 use std::collections::BTreeMap;
 
-use super::refusal::{NAMES_MAX, Refusal};
-use crate::name::NodeName;
-use crate::record::Content as Record;
-use crate::statement::{CLOSED, NOBODY, Statement, StatementKind};
+use blake2::{Blake2s256, Digest};
 
-/// Most statements: an acceptance, a revocation, an invitation and sealed keys a name; lock and rotation.
-pub const STATEMENTS_MAX: usize = 4 * NAMES_MAX + 2;
+pub(super) use authority::Authorities;
+use log::{Decision, Key, Log, Role};
+pub use view::Holder;
+use view::View;
+
+use super::refusal::Refusal;
+use super::saved::LoggedStatement;
+use crate::key::{OverlayKey, short_digest};
+use crate::name::NodeName;
+use crate::order::Revocation;
+use crate::record::Content as Record;
+use crate::statement::StatementKind::{Accept, Invite, Keys, Lock, Revoke, Rotate};
+use crate::statement::{CLOSED, Content, DecisionId, NOBODY, Statement, StatementKind};
+
+/// Sequences from here on do not advance the clock, so that no signer can make it overflow.
+const MAX_SEQUENCE: u64 = 1 << 62;
 
 /// What became of a statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Taken {
-    /// It is newer than what was held.
+    /// It was added to the log.
     New,
-    /// It is held, or something newer is.
+    /// It is in the log already, or obsolete.
     Known,
-    /// Its signer has no say in it.
+    /// Its signer has no authority for it, or has used up its quota.
     Refused,
 }
 
-/// All statements that are held: the newest of each kind and name.
+/// The log and what follows from it. [`Trust::merge`] brings the latter up to date.
 #[derive(Debug, Default)]
 pub(super) struct Trust {
-    held: BTreeMap<(StatementKind, Option<NodeName>), Statement>,
+    authorities: Authorities,
+    log: Log,
+    /// Whether the log has changed since the last merge.
+    is_stale: bool,
+    view: View,
+    legacy: legacy::Slots,
+    /// Every statement by its hash in digests, and whether peers are offered it.
+    index: BTreeMap<u64, (Statement, bool)>,
 }
 
 impl Trust {
-    /// What the last run held.
-    pub fn new(statements: Vec<Statement>) -> Self {
-        let held = statements.into_iter();
-        let held = held.map(|statement| (key(&statement), statement));
+    /// Restores the log. An older release stored only `legacy`, all of which it had admitted.
+    pub fn new(
+        authorities: Authorities,
+        logged: Vec<LoggedStatement>,
+        mut legacy: Vec<Statement>,
+    ) -> Self {
+        let mut log = Log::default();
+        if !logged.is_empty() {
+            legacy.clear();
+        }
+        legacy.sort_by_key(|statement| statement.content().kind != Invite);
+        let logged = logged
+            .into_iter()
+            .map(|it| (it.statement, Some(it.is_claim)));
+        for (statement, is_claim) in logged.chain(legacy.into_iter().map(|it| (it, None))) {
+            let invitation = || log.invitation_of(statement.signer(), statement.content());
+            let is_claim = is_claim.unwrap_or_else(|| invitation().is_some());
+            if !log.contains(&statement) {
+                log.insert(statement, if is_claim { Role::Guest } else { Role::Former });
+            }
+        }
         Self {
-            held: held.collect(),
+            authorities,
+            log,
+            is_stale: true,
+            ..Self::default()
         }
     }
 
-    pub fn statements(&self) -> impl Iterator<Item = &Statement> {
-        self.held.values()
-    }
-
-    pub fn get(&self, kind: StatementKind, name: Option<&NodeName>) -> Option<&Statement> {
-        self.held.get(&(kind, name.cloned()))
-    }
-
-    /// Takes in a statement of an operator, or of who was invited.
-    pub fn offer(&mut self, statement: Statement, by_operator: bool) -> Taken {
-        let key = key(&statement);
-        let held = self.held.get(&key);
-        if !by_operator && !self.is_invited(&statement)
-            || held.is_none() && self.held.len() >= STATEMENTS_MAX
-        {
-            return Taken::Refused;
-        }
-        let sequence = statement.content().sequence;
-        if held.is_some_and(|held| held.content().sequence >= sequence) {
+    /// Adds a statement to the log if its signer has authority for it.
+    ///
+    /// `is_vouched`: a member other than the signer relayed it to a master. A revocation by a former
+    /// master is admitted then: that member accepted it in its time, and this master had missed it.
+    pub fn offer(&mut self, statement: Statement, is_vouched: bool) -> Taken {
+        let (signer, content) = (statement.signer(), statement.content());
+        let is_missed = is_vouched
+            && content.kind == Revoke
+            && self.authorities.was_master(signer)
+            && !self.view.revoked.contains_key(signer)
+            && !self.authorities.contains(&content.subject);
+        let role = match self.log.contains(&statement) {
+            true => return Taken::Known,
+            false if self.authorities.contains(signer) => Role::Current,
+            false if self.log.invitation_of(signer, content).is_some() => Role::Guest,
+            false if is_missed => Role::Former,
+            false => return Taken::Refused,
+        };
+        if content.kind == Keys && self.is_obsolete_share(content) {
             return Taken::Known;
         }
-        self.held.insert(key, statement);
+        if !self.log.insert(statement, role) {
+            return Taken::Refused;
+        }
+        self.is_stale = true;
         Taken::New
     }
 
-    /// Whether the statement gives an invited name to a machine, by the invitation's own key. The first such machine has it:
-    /// all of them speak with the invitation's sequence.
-    fn is_invited(&self, statement: &Statement) -> bool {
-        let content = statement.content();
-        let invitation = self.get(StatementKind::Invite, content.name.as_ref());
-        content.kind == StatementKind::Accept
-            && content.subject != NOBODY
-            && invitation.is_some_and(|invitation| {
-                let invitation = invitation.content();
-                invitation.subject != NOBODY
-                    && invitation.subject == *statement.signer()
-                    && invitation.sequence == content.sequence
-            })
-    }
-
-    /// Whether only those come in who are accepted.
-    pub fn is_closed(&self) -> bool {
-        let lock = self.get(StatementKind::Lock, None);
-        lock.is_some_and(|lock| lock.content().subject == CLOSED)
-    }
-
-    /// Whether the identity has the name by the operator's word.
-    pub fn accepts(&self, name: &NodeName, identity: &[u8; 32]) -> bool {
-        let accepted = self.get(StatementKind::Accept, Some(name));
-        accepted.is_some_and(|accepted| accepted.content().subject == *identity)
-            && !self.is_revoked(name)
-    }
-
-    /// Whether who had the name was shut out, and nobody was given it since.
-    pub fn is_revoked(&self, name: &NodeName) -> bool {
-        let sequence = |kind| {
-            let held = self.get(kind, Some(name));
-            held.map(|held| held.content().sequence)
+    /// Recomputes the view if the log or the masters' identities have changed, and returns whether
+    /// they had. `known` gives the identity of a member.
+    pub fn merge(&mut self, known: impl Fn(&NodeName) -> Option<Key>) -> bool {
+        let (log, view) = (&self.log, &self.view);
+        // A revoked master keeps its place in the vote, or the result would depend on arrival order.
+        let keeps = |name: &NodeName, pin: &Key| match view.revoked.get(pin) {
+            Some(ids) => {
+                (ids.iter().filter_map(|id| log.get(Revoke, id))).any(|it| !it.is_legacy())
+            }
+            None => view
+                .holder(name)
+                .is_none_or(|holder| holder == Holder::Accepted(*pin)),
         };
-        sequence(StatementKind::Revoke) > sequence(StatementKind::Accept)
+        let has_changed = self.authorities.resolve(known, keeps);
+        if !std::mem::take(&mut self.is_stale) && !has_changed {
+            return false;
+        }
+        self.log
+            .set_authorities(|key| self.authorities.contains(key));
+        self.view = View::merge(&self.log);
+        let shares = self
+            .log
+            .of_kind(Keys)
+            .filter(|it| self.is_obsolete_share(&it.content));
+        let obsolete: Vec<DecisionId> = shares.map(|share| share.id).collect();
+        obsolete.iter().for_each(|id| self.log.remove_share(id));
+        self.legacy = legacy::slots(&self.log, &self.view);
+        self.index = self.build_index();
+        true
     }
 
-    /// Whether the node that says this may be a member; `known`: it is one already.
+    /// Whether the share is of a retired key, and its node has a later one.
+    fn is_obsolete_share(&self, share: &Content) -> bool {
+        let is_later =
+            |it: &Decision| it.content.name == share.name && it.content.sequence > share.sequence;
+        self.view
+            .retired_keys
+            .contains(&short_digest(&share.subject))
+            && self.view.valid(&self.log, Keys).any(is_later)
+    }
+
+    fn build_index(&self) -> BTreeMap<u64, (Statement, bool)> {
+        let mut index = BTreeMap::new();
+        for decision in self.log.decisions() {
+            for (signer, signature) in &decision.signatures {
+                let hash = Blake2s256::new_with_prefix(decision.id)
+                    .chain_update(signer)
+                    .finalize();
+                let hash = u64::from_be_bytes(*hash.first_chunk().expect("32 bytes hold 8"));
+                let is_shared = self.is_shared(decision, signer, signature.role);
+                index.insert(hash, (signature.statement.clone(), is_shared));
+            }
+        }
+        index
+    }
+
+    /// Whether peers are offered this signature. One that a node which joined later would refuse is
+    /// offered only while it may change the result: otherwise the digests would never be equal.
+    fn is_shared(&self, decision: &Decision, signer: &Key, role: Role) -> bool {
+        let is_unconfirmed = || !self.view.is_signed(decision, Role::Current);
+        let is_revocation = decision.content.kind == Revoke;
+        match role {
+            Role::Current if !self.view.excluded.contains(signer) => true,
+            Role::Current if self.view.disputes.iter().flatten().any(|it| it == signer) => true,
+            Role::Current => {
+                is_revocation
+                    && (is_unconfirmed() || self.authorities.contains(&decision.content.subject))
+            }
+            Role::Former => is_revocation && is_unconfirmed() && self.view.is_in_force(decision),
+            Role::Guest => {
+                let invitation = self.invitation_behind(decision);
+                is_unconfirmed() && invitation.is_some_and(|it| self.view.valid.contains(&it.id))
+            }
+        }
+    }
+
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    pub fn authorities(&self) -> &Authorities {
+        &self.authorities
+    }
+
+    /// Whether statements by this key take effect.
+    pub fn may_sign(&self, key: &Key) -> bool {
+        self.authorities.contains(key) && !self.view.excluded.contains(key) && !self.is_revoked(key)
+    }
+
+    pub fn contains(&self, statement: &Statement) -> bool {
+        self.log.contains(statement)
+    }
+
+    /// The whole log, for the peer store.
+    pub fn logged(&self) -> Vec<LoggedStatement> {
+        let signatures = self.log.decisions().flat_map(|it| it.signatures.values());
+        let logged = signatures.map(|signature| LoggedStatement {
+            statement: signature.statement.clone(),
+            is_claim: signature.role == Role::Guest,
+        });
+        logged.collect()
+    }
+
+    /// The hashes of the statements that peers are offered, ascending.
+    pub fn shared(&self) -> impl Iterator<Item = u64> {
+        let index = self.index.iter();
+        index.filter_map(|(hash, (_, is_shared))| is_shared.then_some(*hash))
+    }
+
+    pub fn by_hash(&self, hash: u64) -> Option<&Statement> {
+        self.index.get(&hash).map(|(statement, _)| statement)
+    }
+
+    /// What peers and peer stores of older releases get: one statement for each kind and name.
+    pub fn legacy_statements(&self) -> impl Iterator<Item = &Statement> {
+        self.legacy.values()
+    }
+
+    /// The latest valid statement of this kind and name.
+    pub fn latest(&self, kind: StatementKind, name: Option<&NodeName>) -> Option<&Statement> {
+        self.legacy.get(&(kind, name.cloned()))
+    }
+
+    /// Whether only accepted nodes are members.
+    pub fn is_closed(&self) -> bool {
+        !self.view.locks.is_empty()
+    }
+
+    pub fn is_revoked(&self, identity: &Key) -> bool {
+        self.view.revoked.contains_key(identity)
+    }
+
+    /// Whether a decision gives the name to this identity.
+    pub fn accepts(&self, name: &NodeName, identity: &Key) -> bool {
+        self.view.holder(name) == Some(Holder::Accepted(*identity))
+    }
+
+    /// Whether the node with this record may be a member. `spares_member` ignores a lock, whose
+    /// accepts may still be on their way.
     ///
     /// # Errors
     /// Why not.
-    pub fn judge(&self, record: &Record, known: bool) -> Result<(), Refusal> {
-        let Record { name, identity, .. } = record;
-        if self.accepts(name, identity) {
-            return Ok(());
-        }
-        let name = name.clone();
-        let shut_out = |statement: &Statement| {
-            let content = statement.content();
-            content.kind == StatementKind::Revoke && content.subject == *identity
-        };
-        if self.is_revoked(&name) || self.held.values().any(shut_out) {
-            return Err(Refusal::Revoked { name });
-        }
-        let accepted = self.get(StatementKind::Accept, Some(&name));
-        match accepted.map(Statement::content) {
-            Some(accepted) if accepted.subject != NOBODY => Err(Refusal::Identity {
-                name,
-                pinned: accepted.subject,
-                presented: *identity,
+    pub fn judge(&self, record: &Record, spares_member: bool) -> Result<(), Refusal> {
+        let (name, identity) = (|| record.name.clone(), record.identity);
+        match self.view.holder(&record.name) {
+            _ if self.is_revoked(&identity) => Err(Refusal::Revoked { name: name() }),
+            Some(Holder::Accepted(accepted)) if accepted == identity => Ok(()),
+            Some(Holder::Accepted(pinned)) => Err(Refusal::Identity {
+                name: name(),
+                pinned,
+                presented: identity,
             }),
-            Some(forgotten) if forgotten.tail().record >= Some(record.sequence.into()) => {
-                Err(Refusal::Forgotten { name })
+            Some(Holder::Revoked(_)) => Err(Refusal::Revoked { name: name() }),
+            Some(Holder::Contested) => Err(Refusal::Closed { name: name() }),
+            Some(Holder::Forgotten(last)) if last >= record.sequence.into() => {
+                Err(Refusal::Forgotten { name: name() })
             }
-            forgotten if self.is_closed() && (forgotten.is_some() || !known) => {
-                Err(Refusal::Closed { name })
-            }
+            _ if self.is_closed() && !spares_member => Err(Refusal::Closed { name: name() }),
             _ => Ok(()),
         }
     }
-}
 
-fn key(statement: &Statement) -> (StatementKind, Option<NodeName>) {
-    let content = statement.content();
-    (content.kind, content.name.clone())
+    /// Whether the decision is valid, whether or not a later one overrides it.
+    pub fn is_valid(&self, content: &Content) -> bool {
+        self.view.valid.contains(&content.id())
+    }
+
+    /// Whether the view is what this decision asked for.
+    pub fn is_effective(&self, content: &Content) -> bool {
+        let holder = content
+            .name
+            .as_ref()
+            .and_then(|name| self.view.holder(name));
+        match content.kind {
+            Accept if content.subject == NOBODY => matches!(holder, Some(Holder::Forgotten(_))),
+            Accept => holder == Some(Holder::Accepted(content.subject)),
+            Revoke => self.is_revoked(&content.subject),
+            Lock => self.is_closed() == (content.subject == CLOSED),
+            Rotate => self.rotation() == Some(content),
+            Invite => (self.latest(Invite, content.name.as_ref()))
+                .is_some_and(|it| it.content() == content),
+            Keys => self.is_valid(content),
+        }
+    }
+
+    /// The highest sequence in the log.
+    pub fn sequence(&self) -> u64 {
+        let sequences = self.log.decisions().map(|it| it.content.sequence);
+        sequences.filter(|it| *it < MAX_SEQUENCE).max().unwrap_or(0)
+    }
+
+    /// Every revocation in the log, void and lifted ones too.
+    pub fn revocations(&self) -> Vec<Revocation> {
+        let revocation = |it: &Decision| {
+            Some(Revocation {
+                id: it.id,
+                name: it.content.name.clone()?,
+                identity: it.content.subject,
+                is_in_force: self.view.is_in_force(it),
+                is_lifted: self.view.lifted.contains(&it.id),
+                is_of_master: self.authorities.contains(&it.content.subject),
+            })
+        };
+        self.log.of_kind(Revoke).filter_map(revocation).collect()
+    }
+
+    /// The latest invitation for each name, if no machine has redeemed it.
+    pub fn open_invitations(&self) -> impl Iterator<Item = &Content> {
+        let is_open = |invitation: &&Content| {
+            let name = invitation.name.as_ref();
+            let decided = name.and_then(|name| self.view.holders.get(name));
+            invitation.kind == Invite
+                && invitation.subject != NOBODY
+                && decided.is_none_or(|(_, sequence)| *sequence < invitation.sequence)
+        };
+        self.legacy.values().map(Statement::content).filter(is_open)
+    }
+
+    /// The rotation that made the current overlay key.
+    pub fn rotation(&self) -> Option<&Content> {
+        let rotation = self.log.get(Rotate, self.view.rotation.as_ref()?)?;
+        Some(&rotation.content)
+    }
+
+    /// The rotation that made this key, valid or not.
+    pub fn rotation_to(&self, key: &OverlayKey) -> Option<&Content> {
+        let digest = key.digest();
+        let rotations = self
+            .log
+            .of_kind(Rotate)
+            .filter(|it| it.content.subject == digest);
+        let rotation = rotations.max_by_key(|it| self.view.valid.contains(&it.id))?;
+        Some(&rotation.content)
+    }
+
+    /// Whether a valid rotation replaced this key, or won against the one that made it.
+    pub fn is_superseded(&self, key: &OverlayKey) -> bool {
+        let has_lost = |own: &Content| {
+            self.is_valid(own) && self.rotation().is_some_and(|it| it.subject != own.subject)
+        };
+        self.view.retired_keys.contains(&key.short_digest())
+            || self.rotation_to(key).is_some_and(has_lost)
+    }
+
+    /// The share of the current key for this name.
+    pub fn share(&self, name: &NodeName) -> Option<&Content> {
+        let rotation = self.rotation()?;
+        let mut shares = self.view.valid(&self.log, Keys).map(|it| &it.content);
+        shares.find(|it| it.name.as_ref() == Some(name) && it.subject == rotation.subject)
+    }
+
+    /// Whether a member may be sent the current key by a peer.
+    ///
+    /// A rotation leaves out revoked nodes on purpose, and may arrive before their revocation. So
+    /// the accept has to be as recent as the rotation, or this node has to hold as many earlier
+    /// revocations as the rotation knew.
+    pub fn may_receive_key(&self, record: &Record) -> bool {
+        let (Some(rotation), Some((_, accepted_at))) =
+            (self.rotation(), self.view.holders.get(&record.name))
+        else {
+            return false;
+        };
+        let earlier = self
+            .log
+            .of_kind(Revoke)
+            .filter(|it| it.content.sequence < rotation.sequence);
+        let known = rotation.tail().revocations.map(usize::from);
+        self.accepts(&record.name, &record.identity)
+            && (accepted_at >> 8 >= rotation.clock()
+                || known.is_some_and(|known| earlier.count() >= known))
+    }
 }
 
 #[cfg(test)]

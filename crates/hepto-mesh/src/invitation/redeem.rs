@@ -50,6 +50,9 @@ pub enum RedeemError {
     /// Another machine has joined with it.
     #[error("another machine has used the invitation")]
     Used,
+    /// The identity of this machine is revoked.
+    #[error("the identity of this machine is revoked")]
+    Revoked,
     /// What a member answered was not signed by who invited.
     #[error("a member answers with an invitation that is not the operator's")]
     Forged,
@@ -147,13 +150,7 @@ impl<'a> Guest<'a> {
     ) -> Vec<u8> {
         self.counter += 1;
         let statement = proof.map(|(_, sequence)| {
-            let content = Content {
-                kind: StatementKind::Accept,
-                sequence,
-                name: Some(self.ask.node.clone()),
-                subject: self.ask.identity.public(),
-                tail: Vec::new(),
-            };
+            let content = Content::claim(self.ask.node, sequence, self.ask.identity.public());
             Statement::sign(content, self.ask.cluster, &self.one_time)
         });
         let message = Message {
@@ -183,6 +180,7 @@ impl<'a> Guest<'a> {
             }
             Body::Refusal(Reason::Over) => Heard::Refusal(RedeemError::Over),
             Body::Refusal(Reason::Used) => Heard::Refusal(RedeemError::Used),
+            Body::Refusal(Reason::Revoked) => Heard::Refusal(RedeemError::Revoked),
         })
     }
 

@@ -43,6 +43,8 @@ pub enum Reason {
     Over = 1,
     /// Another machine has used the invitation.
     Used = 2,
+    /// Its identity is revoked.
+    Revoked = 3,
 }
 
 /// What is said.
@@ -104,6 +106,7 @@ impl<'a> Message<'a> {
             4 => Body::Refusal(match reader.u8()? {
                 1 => Reason::Over,
                 2 => Reason::Used,
+                3 => Reason::Revoked,
                 _ => return None,
             }),
             _ => return None,

@@ -2,7 +2,8 @@
 //!
 //! Head: type 1, boot id 8 (random at each start), counter 8, token 16 (issued by the receiver to the sender; 0: none). Then:
 //!
-//! - 1 HELLO: hash of the book 32, flags 1, own record; zeros up to a datagram of at least [`HELLO_MIN`] bytes, so that the
+//! - 1 HELLO: hash of the book 32, flags 1, own record; with [`FLAG_LOG`] the hash of records and statement log 16; zeros
+//!   up to a datagram of at least [`HELLO_MIN`] bytes, so that the
 //!   answer to a forged source address is always smaller.
 //! - 2 TOKEN: counter of the HELLO 8, token 16, the address that it came from 18.
 //! - 3 SYNC: counter of what it answers 8, the address that that came from 18, flags 1, then parts: tag 1, length 2, value.
@@ -28,12 +29,18 @@ pub const FLAG_INITIATING: u8 = 1;
 pub const FLAG_REFUSED: u8 = 2;
 /// SYNC flag: more was wanted than one conversation may carry; say HELLO again.
 pub const FLAG_MORE: u8 = 4;
+/// HELLO flag: the sender keeps the whole statement log, and its hash follows the record. SYNC flag:
+/// the digest lists that log, and not the highest sequence of each kind and name.
+pub const FLAG_LOG: u8 = 8;
+/// Bytes of the log's hash in a HELLO.
+pub const LOG_HASH_LENGTH: usize = 16;
 
 const TAG_OWN: u8 = 1;
 const TAG_DIGEST: u8 = 2;
 const TAG_WANTS: u8 = 3;
 const TAG_RECORD: u8 = 4;
 const TAG_STATEMENT: u8 = 5;
+const TAG_KEY: u8 = 6;
 const ITEM_LENGTH: usize = 17;
 const WANT_LENGTH: usize = 9;
 
@@ -101,9 +108,9 @@ impl Head {
 pub struct Hello<'a> {
     /// Hash of the sender's book.
     pub hash: [u8; 32],
-    /// None are known.
+    /// [`FLAG_LOG`]; unknown ones are ignored.
     pub flags: u8,
-    /// The sender's record, and padding behind it.
+    /// The sender's record, and what follows it: the log's hash, and padding.
     pub record: &'a [u8],
 }
 
@@ -120,7 +127,7 @@ impl<'a> Hello<'a> {
 
     /// The whole body, padded.
     pub fn write(&self, head: &Head) -> Vec<u8> {
-        debug_assert!(self.record.len() <= RECORD_MAX);
+        debug_assert!(self.record.len() <= RECORD_MAX + LOG_HASH_LENGTH);
         let mut body = head.write();
         body.extend_from_slice(&self.hash);
         body.push(self.flags);
@@ -168,7 +175,7 @@ impl TokenReply {
 pub struct Item {
     /// First 8 bytes of the BLAKE2s-256 of the object's key: the order of digests.
     pub hash: u64,
-    /// 0 for a record, else the kind of the statement.
+    /// [`KIND_RECORD`], [`KIND_LOG`], or the kind of a statement.
     pub kind: u8,
     /// Newer wins.
     pub sequence: u64,
@@ -176,6 +183,8 @@ pub struct Item {
 
 /// Kind of a record in digests.
 pub const KIND_RECORD: u8 = 0;
+/// Kind of an entry of the statement log in digests. Its hash covers decision and signer.
+pub const KIND_LOG: u8 = 128;
 
 /// A part of a SYNC.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,6 +206,8 @@ pub enum Part<'a> {
     Record(&'a [u8]),
     /// A statement.
     Statement(&'a [u8]),
+    /// The current overlay key, [sealed](crate::rotation::seal_for_peer) for the receiver.
+    Key([u8; 32]),
 }
 
 /// A SYNC after its head.
@@ -232,6 +243,7 @@ impl<'a> Sync<'a> {
                 TAG_WANTS => parse_wants(value)?,
                 TAG_RECORD if length <= RECORD_MAX => Part::Record(value),
                 TAG_STATEMENT if length <= STATEMENT_MAX => Part::Statement(value),
+                TAG_KEY => Part::Key(value.try_into().ok()?),
                 TAG_OWN | TAG_RECORD | TAG_STATEMENT => return None,
                 _ => continue,
             };
@@ -297,6 +309,7 @@ impl SyncWriter {
             Part::Own(record) => (TAG_OWN, record.to_vec()),
             Part::Record(record) => (TAG_RECORD, record.to_vec()),
             Part::Statement(statement) => (TAG_STATEMENT, statement.to_vec()),
+            Part::Key(sealed) => (TAG_KEY, sealed.to_vec()),
             Part::Wants(wants) => {
                 let want = |(kind, hash): &(u8, u64)| [&[*kind][..], &hash.to_be_bytes()].concat();
                 (TAG_WANTS, wants.iter().flat_map(want).collect())

@@ -105,8 +105,7 @@ fn book() -> Saved {
             unreached: Duration::from_secs(77),
         }],
         statements: vec![statement(StatementKind::Lock)],
-        earlier_keys: Vec::new(),
-        written: 0,
+        ..Saved::default()
     }
 }
 

@@ -1,13 +1,13 @@
 //! A member that lies about what the operator said. It has the overlay key, its own true identity, and every statement that was
 //! ever made. Whatever it says, and to whom:
 //!
-//! - what a node holds was said by the operator, and once all is quiet it is the newest of each kind and name;
+//! - what a node holds was said by the operator, and once all is quiet it is all of that;
 //! - who belongs to the cluster reaches all others, and is not told that it was shut out;
 //! - who was shut out is in nobody's list.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use hepto_mesh::core::{Input, Notice};
+use hepto_mesh::core::{Holder, Input, Notice};
 use hepto_mesh::identity::{Identity, digest};
 use hepto_mesh::invitation::Secret;
 use hepto_mesh::order::{self, Facts};
@@ -111,7 +111,7 @@ impl Court {
         let guest = name("guest");
         match self.world.below(6) {
             0 => drop(self.say(order::close)),
-            1 => drop(self.say(|_, sequence| order::open(sequence))),
+            1 => drop(self.say(order::open)),
             2 if self.out.contains(&node) => {
                 let order = |facts: &Facts, sequence| order::accept(facts, sequence, &about);
                 if self.say(|facts, sequence| order(facts, sequence).unwrap_or_default()) {
@@ -223,7 +223,8 @@ impl Court {
             let held = it
                 .core
                 .iter()
-                .flat_map(|core| core.saved(self.world.now).statements);
+                .flat_map(|core| core.saved(self.world.now).log)
+                .map(|logged| logged.statement);
             for held in held {
                 assert!(said.contains(held.raw()), "n{node} holds {held:?}");
             }
@@ -244,16 +245,10 @@ impl Court {
             world.all_connected(&members)
         });
         self.look();
-        let mut newest = BTreeMap::new();
-        for statement in &self.said {
-            let content = statement.content();
-            newest.insert((content.kind, content.name.clone()), statement);
-        }
-        let newest: Vec<&Statement> = newest.into_values().collect();
         for node in members {
             let core = self.world.nodes[node].core.as_ref().expect("it runs");
-            let held = core.saved(self.world.now).statements;
-            assert_eq!(held.iter().collect::<Vec<_>>(), newest, "n{node}");
+            let missing = self.said.iter().find(|it| !core.holds(it.raw()));
+            assert_eq!(missing, None, "n{node}");
             for out in &self.out {
                 let lost = &self.world.nodes[*out].settings.node;
                 let mut listed = self.world.nodes[node]
@@ -287,7 +282,7 @@ fn invitation(facts: &Facts, sequence: u64, secret: &Secret) -> Vec<Content> {
 fn what_a_member_makes_up_is_held_by_nobody() {
     seeds(60, |seed| {
         let mut court = Court::new(seed);
-        court.say(|_, sequence| order::open(sequence));
+        court.say(order::open);
         court.lie_to(1);
         let counters = court.world.nodes[1].report(court.world.now).counters;
         assert!(counters.statements_refused > 0, "{counters:?}");
@@ -371,8 +366,9 @@ fn a_guest_that_contradicts_itself_harms_no_other_name() {
             core.holds(statement.raw())
         };
         for node in 0..5 {
-            let held = two.iter().filter(|one| holds(&world, node, one)).count();
-            assert_eq!(held, 1, "n{node}: the first counts");
+            let holders = |node: usize| world.nodes[node].report(world.now).holders;
+            assert_eq!(holders(node), holders(0), "n{node} has the same holder");
+            assert_eq!(holders(node).len(), 1);
             assert!(!false_ones.iter().any(|lie| holds(&world, node, lie)));
         }
         // Another invitation settles it everywhere.
@@ -380,7 +376,8 @@ fn a_guest_that_contradicts_itself_harms_no_other_name() {
         let accepted = by_guest(&secret, Accept, sequence, "guest", [4; 32]);
         world.input(4, Input::Statement(accepted.raw()));
         world.within(seconds(20), "all agree", |world| {
-            (0..5).all(|node| holds(world, node, &accepted))
+            let expected = [(name("guest"), Holder::Accepted([4; 32]))];
+            (0..5).all(|node| world.nodes[node].report(world.now).holders == expected)
         });
     });
 }

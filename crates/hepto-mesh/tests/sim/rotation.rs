@@ -15,19 +15,19 @@ use crate::seeds;
 use crate::trust::{is_out, revoke, say, say_at, was_told};
 use crate::world::{KEY, World, cluster, name, seconds};
 
-const GRACE: Duration = Duration::from_secs(3600);
+pub const GRACE: Duration = Duration::from_secs(3600);
 
-fn new_key(facts: &Facts, sequence: u64, rng: &mut ChaCha20Rng) -> Vec<Content> {
+pub fn new_key(facts: &Facts, sequence: u64, rng: &mut ChaCha20Rng) -> Vec<Content> {
     let key = rotation::generate(facts, rng);
     rotation::order(facts, sequence, &key, GRACE, &[], rng)
 }
 
-fn rotate(world: &mut World) {
+pub fn rotate(world: &mut World) {
     let mut rng = ChaCha20Rng::seed_from_u64(world.rng.next_u64());
     say(world, |facts, sequence| new_key(facts, sequence, &mut rng));
 }
 
-fn key(world: &World, node: usize) -> &OverlayKey {
+pub fn key(world: &World, node: usize) -> &OverlayKey {
     world.nodes[node]
         .core
         .as_ref()
@@ -36,14 +36,14 @@ fn key(world: &World, node: usize) -> &OverlayKey {
 }
 
 /// Whether all of them have one key, and it is not the first.
-fn have_new_key(world: &World, nodes: &[usize]) -> bool {
+pub fn have_new_key(world: &World, nodes: &[usize]) -> bool {
     let first: OverlayKey = KEY.parse().expect("a key");
     let mut nodes = nodes.iter().map(|node| key(world, *node));
     let one = nodes.next().expect("a node");
     *one != first && nodes.all(|other| other == one)
 }
 
-fn restart(world: &mut World, node: usize) {
+pub fn restart(world: &mut World, node: usize) {
     world.kill(node);
     world.pass(seconds(3));
     world.boot(node);

@@ -163,7 +163,7 @@ fn a_closed_cluster_lets_in_who_is_accepted_and_keeps_who_was_away() {
         world.within(seconds(30), "it is let in", |world| {
             world.all_connected(&[0, 1, 2, 3, 4])
         });
-        say(&mut world, |_, sequence| order::open(sequence));
+        say(&mut world, order::open);
         let settings = world.settings("later", &[World::address(0)]);
         let later = world.add(settings);
         world.pass(seconds(10));

@@ -104,7 +104,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         settings,
     };
     eprintln!(
-        "Run this on the new machine, as root, with hepto-node installed. It works once, for {}. Whoever sees it before can join in its place:",
+        "Run this on the new machine, as root, with hepto-node installed. It works once, for {}. Whoever sees it before can join in its place; on a shared machine, run hepto-node join alone and paste the rest when it asks:",
         duration(args.limit.as_secs())
     );
     print(format!("hepto-node join {line}\n").as_bytes())?;
@@ -140,7 +140,7 @@ fn is_invited(standing: &Standing, name: &NodeName) -> bool {
 fn nobody_invited(name: Option<&NodeName>) -> Fault {
     let name = name.map(ToString::to_string).unwrap_or_default();
     Fault::new("E-INVITE-NONE", format!("there is no invitation for {name}"))
-        .fix("hepto-node invite --list shows those that there are; one that was used is a node: hepto-node node revoke NAME shuts it out")
+        .fix("hepto-node invite --list shows those that there are; one that was used is a node: hepto-node node revoke NAME removes it")
 }
 
 /// Refuses a name that an invitation cannot give.

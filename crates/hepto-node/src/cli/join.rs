@@ -1,5 +1,6 @@
 //! `hepto-node join`.
 
+use std::io::{self, BufRead, IsTerminal};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -32,11 +33,14 @@ const ANSWER: Duration = Duration::from_secs(20);
 /// How long it may take until another node is reached.
 const REACHED: Duration = Duration::from_secs(180);
 
+/// Max bytes read from standard input; a token has a few hundred.
+const MAX_TOKEN_INPUT: u64 = 1 << 16;
+
 /// What `join` takes.
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// The line that you were sent, whole; it may be broken in two
-    #[arg(required = true, value_name = "LINE")]
+    /// The join token that you were sent, whole. Without it, or with `-`, it is read from standard input, where `ps` does not show it
+    #[arg(value_name = "LINE")]
     pub line: Vec<String>,
     /// A k3s on this machine, in place of the release that the others have
     #[arg(long, value_name = "PATH")]
@@ -47,7 +51,15 @@ pub struct JoinArgs {
 
 /// Makes this machine a node of the cluster that invited it.
 pub fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
-    let line = Line::read(&args.line.join(" ")).map_err(Fault::from)?;
+    let line = match args.line.join(" ").as_str() {
+        "" | "-" => {
+            if io::stdin().is_terminal() {
+                eprintln!("Paste the join token, then press Enter:");
+            }
+            read_token(io::stdin().lock())?
+        }
+        token => Line::read(token).map_err(Fault::from)?,
+    };
     expect_root(
         "E-JOIN-ROOT",
         "a node needs a network of its own, which only root can make",
@@ -70,6 +82,30 @@ pub fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     new.wait(Goal::Mesh, REACHED)?;
     print(farewell(&new)?.as_bytes())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Reads lines until they make a whole token, since a mail program may have wrapped it. It stops
+/// there: on a terminal, the answers to the next questions follow.
+fn read_token(input: impl BufRead) -> anyhow::Result<Line> {
+    let mut text = String::new();
+    for line in input.take(MAX_TOKEN_INPUT).split(b'\n') {
+        let line = String::from_utf8_lossy(&line?).into_owned();
+        let is_blank = line.trim().is_empty();
+        if is_blank && !text.is_empty() {
+            break;
+        }
+        if !is_blank {
+            text += &line;
+            text.push(' ');
+        }
+        if !matches!(
+            Line::read(&text),
+            Err(LineError::Cut { .. } | LineError::Other)
+        ) {
+            break;
+        }
+    }
+    Ok(Line::read(&text).map_err(Fault::from)?)
 }
 
 /// What the new config takes over. A family in which no anchor has an address gets the public ones of the members that the line
@@ -189,6 +225,8 @@ fn refused(error: &RedeemError) -> Fault {
         RedeemError::Over => Fault::new("E-JOIN-OVER", "the invitation's time is over").fix("ask for another one"),
         RedeemError::Used => Fault::new("E-JOIN-USED", "another machine has used the invitation")
             .fix("ask for another one; if that was no machine of yours, tell the cluster's administrator"),
+        RedeemError::Revoked => Fault::new("E-JOIN-REVOKED", "the identity in this machine's storage is revoked, and an invitation does not lift that")
+            .fix("remove the node's folder in the storage, and its <config>.identity, then run the same command again: it makes a new identity"),
         RedeemError::Forged => Fault::new("E-JOIN-FORGED", "who answers to this invitation is not who made it")
             .fix("tell the cluster's administrator, and ask for another one"),
         RedeemError::Network(error) => {
@@ -271,6 +309,25 @@ mod tests {
             ..at_home
         };
         assert_eq!(texts(&alone), 1, "all are in one home");
+    }
+
+    #[test]
+    fn token_is_read_from_wrapped_lines_and_nothing_after_it() {
+        let expected = Line::read(&line("[]").to_string()).expect("a token");
+        let token = expected.to_string();
+        let (head, tail) = token.split_at(40);
+        for text in [
+            format!("{token}\n"),
+            format!("\nhepto-node join\r\n{head}\r\n{tail}\r\n"),
+        ] {
+            let mut input = io::Cursor::new(text + "yes\n");
+            assert_eq!(read_token(&mut input).expect("a token"), expected);
+            assert_eq!(io::read_to_string(input).expect("text"), "yes\n");
+        }
+        for (text, code) in [("", "E-JOIN-LINE"), (head, "E-JOIN-LINE-CUT")] {
+            let error = read_token(text.as_bytes()).expect_err("no token");
+            assert_eq!(error.downcast::<Fault>().expect("a diagnostic").code, code);
+        }
     }
 
     #[test]

@@ -3,25 +3,26 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use hepto_mesh::identity::fingerprint;
 use hepto_mesh::name::{ClusterName, NodeName};
 use hepto_mesh::order;
 
-use super::order::{Decision, OrderArgs, carry_out, say_reach};
+use super::order::{Decision, OrderArgs, carry_out, report};
 use super::sign::{agree, given};
 use super::{Target, keys, print};
-use crate::control::Standing;
+use crate::control::{self, Standing};
 use crate::fault::{Exit, Fault};
 use crate::operator::paper::{Answer, Order};
 use crate::operator::{self, ANY_MASTER};
-use crate::status::{ApplyingNode, ListedNode};
+use crate::status::ListedNode;
 use crate::target;
 
 /// What can be done with the cluster's nodes.
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List the cluster's nodes, and who was shut out, is invited, or asks to come in
+    /// List the cluster's nodes, and who is revoked, is invited, or asks to come in
     List(ListArgs),
-    /// Shut a node out of the cluster: its machine was stolen, or its owner is not trusted any more
+    /// Remove a node from the cluster for good: its machine was stolen, or its owner is not trusted any more
     Revoke(NodeArgs),
     /// Give a name to the machine that asks for it: a node that has lost its disk, or a new one
     Accept(NodeArgs),
@@ -96,6 +97,9 @@ fn apply(args: ApplyArgs) -> anyhow::Result<ExitCode> {
     let node = target::resolve(&args.target)?;
     let mut client = node.connect()?;
     let standing = operator::standing(&mut client)?;
+    if standing.facts.log.is_none() {
+        return Err(control::outdated().into());
+    }
     let answer = match Order::read(&text) {
         // Of a node that does not speak for the operator, as this one does.
         Ok(order) if standing.is_operator && order.operator == ANY_MASTER => {
@@ -108,8 +112,9 @@ fn apply(args: ApplyArgs) -> anyhow::Result<ExitCode> {
         _ => Answer::read(&text)?,
     };
     expect_cluster(&standing, &answer.cluster)?;
-    operator::hand_over(&mut node.connect()?, &answer.statements)?;
-    say_reach("it is done", &standing.list);
+    let mut client = node.connect()?;
+    operator::hand_over(&mut client, &answer.statements)?;
+    report(&mut client, "it is done", None)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -145,7 +150,7 @@ fn unknown(standing: &Standing, name: &NodeName) -> Fault {
         .iter()
         .any(|node| node.name == name.as_str())
     {
-        let what = format!("{name} was shut out before, and nobody has the name");
+        let what = format!("{name} is revoked, and nobody has the name");
         return Fault::new("E-OPERATOR-NAME", what).fix(format!(
             "to give the name to the machine that asks for it: hepto-node node accept {name}"
         ));
@@ -159,57 +164,79 @@ fn unknown(standing: &Standing, name: &NodeName) -> Fault {
 }
 
 fn revoke(standing: &Standing, sequence: u64, name: &NodeName) -> Result<Decision, Fault> {
-    let node = other(standing, name)?;
-    let mut follows = format!(
-        "{name} is shut out of {}: no node speaks with it any more, and its pods start elsewhere.\n",
-        standing.list.cluster
-    );
-    if !standing.list.closed {
+    let (list, facts) = (&standing.list, &standing.facts);
+    let is_repeated = list.shut_out.iter().any(|node| node.name == name.as_str());
+    let is_master = match is_repeated {
+        true => facts
+            .identity_of(name)
+            .is_some_and(|it| facts.is_master(&it)),
+        false => other(standing, name)?.master,
+    };
+    let mut follows = match is_repeated {
+        true => {
+            format!("{name} is revoked already. It is revoked once more, with your signature.\n")
+        }
+        false => format!(
+            "{name} is revoked from {}: no node talks to it any more, and its pods start elsewhere.\n",
+            list.cluster
+        ),
+    };
+    if !list.closed {
         follows.push_str(
             "Whoever has it could come back under another name. So the cluster takes in only nodes that you invite or accept from now on.\n",
         );
     }
-    if node.master {
+    if is_master {
         follows.push_str(
-            "It is a master: whoever has it has all secrets of the cluster, and you need a new cluster. Take it out of cluster.masters on all nodes, too.\n",
+            "It is a master: whoever has it has all secrets of the cluster, and you need a new cluster if it was stolen. \
+             Remove it from cluster.masters on all nodes. Until you do, or revoke it on a second master too, it can revoke this master in return.\n",
         );
     }
     follows.push_str(
-        "Whoever has the machine has the overlay key still. When this is done, give all others a new one: hepto-node keys rotate",
+        "Whoever has the machine still has the overlay key. Next, check hepto-node node list for nodes that you do not know, then: hepto-node keys rotate",
     );
     Ok(Decision {
         follows,
         name: name.to_string(),
-        contents: order::revoke(&standing.facts, sequence, name)?,
+        contents: order::revoke(facts, sequence, name)?,
         without: Some(name.to_string()),
-        done: format!("{name} is shut out"),
+        done: format!("{name} is revoked"),
         is_known_here: false,
     })
 }
 
 fn accept(standing: &Standing, sequence: u64, name: &NodeName) -> Result<Decision, Fault> {
-    let contents = order::accept(&standing.facts, sequence, name)?;
-    let is_it = |applicant: &&ApplyingNode| applicant.name == name.as_str();
-    let mut follows = match standing.list.applicants.iter().find(is_it) {
-        Some(ApplyingNode {
-            identity, address, ..
-        }) => format!(
+    let (list, facts) = (&standing.list, &standing.facts);
+    let contents = order::accept(facts, sequence, name)?;
+    let candidate = facts.candidate(name).unwrap_or_default();
+    let identity = fingerprint(&candidate);
+    let applicant = list.applicants.iter().find(|it| it.name == name.as_str());
+    let mut follows = match applicant.map(|it| it.address) {
+        Some(address) => format!(
             "The machine at {address} becomes {name}. Its identity is {identity}: its own hepto-node status shows the same, or it is another machine."
         ),
-        None => format!("The machine that asks for it becomes {name}."),
+        None => format!("The machine with the identity {identity} keeps the name {name}."),
     };
-    let mut applicants = standing.list.applicants.iter();
-    let identity = applicants.find(is_it).map(|applicant| &applicant.identity);
-    let mut shut_out = standing.list.shut_out.iter();
-    if shut_out.any(|node| Some(&node.identity) == identity) {
-        follows.push_str("\nThat is the machine which was shut out.");
+    let mut revocations = facts.log().revocations.iter();
+    if revocations.any(|it| it.identity == candidate && it.is_in_force) {
+        follows.push_str("\nThat is the machine which was revoked. If a thief may have copied its disk, reinstall the node instead.");
+        if facts.is_master(&candidate) {
+            follows.push_str(
+                "\nIt is a master: whatever it signed while it was revoked takes effect too.",
+            );
+        }
     }
-    let mut nodes = standing.list.nodes.iter();
-    if let Some(held) = nodes.find(|node| node.name == name.as_str()) {
+    let mut nodes = list.nodes.iter();
+    if let Some(held) = nodes.find(|node| node.name == name.as_str() && node.identity != identity) {
         follows.push_str(&format!(
             "\nThe {name} of until now, with the identity {}, is no member any more.",
             held.identity
         ));
+    }
+    if standing.needs_key_file.iter().any(|it| it == name.as_str()) {
+        follows.push_str(
+            "\nIt has a retired overlay key, and its hepto-node is too old to receive the current one: update it, or run hepto-node keys rotate afterwards.",
+        );
     }
     Ok(Decision {
         follows,

@@ -8,10 +8,9 @@ use clap::Args;
 use hepto_mesh::statement::Content;
 
 use super::{Target, confirmed, print};
-use crate::control::Standing;
+use crate::control::{Client, Standing};
 use crate::fault::{Exit, Fault};
-use crate::operator::{self, ANY_MASTER, Signer};
-use crate::status::NodeList;
+use crate::operator::{self, ANY_MASTER, Signer, enforcement};
 use crate::target;
 
 /// What all of them take.
@@ -62,12 +61,16 @@ pub fn carry_out(
         Err(fault) if fault.code == "E-OPERATOR-NOT" => {
             let decision = decide(&standing, sequence)?;
             match decision.is_known_here {
-                true => (decision, any_master()),
-                false => return Err(fault.into()),
+                true if !standing.is_revoked => (decision, any_master()),
+                _ => return Err(fault.into()),
             }
         }
         Err(fault) => return Err(fault.into()),
     };
+    if decision.contents.is_empty() {
+        eprintln!("{}: there was nothing to sign", decision.done);
+        return Ok(ExitCode::SUCCESS);
+    }
     eprintln!("{}", decision.follows);
     let question = format!("Type {} to go on: ", decision.name);
     // Elsewhere it is asked when it is signed.
@@ -79,10 +82,7 @@ pub fn carry_out(
     // A person may have thought for longer than a connection lives.
     let mut client = node.connect()?;
     match operator::decide(&mut client, &signer, &standing.facts, decision.contents)? {
-        None => {
-            let reach = reach(&standing.list, decision.without.as_deref());
-            eprintln!("{}{reach}", decision.done);
-        }
+        None => report(&mut client, &decision.done, decision.without.as_deref())?,
         Some(text) if signer.digest() == ANY_MASTER => {
             eprintln!(
                 "Nothing is changed yet: a master has to agree. On {}, as root:",
@@ -104,73 +104,15 @@ pub fn to_sign(text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Says who hears of it when, after something was handed over that was signed elsewhere.
-pub fn say_reach(done: &str, list: &NodeList) {
-    eprintln!("{done}{}", reach(list, None));
+/// Prints what was done, and which nodes enforce it.
+pub fn report(client: &mut Client, done: &str, without: Option<&str>) -> anyhow::Result<()> {
+    eprintln!("{done}");
+    eprint!("{}", enforcement::report(client, without)?);
+    Ok(())
 }
 
 pub(super) fn unasked() -> Fault {
     Fault::new("E-OPERATOR-ASK", "there is no terminal on which to ask")
         .fix("if that is what you want, say --yes")
         .exit(Exit::Usage)
-}
-
-/// Who hears of it when.
-fn reach(list: &NodeList, without: Option<&str>) -> String {
-    let others = list.nodes.iter();
-    let others = others.filter(|node| node.state != "self" && Some(&*node.name) != without);
-    let (now, later): (Vec<_>, Vec<_>) = others.partition(|node| node.is_reached());
-    let names = |nodes: &[&crate::status::ListedNode]| {
-        let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
-        names.join(", ")
-    };
-    let now = match now.as_slice() {
-        [] => String::new(),
-        now => format!("; within seconds also on {}", names(now)),
-    };
-    match later.as_slice() {
-        [] => now,
-        later => format!(
-            "{now}\nnot reached now: {}. They hear of it as soon as they reach any other node",
-            names(later)
-        ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::status::ListedNode;
-
-    fn list(nodes: &[(&str, &str)]) -> NodeList {
-        let node = |(name, state): &(&str, &str)| ListedNode {
-            name: (*name).into(),
-            identity: String::new(),
-            master: false,
-            state: (*state).into(),
-            unreached_s: None,
-        };
-        NodeList {
-            cluster: "acides".into(),
-            closed: false,
-            nodes: nodes.iter().map(node).collect(),
-            shut_out: Vec::new(),
-            invited: Vec::new(),
-            applicants: Vec::new(),
-        }
-    }
-
-    #[test]
-    fn who_hears_of_it_later_is_named() {
-        let all = list(&[
-            ("grumpy", "self"),
-            ("doc", "reached"),
-            ("happy", "reached"),
-            ("sleepy", "unreached"),
-        ]);
-        let said = reach(&all, Some("happy"));
-        assert!(said.starts_with("; within seconds also on doc\n"), "{said}");
-        assert!(said.contains("not reached now: sleepy."), "{said}");
-        assert_eq!(reach(&list(&[("grumpy", "self")]), None), "");
-    }
 }

@@ -33,7 +33,7 @@ fn at_least_an_hour(text: &str) -> Result<Duration, String> {
             Err("the other nodes need an hour at least, since one may restart just now".into())
         }
         _ if time > LONGEST => {
-            Err("whoever was shut out has the earlier key, too: ten years at most".into())
+            Err("a revoked node has the earlier key, too: ten years at most".into())
         }
         _ => Ok(time),
     }
@@ -54,10 +54,11 @@ fn decide(standing: &Standing, sequence: u64, grace: Duration) -> Result<Decisio
     let cluster = &list.cluster;
     let time = duration(grace.as_secs());
     let mut follows = format!(
-        "{cluster} gets a new overlay key: all its {} nodes, and nobody who was shut out. Pods and connections go on.\n\
+        "{cluster} gets a new overlay key. These nodes receive it; revoke a stolen or unknown one FIRST: {}.\n\
+         Pods and connections go on.\n\
          Masters start k3s anew, one after another, so that agents join by another key, too.\n\
          A node that is off now may come back with the earlier key for {time}, and gets the new one then.",
-        facts.nodes.len()
+        list.names()
     );
     let outdated = facts.nodes.iter().filter(|node| !node.takes_keys);
     let outdated: Vec<&str> = outdated.map(|node| node.name.as_str()).collect();

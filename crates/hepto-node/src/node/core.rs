@@ -44,7 +44,7 @@ pub(super) enum Action {
     /// Have the node's key file hold this overlay key.
     OverlayKey(OverlayKey),
     /// Have k3s's agents join by the key that follows from this overlay key.
-    RenewAgentKey(OverlayKey),
+    RenewAgentKey(Option<OverlayKey>),
     /// Take the overlay addresses of this attempt.
     Readdress(u8),
     /// Bring the namespace to what is wanted.
@@ -138,11 +138,8 @@ impl Core {
                 key,
                 is_replacement,
             } => {
-                let renewal = is_replacement.then(|| Action::RenewAgentKey(key.clone()));
-                [Action::OverlayKey(key)]
-                    .into_iter()
-                    .chain(renewal)
-                    .collect()
+                let replacement = is_replacement.then(|| key.clone());
+                vec![Action::OverlayKey(key), Action::RenewAgentKey(replacement)]
             }
             MeshEvent::Notice(notice) => {
                 self.notices.retain(|_, held| !notice.ends(held));

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_mesh::core::Report;
-use hepto_mesh::statement::{NOBODY, StatementKind};
 
 use crate::status::departed;
 
@@ -46,13 +45,9 @@ impl Holders {
 fn holders(report: &Report) -> BTreeMap<String, [u8; 32]> {
     let nodes = report.facts.nodes.iter();
     let known = nodes.map(|node| (node.name.to_string(), node.identity));
-    let said = report.statements.iter().filter_map(|statement| {
-        let content = statement.content();
-        let is_given = content.kind == StatementKind::Accept && content.subject != NOBODY;
-        let name = content.name.as_ref().filter(|_| is_given)?;
-        Some((name.to_string(), content.subject))
-    });
-    known.chain(said).collect()
+    let accepted = report.facts.log().accepted.iter();
+    let accepted = accepted.map(|(name, identity)| (name.to_string(), *identity));
+    known.chain(accepted).collect()
 }
 
 #[cfg(test)]

@@ -301,13 +301,13 @@ impl Workload {
         self.take_up();
     }
 
-    /// The operator has replaced the overlay key by this one, and so the agents' key.
-    pub fn renew_secret(&mut self, config: &Config, key: OverlayKey) {
-        let (Some(k3s), true) = (&config.k3s, self.replacement.as_ref() != Some(&key)) else {
+    /// The agents' key follows the overlay key that a rotation made; `None` after a void rotation.
+    pub fn renew_secret(&mut self, config: &Config, key: Option<OverlayKey>) {
+        let (Some(k3s), true) = (&config.k3s, self.replacement != key) else {
             return;
         };
-        let secret = k3s_secret(&config.cluster, &k3s.secret, Some(&key));
-        self.replacement = Some(key);
+        let secret = k3s_secret(&config.cluster, &k3s.secret, key.as_ref());
+        self.replacement = key;
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.renew_secret(secret, &mut self.lifecycle);
         }

@@ -5,6 +5,7 @@
 //! the node's own on a master; where `cluster.operator` names a key, the one that follows from it. That `key` may be brought along,
 //! or stay on another computer: then a `paper` goes there and back.
 
+pub mod enforcement;
 pub mod key;
 pub mod paper;
 pub mod words;
@@ -17,7 +18,7 @@ use hepto_mesh::identity::{Identity, digest, read_fingerprint, written};
 use hepto_mesh::order::{Facts, OrderError};
 use hepto_mesh::statement::{Content, Statement};
 
-use crate::control::{Answer, Ask, Client, Standing};
+use crate::control::{self, Answer, Ask, Client, Standing};
 use crate::fault::{Exit, Fault};
 use crate::paths::RunDirectory;
 use crate::state::Record;
@@ -65,12 +66,15 @@ pub fn standing(client: &mut Client) -> anyhow::Result<Standing> {
 ///
 /// # Errors
 /// `E-OPERATOR-NOT` for a node that does not, and where no key would do; `E-OPERATOR-KEY` for another key than the operator's;
-/// `E-KEY-…` and `E-IDENTITY-…` when key or identity cannot be read.
+/// `E-KEY-…` and `E-IDENTITY-…` when key or identity cannot be read; `E-CONTROL-OLD` for a running node of an earlier release.
 pub fn signer(
     standing: &Standing,
     node: &RunDirectory,
     key: Option<&Path>,
 ) -> Result<Signer, Fault> {
+    if standing.facts.log.is_none() {
+        return Err(control::outdated());
+    }
     let operator = standing.operator.as_deref().and_then(read_fingerprint);
     match (key, operator) {
         (Some(file), Some(operator)) => Ok(Signer::Here(of_key(file, &operator)?.into())),
@@ -124,6 +128,10 @@ pub fn own(node: &RunDirectory) -> Result<Identity, Fault> {
 }
 
 fn not_operator(standing: &Standing) -> Fault {
+    if standing.is_revoked {
+        let what = "this node is revoked, and decides nothing";
+        return Fault::new("E-OPERATOR-NOT", what).fix("run it on a master that is still a member");
+    }
     let what = "this node does not speak for the cluster's operator: its masters do";
     Fault::new("E-OPERATOR-NOT", what).fix(format!("run it on {}", masters(standing)))
 }
@@ -171,17 +179,25 @@ pub fn decide(
     }
 }
 
-/// Hands signed statements to the running node, and waits until it holds them.
+/// Hands signed statements to the running node, and waits until they are on its disk.
 ///
 /// # Errors
-/// `E-OPERATOR-REFUSED` when it does not hold all of them.
+/// `E-OPERATOR-REFUSED` when one is refused or has no effect; `E-OPERATOR-STORE` when they cannot be written.
 pub fn hand_over(client: &mut Client, statements: &[Vec<u8>]) -> anyhow::Result<()> {
     let texts = statements.iter().map(|raw| STANDARD.encode(raw));
     match client.ask(Ask::Statements(texts.collect()))? {
+        Answer::NotStored { what, fix } => {
+            let what = format!(
+                "the decision is not stored: {what}. It applies until this node restarts, and on the nodes that receive it before then"
+            );
+            Err(Fault::new("E-OPERATOR-STORE", what)
+                .fix(format!("{fix}, then run the command again"))
+                .into())
+        }
         Answer::Held(held) if held == statements.len() => Ok(()),
         Answer::Held(held) => {
             let all = statements.len();
-            let what = format!("the node has taken in {held} of {all} statements");
+            let what = format!("only {held} of {all} statements have an effect on this node");
             let fault = Fault::new("E-OPERATOR-REFUSED", what);
             Err(fault
                 .fix("somebody has decided otherwise since, or the signer is not the operator that the node knows: look at hepto-node node list, and try again")

@@ -121,7 +121,7 @@ fn put(out: &mut Vec<u8>, value: &[u8]) {
 }
 
 fn seal(word: &str, cluster: &ClusterName, said: &[u8]) -> String {
-    let length = u32::try_from(HEADER + said.len() + SUM).expect("a cluster has 256 nodes at most");
+    let length = u32::try_from(HEADER + said.len() + SUM).expect("the statement log is bounded");
     let mut bytes = vec![VERSION];
     bytes.extend(&length.to_be_bytes()[1..]);
     bytes.extend(said);

@@ -12,8 +12,13 @@ pub fn of(content: &Content) -> String {
     let nobody = content.subject == NOBODY;
     match content.kind {
         StatementKind::Accept if nobody => format!("{name} is forgotten, and its name is free"),
+        StatementKind::Accept if content.tail().lifts.is_some() => {
+            format!(
+                "{name} is the machine with the identity {identity}, whose revocation is lifted"
+            )
+        }
         StatementKind::Accept => format!("{name} is the machine with the identity {identity}"),
-        StatementKind::Revoke => format!("{name}, with the identity {identity}, is shut out"),
+        StatementKind::Revoke => format!("{name}, with the identity {identity}, is revoked"),
         StatementKind::Lock if content.subject == CLOSED => {
             "only new nodes that are invited or accepted are taken in".into()
         }

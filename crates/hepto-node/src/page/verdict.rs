@@ -16,6 +16,8 @@ pub enum Verdict {
     Paused,
     /// The machine's interface is down or gone.
     Unplugged,
+    /// The cluster refuses it: it is revoked, or not accepted.
+    Refused,
     /// No other node is reached, though some should be.
     Alone,
     /// k3s does not serve.
@@ -31,6 +33,8 @@ impl Verdict {
         let has = |code: &str| status.problems.iter().any(|problem| problem.code == code);
         if status.network.uplink.state != "up" {
             Verdict::Unplugged
+        } else if has("E-MESH-SHUT-OUT") || has("E-MESH-CLOSED") {
+            Verdict::Refused
         } else if status.mesh.reachable <= 1 && status.misses_nodes() {
             Verdict::Alone
         } else if has(PAUSED) {
@@ -54,6 +58,7 @@ impl Verdict {
             Verdict::Starting => words.starting,
             Verdict::Paused => words.paused,
             Verdict::Unplugged => words.unplugged,
+            Verdict::Refused => words.refused,
             Verdict::Alone => words.alone,
             Verdict::NotReady => words.not_ready,
         }
@@ -64,7 +69,11 @@ impl Verdict {
         match self {
             Verdict::Well => "good",
             Verdict::Starting | Verdict::Paused => "rest",
-            Verdict::Look | Verdict::Unplugged | Verdict::Alone | Verdict::NotReady => "bad",
+            Verdict::Look
+            | Verdict::Unplugged
+            | Verdict::Refused
+            | Verdict::Alone
+            | Verdict::NotReady => "bad",
         }
     }
 
@@ -92,7 +101,7 @@ mod tests {
         let mut status = sample();
         status.mesh.reachable = 3;
         status.ready = true;
-        status.problems = vec![problem("W-MESH-SILENT")];
+        status.problems = vec![problem("W-MESH-SILENT"), problem("W-MESH-RETURNED")];
         assert_eq!(Verdict::of(&status), Verdict::Well, "others may be off");
         status.problems.push(problem("W-MESH-CLOSED"));
         assert_eq!(Verdict::of(&status), Verdict::Look);
@@ -102,10 +111,12 @@ mod tests {
         assert_eq!(Verdict::of(&status), Verdict::Starting);
         status.problems.push(problem(PAUSED));
         assert_eq!(Verdict::of(&status), Verdict::Paused);
-        assert!(Verdict::Paused.concerns(&status.problems[2]));
+        assert!(Verdict::Paused.concerns(&status.problems[3]));
         assert!(!Verdict::Paused.concerns(&status.problems[0]));
         status.mesh.reachable = 1;
         assert_eq!(Verdict::of(&status), Verdict::Alone);
+        status.problems.push(problem("E-MESH-SHUT-OUT"));
+        assert_eq!(Verdict::of(&status), Verdict::Refused);
         status.network.uplink.state = "down".into();
         assert_eq!(Verdict::of(&status), Verdict::Unplugged);
     }

@@ -22,6 +22,7 @@ words! {
     starting: "This node is starting.", "Ce nœud démarre.";
     paused: "This node is paused.", "Ce nœud est en pause.";
     unplugged: "This node has no network.", "Ce nœud n’a pas de réseau.";
+    refused: "This node is not a member of the cluster.", "Ce nœud n’est pas membre du cluster.";
     alone: "This node reaches no other node.", "Ce nœud ne joint aucun autre nœud.";
     not_ready: "This node is not ready.", "Ce nœud n’est pas prêt.";
     wait: "You need not do anything. The first start takes some minutes.", "Vous n’avez rien à faire. Le premier démarrage prend quelques minutes.";

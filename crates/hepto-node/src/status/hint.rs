@@ -3,11 +3,14 @@
 use super::Problem;
 
 /// Problems that are no fault: what the owner wanted so, or may want to know. All works, and may stay so for good.
-const HINTS: [&str; 12] = [
+const HINTS: [&str; 15] = [
     "W-MESH-FOREIGN-KEY",
+    "W-MESH-KEY-IGNORED",
+    "W-MESH-KEY-MANUAL",
     "W-MESH-OLD-MACHINE",
     "W-MESH-PATH-MTU",
     "W-MESH-RECORD",
+    "W-MESH-RETURNED",
     "W-MESH-SILENT",
     "W-MESH-SYMMETRIC-NAT",
     "W-NET-TUNE",

@@ -30,7 +30,7 @@ pub use k3s::{Download, K3sStatus};
 pub use limits::{LimitStatus, LimitsStatus, RateStatus};
 pub use mesh::{AnchorStatus, MeshStatus, OTHER_FAMILY, RelayedStatus, UNASKED};
 pub use network::{HostLinkStatus, NetworkStatus, UplinkStatus};
-pub use node_list::{ApplyingNode, ListedNode, NodeList, departed};
+pub use node_list::{ListedNode, NodeList, departed};
 pub use peer::{PeerStatus, peers_text};
 pub use port::PortStatus;
 pub use rotation::RotationStatus;

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use hepto_mesh::core::{self, Report};
+use hepto_mesh::core::{self, Conflict, Holder, Report};
 use hepto_mesh::identity::fingerprint;
 use hepto_mesh::name::NodeName;
-use hepto_mesh::statement::{Content, NOBODY, Statement, StatementKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::Timestamp;
-use super::format::{duration, table};
+use super::format::{duration, join, table};
+use super::{Problem, Timestamp};
 
 /// All of them, as one node knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -22,12 +21,15 @@ pub struct NodeList {
     pub closed: bool,
     /// The members, the node that was asked first.
     pub nodes: Vec<ListedNode>,
-    /// Nodes that were shut out, by name.
+    /// Revoked nodes, by name.
     pub shut_out: Vec<ShutOutNode>,
     /// Invitations that nobody has used, by name.
     pub invited: Vec<InvitedNode>,
     /// Machines that lately asked the node whether they may come in, and may not.
     pub applicants: Vec<ApplyingNode>,
+    /// Conflicts between decisions that need a person; `status` shows them too.
+    #[serde(default)]
+    pub conflicts: Vec<Problem>,
 }
 
 /// A member.
@@ -39,13 +41,13 @@ pub struct ListedNode {
     pub identity: String,
     /// Whether it runs the Kubernetes server.
     pub master: bool,
-    /// `self`: the node that was asked; `reached`; `unreached`; `unmet`: others speak of it, and it was never reached from here.
+    /// `self`: the node that was asked; `reached`; `unreached`; `unmet`: it is accepted or others know it, and it was never reached from here.
     pub state: String,
     /// Seconds since the last session with it, or since it is known; absent while it is reached.
     pub unreached_s: Option<u64>,
 }
 
-/// A node that was shut out.
+/// A revoked node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ShutOutNode {
     /// Its name, which nobody has now.
@@ -104,18 +106,55 @@ impl NodeList {
             .into(),
             unreached_s: (member.unreached.as_ref()).map(|unreached| unreached.time.as_secs()),
         };
-        let said = Said(&report.statements);
+        // An accepted machine can connect at any time, so it is listed before it has.
+        let is_absent = |name: &NodeName| {
+            *name != report.own.name && report.members.iter().all(|it| it.name != *name)
+        };
+        let accepted = report.facts.log().accepted.iter();
+        let absent = accepted
+            .filter(|(name, _)| is_absent(name))
+            .map(|(name, identity)| ListedNode {
+                name: name.to_string(),
+                identity: fingerprint(identity),
+                master: is_master(name),
+                state: "unmet".into(),
+                unreached_s: None,
+            });
+        let revoked = report
+            .holders
+            .iter()
+            .filter_map(|(name, holder)| match holder {
+                Holder::Revoked(identity) => Some(ShutOutNode {
+                    name: name.to_string(),
+                    identity: fingerprint(identity),
+                }),
+                _ => None,
+            });
+        let invitations = report.facts.log().invitations.iter();
+        let invited = invitations
+            .filter(|it| it.until > now.0)
+            .map(|it| InvitedNode {
+                name: it.name.to_string(),
+                until: Timestamp(it.until),
+            });
         NodeList {
             cluster: report.facts.cluster.to_string(),
             closed: report.closed,
             nodes: [own]
                 .into_iter()
                 .chain(report.members.iter().map(member))
+                .chain(absent)
                 .collect(),
-            shut_out: said.shut_out().collect(),
-            invited: said.invited(now).collect(),
+            shut_out: revoked.collect(),
+            invited: invited.collect(),
+            conflicts: report.conflicts.iter().map(Problem::from).collect(),
             applicants: report.applicants.iter().map(ApplyingNode::from).collect(),
         }
+    }
+
+    /// The members' names, separated by commas.
+    pub fn names(&self) -> String {
+        join(&Vec::from_iter(self.nodes.iter().map(|node| &node.name)))
     }
 
     /// A table for a person.
@@ -124,7 +163,7 @@ impl NodeList {
         let shut_out = self
             .shut_out
             .iter()
-            .map(|node| row(&node.name, &node.identity, "shut out".into()));
+            .map(|node| row(&node.name, &node.identity, "revoked".into()));
         let now = Timestamp::now();
         let invited = self.invited.iter().map(|node| {
             let left = duration(now.until(node.until));
@@ -141,7 +180,22 @@ impl NodeList {
             false => "takes in every node that has the overlay key",
         };
         let table = table(&["node", "identity", "state"], rows);
-        format!("{table}\n{} {admission}\n", self.cluster)
+        format!(
+            "{table}\n{} {admission}\n{}",
+            self.cluster,
+            self.conflicts_text()
+        )
+    }
+
+    /// Each conflict with its fix, after an empty line.
+    pub fn conflicts_text(&self) -> String {
+        let lines = self.conflicts.iter().map(|Problem { code, what, fix }| {
+            format!(
+                "\n[{code}] {what}\n  fix: {}\n",
+                fix.as_deref().unwrap_or_default()
+            )
+        });
+        lines.collect()
     }
 }
 
@@ -179,71 +233,39 @@ impl From<&core::Applicant> for ApplyingNode {
     }
 }
 
-/// Names that nobody has any more, by the operator's word: their nodes were shut out or forgotten.
-pub fn departed(report: &Report) -> BTreeSet<String> {
-    let said = Said(&report.statements);
-    let names = said.shut_out().map(|node| node.name);
-    let mut names: BTreeSet<String> = names.chain(said.forgotten()).collect();
-    // Who was forgotten may have come back as a new node.
-    let members = report.members.iter().map(|member| &member.name);
-    for name in members.chain([&report.own.name]) {
-        names.remove(name.as_str());
+impl From<&Conflict> for Problem {
+    fn from(conflict: &Conflict) -> Self {
+        Problem {
+            code: conflict.code().into(),
+            what: conflict.to_string(),
+            fix: Some(conflict.fix()),
+        }
     }
-    names
 }
 
-/// What the operator has said, the newest of each kind and name.
-struct Said<'a>(&'a [Statement]);
-
-impl<'a> Said<'a> {
-    fn of(&self, kind: StatementKind) -> impl Iterator<Item = (&'a NodeName, &'a Content)> {
-        let contents = self.0.iter().map(Statement::content);
-        let contents = contents.filter(move |content| content.kind == kind);
-        contents.filter_map(|content| Some((content.name.as_ref()?, content)))
-    }
-
-    /// The sequence with which the name was last given to somebody, or taken from him.
-    fn given(&self, name: &NodeName) -> Option<u64> {
-        let mut given = self.of(StatementKind::Accept);
-        let given = given.find(|(given, _)| *given == name);
-        given.map(|(_, content)| content.sequence)
-    }
-
-    fn shut_out(&self) -> impl Iterator<Item = ShutOutNode> {
-        let revoked = self.of(StatementKind::Revoke);
-        let revoked = revoked.filter(|(name, said)| self.given(name) < Some(said.sequence));
-        revoked.map(|(name, said)| ShutOutNode {
-            name: name.to_string(),
-            identity: fingerprint(&said.subject),
-        })
-    }
-
-    fn forgotten(&self) -> impl Iterator<Item = String> {
-        let given = self.of(StatementKind::Accept);
-        let forgotten = given.filter(|(_, said)| said.subject == NOBODY);
-        forgotten.map(|(name, _)| name.to_string())
-    }
-
-    fn invited(&self, now: Timestamp) -> impl Iterator<Item = InvitedNode> {
-        let invited = self.of(StatementKind::Invite);
-        let is_unused = move |(name, said): &(&NodeName, &Content)| {
-            said.subject != NOBODY && self.given(name) < Some(said.sequence)
-        };
-        invited.filter(is_unused).filter_map(move |(name, said)| {
-            let until = Timestamp(said.tail().until?);
-            (until > now).then(|| InvitedNode {
-                name: name.to_string(),
-                until,
-            })
-        })
-    }
+/// The names of revoked and forgotten nodes.
+pub fn departed(report: &Report) -> BTreeSet<String> {
+    // A forgotten node may have come back as a new one.
+    let is_member = |name: &NodeName| {
+        *name == report.own.name || report.members.iter().any(|it| it.name == *name)
+    };
+    // Deleting a master's Node removes its etcd member, and one side of a dispute usually returns.
+    let is_disputed = |name: &NodeName| {
+        let mut conflicts = report.conflicts.iter();
+        conflicts.any(
+            |it| matches!(it, Conflict::Dispute { one, other } if one == name || other == name),
+        )
+    };
+    let gone = report.holders.iter().filter(|(name, holder)| {
+        matches!(holder, Holder::Revoked(_) | Holder::Forgotten(_))
+            && !is_member(name)
+            && !is_disputed(name)
+    });
+    gone.map(|(name, _)| name.to_string()).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use hepto_mesh::identity::Identity;
-    use hepto_mesh::statement::Tail;
-
     use super::*;
 
     pub fn sample() -> NodeList {
@@ -271,6 +293,9 @@ mod tests {
                 name: "bashful".into(),
                 until: Timestamp(u64::MAX / 2),
             }],
+            conflicts: vec![Problem::from(&Conflict::Overruled {
+                name: "doc".parse().expect("a name"),
+            })],
             applicants: vec![ApplyingNode {
                 name: "happy".into(),
                 identity: "o5xw63lponqxa3djmnqw4y3foj2gc3tu".into(),
@@ -289,60 +314,5 @@ mod tests {
             None => line,
         });
         insta::assert_snapshot!(lines.collect::<Vec<_>>().join("\n"));
-    }
-
-    /// What is said of a name, and until when.
-    type Word<'a> = (StatementKind, &'a str, [u8; 32], Option<u64>);
-
-    /// Who is shut out and who is invited, after these words in their order.
-    fn said(words: &[Word<'_>]) -> (Vec<String>, Vec<String>) {
-        let cluster = "acides".parse().expect("a name");
-        let operator = Identity::from_secret(&[1; 32]);
-        let mut statements = Vec::new();
-        for (sequence, (kind, name, subject, until)) in (1..).zip(words) {
-            let tail = Tail {
-                until: *until,
-                ..Tail::default()
-            };
-            let content = Content {
-                kind: *kind,
-                sequence,
-                name: Some(name.parse().expect("a name")),
-                subject: *subject,
-                tail: tail.encode(),
-            };
-            statements.push(Statement::sign(content, &cluster, &operator));
-        }
-        let said = Said(&statements);
-        let invited = said.invited(Timestamp(1_000));
-        (
-            said.shut_out().map(|node| node.name).collect(),
-            invited.map(|node| node.name).collect(),
-        )
-    }
-
-    #[test]
-    fn who_was_accepted_since_is_shut_out_no_more() {
-        use StatementKind::{Accept, Revoke};
-        let (revoke, accept) = (
-            (Revoke, "happy", [7; 32], None),
-            (Accept, "happy", [8; 32], None),
-        );
-        assert_eq!(said(&[revoke]).0, ["happy"]);
-        assert_eq!(said(&[accept, revoke]).0, ["happy"]);
-        assert_eq!(said(&[revoke, accept]).0, [""; 0]);
-    }
-
-    #[test]
-    fn an_invitation_that_is_over_used_or_withdrawn_is_none() {
-        use StatementKind::{Accept, Invite};
-        let invite = |until| (Invite, "doc", [7; 32], Some(until));
-        assert_eq!(said(&[invite(6_000)]).1, ["doc"]);
-        assert_eq!(said(&[invite(900)]).1, [""; 0]);
-        assert_eq!(
-            said(&[invite(6_000), (Accept, "doc", [8; 32], None)]).1,
-            [""; 0]
-        );
-        assert_eq!(said(&[(Invite, "doc", NOBODY, None)]).1, [""; 0]);
     }
 }

@@ -295,6 +295,7 @@ mod tests {
             heard: None,
             provisional: false,
             dormant: false,
+            enforcement: hepto_mesh::core::Enforcement::Agrees,
             unreached: why.map(|why| Unreached {
                 time: Duration::from_secs(7_300),
                 why,

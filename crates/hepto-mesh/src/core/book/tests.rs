@@ -1,5 +1,6 @@
 use super::*;
 use crate::core::testing::{self, identity_of, record};
+use crate::core::trust::Authorities;
 use crate::identity::Identity;
 use crate::record::RecordError;
 use crate::statement::{Content, StatementKind};
@@ -13,7 +14,7 @@ fn book(now: Instant) -> Book {
         testing::prefixes(),
         record("self", 1, &[]),
         Vec::new(),
-        Vec::new(),
+        Trust::default(),
         now,
     )
 }
@@ -120,14 +121,17 @@ fn a_wireguard_key_belongs_to_one_name() {
 fn a_forged_signature_changes_nothing() {
     let now = testing::now();
     let mut book = book(now);
-    let before = *book.hash();
+    let before = book.digest(false).hash;
     let mut raw = record("mars", 1, &[]).raw().to_vec();
     *raw.last_mut().expect("bytes") ^= 1;
     let refusal = book
         .offer(Unverified::parse(&raw).expect("the form"), now)
         .expect_err("refused");
     assert_eq!(refusal, Refusal::Record(RecordError::Signature));
-    assert_eq!((book.entries().count(), *book.hash()), (0, before));
+    assert_eq!(
+        (book.entries().count(), book.digest(false).hash),
+        (0, before)
+    );
 }
 
 #[test]
@@ -161,10 +165,10 @@ fn a_stranger_is_provisional_until_met_or_vouched_for_by_two() {
     for newcomer in ["a", "b", "mars", "venus"] {
         offer(&mut book, &record(newcomer, 1, &[]), now).expect("new");
     }
-    let alone = *book.hash();
+    let alone = book.digest(false).hash;
     assert!(book.saved(now).is_empty());
     assert!(book.met(&name("a")) && book.met(&name("b")) && !book.met(&name("a")));
-    assert_ne!(*book.hash(), alone);
+    assert_ne!(book.digest(false).hash, alone);
     assert!(!book.vouch(&name("mars"), &name("a")) && !book.vouch(&name("mars"), &name("a")));
     assert!(
         !book.vouch(&name("mars"), &name("venus")),
@@ -181,7 +185,7 @@ fn a_stranger_is_provisional_until_met_or_vouched_for_by_two() {
         book.object(KIND_RECORD, name_hash(Some(&name("mars"))))
             .is_some()
     );
-    assert_eq!(book.digest().len(), 4);
+    assert_eq!(book.digest(false).items.len(), 4);
 }
 
 #[test]
@@ -205,7 +209,13 @@ fn our_own_record_from_the_future_is_noticed() {
 #[test]
 fn who_is_shut_out_is_gone_and_its_record_is_not_taken_again() {
     let now = testing::now();
-    let mut book = book(now);
+    let operator = crate::identity::digest(&testing::identity(1).public());
+    let trust = |stored| {
+        let authorities = Authorities::new(Some(operator), Vec::new(), Vec::new());
+        Trust::new(authorities, Vec::new(), stored)
+    };
+    let own = record("self", 1, &[]);
+    let mut book = Book::new(testing::prefixes(), own, Vec::new(), trust(Vec::new()), now);
     offer(&mut book, &record("mars", 1, &[]), now).expect("new");
     book.met(&name("mars"));
     let content = Content {
@@ -215,10 +225,13 @@ fn who_is_shut_out_is_gone_and_its_record_is_not_taken_again() {
         subject: identity_of("mars").public(),
         tail: Vec::new(),
     };
+    let forged = Statement::sign(content.clone(), &testing::cluster(), &testing::identity(2));
     let revoke = Statement::sign(content, &testing::cluster(), &testing::identity(1));
-    assert_eq!(book.offer_statement(revoke.clone(), false), Taken::Refused);
+    assert_eq!(book.offer_statement(forged, false), Taken::Refused);
+    book.merge();
     assert!(book.get(&name("mars")).is_some());
-    assert_eq!(book.offer_statement(revoke.clone(), true), Taken::New);
+    assert_eq!(book.offer_statement(revoke.clone(), false), Taken::New);
+    book.merge();
     assert_eq!(book.entries().count(), 0);
     assert_eq!(
         offer(&mut book, &record("mars", 2, &[]), now),
@@ -234,7 +247,13 @@ fn who_is_shut_out_is_gone_and_its_record_is_not_taken_again() {
         unreached: Duration::ZERO,
     };
     let own = record("self", 1, &[]);
-    let book = Book::new(testing::prefixes(), own, vec![member], vec![revoke], now);
+    let book = Book::new(
+        testing::prefixes(),
+        own,
+        vec![member],
+        trust(vec![revoke]),
+        now,
+    );
     assert_eq!(book.entries().count(), 0, "nor after a crash in between");
 }
 
@@ -250,7 +269,7 @@ fn idle_time_is_ours_and_goes_on_after_a_restart() {
         testing::prefixes(),
         record("self", 1, &[]),
         vec![member],
-        Vec::new(),
+        Trust::default(),
         now,
     );
     let later = now + Duration::from_secs(20);

@@ -3,7 +3,7 @@ use std::time::Duration;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 
-use crate::core::{Core, Input, Output, Saved, Settings, testing};
+use crate::core::{Applicant, Core, Input, Output, Saved, Settings, testing};
 use crate::identity::{Identity, digest};
 use crate::invitation::{Guest, Heard, Redeem, RedeemError, Secret};
 use crate::key::{ClusterKey, OverlayKey};
@@ -142,10 +142,14 @@ fn the_first_machine_gets_the_keys_again_and_again_and_the_next_none() {
         "{heard:?}"
     );
     // The operator's word is the last one.
-    scene
-        .core
-        .applicants
-        .insert(&mars(), second.public(), [203, 0, 113, 9].into(), scene.now);
+    let applicant = Applicant {
+        name: mars(),
+        identity: second.public(),
+        from: [203, 0, 113, 9].into(),
+        ago: Duration::ZERO,
+        needs_key_file: false,
+    };
+    scene.core.applicants.insert(applicant, scene.now);
     scene.say(|_, facts, sequence| order::accept(facts, sequence, &mars()).expect("an applicant"));
     assert!(matches!(
         scene.ask(&secret, &second, NOW),
@@ -197,6 +201,33 @@ fn a_newer_invitation_is_another_one() {
     assert!(scene.ask(&old, &machine, NOW).is_none());
     assert!(matches!(
         scene.ask(&new, &machine, NOW),
+        Some(Heard::Keys(_))
+    ));
+}
+
+#[test]
+fn invitation_does_not_lift_a_revocation_and_is_not_spent_by_the_attempt() {
+    let mut scene = Scene::new();
+    let [stolen, fresh] = [11, 12].map(testing::identity);
+    let secret = scene.secret.clone();
+    assert!(matches!(
+        scene.ask(&secret, &stolen, NOW),
+        Some(Heard::Keys(_))
+    ));
+    scene
+        .say(|_, facts, sequence| order::revoke(facts, sequence, &mars()).expect("it is accepted"));
+    let secret = Secret::generate(&mut scene.rng);
+    scene.say(|scene, facts, sequence| {
+        order::invite(facts, sequence, &mars(), &secret, &scene.keys, NOW + 60)
+            .expect("an invitation")
+    });
+    let refused = scene.ask(&secret, &stolen, NOW);
+    assert!(
+        matches!(refused, Some(Heard::Refusal(RedeemError::Revoked))),
+        "{refused:?}"
+    );
+    assert!(matches!(
+        scene.ask(&secret, &fresh, NOW),
         Some(Heard::Keys(_))
     ));
 }

@@ -11,7 +11,9 @@ impl World {
         while let Some(output) = self.nodes[node].core.as_mut().and_then(Core::poll_output) {
             let (now, it) = (self.now, &mut self.nodes[node]);
             match output {
-                Output::Save => it.disk = it.core.as_ref().expect("it runs").saved(now).encode(),
+                Output::Save | Output::SaveNow => {
+                    it.disk = it.core.as_ref().expect("it runs").saved(now).encode()
+                }
                 Output::Transmit { to, bytes, .. } => self.send(node, to, Payload::Message(bytes)),
                 Output::Dial { to, bytes, .. } => self.dial(node, to, Payload::Message(bytes)),
                 Output::Peer(PeerChange::Set(peer)) => {

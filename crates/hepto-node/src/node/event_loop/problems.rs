@@ -30,6 +30,7 @@ impl EventLoop<'_> {
                 fix: notice.fix(),
             })
             .collect();
+        problems.extend(report.core.conflicts.iter().map(Problem::from));
         let port = self.setup.config.mesh.port;
         add_unreached(&mut problems, &report.core, port, self.way_outs.last());
         problems.extend(otherwise(

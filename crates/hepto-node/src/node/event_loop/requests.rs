@@ -67,8 +67,14 @@ impl EventLoop<'_> {
             .mesh
             .command(Command::Statements(statements, sender));
         tokio::spawn(async move {
-            if let Ok(held) = receiver.await {
-                let _ = answer.send(Answer::Held(held));
+            if let Ok(outcome) = receiver.await {
+                let _ = answer.send(match outcome {
+                    Ok(held) => Answer::Held(held),
+                    Err(disk) => Answer::NotStored {
+                        what: disk.what,
+                        fix: disk.fix.into(),
+                    },
+                });
             }
         });
     }

@@ -23,6 +23,13 @@ impl EventLoop<'_> {
             is_operator: report.is_operator,
             operator: self.setup.config.cluster.operator.as_ref().map(written),
             addresses: addresses(report),
+            enforcement: (report.members.iter())
+                .map(|it| (it.name.to_string(), it.enforcement))
+                .collect(),
+            is_revoked: report.is_revoked,
+            needs_key_file: (report.applicants.iter().filter(|it| it.needs_key_file))
+                .map(|it| it.name.to_string())
+                .collect(),
         }
     }
 }

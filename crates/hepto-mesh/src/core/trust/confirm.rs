@@ -1,0 +1,107 @@
+//! Confirmation: an authority signs a decision again, so that it outlives its author.
+//!
+//! A node that joins later believes only the authorities in its own config. And when a master is
+//! revoked, only those of its decisions stay that another master has signed too.
+
+use std::collections::BTreeMap;
+
+use super::Trust;
+use super::log::{Decision, Key, Role, SIGNER_QUOTA};
+use crate::statement::Content;
+use crate::statement::StatementKind::{Accept, Invite, Keys, Lock, Revoke, Rotate};
+
+/// Automatic confirmations stop here, so that a flood by another master leaves room for commands.
+const AUTOMATIC_QUOTA: usize = SIGNER_QUOTA * 3 / 4;
+
+impl Trust {
+    /// What the master with this key signs without a command:
+    ///
+    /// - what no current authority backs: the decisions of a former master, and both revocations of
+    ///   a tie;
+    /// - claims on its own invitations;
+    /// - revocations of nodes that are no masters. Nothing that admits a node is confirmed this
+    ///   way, since its author may be revoked already without this master knowing.
+    pub fn to_confirm(&self, master: &Key) -> Vec<Content> {
+        let is_due = |decision: &&Decision| {
+            let is_revocation = decision.content.kind == Revoke && !self.is_vote(decision);
+            let is_own_claim = self
+                .invitation_behind(decision)
+                .is_some_and(|it| it.is_signed_by(master));
+            !decision.is_signed_by(master)
+                && (is_revocation || is_own_claim || !self.is_backed(decision))
+        };
+        let mut room = BTreeMap::new();
+        let has_room = |decision: &&Decision| {
+            let kind = decision.content.kind;
+            let used = room
+                .entry(kind)
+                .or_insert_with(|| self.log.count(master, kind));
+            *used += 1;
+            *used <= AUTOMATIC_QUOTA
+        };
+        let due = self.confirmable().filter(is_due).filter(has_room);
+        due.map(|decision| decision.content.clone()).collect()
+    }
+
+    /// What a command confirms: all that `master` has not signed, or with `None` all that no current
+    /// authority has signed. Returns the revocations of masters apart, since signing one is a vote.
+    pub fn unsigned(&self, master: Option<&Key>) -> (Vec<Content>, Vec<Content>) {
+        let is_unsigned = |decision: &&Decision| match master {
+            Some(master) if decision.content.kind != Keys => !decision.is_signed_by(master),
+            _ => !self.view.is_signed(decision, Role::Current),
+        };
+        let (mut others, mut votes) = (Vec::new(), Vec::new());
+        let mut unsigned: Vec<&Decision> = self.confirmable().filter(is_unsigned).collect();
+        // A node checks that the last statement of a command has its effect.
+        unsigned.sort_by_cached_key(|decision| self.is_effective(&decision.content));
+        for decision in unsigned {
+            let list = if self.is_vote(decision) {
+                &mut votes
+            } else {
+                &mut others
+            };
+            list.push(decision.content.clone());
+        }
+        (others, votes)
+    }
+
+    /// Decisions that hold here, and that a node which joins now would refuse.
+    pub(super) fn unbacked(&self) -> impl Iterator<Item = &Decision> {
+        self.confirmable().filter(|it| !self.is_backed(it))
+    }
+
+    /// The valid decisions that still have an effect. An invitation is never signed twice: the join
+    /// token names its signer.
+    fn confirmable(&self) -> impl Iterator<Item = &Decision> {
+        let (log, view) = (&self.log, &self.view);
+        let valid = log.decisions().filter(|it| view.valid.contains(&it.id));
+        valid.filter(|it| match it.content.kind {
+            Accept => it.tail.lifts.is_some() || !view.revoked.contains_key(&it.content.subject),
+            Revoke => view.blocks_name(log, it),
+            Lock => it.is_negative() || view.locks.contains(&it.id),
+            Rotate => true,
+            Invite => it.is_negative(),
+            Keys => self
+                .rotation()
+                .is_some_and(|rotation| rotation.subject == it.content.subject),
+        })
+    }
+
+    fn is_backed(&self, decision: &Decision) -> bool {
+        let mut sources = [Some(decision), self.invitation_behind(decision)]
+            .into_iter()
+            .flatten();
+        sources.any(|it| self.view.is_signed(it, Role::Current))
+    }
+
+    fn is_vote(&self, decision: &Decision) -> bool {
+        decision.content.kind == Revoke && self.authorities.contains(&decision.content.subject)
+    }
+
+    /// The invitation that a claim redeems.
+    pub(super) fn invitation_behind(&self, claim: &Decision) -> Option<&Decision> {
+        let mut signatures = claim.signatures.iter();
+        let (guest, _) = signatures.find(|(_, it)| it.role == Role::Guest)?;
+        self.log.invitation_of(guest, &claim.content)
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds the conflicts in the log.
+
+use std::collections::BTreeSet;
+
+use super::Trust;
+use super::legacy;
+use super::legacy_accept::{self, Lift};
+use super::log::{Decision, Key};
+use super::view::Holder;
+use crate::core::conflict::Conflict;
+use crate::name::NodeName;
+use crate::statement::StatementKind::{Accept, Keys, Revoke};
+
+impl Trust {
+    /// `members` are the identities that this node lists, its own included.
+    pub fn conflicts(&self, members: &BTreeSet<Key>) -> Vec<Conflict> {
+        let mut conflicts = self.disputes();
+        let overruled =
+            self.names_of(|it| members.contains(&it.content.subject) && self.is_overruled(it));
+        conflicts.extend(overruled.map(|name| Conflict::Overruled { name }));
+        for (state, is_revoked) in [("revoked", true), ("a member", false)] {
+            let names = self.names_of(|it| {
+                let subject = &it.content.subject;
+                let applies = if is_revoked {
+                    self.view.is_in_force(it)
+                } else {
+                    members.contains(subject) && !self.is_revoked(subject)
+                };
+                applies && self.has_doubtful_accept(it)
+            });
+            conflicts.extend(names.map(|name| Conflict::LegacyAccept { name, state }));
+        }
+        for (name, (holder, sequence)) in &self.view.holders {
+            let name = name.clone();
+            // A revocation after the rotation is the usual case, and its command asks for a new key.
+            let predates_key = |clock: u64| self.rotation().is_some_and(|it| clock <= it.clock());
+            match holder {
+                Holder::Contested => conflicts.push(Conflict::Contested { name }),
+                Holder::Revoked(_)
+                    if predates_key(sequence >> 8) && self.share(&name).is_some() =>
+                {
+                    conflicts.push(Conflict::KeyExposed { name });
+                }
+                _ => {}
+            }
+        }
+        let count = self.unbacked().filter(|it| it.content.kind != Keys).count();
+        conflicts.extend((count > 0).then_some(Conflict::Unconfirmed { count }));
+        conflicts
+    }
+
+    /// The names of the revocations that match, each once.
+    fn names_of(&self, matches: impl Fn(&Decision) -> bool) -> impl Iterator<Item = NodeName> {
+        let revocations = self.log.of_kind(Revoke).filter(|it| matches(it));
+        let names: BTreeSet<NodeName> = revocations
+            .filter_map(|it| it.content.name.clone())
+            .collect();
+        names.into_iter()
+    }
+
+    fn disputes(&self) -> Vec<Conflict> {
+        let dispute = |pair: &[Key; 2]| {
+            let mut names =
+                self.names_of(|it| self.view.is_in_force(it) && pair.contains(&it.content.subject));
+            let (one, other) = (names.next()?, names.next()?);
+            Some(Conflict::Dispute { one, other })
+        };
+        self.view.disputes.iter().filter_map(dispute).collect()
+    }
+
+    /// Whether a revocation is void, and neither its author nor anyone else has lifted it.
+    fn is_overruled(&self, revocation: &Decision) -> bool {
+        let lifts = |accept: &Decision| {
+            let is_by_author = revocation
+                .signers()
+                .any(|(key, _)| accept.is_signed_by(key));
+            let is_named = accept.tail.lifts == Some(revocation.id);
+            (is_named || legacy_accept::lift(&self.log, accept, revocation).is_some())
+                && (is_by_author || self.view.valid.contains(&accept.id))
+        };
+        !self.view.valid.contains(&revocation.id)
+            && !self.view.revoked.contains_key(&revocation.content.subject)
+            && !self.log.of_kind(Accept).any(lifts)
+    }
+
+    /// Whether a legacy accept outranks the revocation without being a `node accept` that lifts it.
+    fn has_doubtful_accept(&self, revocation: &Decision) -> bool {
+        let (log, view) = (&self.log, &self.view);
+        let accepts = || {
+            let accepts = view.valid(log, Accept).filter(|it| it.is_legacy());
+            accepts.filter(|it| it.content.subject == revocation.content.subject)
+        };
+        if view.is_in_force(revocation) {
+            return accepts().any(|accept| legacy::outranks_revocation(log, view, accept));
+        }
+        let has = |lift| accepts().any(|it| legacy_accept::lift(log, it, revocation) == Some(lift));
+        !view.lifted.contains(&revocation.id) && has(Lift::Presumed) && !has(Lift::Explicit)
+    }
+}

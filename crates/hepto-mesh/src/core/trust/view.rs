@@ -1,0 +1,291 @@
+//! The merge: membership as a pure function of the log, whatever order it was filled in.
+//!
+//! Revocations and locks are remove-wins sets: each holds until a decision names it. Sequences only
+//! order what is left: which identity has a name, and which of two concurrent rotations wins.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blake2::{Blake2s256, Digest};
+
+use super::legacy_accept;
+use super::log::{Decision, Key, Log, Role};
+use super::vote;
+use crate::key::short_digest;
+use crate::name::NodeName;
+use crate::statement::StatementKind::{Accept, Invite, Lock, Revoke, Rotate};
+use crate::statement::{CLOSED, DecisionId, StatementKind};
+
+/// What the decisions make of a name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Holder {
+    /// It belongs to this identity.
+    Accepted([u8; 32]),
+    /// This identity had it and was revoked. Nobody has it until it is accepted again.
+    Revoked([u8; 32]),
+    /// It is free. Records up to this sequence are those of the forgotten node.
+    Forgotten(u64),
+    /// Two machines redeemed one invitation, and no authority has confirmed either.
+    Contested,
+}
+
+#[derive(Debug, Default)]
+pub struct View {
+    /// Signers whose signatures are void.
+    pub excluded: BTreeSet<Key>,
+    /// Pairs of masters that only revoked each other. What both have signed stays valid.
+    pub disputes: BTreeSet<[Key; 2]>,
+    /// Decisions that an authority signed which is not excluded, and undisputed claims.
+    pub valid: BTreeSet<DecisionId>,
+    /// Revocations and locks that a valid decision names as lifted.
+    pub lifted: BTreeSet<DecisionId>,
+    /// The revocations in force, by identity.
+    pub revoked: BTreeMap<Key, BTreeSet<DecisionId>>,
+    /// The holder of each name, and the sequence of the decision that made it so.
+    pub holders: BTreeMap<NodeName, (Holder, u64)>,
+    /// The locks in force.
+    pub locks: BTreeSet<DecisionId>,
+    /// The rotation that made the current overlay key.
+    pub rotation: Option<DecisionId>,
+    /// Short digests of the overlay keys that a rotation replaced.
+    pub retired_keys: BTreeSet<[u8; 4]>,
+    hash: Option<[u8; 8]>,
+}
+
+impl View {
+    pub fn merge(log: &Log) -> Self {
+        let vote::Outcome { excluded, upheld } = vote::count(log);
+        let mut view = View {
+            excluded,
+            disputes: vote::disputes(log, &upheld),
+            ..View::default()
+        };
+        view.exclude_void_appointees(log);
+        let valid = log
+            .decisions()
+            .filter(|it| view.is_signed(it, Role::Former));
+        view.valid = valid
+            .map(|it| it.id)
+            .chain(upheld.iter().copied())
+            .collect();
+        view.keep_undisputed(log, &upheld);
+        view.merge_revocations(log, &upheld);
+        let contested = view.merge_claims(log);
+        view.merge_names(log, contested);
+        view.merge_locks(log);
+        view.merge_rotations(log);
+        view.hash = view.compute_hash();
+        view
+    }
+
+    /// Whether an authority that is not excluded signed it, in at least this role.
+    pub fn is_signed(&self, decision: &Decision, least: Role) -> bool {
+        let mut signers = decision.signers();
+        signers.any(|(key, role)| role >= least && !self.excluded.contains(key))
+    }
+
+    pub fn valid<'a>(
+        &'a self,
+        log: &'a Log,
+        kind: StatementKind,
+    ) -> impl Iterator<Item = &'a Decision> {
+        log.of_kind(kind).filter(|it| self.valid.contains(&it.id))
+    }
+
+    pub fn is_in_force(&self, revocation: &Decision) -> bool {
+        let in_force = self.revoked.get(&revocation.content.subject);
+        in_force.is_some_and(|ids| ids.contains(&revocation.id))
+    }
+
+    pub fn holder(&self, name: &NodeName) -> Option<Holder> {
+        self.holders.get(name).map(|(holder, _)| *holder)
+    }
+
+    /// Equal on nodes that enforce the same membership and key; `None` if nothing is enforced.
+    pub fn hash(&self) -> Option<[u8; 8]> {
+        self.hash
+    }
+
+    /// A machine to which only a revoked master gave a master's name never had authority.
+    fn exclude_void_appointees(&mut self, log: &Log) {
+        let signers = log.decisions().flat_map(Decision::signers);
+        let former: BTreeSet<&Key> = (signers.filter(|(_, role)| *role == Role::Former))
+            .map(|(key, _)| key)
+            .collect();
+        let is_void = |key: &&Key| {
+            let is_endorsed = |accept: &Decision| {
+                let mut signers = accept.signatures.keys();
+                signers.any(|signer| signer != *key && !self.excluded.contains(signer))
+            };
+            let is_by_excluded =
+                |accept: &Decision| self.excluded.iter().any(|it| accept.is_signed_by(it));
+            let accepts = || log.of_kind(Accept).filter(|it| it.content.subject == **key);
+            accepts().any(is_by_excluded) && !accepts().any(is_endorsed)
+        };
+        let void: Vec<Key> = former.into_iter().filter(is_void).copied().collect();
+        self.excluded.extend(void);
+    }
+
+    /// Keeps the common history of two disputing masters, which each confirmed when it revoked the
+    /// other, and the lock that came with each revocation.
+    fn keep_undisputed(&mut self, log: &Log, upheld: &BTreeSet<DecisionId>) {
+        for pair in &self.disputes {
+            let common = log
+                .decisions()
+                .filter(|it| pair.iter().all(|key| it.is_signed_by(key)));
+            let came_with_revocation = |lock: &&Decision| {
+                let mut revocations = upheld.iter().filter_map(|id| log.get(Revoke, id));
+                lock.content.subject == CLOSED
+                    && pair.iter().any(|key| lock.is_signed_by(key))
+                    && revocations.any(|it| it.content.sequence == lock.content.sequence)
+            };
+            let locks = log.of_kind(Lock).filter(came_with_revocation);
+            self.valid.extend(common.chain(locks).map(|it| it.id));
+        }
+    }
+
+    fn merge_revocations(&mut self, log: &Log, upheld: &BTreeSet<DecisionId>) {
+        let lifts = self.valid(log, Accept).filter_map(|accept| {
+            let revocation = log.get(Revoke, accept.tail.lifts.as_ref()?)?;
+            (revocation.content.subject == accept.content.subject).then_some(revocation.id)
+        });
+        self.lifted = lifts.filter(|id| !upheld.contains(id)).collect();
+        let mut revoked: BTreeMap<Key, BTreeSet<DecisionId>> = BTreeMap::new();
+        for revocation in self.valid(log, Revoke) {
+            let mut accepts = self.valid(log, Accept);
+            let is_lifted = self.lifted.contains(&revocation.id)
+                || revocation.is_legacy()
+                    && accepts.any(|it| legacy_accept::lift(log, it, revocation).is_some());
+            if !is_lifted {
+                revoked
+                    .entry(revocation.content.subject)
+                    .or_default()
+                    .insert(revocation.id);
+            }
+        }
+        self.revoked = revoked;
+    }
+
+    /// Validates the claims that no authority has confirmed. Returns the contested invitations.
+    fn merge_claims<'a>(&mut self, log: &'a Log) -> Vec<&'a Decision> {
+        let mut claims: BTreeMap<&Key, Vec<&Decision>> = BTreeMap::new();
+        for claim in log.of_kind(Accept) {
+            let guests = claim
+                .signatures
+                .iter()
+                .filter(|(_, it)| it.role == Role::Guest);
+            guests.for_each(|(key, _)| claims.entry(key).or_default().push(claim));
+        }
+        let (mut valid, mut contested) = (Vec::new(), Vec::new());
+        for invitation in log.of_kind(Invite).filter(|it| self.valid.contains(&it.id)) {
+            let guest = &invitation.content.subject;
+            let Some(claims) = claims.get_mut(guest) else {
+                continue;
+            };
+            let is_same_name = |other: &&Decision| other.content.name == invitation.content.name;
+            let mut accepts = self.valid(log, Accept).filter(is_same_name);
+            let is_confirmed = accepts.any(|it| invitation.entitles(guest, &it.content));
+            let later = self.valid(log, Invite).filter(is_same_name);
+            let next = later
+                .filter(|it| it.rank() > invitation.rank())
+                .min_by_key(|it| it.rank());
+            if is_confirmed || next.is_some_and(Decision::is_negative) {
+                continue;
+            }
+            claims.retain(|it| invitation.entitles(guest, &it.content));
+            let machines: BTreeSet<&Key> = claims.iter().map(|it| &it.content.subject).collect();
+            match machines.len() {
+                0 | 1 => valid.extend(claims.iter().map(|claim| claim.id)),
+                _ => contested.push(invitation),
+            }
+        }
+        self.valid.extend(valid);
+        contested
+    }
+
+    fn merge_names(&mut self, log: &Log, contested: Vec<&Decision>) {
+        // At equal sequences an accept wins over a revocation: one command replaces a machine so.
+        let mut ranked = Vec::new();
+        for accept in self.valid(log, Accept) {
+            let holder = match accept.content.subject {
+                _ if accept.is_negative() => Holder::Forgotten(accept.tail.record.unwrap_or(0)),
+                identity if self.revoked.contains_key(&identity) => continue,
+                identity => Holder::Accepted(identity),
+            };
+            ranked.push((accept, true, holder));
+        }
+        let blocking = self
+            .valid(log, Revoke)
+            .filter(|it| self.blocks_name(log, it));
+        ranked.extend(blocking.map(|it| (it, false, Holder::Revoked(it.content.subject))));
+        ranked.extend(
+            contested
+                .into_iter()
+                .map(|it| (it, false, Holder::Contested)),
+        );
+        ranked.sort_by_key(|(it, is_accept, _)| (it.content.sequence, *is_accept, it.id));
+        let holders = ranked.into_iter().filter_map(|(it, _, holder)| {
+            Some((it.content.name.clone()?, (holder, it.content.sequence)))
+        });
+        self.holders = holders.collect();
+    }
+
+    /// A revocation keeps its name taken even if the machine is accepted under another name.
+    pub fn blocks_name(&self, log: &Log, revocation: &Decision) -> bool {
+        let restores_name = |accept: &Decision| {
+            accept.tail.lifts == Some(revocation.id)
+                && accept.content.name == revocation.content.name
+        };
+        !self.lifted.contains(&revocation.id) || !self.valid(log, Accept).any(restores_name)
+    }
+
+    fn merge_locks(&mut self, log: &Log) {
+        let (locks, unlocks): (Vec<&Decision>, Vec<&Decision>) =
+            (self.valid(log, Lock)).partition(|it| it.content.subject == CLOSED);
+        let lifted: BTreeSet<DecisionId> = unlocks.iter().filter_map(|it| it.tail.lifts).collect();
+        let legacy = unlocks.iter().filter(|unlock| unlock.is_legacy());
+        let unlocked_at = legacy.map(|unlock| unlock.content.clock()).max();
+        let holds = |lock: &&Decision| {
+            !lifted.contains(&lock.id) && unlocked_at <= Some(lock.content.clock())
+        };
+        self.locks = locks
+            .into_iter()
+            .filter(holds)
+            .map(|lock| lock.id)
+            .collect();
+    }
+
+    fn merge_rotations(&mut self, log: &Log) {
+        let replaced = self
+            .valid(log, Rotate)
+            .flat_map(|it| it.tail.replaced.iter().copied());
+        self.retired_keys = replaced.collect();
+        let is_live = |it: &&Decision| {
+            !self
+                .retired_keys
+                .contains(&short_digest(&it.content.subject))
+        };
+        let winner = self
+            .valid(log, Rotate)
+            .filter(is_live)
+            .max_by_key(|it| it.rank());
+        self.rotation = winner.map(|rotation| rotation.id);
+    }
+
+    fn compute_hash(&self) -> Option<[u8; 8]> {
+        let mut state = Vec::new();
+        for (name, (holder, _)) in &self.holders {
+            state.extend_from_slice(name.as_str().as_bytes());
+            match holder {
+                Holder::Accepted(identity) => state.extend([0].iter().chain(identity)),
+                Holder::Revoked(_) => state.push(1),
+                Holder::Forgotten(_) => state.push(2),
+                Holder::Contested => state.push(3),
+            }
+        }
+        state.extend(self.revoked.keys().flatten());
+        state.extend(self.rotation.iter().flatten());
+        state.extend((!self.locks.is_empty()).then_some(4));
+        let hash = Blake2s256::digest(&state);
+        hash.first_chunk().copied().filter(|_| !state.is_empty())
+    }
+}

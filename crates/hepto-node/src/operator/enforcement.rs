@@ -1,0 +1,132 @@
+//! Which nodes enforce a decision that was just stored, and why the others do not.
+
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use hepto_mesh::core::Enforcement;
+
+use crate::control::Client;
+use crate::status::NodeList;
+
+/// How long reachable members have to publish that they enforce the decision.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a member does with the decision, in the order of the report.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Confirmed,
+    Legacy,
+    Offline,
+    Unconfirmed,
+    Ignores,
+}
+
+impl Outcome {
+    fn line(self, names: &str) -> String {
+        match self {
+            Outcome::Confirmed => format!("enforced on this node and on: {names}"),
+            Outcome::Legacy => format!(
+                "not confirmed by: {names}. Their older hepto-node applies it once it arrives, but a concurrent decision can undo it there. Update them"
+            ),
+            Outcome::Offline => format!(
+                "NOT YET enforced on: {names}. They are not reachable, and apply it as soon as they reach a node that has it"
+            ),
+            Outcome::Unconfirmed => format!(
+                "NOT enforced on: {names}. They did not confirm it in time. Unless they have just gone offline, check that their cluster.masters and cluster.operator are the same as here"
+            ),
+            Outcome::Ignores => format!(
+                "NOT enforced on: {names}. Their hepto-node is too old, and ignores revocations, locks and new keys. Update them"
+            ),
+        }
+    }
+}
+
+/// Waits for the reachable members, and returns the report: a line for each outcome, then the
+/// conflicts. `without` is the node that the decision is about.
+///
+/// # Errors
+/// As [`super::standing`].
+pub fn report(client: &mut Client, without: Option<&str>) -> anyhow::Result<String> {
+    let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
+    loop {
+        let standing = super::standing(client)?;
+        let outcomes = outcomes(&standing.list, &standing.enforcement, without);
+        if !outcomes.contains_key(&Outcome::Unconfirmed) || Instant::now() >= deadline {
+            let lines = outcomes
+                .iter()
+                .map(|(outcome, names)| outcome.line(&names.join(", ")) + "\n");
+            return Ok(lines.chain([standing.list.conflicts_text()]).collect());
+        }
+        sleep(POLL_INTERVAL);
+    }
+}
+
+fn outcomes<'a>(
+    list: &'a NodeList,
+    enforcement: &BTreeMap<String, Enforcement>,
+    without: Option<&str>,
+) -> BTreeMap<Outcome, Vec<&'a str>> {
+    let mut outcomes: BTreeMap<Outcome, Vec<&str>> = BTreeMap::new();
+    let others = list.nodes.iter().filter(|node| node.state != "self");
+    for node in others.filter(|node| Some(&*node.name) != without) {
+        let outcome = match (enforcement.get(&node.name), node.is_reached()) {
+            (Some(Enforcement::Ignores), _) => Outcome::Ignores,
+            (Some(Enforcement::Agrees), _) => Outcome::Confirmed,
+            (_, false) => Outcome::Offline,
+            (Some(Enforcement::Legacy), true) => Outcome::Legacy,
+            (Some(Enforcement::Differs) | None, true) => Outcome::Unconfirmed,
+        };
+        outcomes.entry(outcome).or_default().push(&node.name);
+    }
+    outcomes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::status::ListedNode;
+
+    #[test]
+    fn every_other_member_has_one_outcome() {
+        use Enforcement::{Agrees, Differs, Ignores, Legacy};
+        let nodes = [
+            ("grumpy", "self", Agrees),
+            ("doc", "reached", Agrees),
+            ("dopey", "reached", Differs),
+            ("happy", "reached", Legacy),
+            ("sleepy", "unreached", Differs),
+            ("sneezy", "unreached", Ignores),
+            ("target", "reached", Differs),
+        ];
+        let listed = nodes.map(|(name, state, _)| ListedNode {
+            name: name.into(),
+            identity: String::new(),
+            master: false,
+            state: state.into(),
+            unreached_s: None,
+        });
+        let list = NodeList {
+            cluster: "acides".into(),
+            closed: false,
+            nodes: listed.into(),
+            shut_out: Vec::new(),
+            invited: Vec::new(),
+            applicants: Vec::new(),
+            conflicts: Vec::new(),
+        };
+        let enforcement = nodes.map(|(name, _, it)| (name.to_owned(), it)).into();
+        let expected = [
+            (Outcome::Confirmed, vec!["doc"]),
+            (Outcome::Legacy, vec!["happy"]),
+            (Outcome::Offline, vec!["sleepy"]),
+            (Outcome::Unconfirmed, vec!["dopey"]),
+            (Outcome::Ignores, vec!["sneezy"]),
+        ];
+        assert_eq!(
+            outcomes(&list, &enforcement, Some("target")),
+            expected.into()
+        );
+    }
+}

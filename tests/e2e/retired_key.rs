@@ -1,0 +1,153 @@
+//! Keys only move forward: late members get the current key, and a retired one does not return.
+
+use std::fs;
+use std::time::Instant;
+
+use hepto_mesh::core::Saved;
+use hepto_tests::{Lab, Node, isolated_for, until};
+
+use crate::rotate::{FIRST, key, nodes, stop};
+use crate::trust::{does, has, has_problem, list, order};
+use crate::{SOON, new_lab, seconds};
+
+fn start(lab: &Lab, names: &[&str]) -> Vec<Node> {
+    let mut nodes = nodes(lab, names, None);
+    nodes.iter_mut().for_each(Node::start);
+    meet(&nodes);
+    nodes
+}
+
+fn meet(nodes: &[Node]) {
+    Node::all_meet(&Vec::from_iter(nodes), Instant::now(), SOON);
+}
+
+fn await_key(nodes: &[Node], expected: &str) {
+    until(SOON, "every key file has the current key", || {
+        nodes.iter().all(|node| key(node) == expected)
+    });
+}
+
+/// Rotates the key, and returns the new one.
+fn rotate(master: &Node) -> String {
+    let before = key(master);
+    does(master, &["keys", "rotate"]);
+    until(SOON, "the master has a new key", || key(master) != before);
+    key(master)
+}
+
+/// What a play with an old inventory does.
+fn write_first_key(node: &Node) {
+    fs::write(&node.recipe.overlay_key, FIRST).expect("the key file");
+    let output = node.ask(&["reload", "--wait"]);
+    assert!(output.status.success(), "{output:?}");
+}
+
+/// Ends every grace period, as if the node had run for that long.
+fn end_grace_periods(node: &mut Node) {
+    stop(node);
+    let path = node.recipe.storage.join(node.name()).join("mesh/book");
+    let (bytes, cluster) = (
+        fs::read(&path).expect("the peer store"),
+        node.recipe.cluster.parse(),
+    );
+    let mut saved = Saved::decode(&bytes, &cluster.expect("a name")).expect("a peer store");
+    saved.earlier_keys.clear();
+    fs::write(&path, saved.encode()).expect("the peer store");
+    node.start();
+}
+
+#[test]
+fn node_accepted_after_a_rotation_gets_the_key_and_keeps_it() {
+    isolated_for(seconds(180), || {
+        let lab = new_lab();
+        let nodes = start(&lab, &["grumpy", "sleepy", "happy"]);
+        does(&nodes[0], &["node", "revoke", "happy"]);
+        let current = rotate(&nodes[0]);
+        until(SOON, "it applies", || {
+            has(&list(&nodes[0]), "applicants", "happy")
+        });
+        assert_eq!(key(&nodes[2]), FIRST);
+        does(&nodes[0], &["node", "accept", "happy"]);
+        await_key(&nodes, &current);
+        // It has no share of this key, as a node that joined after the rotation.
+        write_first_key(&nodes[2]);
+        await_key(&nodes, &current);
+        meet(&nodes);
+    });
+}
+
+#[test]
+fn first_key_written_back_after_two_rotations_is_ignored_and_a_new_one_is_not() {
+    isolated_for(seconds(240), || {
+        let lab = new_lab();
+        let mut nodes = start(&lab, &["grumpy", "sleepy"]);
+        for _ in 0..2 {
+            await_key(&nodes, &rotate(&nodes[0]));
+            nodes.iter_mut().for_each(end_grace_periods);
+            meet(&nodes);
+        }
+        let current = key(&nodes[0]);
+        nodes.iter().for_each(write_first_key);
+        await_key(&nodes, &current);
+        meet(&nodes);
+        assert!(
+            nodes
+                .iter()
+                .all(|node| has_problem(node, "W-MESH-KEY-IGNORED"))
+        );
+
+        let by_hand = "KeyByHandKeyByHandKeyByHand01234";
+        nodes.iter_mut().for_each(stop);
+        for node in &mut nodes {
+            fs::write(&node.recipe.overlay_key, by_hand).expect("the key file");
+            node.start();
+        }
+        meet(&nodes);
+        assert!(
+            nodes
+                .iter()
+                .all(|node| key(node) == by_hand && has_problem(node, "W-MESH-KEY-MANUAL"))
+        );
+    });
+}
+
+/// The `hepto-node` commands in the code blocks of a page's section.
+fn commands<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+    let (_, section) = page.split_once(heading).expect("the section");
+    let section = section.split("\n## ").next().unwrap_or(section);
+    section
+        .lines()
+        .filter_map(|line| line.strip_prefix("hepto-node "))
+        .collect()
+}
+
+#[test]
+fn ansible_guide_followed_literally_keeps_the_new_key_from_the_stolen_node() {
+    isolated_for(seconds(120), || {
+        let english = commands(
+            include_str!("../../docs/guide/ansible.md"),
+            "## Change the overlay key",
+        );
+        let french = commands(
+            include_str!("../../docs/guide/ansible.fr.md"),
+            "## Changer la clé d'overlay",
+        );
+        assert_eq!(english, french);
+        let lab = new_lab();
+        let nodes = start(&lab, &["grumpy", "sleepy", "happy"]);
+        for command in english {
+            let words: Vec<&str> = command.split(' ').collect();
+            match command {
+                "node list" => assert!(order(&nodes[0], &words).0),
+                _ => does(&nodes[0], &words),
+            }
+        }
+        until(SOON, "the members have a new key", || {
+            key(&nodes[0]) != FIRST && key(&nodes[1]) == key(&nodes[0])
+        });
+        until(SOON, "the stolen node is refused", || {
+            has_problem(&nodes[2], "E-MESH-SHUT-OUT")
+        });
+        assert_eq!(key(&nodes[2]), FIRST);
+    });
+}
