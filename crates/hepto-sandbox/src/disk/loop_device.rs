@@ -29,6 +29,7 @@ const LOOP_CLR_FD: u32 = 0x4C01;
 const LOOP_SET_STATUS64: u32 = 0x4C04;
 const LOOP_SET_CAPACITY: u32 = 0x4C07;
 const LOOP_SET_DIRECT_IO: u32 = 0x4C08;
+const LOOP_CONFIGURE: u32 = 0x4C0A;
 const LOOP_CTL_GET_FREE: u32 = 0x4C82;
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 
@@ -44,8 +45,18 @@ struct Info {
     rest: [u8; 64 + 64 + 32 + 16],
 }
 
+/// `struct loop_config`.
+#[repr(C)]
+struct Config {
+    fd: i32,
+    /// 0 selects the default.
+    block_size: u32,
+    info: Info,
+    reserved: [u64; 8],
+}
+
 fn ioctl(file: &File, request: u32, argument: libc::c_ulong) -> io::Result<i32> {
-    // SAFETY: those requests above that take a pointer are given one to an `Info` that outlives the call, the others a number.
+    // SAFETY: those requests above that take a pointer are given one to an `Info` or `Config` that outlives the call, the others a number.
     match unsafe { libc::ioctl(file.as_raw_fd(), request as _, argument) } {
         -1 => Err(io::Error::last_os_error()),
         done => Ok(done),
@@ -74,19 +85,9 @@ pub fn attach(file: &OwnedFd) -> io::Result<(PathBuf, File)> {
         let number = ioctl(&control, LOOP_CTL_GET_FREE, 0)?;
         let path = PathBuf::from(format!("/dev/loop{number}"));
         let device = open(&path)?;
-        match ioctl(&device, LOOP_SET_FD, descriptor(file)) {
+        match bind(&device, file) {
             Err(error) if error.kind() == ErrorKind::ResourceBusy => continue,
-            set => set?,
-        };
-        let info = Info {
-            unset: [0; 5],
-            numbers: [0; 3],
-            flags: LO_FLAGS_AUTOCLEAR,
-            rest: [0; 176],
-        };
-        if let Err(error) = ioctl(&device, LOOP_SET_STATUS64, (&raw const info) as _) {
-            let _ = ioctl(&device, LOOP_CLR_FD, 0);
-            return Err(error);
+            bound => bound?,
         }
         // Else each page is kept twice in memory. Not every file system can.
         let _ = ioctl(&device, LOOP_SET_DIRECT_IO, 1);
@@ -95,6 +96,33 @@ pub fn attach(file: &OwnedFd) -> io::Result<(PathBuf, File)> {
     Err(io::Error::other(
         "other programs take each free loop device first",
     ))
+}
+
+/// Binds the file to a free device and sets the autoclear flag. Both happen in one call where the kernel can: a process that is killed
+/// between two calls leaves a device that holds the file's lock until the next reboot.
+fn bind(device: &File, file: &OwnedFd) -> io::Result<()> {
+    let config = Config {
+        fd: file.as_raw_fd(),
+        block_size: 0,
+        info: Info {
+            unset: [0; 5],
+            numbers: [0; 3],
+            flags: LO_FLAGS_AUTOCLEAR,
+            rest: [0; 176],
+        },
+        reserved: [0; 8],
+    };
+    match ioctl(device, LOOP_CONFIGURE, (&raw const config) as _) {
+        // Linux before 5.8.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::ENOTTY)) => {}
+        configured => return configured.map(drop),
+    }
+    ioctl(device, LOOP_SET_FD, descriptor(file))?;
+    let flagged = ioctl(device, LOOP_SET_STATUS64, (&raw const config.info) as _);
+    if flagged.is_err() {
+        let _ = ioctl(device, LOOP_CLR_FD, 0);
+    }
+    flagged.map(drop)
 }
 
 /// Has the device below a mounted file system see that its file has grown.
