@@ -106,6 +106,42 @@ fn a_stop_drains_within_its_time_and_the_next_start_takes_pods_again() {
 }
 
 #[test]
+fn failed_eviction_does_not_abort_the_drain() {
+    isolated_for(4 * SOON, || {
+        let (_lab, nodes) = pair("venus guarded ReplicaSet two-budgets\nvenus web ReplicaSet\n");
+        // The test's time limit is shorter than this timeout: the drain must give up by itself.
+        let (succeeded, output) = asked(&nodes[1], &["drain", "--timeout", "1h"]);
+        assert!(!succeeded && output.contains("E-DRAIN-LEFT"), "{output}");
+        let reason = "default/guarded: the pod has two disruption budgets";
+        assert!(output.contains(reason), "{output}");
+        assert_eq!(pods(&nodes[0]), ["guarded"]);
+        fs::write(file(&nodes[0], "pods"), "").expect("the pods");
+        nodes.into_iter().rev().for_each(end);
+    });
+}
+
+#[test]
+fn cordon_by_an_administrator_is_kept() {
+    isolated_for(4 * SOON, || {
+        let (_lab, mut nodes) = pair("");
+        nodes[0].kubectl(&["cordon", "venus"]).expect("it cordons");
+        assert!(nodes[1].stop(SOON).success(), "{}", nodes[1].log());
+        nodes[1].start();
+        reaches(&nodes[1], "ready");
+        assert!(is_cordoned(&nodes[0], "venus"));
+
+        assert!(asked(&nodes[1], &["drain"]).0);
+        let (succeeded, output) = asked(&nodes[1], &["uncordon"]);
+        assert!(succeeded && output.contains("stays cordoned"), "{output}");
+        assert!(is_cordoned(&nodes[0], "venus"));
+        // Without a drain to undo, the command can only mean the administrator's cordon.
+        assert!(asked(&nodes[1], &["uncordon"]).0);
+        assert!(!is_cordoned(&nodes[0], "venus"));
+        nodes.into_iter().rev().for_each(end);
+    });
+}
+
+#[test]
 fn the_pods_of_a_node_alone_have_nowhere_to_go() {
     isolated(|| {
         let (_lab, mut node) = server();

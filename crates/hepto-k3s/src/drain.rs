@@ -4,6 +4,9 @@
 //!
 //! Left alone are a DaemonSet's pods, which would be back at once, static ones, and those that nobody would make anew.
 //! Whose wish it was lies in the node's folder: what a stop cordoned, the next start gives free; what the owner did stays.
+//! An administrator's cordon outlasts both.
+
+mod cordon;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -27,6 +30,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const MOST: usize = 16 << 20;
 /// For a question and its answer, which may be megabytes from another home.
 const WITHIN: Duration = Duration::from_secs(30);
+/// Consecutive errors after which the drain stops waiting for a pod. A disruption budget that forbids the eviction is not an error.
+const MAX_EVICTION_FAILURES: u32 = 3;
 
 /// Whose wish it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,6 +40,25 @@ pub enum By {
     Owner,
     /// A stop's: until the node is ready again.
     Stop,
+}
+
+/// The state of a node after [`uncordon`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Uncordoned {
+    /// It accepts pods.
+    Schedulable,
+    /// The drain is over, but this other client, such as `kubectl`, has cordoned the node too.
+    CordonedBy(String),
+}
+
+/// The response to one eviction request.
+enum Eviction {
+    /// The pod is terminating or gone.
+    Accepted,
+    /// A disruption budget forbids it for now.
+    Blocked(String),
+    /// Any other error, such as the one for a pod under two disruption budgets.
+    Failed(String),
 }
 
 /// Why a node cannot be drained, or given free.
@@ -115,7 +139,8 @@ pub fn mark(directory: &Path) -> Option<By> {
 /// go. Blocks; to be called inside the node's network.
 ///
 /// # Errors
-/// When the API server cannot be asked, or refuses; the node may be cordoned by then.
+/// When the node cannot be cordoned or its pods cannot be listed; it may be cordoned by then. A pod that cannot be evicted is
+/// reported in [`Drained::left`], and does not keep the others from being evicted.
 pub fn drain(
     target: &Target,
     by: By,
@@ -126,9 +151,10 @@ pub fn drain(
     if mark(&target.directory) != Some(By::Owner) {
         set(&target.directory, by)?;
     }
-    cordon(target, true)?;
+    cordon::set(target, true)?;
     let mut drained = Drained::default();
     let (mut seen, mut asked) = (BTreeSet::new(), BTreeSet::new());
+    let mut failures = BTreeMap::<String, u32>::new();
     // A slow API server takes no time from the pods, which have to end after this.
     let left = || deadline.saturating_duration_since(Instant::now());
     let within = || left().clamp(Duration::from_secs(1), WITHIN);
@@ -148,7 +174,13 @@ pub fn drain(
                     drained.left.insert(name, why);
                     continue;
                 }
-                if let Some(why) = evict(target, pod, within())? {
+                let eviction = evict(target, pod, within());
+                let count = failures.entry(name.clone()).or_default();
+                *count = match eviction {
+                    Eviction::Failed(_) => *count + 1,
+                    Eviction::Accepted | Eviction::Blocked(_) => 0,
+                };
+                if let Eviction::Blocked(why) | Eviction::Failed(why) = eviction {
                     drained.left.insert(name, why);
                     continue;
                 }
@@ -157,24 +189,32 @@ pub fn drain(
             }
             drained.left.insert(name, "it takes longer to end".into());
         }
-        if going.is_empty() || left().is_zero() {
+        let keeps_failing = |name| failures.get(name) >= Some(&MAX_EVICTION_FAILURES);
+        if names.iter().all(keeps_failing) || left().is_zero() {
             return Ok(drained);
         }
         sleep(PAUSE.min(left()));
     }
 }
 
-/// Lets pods come again.
+/// Undoes a drain, and keeps a cordon that another client has set. Without a drain to undo it removes any cordon.
 ///
 /// # Errors
 /// When the API server cannot be asked, or refuses; when the mark cannot be removed.
-pub fn uncordon(target: &Target) -> Result<(), Error> {
-    cordon(target, false)?;
+pub fn uncordon(target: &Target) -> Result<Uncordoned, Error> {
+    let foreign = match mark(&target.directory) {
+        Some(_) => cordon::foreign_manager(target)?,
+        None => None,
+    };
+    if foreign.is_none() {
+        cordon::set(target, false)?;
+    }
     let path = target.directory.join(MARK);
     atomic_file::remove(&path).map_err(|source| Error::Mark {
         path: path.display().to_string(),
         source,
-    })
+    })?;
+    Ok(foreign.map_or(Uncordoned::Schedulable, Uncordoned::CordonedBy))
 }
 
 /// Gives free what a stop cordoned, and leaves alone what the owner did.
@@ -182,10 +222,15 @@ pub fn uncordon(target: &Target) -> Result<(), Error> {
 /// # Errors
 /// As [`uncordon`].
 pub fn lift(target: &Target) -> Result<(), Error> {
-    match mark(&target.directory) {
-        Some(By::Stop) => uncordon(target),
-        Some(By::Owner) | None => Ok(()),
+    if mark(&target.directory) == Some(By::Stop)
+        && let Uncordoned::CordonedBy(client) = uncordon(target)?
+    {
+        tracing::info!(
+            client,
+            "the node stays cordoned: another client cordoned it"
+        );
     }
+    Ok(())
 }
 
 fn set(directory: &Path, by: By) -> Result<(), Error> {
@@ -198,21 +243,6 @@ fn set(directory: &Path, by: By) -> Result<(), Error> {
         path: path.display().to_string(),
         source,
     })
-}
-
-fn cordon(target: &Target, on: bool) -> Result<(), Error> {
-    let question = Request {
-        method: "PATCH",
-        path: &format!("/api/v1/nodes/{}", target.node),
-        body: Some((
-            "application/merge-patch+json",
-            json!({ "spec": { "unschedulable": on } }).to_string(),
-        )),
-        most: MOST,
-        within: WITHIN,
-        ..Request::default()
-    };
-    ask(target, "cordoning the node", &question).map(drop)
 }
 
 fn pods(target: &Target, within: Duration) -> Result<Vec<Pod>, Error> {
@@ -234,8 +264,7 @@ fn pods(target: &Target, within: Duration) -> Result<Vec<Pod>, Error> {
     Ok(list.items)
 }
 
-/// Asks a pod to go; why it may not, now.
-fn evict(target: &Target, pod: &Pod, within: Duration) -> Result<Option<String>, Error> {
+fn evict(target: &Target, pod: &Pod, within: Duration) -> Eviction {
     let Metadata {
         name, namespace, ..
     } = &pod.metadata;
@@ -253,12 +282,12 @@ fn evict(target: &Target, pod: &Pod, within: Duration) -> Result<Option<String>,
         ..Request::default()
     };
     match ask(target, "evicting a pod", &question) {
-        Ok(_) | Err(Error::Refused { status: 404, .. }) => Ok(None),
-        // Its disruption budget; it is asked again.
+        Ok(_) | Err(Error::Refused { status: 404, .. }) => Eviction::Accepted,
         Err(Error::Refused {
             status: 429, why, ..
-        }) => Ok(Some(why)),
-        Err(error) => Err(error),
+        }) => Eviction::Blocked(why),
+        Err(Error::Refused { why, .. }) => Eviction::Failed(why),
+        Err(error) => Eviction::Failed(error.to_string()),
     }
 }
 

@@ -1,7 +1,7 @@
 //! The few paths of k3s's API on port 6443 that matter to supervisor and agents, and the nodes behind them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -60,6 +60,9 @@ struct Node {
     /// No new pods.
     #[serde(default)]
     unschedulable: bool,
+    /// The field manager that last changed `unschedulable`.
+    #[serde(default)]
+    cordon_manager: String,
     /// When it was last heard, in seconds since 1970.
     heard: u64,
     #[serde(default)]
@@ -77,6 +80,8 @@ pub struct Api {
     nodes: Mutex<BTreeMap<String, Node>>,
     pods: Pods,
     services: Services,
+    /// A file with a `PersistentVolumeList`, which a test may write.
+    volumes: PathBuf,
 }
 
 /// Where the nodes are kept.
@@ -119,6 +124,7 @@ impl Api {
             nodes: Mutex::new(nodes),
             pods: Pods::new(data.join("stand-in.pods")),
             services: Services::new(data.join("stand-in.services")),
+            volumes: data.join("stand-in.volumes"),
         })
     }
 
@@ -166,6 +172,10 @@ impl Api {
             ("POST", "/api/v1/nodes") => self.register(&who, &request.body),
             ("GET", "/api/v1/pods") => self.pods(&who, &request.path),
             ("POST", path) if path.ends_with("/eviction") => self.evict(&who, path),
+            ("GET", "/api/v1/persistentvolumes") if who == Who::Admin => {
+                let list = std::fs::read_to_string(&self.volumes);
+                answer(200, list.unwrap_or_else(|_| "{}".into()))
+            }
             ("GET", "/api/v1/services") if who == Who::Admin => {
                 answer(200, self.services.list().to_string())
             }
@@ -495,6 +505,7 @@ impl Api {
         match self.pods.evict(path, own) {
             Evicted::Gone => answer(201, status("evicted")),
             Evicted::Blocked => answer(429, status("it would violate the pod's disruption budget")),
+            Evicted::TwoBudgets => answer(500, status("the pod has two disruption budgets")),
             Evicted::Foreign => answer(403, status("can only evict pods bound to itself")),
             Evicted::Absent => answer(404, status("not found")),
         }
@@ -526,6 +537,10 @@ impl Api {
         let Some(node) = nodes.get_mut(name) else {
             return answer(404, "not found");
         };
+        if node.unschedulable != on {
+            let manager = request.path.split_once("?fieldManager=");
+            node.cordon_manager = manager.map_or("unknown", |(_, name)| name).to_owned();
+        }
         node.unschedulable = on;
         let object = object(name, node).to_string();
         node.heard = now();
@@ -609,7 +624,10 @@ fn object(name: &str, node: &Node) -> Value {
     json!({
         "kind": "Node",
         "apiVersion": "v1",
-        "metadata": { "name": name, "labels": node.labels, "annotations": node.annotations },
+        "metadata": {
+            "name": name, "labels": node.labels, "annotations": node.annotations,
+            "managedFields": [{ "manager": node.cordon_manager, "fieldsV1": { "f:spec": { "f:unschedulable": {} } } }],
+        },
         "spec": { "unschedulable": node.unschedulable, "podCIDR": "10.42.0.0/24" },
         "status": { "addresses": addresses, "conditions": [{ "type": "Ready", "status": ready }] },
     })

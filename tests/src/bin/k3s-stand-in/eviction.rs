@@ -1,5 +1,5 @@
 //! Pods as the API knows them, for those that drain a node: a file of lines `NODE NAME OWNER`, with `blocked` after it for
-//! one whose disruption budget forbids that it goes. It is `stand-in.pods` in the server's data folder; `-` is no owner.
+//! one whose disruption budget forbids that it goes, or `two-budgets`. It is `stand-in.pods` in the server's data folder; `-` is no owner.
 
 use std::path::PathBuf;
 use std::sync::Mutex;
@@ -18,6 +18,7 @@ pub struct Pods(Mutex<PathBuf>);
 pub enum Evicted {
     Gone,
     Blocked,
+    TwoBudgets,
     Foreign,
     Absent,
 }
@@ -65,6 +66,9 @@ impl Pods {
         }
         if line.ends_with(" blocked") {
             return Evicted::Blocked;
+        }
+        if line.ends_with(" two-budgets") {
+            return Evicted::TwoBudgets;
         }
         let rest: String = text
             .lines()
