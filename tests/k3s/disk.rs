@@ -77,6 +77,10 @@ fn the_disk_of_pods_is_limited_from_the_next_start_on_and_given_back() {
             is_told.then_some(()).ok_or_else(|| disk.to_string())
         };
         within::<_, String>(SOON, "status shows limit and use", used);
+        let k3s_config = fs::read_to_string(folder(&node, "etc-rancher/k3s/config.yaml"));
+        let k3s_config = k3s_config.expect("k3s's config");
+        let five_percent = format!("nodefs.available<{}", (2_u64 << 30) / 20);
+        assert!(k3s_config.contains(&five_percent), "{k3s_config}");
         let outside = folder(&node, "rancher/storage/pvc-1");
         assert!(!outside.exists(), "it lies in the file");
         comes_back_from_a_backup(&node);
@@ -104,5 +108,28 @@ fn the_disk_of_pods_is_limited_from_the_next_start_on_and_given_back() {
         assert!(node.stop(SOON).success(), "{}", node.log());
         let left = Inventory::of(node.home()).more_than(&before);
         assert_eq!(left, Vec::<String>::new());
+    });
+}
+
+#[test]
+fn full_host_disk_is_reported_without_a_limit() {
+    isolated(|| {
+        let (_lab, mut node) = server();
+        node.start();
+        reaches(&node, "ready");
+        assert!(node.stop(SOON).success(), "{}", node.log());
+        // The test's directory is a tmpfs: shrink it to leave 4 % free.
+        let directory = hepto_tests::directory();
+        let stat = nix::sys::statvfs::statvfs(&directory).expect("the tmpfs");
+        let used = (stat.blocks() - stat.blocks_free()) * stat.fragment_size();
+        let options = format!("remount,size={}", used * 100 / 96);
+        let mut mount = Command::new("mount");
+        let resized = mount.args(["-o", &options]).arg(&directory).status();
+        assert!(resized.expect("mount runs").success());
+        node.start();
+        within::<_, String>(SOON, "the node responds", || node.status());
+        let what = says(&node, Some("W-LIMITS-DISK-HOST"));
+        assert!(what.contains("evicts pods"), "{what}");
+        crate::end(node);
     });
 }

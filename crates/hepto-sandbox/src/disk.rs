@@ -11,6 +11,7 @@ mod copy;
 mod image;
 mod keep;
 mod loop_device;
+mod volumes;
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -22,16 +23,20 @@ use rustix::fs::{FlockOperation, flock, statvfs};
 
 pub use copy::Progress;
 use copy::{Copy, size};
-pub(super) use image::{GROUP, locked};
+pub(super) use image::locked;
 pub use keep::{Room, Standing, inside, keep};
+pub use volumes::volume_directories;
 
-use super::{Error, outside};
+use super::{Error, has_cap_sys_resource, outside};
+
+/// Where k3s's local-path provisioner keeps volumes, as the node sees it.
+pub const VOLUMES: &str = "/var/lib/rancher/k3s/storage";
 
 /// What lies in the file system: its folder there, and the path in the node.
 pub(super) const FOLDERS: [(&str, &str); 4] = [
     ("kubelet", "/var/lib/kubelet"),
     ("containerd", "/var/lib/rancher/k3s/agent/containerd"),
-    ("volumes", "/var/lib/rancher/k3s/storage"),
+    ("volumes", VOLUMES),
     ("logs", "/var/log/pods"),
 ];
 /// Inside: where the whole file system is mounted.
@@ -88,6 +93,30 @@ pub fn holding(directory: &Path, path: &Path) -> Option<PathBuf> {
 /// What the file takes of the host's disk, bytes; 0 where there is none.
 pub fn taken(directory: &Path) -> u64 {
     fs::metadata(image(directory)).map_or(0, |file| file.blocks() * 512)
+}
+
+/// The size of the file system in the file, in bytes; `None` if there is no file.
+pub fn image_size(directory: &Path) -> Option<u64> {
+    fs::metadata(image(directory)).ok().map(|file| file.len())
+}
+
+/// Whether a higher limit applies without a restart of the node. The kernel requires CAP_SYS_RESOURCE (`ext4_resize_begin`).
+pub fn can_grow_online() -> bool {
+    has_cap_sys_resource()
+}
+
+/// The supplementary group that lets the node's programs use the reserved blocks, if they need one.
+///
+/// CAP_SYS_RESOURCE grants the same, and is preferred: overlayfs writes for containers with the credentials of the process that
+/// mounted it, and drops that capability from them, but not the groups.
+pub(super) fn reserve_group() -> Option<u32> {
+    (!has_cap_sys_resource()).then_some(image::GROUP)
+}
+
+/// Whether this node has reserved blocks that its programs use through a group. Whatever mounts a container's root file system has to
+/// leave that group first.
+pub fn reserves_by_group(directory: &Path) -> bool {
+    reserve_group().is_some() && image(directory).exists()
 }
 
 /// Tries whether this machine can make and mount such a file, in an empty folder.

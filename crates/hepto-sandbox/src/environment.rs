@@ -1,6 +1,8 @@
 //! The environment of a node's programs, made from nothing: what they inherited could betray the supervisor's service to them
 //! (`INVOCATION_ID`, `JOURNAL_STREAM`, `LISTEN_FDS`, `WATCHDOG_USEC`) or override their settings (`K3S_*`).
 
+use std::path::{Path, PathBuf};
+
 /// Where programs are looked for.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
@@ -26,4 +28,12 @@ pub fn environment() -> Vec<(String, String)> {
             .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))),
     );
     environment
+}
+
+/// Looks a program of the host up in the node's `PATH`.
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let mut candidates = PATH
+        .split(':')
+        .map(|directory| Path::new(directory).join(name));
+    candidates.find(|path| path.is_file())
 }

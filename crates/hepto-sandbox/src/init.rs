@@ -91,8 +91,8 @@ impl Init {
         // A terminal's signals are for the supervisor; and the service's own score is no pod's.
         rustix::process::setsid().map_err(|error| Error::namespace("leave the terminal", error))?;
         score(SPARED);
-        // What is left for k3s of a full disk; runc takes the group from every container.
-        let _ = set_thread_groups(&[Gid::from_raw(disk::GROUP)]);
+        let groups = disk::reserve_group().map(Gid::from_raw);
+        let _ = set_thread_groups(groups.as_slice());
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let mut blocked = SigSet::empty();
         blocked.add(Signal::SIGCHLD);

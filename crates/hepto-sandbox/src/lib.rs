@@ -35,7 +35,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 pub use connection::{enter, lives, programs, understands};
-pub use environment::environment;
+pub use environment::{environment, find_program};
 pub use error::Error;
 pub use etc_files::{
     HOSTS, HostAddresses, RESOLV_CONF, hosts, nameservers, resolv_conf, write_hosts, write_network,

@@ -1,6 +1,7 @@
 //! What the host's owner grants: told to the sandbox, to kubelet, and back to him.
 
 mod disk;
+mod eviction;
 mod processors;
 pub mod reserve;
 mod shortage;
@@ -24,6 +25,13 @@ pub fn of_sandbox(limits: &Limits) -> sandbox::Limits {
         pids: limits.pids,
         disk: limits.disk,
     }
+}
+
+/// kubelet's arguments that follow from the limits and the machine.
+pub fn kubelet_arguments(config: &Config) -> Vec<String> {
+    let mut arguments = reserve::arguments(&config.limits, config.is_master());
+    arguments.extend(eviction::arguments(config));
+    arguments
 }
 
 /// What `status` says of limits and use.

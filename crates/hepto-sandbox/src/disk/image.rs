@@ -17,10 +17,10 @@ use super::loop_device;
 use crate::Error;
 
 /// What k3s keeps for itself when pods have taken the rest, so that it can end them: bytes, and in hundredths at most.
-const KEPT: u64 = 512 << 20;
+pub const KEPT: u64 = 512 << 20;
 const KEPT_MOST: f64 = 5.0;
-/// k3s is in this group, and no pod is: it alone may take the last of the room. Any number would do that nobody has. It also stands in the
-/// place of the user who may, which would be root.
+/// The group that may use the reserved blocks (`resgid`), see [`super::reserve_group`]. Any unused number would do. It is also the
+/// user who may (`resuid`), in place of root.
 pub const GROUP: u32 = 2_147_483_647;
 
 /// Makes a file of this size, with an empty file system in it. It takes room on its disk as it fills.

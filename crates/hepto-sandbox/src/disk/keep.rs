@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FallocateFlags, StatVfs, StatVfsMountFlags, fallocate, statvfs};
 use rustix::net::sockopt::socket_peercred;
 
-use super::{PLACE, image, loop_device};
-use crate::{Error, SOCKET, has_cap_sys_resource, messages};
+use super::{PLACE, can_grow_online, image, loop_device};
+use crate::{Error, SOCKET, messages};
 
 /// What pods leave of the host's disk, bytes.
 const OF_HOST: u64 = 1 << 30;
@@ -22,10 +22,17 @@ const OF_HOST: u64 = 1 << 30;
 const STEP: u64 = 16 << 20;
 /// In the file system: the file that holds room.
 const HELD: &str = "held";
+/// The most of the reserved blocks that counts against the limit, in bytes; the margin covers rounding and ext4's own reserve. ext4
+/// keeps the reserve's percentage when it grows, so an image that was once small reserves far more than k3s needs.
+const MAX_RESERVE: u64 = image::KEPT + (64 << 20);
+/// The size of an inode on the disk, in bytes (the default of mke2fs).
+const INODE_SIZE: u64 = 256;
 
 /// What there is for pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Room {
+    /// The limit in force, in bytes.
+    pub limit: u64,
     /// In use, bytes.
     pub used: u64,
     /// What they may still take, bytes.
@@ -78,8 +85,7 @@ pub fn keep(run_directory: &Path, directory: &Path, limit: Option<u64>) -> Resul
 fn hold_to(root: &Path, image: &Path, limit: Option<u64>) -> io::Result<Room> {
     let size = || Ok::<_, io::Error>(fs::metadata(image)?.len());
     let limit = limit.map_or_else(size, Ok)?;
-    // The kernel's own condition (ext4_resize_begin).
-    if size()? < limit && has_cap_sys_resource() {
+    if size()? < limit && can_grow_online() {
         grow(root, image, limit)?;
     }
     let host = statvfs(image)?;
@@ -103,6 +109,8 @@ struct Inside {
     for_pods: u64,
     /// Held by [`HELD`].
     held: u64,
+    /// Taken by the inode tables.
+    inode_tables: u64,
     read_only: bool,
 }
 
@@ -112,6 +120,7 @@ impl Inside {
             f_bfree,
             f_bavail,
             f_frsize,
+            f_files,
             f_flag,
             ..
         } = statvfs(root)?;
@@ -121,29 +130,36 @@ impl Inside {
             free: f_bfree * f_frsize,
             for_pods: f_bavail * f_frsize,
             held,
+            inode_tables: f_files * INODE_SIZE,
             read_only: f_flag.contains(StatVfsMountFlags::RDONLY),
         })
     }
 
-    /// What all but the held room takes, the file system's own tables included.
-    fn used(&self) -> u64 {
-        self.size - (self.free + self.held).min(self.size)
+    /// What counts against the limit: files and the file system's metadata. The inode tables for the part beyond the limit are left
+    /// out. They are holes in the image, and would take 3 GiB of a limit that was lowered from 200 GiB.
+    fn used(&self, limit: u64) -> u64 {
+        let beyond = u128::from(self.size.saturating_sub(limit));
+        let unused_tables = u128::from(self.inode_tables) * beyond / u128::from(self.size.max(1));
+        let unused_tables = u64::try_from(unused_tables).unwrap_or(self.inode_tables);
+        self.size
+            .saturating_sub(self.free + self.held + unused_tables)
     }
 
     /// How much room is to be held, so that neither the limit nor the host's disk is exceeded.
     fn hold_back(&self, limit: u64, host: u64) -> u64 {
-        let by_limit = limit.saturating_sub(self.used());
+        let by_limit = limit.saturating_sub(self.used(limit));
         let by_host = host.saturating_sub(OF_HOST);
-        let held = (self.free + self.held).saturating_sub(by_limit.min(by_host));
-        // What k3s keeps for itself is no pod's to hold.
-        held.min(self.held + self.for_pods)
+        let reserve = self.free.saturating_sub(self.for_pods).min(MAX_RESERVE);
+        let for_pods = by_limit.min(by_host).saturating_sub(reserve);
+        (self.for_pods + self.held).saturating_sub(for_pods)
     }
 
     fn room(&self, limit: u64, host: u64) -> Room {
-        let used = self.used();
+        let used = self.used(limit);
         let is_old = self.size < limit;
         let limit = limit.min(self.size);
         Room {
+            limit,
             is_old,
             used,
             free: self.for_pods,
@@ -196,6 +212,7 @@ mod tests {
             free,
             for_pods: free.saturating_sub(GIB / 2),
             held,
+            inode_tables: 0,
             read_only: false,
         }
     }
@@ -222,6 +239,29 @@ mod tests {
         // Pods have more than that: they get nothing new, and k3s its own part.
         let over = inside(50 * GIB, 30 * GIB, 0);
         assert_eq!(over.hold_back(20 * GIB, 100 * GIB), over.for_pods);
+    }
+
+    #[test]
+    fn unused_inode_tables_do_not_count_against_a_lowered_limit() {
+        // An empty image of 200 GiB: 1 GiB of journal, and the tables.
+        let inode_tables = 200 * GIB / 64;
+        let disk = Inside {
+            inode_tables,
+            ..inside(200 * GIB, GIB + inode_tables, 0)
+        };
+        let for_pods = disk.for_pods - disk.hold_back(5 * GIB, 100 * GIB);
+        assert_eq!(for_pods, 5 * GIB - GIB - 5 * GIB / 64 - GIB / 2);
+    }
+
+    #[test]
+    fn reserve_of_a_grown_image_does_not_starve_pods() {
+        // Created with 2 GiB and a reserve of 5 %, then grown to 200 GiB on a host with 10 GiB free.
+        let disk = Inside {
+            for_pods: 185 * GIB,
+            ..inside(200 * GIB, 5 * GIB, 0)
+        };
+        let for_pods = disk.for_pods - disk.hold_back(200 * GIB, 10 * GIB);
+        assert_eq!(for_pods, 9 * GIB - MAX_RESERVE);
     }
 
     #[test]

@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use hepto_sandbox::disk::{Room, Standing, is_prepared, keep};
 use hepto_sandbox::{self as sandbox};
+use rustix::fs::statvfs;
 
+use super::eviction::{self, DEFAULT_RECLAIM_PERCENT, DEFAULT_THRESHOLD_PERCENT};
 use crate::config::Config;
 use crate::fault::Fault;
 use crate::status::Problem;
@@ -14,8 +16,35 @@ use crate::status::format::bytes;
 
 /// Between two looks. kubelet looks as often.
 const EVERY: Duration = Duration::from_secs(10);
-/// Where less than a part of this many is free, kubelet ends pods (k3s's `eviction-hard`).
-const EVICTED_BELOW: u64 = 20;
+
+/// The result of one check.
+type Measurement = (Result<Standing, sandbox::Error>, Option<HostDisk>);
+
+/// The host's file system that holds the node's directory, in bytes.
+#[derive(Debug, Clone, Copy)]
+struct HostDisk {
+    size: u64,
+    free: u64,
+}
+
+impl HostDisk {
+    fn measure(directory: &Path) -> Option<HostDisk> {
+        let stat = statvfs(directory).ok()?;
+        Some(HostDisk {
+            size: stat.f_blocks * stat.f_frsize,
+            free: stat.f_bavail * stat.f_frsize,
+        })
+    }
+
+    /// Whether a kubelet with k3s's default thresholds evicts pods. Once it has started, it continues up to a higher threshold.
+    fn is_under_pressure(&self, was_under_pressure: bool) -> bool {
+        let percent = match was_under_pressure {
+            true => DEFAULT_THRESHOLD_PERCENT + DEFAULT_RECLAIM_PERCENT,
+            false => DEFAULT_THRESHOLD_PERCENT,
+        };
+        self.free < self.size / 100 * percent
+    }
+}
 
 /// What the last look has found. Each is on a thread of its own, since a disk that hangs is not to hold up the node.
 #[derive(Debug)]
@@ -24,8 +53,12 @@ pub struct DiskRoom {
     node_directory: PathBuf,
     limit: Option<u64>,
     due: Instant,
-    look: Option<Receiver<Result<Standing, sandbox::Error>>>,
+    look: Option<Receiver<Measurement>>,
     found: Result<Standing, sandbox::Error>,
+    /// Whether a kubelet runs with k3s's default thresholds if there is no limit.
+    has_default_thresholds: bool,
+    /// The host's disk, while pods without a limit are evicted because it is full.
+    host_pressure: Option<HostDisk>,
 }
 
 impl DiskRoom {
@@ -38,6 +71,9 @@ impl DiskRoom {
             due: Instant::now(),
             look: None,
             found: Ok(Standing::Off),
+            has_default_thresholds: config.k3s.is_some()
+                && !eviction::is_set_by_operator(config, "eviction-"),
+            host_pressure: None,
         }
     }
 
@@ -45,7 +81,11 @@ impl DiskRoom {
     pub fn look(&mut self) {
         if let Some(look) = &self.look {
             match look.try_recv() {
-                Ok(found) => self.found = found,
+                Ok((found, host)) => {
+                    self.found = found;
+                    let was_under_pressure = self.host_pressure.is_some();
+                    self.host_pressure = host.filter(|it| it.is_under_pressure(was_under_pressure));
+                }
                 Err(TryRecvError::Empty) => return,
                 // Its thread could not start: the next one may.
                 Err(TryRecvError::Disconnected) => {}
@@ -56,7 +96,8 @@ impl DiskRoom {
             return;
         }
         self.due = Instant::now() + EVERY;
-        if self.limit.is_none() && is_prepared(&self.node_directory, None) {
+        let uses_host_disk = self.limit.is_none() && is_prepared(&self.node_directory, None);
+        if uses_host_disk && !self.has_default_thresholds {
             return;
         }
         let (told, look) = channel();
@@ -66,8 +107,12 @@ impl DiskRoom {
             self.limit,
         );
         let work = move || {
+            let measurement = match uses_host_disk {
+                true => (Ok(Standing::Off), HostDisk::measure(&node_directory)),
+                false => (keep(&run_directory, &node_directory, limit), None),
+            };
             // Who asked may have gone away.
-            let _ = told.send(keep(&run_directory, &node_directory, limit));
+            let _ = told.send(measurement);
         };
         // What cannot start now is tried again at the next look.
         let _ = std::thread::Builder::new()
@@ -97,11 +142,25 @@ impl DiskRoom {
             (Standing::Limited(_), None) => Some(later(
                 "limits.disk still holds: pods run since before it was removed",
             )),
-            (Standing::Limited(room), Some(limit)) => of_room(&room, limit).or_else(|| {
+            (Standing::Limited(room), Some(_)) => of_room(&room).or_else(|| {
                 room.is_old.then(|| later("the higher limits.disk does not hold yet: pods run since before it was set"))
             }),
-            _ => None,
+            _ => self
+                .host_pressure
+                .map(|host| host_is_full(host.free, host.size / 100 * DEFAULT_THRESHOLD_PERCENT)),
         }
+    }
+}
+
+fn host_is_full(free: u64, threshold: u64) -> Problem {
+    Problem {
+        code: "W-LIMITS-DISK-HOST".into(),
+        what: format!(
+            "this machine's disk is nearly full, {} left for pods: Kubernetes evicts pods when less than {} is free",
+            bytes(free),
+            bytes(threshold)
+        ),
+        fix: Some("free some of the machine's disk; du -xh -d2 / shows what takes most".into()),
     }
 }
 
@@ -116,7 +175,7 @@ fn later(what: &str) -> Problem {
     }
 }
 
-fn of_room(room: &Room, limit: u64) -> Option<Problem> {
+fn of_room(room: &Room) -> Option<Problem> {
     if room.read_only {
         return Some(Problem {
             code: "E-LIMITS-DISK-ERROR".into(),
@@ -128,21 +187,20 @@ fn of_room(room: &Room, limit: u64) -> Option<Problem> {
             ),
         });
     }
-    if room.free >= limit / EVICTED_BELOW {
+    // kubelet evicts until twice the threshold is free, so the warning covers the whole time in which it may.
+    let threshold = eviction::threshold(room.limit);
+    if room.free >= 2 * threshold {
         return None;
     }
-    let used = format!("{} of {}", bytes(room.used), bytes(limit));
+    let used = format!("{} of {}", bytes(room.used), bytes(room.limit));
     Some(match room.host_is_short {
-        true => Problem {
-            code: "W-LIMITS-DISK-HOST".into(),
-            what: format!(
-                "this machine's disk is full, so Kubernetes ends pods here, which have {used}"
-            ),
-            fix: Some("free some of the machine's disk; du -xh -d2 / shows what takes most".into()),
-        },
+        true => host_is_full(room.free, threshold),
         false => Problem {
             code: "W-LIMITS-DISK-FULL".into(),
-            what: format!("pods have used up limits.disk, {used}: Kubernetes ends some of them"),
+            what: format!(
+                "limits.disk is nearly full, {used}: Kubernetes evicts pods when less than {} is free",
+                bytes(threshold)
+            ),
             fix: Some(
                 "delete volumes that nobody needs (hepto-node exec -- du -xh -d2 /run/hepto/disk shows the largest), or raise limits.disk"
                     .into(),
@@ -158,9 +216,20 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
+    fn host_disk_pressure_starts_at_5_percent_and_ends_at_15() {
+        let pressure = |free: u64, before| {
+            let (size, free) = (100 * GIB, free * GIB);
+            HostDisk { size, free }.is_under_pressure(before)
+        };
+        assert!(!pressure(6, false) && pressure(4, false));
+        assert!(pressure(14, true) && !pressure(16, true));
+    }
+
+    #[test]
     fn what_is_wrong_names_whose_disk_is_full() {
-        let said = |room: Room| of_room(&room, 50 * GIB).map(|problem| problem.code);
+        let said = |room: Room| of_room(&room).map(|problem| problem.code);
         let well = Room {
+            limit: 50 * GIB,
             used: 40 * GIB,
             free: 9 * GIB,
             is_old: false,
@@ -168,7 +237,16 @@ mod tests {
             read_only: false,
         };
         assert_eq!(said(well), None);
-        let full = Room { free: GIB, ..well };
+        let large_limit_on_a_small_host = Room {
+            limit: 200 * GIB,
+            host_is_short: true,
+            ..well
+        };
+        assert_eq!(said(large_limit_on_a_small_host), None);
+        let full = Room {
+            free: GIB - 1,
+            ..well
+        };
         assert_eq!(said(full).as_deref(), Some("W-LIMITS-DISK-FULL"));
         let short = Room {
             host_is_short: true,
