@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::api_target::{Enter, Target};
 use super::role::Role;
-use super::{api_request, drain};
+use super::{api_request, drain, pause_label};
 
 /// The kubelet's health port, on the node's loopback alone.
 const KUBELET_PORT: u16 = 10248;
@@ -99,7 +99,16 @@ pub fn ask(target: &Target) -> Result<(), NotReady> {
     }
     ask_kubelet().map_err(|what| NotReady::own(what, true))?;
     let path = format!("/api/v1/nodes/{}", target.node);
-    match api_request::get(target.api(), &path, Some(&credentials)) {
+    let node = api_request::get(target.api(), &path, Some(&credentials));
+    if let Ok(node) = &node
+        && let Err(error) = pause_label::remove(target, &node.body)
+    {
+        tracing::debug!(
+            error,
+            "cannot remove the pause label; the next probe retries"
+        );
+    }
+    match node {
         Ok(answer) if answer.status == 404 => {
             let what = "the node is not registered in the cluster yet".into();
             return Err(NotReady {

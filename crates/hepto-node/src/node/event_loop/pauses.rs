@@ -1,16 +1,23 @@
 //! The requests to pause and to resume, and their answers.
 
+mod labels;
+
 use tokio::sync::oneshot;
 
+use self::labels::PauseLabels;
 use crate::config::Config;
 use crate::control::Answer;
 use crate::fault::Fault;
 use crate::node::log_leftovers;
 use crate::node::workload::Workload;
 
-/// Who waits for the node to be paused.
+/// The pause of this node, and what is known of the pauses of others.
 #[derive(Default)]
-pub(super) struct Pauses(Vec<oneshot::Sender<Answer>>);
+pub(super) struct Pauses {
+    /// The clients that wait for the pause to complete.
+    waiting: Vec<oneshot::Sender<Answer>>,
+    pub labels: PauseLabels,
+}
 
 impl Pauses {
     /// Pauses the node; who asked is answered when all has ended.
@@ -23,7 +30,7 @@ impl Pauses {
         match workload.pause(config) {
             Ok(true) => {
                 tracing::info!("paused: k3s and its pods are ended, the mesh stays");
-                self.0.push(asked);
+                self.waiting.push(asked);
             }
             // Who asked may have gone away; here and below.
             Ok(false) => drop(asked.send(Answer::Paused)),
@@ -34,7 +41,7 @@ impl Pauses {
     /// What ended the node's workload is done.
     pub fn done(&mut self, failures: &[String]) {
         log_leftovers(failures);
-        for asked in self.0.drain(..) {
+        for asked in self.waiting.drain(..) {
             let answer = match failures.first() {
                 None => Answer::Paused,
                 Some(first) => {

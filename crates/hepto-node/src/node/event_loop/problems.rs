@@ -101,6 +101,8 @@ impl EventLoop<'_> {
             ),
             fix: Some("hepto-node resume".into()),
         }));
+        let own_name = self.setup.config.node.name.as_str();
+        problems.extend(self.pauses.labels.problems(own_name));
         let served = self.core.usable().iter().any(IpAddr::is_ipv6);
         if self.setup.config.network.auto
             && !served

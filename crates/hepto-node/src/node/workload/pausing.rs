@@ -62,6 +62,12 @@ impl Workload {
         Ok(())
     }
 
+    /// The start of the pause, once k3s and its pods have stopped.
+    pub fn completed_pause(&self) -> Option<SystemTime> {
+        self.paused
+            .filter(|_| self.lifecycle.state() == State::Paused)
+    }
+
     /// Since when the node is paused; `None` when it is not.
     pub fn paused(&self) -> Option<SystemTime> {
         self.paused

@@ -1,0 +1,129 @@
+//! Makes pauses visible on the masters: a paused node labels its Kubernetes node, and each master polls for that label.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use hepto_k3s::api_target::Target;
+use hepto_k3s::pause_label;
+use hepto_net::Entry;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use crate::node::pause;
+use crate::status::Problem;
+
+/// Between two queries of a master. They stay on the machine and are served from the API server's cache.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Between two attempts to set the label.
+const RETRY_INTERVAL: Duration = Duration::from_secs(30);
+
+type PausedNodes = BTreeMap<String, SystemTime>;
+
+/// This node's label, and on a master those of the others.
+#[derive(Default)]
+pub struct PauseLabels {
+    update: Periodic<SystemTime>,
+    /// The start of the pause that the label was last set for.
+    published: Option<SystemTime>,
+    query: Periodic<PausedNodes>,
+    paused: PausedNodes,
+}
+
+impl PauseLabels {
+    /// Call this every second while the node is paused. `masters` are the overlay addresses of the reachable ones.
+    pub fn publish(
+        &mut self,
+        entry: Entry,
+        directory: &Path,
+        masters: Vec<IpAddr>,
+        since: SystemTime,
+    ) {
+        self.paused.clear();
+        if let Some(published) = self.update.take_result() {
+            self.published = Some(published);
+            self.update = Periodic::default();
+        }
+        if self.published != Some(since) && !masters.is_empty() {
+            let set =
+                move |target: &Target| pause_label::set(target, &masters, since).map(|()| since);
+            self.update
+                .start_if_due(RETRY_INTERVAL, entry, directory, set);
+        }
+    }
+
+    /// Call this every second on a master that is ready.
+    pub fn poll(&mut self, entry: Entry, directory: &Path) {
+        if let Some(paused) = self.query.take_result() {
+            self.paused = paused;
+        }
+        self.query
+            .start_if_due(POLL_INTERVAL, entry, directory, pause_label::paused_nodes);
+    }
+
+    /// A hint for each paused node other than `own_name`.
+    pub fn problems(&self, own_name: &str) -> Vec<Problem> {
+        let others = self.paused.iter().filter(|(name, _)| *name != own_name);
+        let problem = |(name, since): (&String, &SystemTime)| Problem {
+            code: "W-NODE-PEER-PAUSED".into(),
+            what: format!(
+                "{name} has been paused by its owner since {}: no pods run there",
+                pause::moment(*since)
+            ),
+            fix: Some(format!(
+                "if its pods are needed, ask the owner of {name} to run hepto-node resume"
+            )),
+        };
+        others.map(problem).collect()
+    }
+}
+
+/// A blocking API request that is repeated on a thread inside the node's network, one at a time.
+struct Periodic<T> {
+    pending: Option<oneshot::Receiver<T>>,
+    last_start: Option<Instant>,
+}
+
+impl<T> Default for Periodic<T> {
+    fn default() -> Self {
+        Periodic {
+            pending: None,
+            last_start: None,
+        }
+    }
+}
+
+impl<T: Send + 'static> Periodic<T> {
+    /// The result of a request that has succeeded since the last call.
+    fn take_result(&mut self) -> Option<T> {
+        let result = self.pending.as_mut()?.try_recv();
+        if !matches!(result, Err(TryRecvError::Empty)) {
+            self.pending = None;
+        }
+        result.ok()
+    }
+
+    fn start_if_due(
+        &mut self,
+        interval: Duration,
+        entry: Entry,
+        directory: &Path,
+        request: impl FnOnce(&Target) -> Result<T, String> + Send + 'static,
+    ) {
+        let is_recent = |start: Instant| start.elapsed() < interval;
+        if self.pending.is_some() || self.last_start.is_some_and(is_recent) {
+            return;
+        }
+        let (sender, receiver) = oneshot::channel();
+        (self.pending, self.last_start) = (Some(receiver), Some(Instant::now()));
+        let directory = directory.to_owned();
+        let work = move || request(&Target::last_started(&directory).ok_or("k3s has never run")?);
+        tokio::spawn(async move {
+            let result = entry.spawn(work).await;
+            match result.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(value) => drop(sender.send(value)),
+                Err(error) => tracing::debug!(error, "a request for pause labels failed"),
+            }
+        });
+    }
+}
