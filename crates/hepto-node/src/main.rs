@@ -47,6 +47,7 @@ mod preflight;
 mod setup;
 mod systemd;
 mod uninstall;
+mod volumes;
 
 // The commands themselves.
 mod cli;

@@ -7,14 +7,16 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hepto_k3s as k3s;
 use hepto_k3s::api_target;
-use hepto_k3s::drain::{self, By, Drained};
+use hepto_k3s::drain::{self, By, Drained, Uncordoned};
 use hepto_sandbox as sandbox;
 
-use super::Target;
+use super::{Target, accepts_outage};
 use crate::control::{Answer, Ask};
 use crate::fault::{Exit, Fault};
+use crate::paths::RunDirectory;
 use crate::state::Record;
 use crate::target;
+use crate::volumes::{self, Outage};
 
 /// What `drain` takes.
 #[derive(Debug, Args)]
@@ -24,6 +26,9 @@ pub struct DrainArgs {
     /// How long pods may take to go, as 90s, 5m or 1h
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
     pub timeout: Duration,
+    /// Do not prompt if volumes exist only on this node
+    #[arg(long)]
+    pub yes: bool,
 }
 
 /// What `uncordon` takes.
@@ -35,7 +40,12 @@ pub struct UncordonArgs {
 
 /// Has no new pods come, and asks those that are there to go elsewhere.
 pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
-    let (name, node) = enter(&args.target)?;
+    let (run, node) = enter(&args.target)?;
+    let name = run.name();
+    let warning = volumes::outage_warning(&run, &node.directory, Outage::Drain);
+    if !accepts_outage(&warning, &name, args.yes)? {
+        return Ok(Exit::Failed.into());
+    }
     let tell = |pod: &str| eprintln!("{pod} is asked to go");
     let deadline = Instant::now() + args.timeout;
     let Drained { gone, left, bare } =
@@ -55,26 +65,29 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
         .iter()
         .map(|(pod, why)| format!("{pod}: {why}"))
         .collect();
-    let seconds = args.timeout.as_secs();
-    let what = format!(
-        "not all pods have gone within {seconds} s:\n  {}",
-        left.join("\n  ")
-    );
+    let what = format!("not all pods could be evicted:\n  {}", left.join("\n  "));
     Err(Fault::new("E-DRAIN-LEFT", what)
-        .fix("wait and run it again; no new pods come meanwhile, until hepto-node uncordon")
+        .fix("wait, or have the administrator fix what keeps each pod, then run it again; the node stays cordoned until hepto-node uncordon")
         .into())
 }
 
 /// Lets pods come again.
 pub fn uncordon(args: UncordonArgs) -> anyhow::Result<ExitCode> {
-    let (name, node) = enter(&args.target)?;
-    drain::uncordon(&node).map_err(Fault::from)?;
-    eprintln!("{name} takes pods again");
+    let (run, node) = enter(&args.target)?;
+    let name = run.name();
+    match drain::uncordon(&node).map_err(Fault::from)? {
+        Uncordoned::Schedulable => eprintln!("{name} takes pods again"),
+        Uncordoned::CordonedBy(client) => eprintln!(
+            "{name} is no longer drained, but stays cordoned: an administrator cordoned it with {client}. \
+             To undo that, on a master: hepto-node kubectl uncordon {}",
+            run.node
+        ),
+    }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Finds the node and enters its network, from where its API server is reached; its name, and whom to ask.
-fn enter(target: &Target) -> anyhow::Result<(String, api_target::Target)> {
+/// Finds the node and enters its network, from where its API server is reached; returns the node and its API server.
+fn enter(target: &Target) -> anyhow::Result<(RunDirectory, api_target::Target)> {
     let run = target::resolve(target)?;
     let absent = |why: &str| {
         let fault = Fault::new("E-DRAIN-ABSENT", format!("{} {why}", run.name()));
@@ -107,5 +120,5 @@ fn enter(target: &Target) -> anyhow::Result<(String, api_target::Target)> {
     );
     let entered = sandbox::enter_network(&run.namespace(), &run.path);
     entered.map_err(super::exec::fault)?;
-    Ok((run.name(), node))
+    Ok((run, node))
 }

@@ -124,7 +124,7 @@ enum Command {
     /// End k3s and its pods until `resume`, also after a restart; the mesh stays up
     Pause(pause::PauseArgs),
     /// Start k3s again after `pause`
-    Resume(pause::PauseArgs),
+    Resume(pause::ResumeArgs),
     /// Move the pods to other nodes, and take no new ones
     Drain(drain::DrainArgs),
     /// Take pods again after `drain`
@@ -179,6 +179,23 @@ fn confirmed(node: &str, question: &str, unasked: impl Fn() -> Fault) -> anyhow:
     let mut line = String::new();
     input.lock().read_line(&mut line)?;
     Ok(line.trim() == node)
+}
+
+/// Prints a warning about volumes; returns whether to continue. Only an interactive user is prompted, so scripts keep working.
+fn accepts_outage(warning: &str, node: &str, yes: bool) -> anyhow::Result<bool> {
+    eprint!("{warning}");
+    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if warning.is_empty() || yes || !is_interactive {
+        return Ok(true);
+    }
+    eprint!("Continue with {node}? [y/N] ");
+    let mut reply = String::new();
+    io::stdin().lock().read_line(&mut reply)?;
+    let accepted = matches!(reply.trim().to_lowercase().as_str(), "y" | "yes");
+    if !accepted {
+        eprintln!("nothing was changed");
+    }
+    Ok(accepted)
 }
 
 /// Parses the command line, does the command, reports its error, gives its exit code.

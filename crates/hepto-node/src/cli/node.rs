@@ -14,7 +14,7 @@ use crate::fault::{Exit, Fault};
 use crate::operator::paper::{Answer, Order};
 use crate::operator::{self, ANY_MASTER};
 use crate::status::{ApplyingNode, ListedNode};
-use crate::target;
+use crate::{target, volumes};
 
 /// What can be done with the cluster's nodes.
 #[derive(Debug, Subcommand)]
@@ -69,15 +69,26 @@ pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
         NodeCommand::List(args) => list(&args),
         NodeCommand::Apply(args) => apply(args),
         NodeCommand::Revoke(args) => carry_out(&args.order, |standing, sequence| {
-            revoke(standing, sequence, &args.name)
+            revoke(standing, sequence, &args.name).map(|it| with_volumes(it, &args))
         }),
         NodeCommand::Accept(args) => carry_out(&args.order, |standing, sequence| {
-            accept(standing, sequence, &args.name)
+            let decision = accept(standing, sequence, &args.name)?;
+            Ok(match other(standing, &args.name) {
+                Ok(_) => with_volumes(decision, &args),
+                Err(_) => decision,
+            })
         }),
         NodeCommand::Forget(args) => carry_out(&args.order, |standing, sequence| {
-            forget(standing, sequence, &args.name)
+            forget(standing, sequence, &args.name).map(|it| with_volumes(it, &args))
         }),
     }
+}
+
+/// Puts the warning about the node's volumes before the other consequences.
+fn with_volumes(mut decision: Decision, args: &NodeArgs) -> Decision {
+    let warning = volumes::removal_warning(&args.order.target, args.name.as_str());
+    decision.follows.insert_str(0, &warning);
+    decision
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {

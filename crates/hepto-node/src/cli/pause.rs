@@ -5,16 +5,29 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::Target;
+use super::{Target, accepts_outage};
 use crate::control::{Answer, Ask};
+use crate::fault::Exit;
+use crate::state::Record;
 use crate::target;
+use crate::volumes::{self, Outage};
 
 /// Longer than any drain and what follows it.
 const LIMIT: Duration = Duration::from_secs(300);
 
-/// What both take.
+/// The arguments of `pause`.
 #[derive(Debug, Args)]
 pub struct PauseArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Do not prompt if volumes exist only on this node
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// The arguments of `resume`.
+#[derive(Debug, Args)]
+pub struct ResumeArgs {
     #[command(flatten)]
     pub target: Target,
 }
@@ -23,6 +36,12 @@ pub struct PauseArgs {
 pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
     let node = target::resolve(&args.target)?;
     let mut client = node.connect()?;
+    if let Some(record) = Record::read(&node.path) {
+        let warning = volumes::outage_warning(&node, &record.directory, Outage::Pause);
+        if !accepts_outage(&warning, &node.name(), args.yes)? {
+            return Ok(Exit::Failed.into());
+        }
+    }
     eprintln!("{}: k3s and its pods are ending", node.name());
     match client.ask_within(Ask::Pause, LIMIT)? {
         Answer::Paused => eprintln!(
@@ -35,7 +54,7 @@ pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Lets k3s start again.
-pub fn resume(args: PauseArgs) -> anyhow::Result<ExitCode> {
+pub fn resume(args: ResumeArgs) -> anyhow::Result<ExitCode> {
     let node = target::resolve(&args.target)?;
     match node.connect()?.ask(Ask::Resume)? {
         Answer::Resumed => eprintln!(

@@ -13,6 +13,7 @@ use crate::fault::{Exit, Fault};
 use crate::paths::RunDirectory;
 use crate::state::{self, Record};
 use crate::target;
+use crate::volumes::{self, Outage};
 
 /// The longest time that a node may take to stop; more than any drain allows.
 const LIMIT: Duration = Duration::from_secs(600);
@@ -29,6 +30,10 @@ pub struct StopArgs {
 /// Stops the node and waits for its end; cleans up after one that died.
 pub fn run(args: StopArgs) -> anyhow::Result<ExitCode> {
     let run_directory = target::resolve(&args.target)?;
+    if let Some(record) = Record::read(&run_directory.path) {
+        let warning = volumes::outage_warning(&run_directory, &record.directory, Outage::Stop);
+        eprint!("{warning}");
+    }
     stop(&run_directory)?;
     eprintln!(
         "{} has stopped, and left nothing but its storage",

@@ -11,6 +11,7 @@ use crate::paths::RunDirectory;
 use crate::state::Record;
 use crate::target;
 use crate::uninstall::{NodeFacts, Plan, Wish, plan};
+use crate::volumes::{self, Outage};
 
 /// What `uninstall` takes.
 #[derive(Debug, Args)]
@@ -49,7 +50,11 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         1 => farewell(args.purge).to_owned(),
         masters => farewell_of_several(&facts.node, masters),
     };
-    print((text(&node, &plan) + &farewell).as_bytes())?;
+    let volumes = match args.purge {
+        true => volumes::purge_warning(&node, &facts.directory, |path| plan.removes(path)),
+        false => volumes::outage_warning(&node, &facts.directory, Outage::Stop),
+    };
+    print((text(&node, &plan) + &farewell + &volumes).as_bytes())?;
     if args.dry_run {
         return Ok(ExitCode::SUCCESS);
     }

@@ -1,6 +1,7 @@
 //! What an uninstall needs to know of a node, from its config file, whatever else is wrong there: a key or a program that is
 //! gone already must not keep the rest from going.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -81,6 +82,19 @@ impl NodeFacts {
         let entries = fs::read_dir(&self.storage).ok()?.flatten();
         let mut folders = entries.map(|entry| entry.path());
         folders.find(|path| *path != self.directory && path.join(CLAIM).is_file())
+    }
+
+    /// Files named `<cluster>.<kind>.key` beside the config or its keys that the config does not name. `create`, `join`, the
+    /// inventory import and the guides all use these names.
+    pub fn unreferenced_keys(&self, kind: &str) -> BTreeSet<PathBuf> {
+        let real_directory = |file: &PathBuf| file.parent()?.canonicalize().ok();
+        let is_named = |key: &PathBuf| self.keys.iter().any(|named| is_same(named, key));
+        let files = self.keys.iter().chain([&self.config]);
+        files
+            .filter_map(real_directory)
+            .map(|directory| directory.join(format!("{}.{kind}.key", self.cluster)))
+            .filter(|key| key.is_file() && !is_named(key))
+            .collect()
     }
 
     /// Another config file beside this one that names the same key.

@@ -102,12 +102,20 @@ pub fn plan(facts: &NodeFacts, wish: &Wish) -> Result<Plan, Fault> {
     }
     plan.directory(facts)?;
     plan.cache(facts);
-    for key in &facts.keys {
+    // A node that became a master no longer names its agent key. The cluster key can derive it again.
+    for key in facts.keys.iter().chain(&facts.unreferenced_keys("agent")) {
         match facts.other_user(key) {
             Some(other) => plan
                 .kept
                 .push((key.clone(), format!("{} names it too", other.display()))),
             None => plan.file(key.clone()),
+        }
+    }
+    // A node that was a master may still have the cluster key, and this may be the last copy.
+    for key in facts.unreferenced_keys("cluster") {
+        if facts.other_user(&key).is_none() {
+            let reason = "the config does not name it; this key controls the cluster, so delete it unless it is your only copy";
+            plan.kept.push((key, reason.to_owned()));
         }
     }
     plan.file(facts.config.clone());
@@ -205,6 +213,17 @@ impl Plan {
             }
             None => self.items.push(Item::Cache(cache)),
         }
+    }
+
+    /// Whether the data that belongs at `path` in the node's directory is deleted. With `limits.disk` it may be in `disk.img`.
+    pub fn removes(&self, path: &Path) -> bool {
+        self.items.iter().any(|item| {
+            let Item::Directory(directory) = item else {
+                return false;
+            };
+            let holder = disk::holding(directory, path).unwrap_or_else(|| path.to_owned());
+            holder.starts_with(directory) && !self.keep.iter().any(|keep| holder.starts_with(keep))
+        })
     }
 
     /// Removes all but the run, which has to be over.

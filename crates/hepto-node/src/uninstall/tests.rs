@@ -131,6 +131,54 @@ fn purge_leaves_nothing_of_the_node() {
 }
 
 #[test]
+fn purge_removes_the_agent_key_of_a_promoted_node() {
+    let host = Host::new();
+    let [own, foreign] = ["etc/acides.agent.key", "etc/bases.agent.key"].map(|key| host.path(key));
+    for key in [&own, &foreign] {
+        fs::write(key, "x\n").unwrap();
+    }
+    let other_config = host.path("etc/venus.toml");
+    fs::write(
+        &other_config,
+        format!("[cluster]\nagent_key_file = {own:?}\n"),
+    )
+    .unwrap();
+    let plan = host.plan(true, &[]).unwrap();
+    assert!(!plan.items.contains(&Item::File(own.clone())), "{plan:?}");
+
+    fs::remove_file(other_config).unwrap();
+    host.plan(true, &[]).unwrap().carry_out().unwrap();
+    assert!(!own.exists() && foreign.exists());
+}
+
+#[test]
+fn purge_reports_and_keeps_the_cluster_key_of_a_demoted_node() {
+    let host = Host::new();
+    let key = host.path("etc/acides.cluster.key");
+    fs::write(&key, "x\n").unwrap();
+    let plan = host.plan(true, &[]).unwrap();
+    assert!(plan.kept.iter().any(|(path, _)| *path == key), "{plan:?}");
+    plan.carry_out().unwrap();
+    assert!(key.exists());
+}
+
+#[test]
+fn plan_knows_whether_a_volume_is_deleted() {
+    let host = Host::new();
+    let [first, second] =
+        ["first", "second"].map(|name| format!("srv/mars/rancher/storage/{name}"));
+    fs::create_dir(host.path(&first)).unwrap();
+    let removes = |purge, keep: &[&str], volume: &str| {
+        host.plan(purge, keep).unwrap().removes(&host.path(volume))
+    };
+    assert!(!removes(false, &[], &first) && removes(true, &[], &first));
+    assert!(!removes(true, &[&first], &first) && removes(true, &[&first], &second));
+    // The image is kept or deleted as a whole.
+    fs::write(host.path("srv/mars/disk.img"), "").unwrap();
+    assert!(!removes(true, &[&first], &second) && removes(true, &[], &second));
+}
+
+#[test]
 fn what_another_node_uses_stays() {
     let host = Host::new();
     host.config("venus");
