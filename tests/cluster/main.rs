@@ -8,8 +8,10 @@ mod apps;
 mod beside;
 mod closed;
 mod cluster;
+mod cordon;
 mod dark;
 mod departed;
+mod disk_pressure;
 mod etcd;
 mod full;
 mod host;
@@ -26,6 +28,7 @@ mod replicas;
 mod report;
 mod small;
 mod upgrade;
+mod volumes;
 mod volunteer;
 mod writer;
 
@@ -183,6 +186,28 @@ fn a_pod_fills_the_disk() {
     isolated_for(LIMIT, || {
         let mut report = Report::new("A pod that fills the disk of its node");
         full::check(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn eviction_follows_the_disk_limit() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("Eviction follows the disk limit");
+        disk_pressure::check(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn cordons_and_volumes() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("Cordons and volumes");
+        let mut cluster = Cluster::new(&["mars", "venus"]);
+        cluster.start(&mut report);
+        cordon::check(&mut cluster, &mut report);
+        volumes::check(&cluster, &mut report);
+        cluster.stop(&mut report);
         report.end();
     });
 }

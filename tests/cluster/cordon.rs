@@ -1,0 +1,111 @@
+//! A drain respects the administrator's cordon, and gets past a pod that cannot be evicted.
+
+use hepto_tests::Node;
+use serde_json::{Value, json};
+
+use crate::PATIENCE;
+use crate::cluster::{Cluster, ask, json as get, reaches, soon};
+use crate::pods;
+use crate::report::Report;
+
+/// Runs all checks on the second node, which is schedulable afterwards.
+pub fn check(cluster: &mut Cluster, report: &mut Report) {
+    report.check(
+        "a pod under two disruption budgets is reported, and the drain evicts the other pod",
+        || two_budgets(cluster.master(), &cluster.nodes[1]),
+    );
+    report.check(
+        "kubectl cordon outlasts a stop and start, and the owner's drain and uncordon",
+        || keeps_cordon(cluster),
+    );
+    report.check(
+        "after kubectl uncordon, a stop cordons the node and the next start uncordons it",
+        || {
+            let name = cluster.nodes[1].name().to_owned();
+            cluster.master().kubectl(&["uncordon", &name])?;
+            restart(cluster)?;
+            expect_cordoned(cluster.master(), &name, false)?;
+            Ok("schedulable".into())
+        },
+    );
+}
+
+/// A Deployment of one pod that only the node can run.
+pub fn deployment(name: &str, node: &Node) -> Value {
+    let mut spec = pods::pod("", None)["spec"].take();
+    spec["nodeSelector"] = json!({ "kubernetes.io/hostname": node.name() });
+    let labels = json!({ "app": name });
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },
+        "spec": {
+            "selector": { "matchLabels": labels },
+            "template": { "metadata": { "labels": labels }, "spec": spec },
+        },
+    })
+}
+
+/// Waits for the running pod of a Deployment, and returns its name.
+pub fn await_running(master: &Node, app: &str) -> Result<String, String> {
+    let running = soon(PATIENCE, || {
+        let lives = pods::of(master, app)?;
+        let running = lives.iter().find(|life| !life.addresses.is_empty());
+        running
+            .map(|life| life.name.clone())
+            .ok_or_else(|| format!("{lives:?}"))
+    });
+    running.map(|(name, _)| name)
+}
+
+fn expect_cordoned(master: &Node, name: &str, expected: bool) -> Result<(), String> {
+    let spec = get(master, &["get", "node", name])?["spec"].take();
+    ((spec["unschedulable"] == true) == expected)
+        .then_some(())
+        .ok_or_else(|| format!("unschedulable is not {expected}: {spec}"))
+}
+
+/// Stops the second node, which must cordon it, and starts it again.
+fn restart(cluster: &mut Cluster) -> Result<(), String> {
+    let status = cluster.nodes[1].stop(PATIENCE);
+    let cordoned = expect_cordoned(cluster.master(), cluster.nodes[1].name(), true);
+    cluster.nodes[1].start();
+    reaches(&cluster.nodes[1], "ready");
+    status.success().then_some(()).ok_or(status.to_string())?;
+    cordoned
+}
+
+fn keeps_cordon(cluster: &mut Cluster) -> Result<String, String> {
+    let name = cluster.nodes[1].name().to_owned();
+    cluster.master().kubectl(&["cordon", &name])?;
+    restart(cluster)?;
+    expect_cordoned(cluster.master(), &name, true)?;
+    ask(&cluster.nodes[1], &["drain"])?;
+    let output = ask(&cluster.nodes[1], &["uncordon"])?;
+    expect_cordoned(cluster.master(), &name, true)?;
+    match output.contains("stays cordoned") {
+        true => Ok("still cordoned, and uncordon reports why".into()),
+        false => Err(output),
+    }
+}
+
+fn two_budgets(master: &Node, node: &Node) -> Result<String, String> {
+    let budget = |name: &str| {
+        json!({
+            "apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": { "name": name },
+            "spec": { "maxUnavailable": 1, "selector": { "matchLabels": { "app": "guarded" } } },
+        })
+    };
+    // Pods are evicted in the order of their names, so the error comes first.
+    let apps = ["guarded", "plain"];
+    let [first, second] = apps.map(|app| deployment(app, node));
+    pods::apply(master, &[first, second, budget("one"), budget("two")])?;
+    let guarded = await_running(master, "guarded")?;
+    let plain = await_running(master, "plain")?;
+    let output = ask(node, &["drain"]).err().unwrap_or_default();
+    let remaining = master.kubectl(&["get", "pods", "-o", "name"])?;
+    master.kubectl(&["delete", "deployment,pdb", "--all", "--cascade=foreground"])?;
+    ask(node, &["uncordon"])?;
+    let reason = format!("default/{guarded}: This pod has more than one PodDisruptionBudget");
+    (output.contains(&reason) && remaining.contains(&guarded) && !remaining.contains(&plain))
+        .then(|| "E-DRAIN-LEFT names the pod and the reason".into())
+        .ok_or_else(|| format!("{output}\n{remaining}"))
+}

@@ -1,0 +1,183 @@
+//! kubelet's eviction follows `limits.disk`, not the size of `disk.img`, and containers cannot use the space reserved for k3s.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use hepto_tests::Node;
+use nix::sys::statvfs::statvfs;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, json as get, k3s, reaches, reload, set, soon};
+use crate::pods::{self, Life};
+use crate::report::Report;
+
+/// Three runs of kubelet's eviction manager.
+const OBSERVATION: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(180);
+/// The reserve of an image of 10 GiB or more, less what k3s itself may write on a full disk.
+const MIN_RESERVE_MIB: u64 = 480;
+
+/// Runs all checks.
+pub fn check(report: &mut Report) {
+    let resized = Command::new("mount")
+        .args(["-o", "remount,size=10G"])
+        .arg(hepto_tests::directory())
+        .status();
+    assert!(resized.expect("mount runs").success());
+    let mut cluster = Cluster::placed(&[(1, "mars")], |_, recipe| {
+        recipe.with("limits", "disk = \"200G\"")
+    });
+    cluster.start(report);
+    let node = cluster.master();
+    pods::create(node, &[pods::pod(node.name(), None)]);
+    report.check(
+        "with limits.disk = 200G on a disk of 10 GiB there is no DiskPressure, and a pod runs",
+        || stays_healthy(node),
+    );
+    report.check(
+        "lowered to 5G by a reload: no DiskPressure, and the pod keeps running",
+        || lower_limit(node),
+    );
+    report.check(
+        "a pod that fills the disk is evicted, and the other pod keeps running",
+        || evicts_only_the_writer(node),
+    );
+    report.check(
+        "a container that writes until ENOSPC leaves the reserve of k3s, and status reports the full disk",
+        || keeps_reserve(node),
+    );
+    report.check("on the full disk kubelet can still evict a pod", || {
+        let waited = await_eviction(node, &pods::name(node.name()))?;
+        Ok(format!("after {} s", waited.as_secs()))
+    });
+    cluster.stop(report);
+}
+
+fn running_pod(node: &Node) -> Result<Life, String> {
+    let lives = pods::lives(node)?;
+    match lives.as_slice() {
+        [life] if !life.addresses.is_empty() => Ok(life.clone()),
+        _ => Err(format!("{:?}", node.kubectl(&["describe", "pods"]))),
+    }
+}
+
+/// Fails as soon as `probe` does. Only time shows that kubelet does not evict.
+fn observe(mut probe: impl FnMut() -> Result<(), String>) -> Result<(), String> {
+    let start = Instant::now();
+    while start.elapsed() < OBSERVATION {
+        probe()?;
+        sleep(Duration::from_secs(3));
+    }
+    probe()
+}
+
+fn expect_same_pod(node: &Node, before: &Life) -> Result<(), String> {
+    let now = running_pod(node)?;
+    (now == *before)
+        .then_some(())
+        .ok_or_else(|| format!("{before:?} became {now:?}"))
+}
+
+fn expect_no_pressure(node: &Node) -> Result<(), String> {
+    let status = r#"jsonpath={.status.conditions[?(@.type=="DiskPressure")].status}"#;
+    let pressure = node.kubectl(&["get", "node", node.name(), "-o", status])?;
+    let problems = node.status()?["problems"].to_string();
+    (pressure == "False" && !problems.contains("LIMITS-DISK"))
+        .then_some(())
+        .ok_or_else(|| {
+            format!(
+                "DiskPressure is {pressure}, {}; {problems}",
+                free_space(node)
+            )
+        })
+}
+
+/// The free MiB of the node's file system: for pods, and including the reserve.
+fn free_mib(node: &Node) -> Result<(u64, u64), String> {
+    let path = format!("/proc/{}/root/run/hepto/disk", k3s(node)?);
+    let stat = statvfs(path.as_str()).map_err(|error| error.to_string())?;
+    let mib = |blocks: u64| (blocks * stat.fragment_size()) >> 20;
+    Ok((mib(stat.blocks_available()), mib(stat.blocks_free())))
+}
+
+fn free_space(node: &Node) -> String {
+    free_mib(node).map_or_else(
+        |error| error,
+        |(free, _)| format!("{free} MiB free for pods"),
+    )
+}
+
+fn stays_healthy(node: &Node) -> Result<String, String> {
+    observe(|| expect_no_pressure(node))?;
+    soon(TIMEOUT, || running_pod(node))?;
+    Ok(free_space(node))
+}
+
+fn lower_limit(node: &Node) -> Result<String, String> {
+    let before = running_pod(node)?;
+    set(node, "limits", "disk", "\"5G\"")?;
+    reload(node)?;
+    reaches(node, "ready");
+    soon(TIMEOUT, || {
+        let (free, _) = free_mib(node)?;
+        (free < 5 << 10).then_some(()).ok_or(free_space(node))
+    })?;
+    observe(|| expect_no_pressure(node))?;
+    expect_same_pod(node, &before)?;
+    Ok(free_space(node))
+}
+
+/// A pod that writes to its root file system, and retries on errors.
+fn writer(node: &Node, name: &str) -> Value {
+    let mut pod = pods::pod(node.name(), None);
+    pod["metadata"] = json!({ "name": name });
+    pod["spec"]["restartPolicy"] = "Never".into();
+    pod["spec"]["containers"][0]["args"] = json!(["fill", "/all"]);
+    pod
+}
+
+fn await_eviction(node: &Node, pod: &str) -> Result<Duration, String> {
+    let evicted = soon(TIMEOUT, || {
+        let status = get(node, &["get", "pod", pod])?["status"].clone();
+        (status["reason"] == "Evicted")
+            .then_some(())
+            .ok_or_else(|| status.to_string())
+    });
+    evicted.map(|((), waited)| waited)
+}
+
+fn evicts_only_the_writer(node: &Node) -> Result<String, String> {
+    let before = running_pod(node)?;
+    pods::apply(node, &[writer(node, "writer")])?;
+    let waited = await_eviction(node, "writer")?;
+    observe(|| expect_same_pod(node, &before))?;
+    let seconds = waited.as_secs();
+    Ok(format!(
+        "evicted after {seconds} s; then {}",
+        free_space(node)
+    ))
+}
+
+fn keeps_reserve(node: &Node) -> Result<String, String> {
+    // kubelet admits a critical pod under DiskPressure and never evicts it, so the disk stays full.
+    let mut pod = writer(node, "critical-writer");
+    pod["spec"]["priorityClassName"] = "system-node-critical".into();
+    pods::apply(node, &[pod])?;
+    soon(TIMEOUT, || match free_mib(node)? {
+        (0, _) => Ok(()),
+        _ => Err(free_space(node)),
+    })?;
+    let mut reserve = 0;
+    observe(|| {
+        (_, reserve) = free_mib(node)?;
+        (reserve >= MIN_RESERVE_MIB)
+            .then_some(())
+            .ok_or_else(|| format!("{reserve} MiB of the reserve are left"))
+    })?;
+    let log = node.kubectl(&["logs", "--tail=1", "critical-writer"])?;
+    let problems = node.status()?["problems"].to_string();
+    (log.contains("no space left") && problems.contains("W-LIMITS-DISK-FULL"))
+        .then(|| format!("{reserve} MiB of the reserve are left"))
+        .ok_or_else(|| format!("{log}\n{problems}"))
+}
