@@ -17,6 +17,16 @@ fn create_volume(node: &Node) {
     node.exec(&["mkdir", "-p", directory]).expect("a volume");
 }
 
+/// Gives the API server a volume on a node.
+fn bind_volume(master: &Node, node: &str) {
+    let hostname = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
+    let volumes = json!({ "items": [{ "spec": {
+        "claimRef": { "namespace": "blog", "name": "data" },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [hostname] }] } },
+    }}]});
+    fs::write(file(master, "volumes"), volumes.to_string()).expect("the volumes");
+}
+
 fn output_of(node: &Node, mut command: Command, input: &str) -> (bool, String) {
     command.stdin(Stdio::piped());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -54,6 +64,12 @@ fn drain_and_pause_prompt_only_on_a_terminal() {
         let (succeeded, output) = run_on_terminal(&node, "drain", "");
         assert!(succeeded && !output.contains("volume"), "{output}");
         assert!(run(&node, &["uncordon"]).0);
+
+        // Only the API server knows this volume.
+        bind_volume(&node, "mars");
+        let (_, output) = run_on_terminal(&node, "drain", "n\n");
+        assert!(output.contains(WARNING), "{output}");
+        fs::remove_file(file(&node, "volumes")).expect("the volumes");
 
         create_volume(&node);
         for verb in ["drain", "pause"] {
@@ -114,13 +130,7 @@ fn master_knows_the_volumes_and_the_pause_of_an_agent() {
         nodes.truncate(2);
         nodes.iter_mut().for_each(Node::start);
         nodes.iter().for_each(|node| drop(reaches(node, "ready")));
-        let hostname =
-            json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": ["venus"] });
-        let volumes = json!({ "items": [{ "spec": {
-            "claimRef": { "namespace": "blog", "name": "data" },
-            "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [hostname] }] } },
-        }}]});
-        fs::write(file(&nodes[0], "volumes"), volumes.to_string()).expect("the volumes");
+        bind_volume(&nodes[0], "venus");
         for verb in ["forget", "revoke"] {
             let (_, output) = run(&nodes[0], &["node", verb, "venus"]);
             assert!(output.contains(&format!("venus {WARNING}")), "{output}");

@@ -40,12 +40,13 @@ pub struct UncordonArgs {
 
 /// Has no new pods come, and asks those that are there to go elsewhere.
 pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
-    let (run, node) = enter(&args.target)?;
+    let (run, node) = find(&args.target)?;
     let name = run.name();
     let warning = volumes::outage_warning(&run, &node.directory, Outage::Drain);
     if !accepts_outage(&warning, &name, args.yes)? {
         return Ok(Exit::Failed.into());
     }
+    enter(&run)?;
     let tell = |pod: &str| eprintln!("{pod} is asked to go");
     let deadline = Instant::now() + args.timeout;
     let Drained { gone, left, bare } =
@@ -73,8 +74,9 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
 
 /// Lets pods come again.
 pub fn uncordon(args: UncordonArgs) -> anyhow::Result<ExitCode> {
-    let (run, node) = enter(&args.target)?;
+    let (run, node) = find(&args.target)?;
     let name = run.name();
+    enter(&run)?;
     match drain::uncordon(&node).map_err(Fault::from)? {
         Uncordoned::Schedulable => eprintln!("{name} takes pods again"),
         Uncordoned::CordonedBy(client) => eprintln!(
@@ -86,8 +88,13 @@ pub fn uncordon(args: UncordonArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Finds the node and enters its network, from where its API server is reached; returns the node and its API server.
-fn enter(target: &Target) -> anyhow::Result<(RunDirectory, api_target::Target)> {
+/// Moves this process into the node's network, from where its API server is reachable.
+fn enter(run: &RunDirectory) -> Result<(), Fault> {
+    sandbox::enter_network(&run.namespace(), &run.path).map_err(super::exec::fault)
+}
+
+/// Finds the node and its API server.
+fn find(target: &Target) -> anyhow::Result<(RunDirectory, api_target::Target)> {
     let run = target::resolve(target)?;
     let absent = |why: &str| {
         let fault = Fault::new("E-DRAIN-ABSENT", format!("{} {why}", run.name()));
@@ -118,7 +125,5 @@ fn enter(target: &Target) -> anyhow::Result<(RunDirectory, api_target::Target)> 
         &record.directory,
         bound.copied().unwrap_or(Ipv4Addr::LOCALHOST.into()),
     );
-    let entered = sandbox::enter_network(&run.namespace(), &run.path);
-    entered.map_err(super::exec::fault)?;
     Ok((run, node))
 }
