@@ -15,8 +15,8 @@ use crate::report::Report;
 /// Three runs of kubelet's eviction manager.
 const OBSERVATION: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// The reserve of an image of 10 GiB or more, less what k3s itself may write on a full disk.
-const MIN_RESERVE_MIB: u64 = 480;
+/// What k3s itself may write on the full disk while it is observed.
+const K3S_WRITES_MIB: u64 = 32;
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
@@ -140,7 +140,10 @@ fn writer(node: &Node, name: &str) -> Value {
 fn await_eviction(node: &Node, pod: &str) -> Result<Duration, String> {
     let evicted = soon(TIMEOUT, || {
         let status = get(node, &["get", "pod", pod])?["status"].clone();
-        (status["reason"] == "Evicted")
+        // The reason "Evicted" is set only if the container exits with an error.
+        let mut conditions = status["conditions"].as_array().into_iter().flatten();
+        let is_evicted = conditions.any(|it| it["reason"] == "TerminationByKubelet");
+        (is_evicted && (status["phase"] == "Failed" || status["phase"] == "Succeeded"))
             .then_some(())
             .ok_or_else(|| status.to_string())
     });
@@ -160,6 +163,9 @@ fn evicts_only_the_writer(node: &Node) -> Result<String, String> {
 }
 
 fn keeps_reserve(node: &Node) -> Result<String, String> {
+    // This includes blocks that ext4 reserves for itself.
+    let (for_pods, free) = free_mib(node)?;
+    let total = free - for_pods;
     // kubelet admits a critical pod under DiskPressure and never evicts it, so the disk stays full.
     let mut pod = writer(node, "critical-writer");
     pod["spec"]["priorityClassName"] = "system-node-critical".into();
@@ -171,13 +177,13 @@ fn keeps_reserve(node: &Node) -> Result<String, String> {
     let mut reserve = 0;
     observe(|| {
         (_, reserve) = free_mib(node)?;
-        (reserve >= MIN_RESERVE_MIB)
+        (total >= 512 && reserve + K3S_WRITES_MIB >= total)
             .then_some(())
-            .ok_or_else(|| format!("{reserve} MiB of the reserve are left"))
+            .ok_or_else(|| format!("{reserve} of {total} reserved MiB are left"))
     })?;
     let log = node.kubectl(&["logs", "--tail=1", "critical-writer"])?;
     let problems = node.status()?["problems"].to_string();
     (log.contains("no space left") && problems.contains("W-LIMITS-DISK-FULL"))
-        .then(|| format!("{reserve} MiB of the reserve are left"))
+        .then(|| format!("{reserve} of {total} reserved MiB are left"))
         .ok_or_else(|| format!("{log}\n{problems}"))
 }
