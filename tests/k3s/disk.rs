@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Inventory, Node, isolated, within};
+use hepto_tests::{Inventory, Node, isolated, isolated_for, within};
 
 use crate::{PROGRAM, SOON, folder, problem, reaches, reloaded, server};
 
@@ -57,7 +57,7 @@ fn says(node: &Node, code: Option<&str>) -> String {
 
 #[test]
 fn the_disk_of_pods_is_limited_from_the_next_start_on_and_given_back() {
-    isolated(|| {
+    isolated_for(4 * SOON, || {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
         node.start();
