@@ -30,6 +30,7 @@ mod secret;
 mod snapshot;
 mod stop;
 mod upgrade;
+mod volumes;
 
 use std::fs;
 use std::path::PathBuf;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use crate::api_request::Credentials;
 use crate::argument::API_PORT;
+use crate::config_files;
 use crate::paths::{DATA, outside};
 use crate::role::Role;
 
@@ -41,6 +42,17 @@ impl Target {
             data: outside(directory, DATA),
             address,
         }
+    }
+
+    /// The k3s that was last started in a node's directory; `None` if none ever was.
+    pub fn last_started(directory: &Path) -> Option<Self> {
+        let role = match config_files::was_server(directory) {
+            true => Role::Server,
+            false => Role::Agent,
+        };
+        let address = config_files::bound_to(directory).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let node = config_files::named(directory)?;
+        Some(Target::new(role, node, directory, address))
     }
 
     /// The API as this node reaches it.

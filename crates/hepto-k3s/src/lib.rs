@@ -27,7 +27,9 @@ mod no_proxy;
 mod node_heartbeat;
 mod node_object;
 mod old_versions;
+mod path_overrides;
 pub mod paths;
+pub mod pause_label;
 pub mod ready;
 pub mod refounding;
 mod refused_flags;
@@ -39,6 +41,7 @@ mod supervisor;
 pub mod unpacking;
 pub mod upgrade;
 pub mod version;
+pub mod volumes;
 pub mod ways;
 mod worker;
 

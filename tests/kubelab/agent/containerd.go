@@ -69,6 +69,8 @@ func (a *Agent) containerd(ctx context.Context) error {
 	defer output.Close()
 	command := exec.Command("containerd", "--config", config, "--address", socket(), "--state", state, "--root", root)
 	command.Stdout, command.Stderr = output, output
+	// Like k3s, look for programs in data/cni first: hepto-node may put a wrapper for the shim there.
+	command.Env = append(os.Environ(), "PATH="+a.path("../data/cni")+":"+os.Getenv("PATH"))
 	if err := a.family.Start("containerd", command); err != nil {
 		return fmt.Errorf("%w (Debian's package containerd)", err)
 	}

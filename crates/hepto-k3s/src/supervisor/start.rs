@@ -104,6 +104,7 @@ impl Supervisor {
         if self.settings.arguments.role == Role::Server {
             config_files::age_tokens(&self.settings.directory)?;
         }
+        crate::path_overrides::prepare(&self.settings.directory);
         containerd::prepare(
             &self.settings.directory,
             machine.can_lower_oom_score,

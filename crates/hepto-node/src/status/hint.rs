@@ -3,7 +3,7 @@
 use super::Problem;
 
 /// Problems that are no fault: what the owner wanted so, or may want to know. All works, and may stay so for good.
-const HINTS: [&str; 15] = [
+const HINTS: &[&str] = &[
     "W-MESH-FOREIGN-KEY",
     "W-MESH-KEY-IGNORED",
     "W-MESH-KEY-MANUAL",
@@ -16,6 +16,7 @@ const HINTS: [&str; 15] = [
     "W-NET-TUNE",
     "W-NODE-DRAINED",
     "W-NODE-PAUSED",
+    "W-NODE-PEER-PAUSED",
     "W-SNAPSHOT-MASTERS",
     "W-SNAPSHOT-RECIPIENT",
     "W-TUNNEL-KERNEL",

@@ -1,4 +1,4 @@
-//! `kubectl get nodes [-o json|name]` and `kubectl delete node NAME`, as an administrator on the server.
+//! `kubectl get nodes [-o json|name]`, `kubectl delete node NAME` and `kubectl cordon NAME`, as an administrator on the server.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -20,9 +20,11 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
             "-o",
             format @ ("json" | "name"),
         ] => format,
-        ["delete", "node", name] => name,
+        ["delete", "node", name] | ["cordon", name] => name,
         _ => {
-            bail!("the stand-in's kubectl knows `get nodes [-o json|name]` and `delete node` alone")
+            bail!(
+                "the stand-in's kubectl knows `get nodes [-o json|name]`, `delete node` and `cordon` alone"
+            )
         }
     };
     let path =
@@ -48,6 +50,13 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
     if arguments[0] == "delete" {
         ask("DELETE", &format!("/api/v1/nodes/{format}"))?;
         println!("node {format:?} deleted");
+        return Ok(ExitCode::SUCCESS);
+    }
+    if arguments[0] == "cordon" {
+        let path = format!("/api/v1/nodes/{format}?fieldManager=kubectl");
+        let headers = [("Content-Type", "application/merge-patch+json")];
+        let patch = r#"{"spec":{"unschedulable":true}}"#;
+        client::ask("127.0.0.1", &trust, "PATCH", &path, &headers, patch)?;
         return Ok(ExitCode::SUCCESS);
     }
     print(

@@ -105,7 +105,7 @@ pub(super) fn k3s_settings(
         external: external_addresses::addresses(&config.network),
         bind_overlay: config.network.firewall == FirewallMode::None,
         founded: false,
-        kubelet: limits::reserve::arguments(&config.limits, config.is_master()),
+        kubelet: limits::kubelet_arguments(config),
         extra: k3s.args.clone(),
     };
     let arguments = if hepto_net::has_ipv6() {
