@@ -6,6 +6,7 @@
 
 mod adoption;
 mod balancer;
+mod certificates;
 mod cluster;
 mod contract;
 mod crash;
@@ -26,6 +27,7 @@ mod old_kernel;
 mod pause;
 mod reload;
 mod secret;
+mod server_settings;
 mod snapshot;
 mod stop;
 mod upgrade;

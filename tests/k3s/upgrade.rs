@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use hepto_tests::{
     Lab, Node, Recipe, isolated, isolated_for, replace_file, sha256, stand_in, stored, until,
-    within,
+    within, write_etcd_database,
 };
 use rusqlite::Connection;
 use serde_json::Value;
 
-use crate::{PROGRAM, SOON, control, end, folder, k3s, pid_in, reaches, reloaded, starts};
+use crate::{PROGRAM, SOON, control, end, folder, k3s, pid_in, problem, reaches, reloaded, starts};
 
 /// What a new k3s may take, in the tests that have to wait for it.
 const TIMEOUT: &str = "upgrade_timeout = \"10s\"";
@@ -319,6 +319,63 @@ fn a_program_that_was_replaced_is_not_started_before_a_reload_though_k3s_crashes
         );
         server.pod_lives();
         end(server.node);
+    });
+}
+
+/// Upgrades to a k3s that hangs. `while_trying` runs after it has started; `misbehaviour` is for the previous k3s from then on.
+fn failed_upgrade(server: &Server, misbehaviour: &str, while_trying: impl FnOnce()) {
+    let node = &server.node;
+    let previous = sha256(&server.program);
+    server.replace("hangs");
+    server.spoil("hang");
+    assert!(node.ask(&["reload"]).status.success());
+    until(SOON, "the new k3s is started", || starts(node) == 2);
+    let new = sha256(&server.program);
+    control(node, &format!("hang {new}\n{misbehaviour} {previous}\n"));
+    while_trying();
+    until(2 * SOON, "the rollback is refused", || {
+        problem(node, "E-K3S-ROLLBACK").is_some()
+    });
+}
+
+/// The new k3s stays, and the diagnostic goes when it becomes ready.
+fn recovers_with_the_new_k3s(server: Server, total_starts: u64) {
+    let node = &server.node;
+    control(node, "");
+    let k3s = reaches(node, "ready");
+    assert_eq!(
+        (server.runs(&k3s), starts(node)),
+        (server.stored(), total_starts)
+    );
+    assert_eq!(problem(node, "E-K3S-ROLLBACK"), None);
+    assert!(!server.failed());
+    end(server.node);
+}
+
+#[test]
+fn no_rollback_after_etcd_has_upgraded_its_data() {
+    isolated_for(4 * SOON, || {
+        let server = Server::new();
+        let database = folder(&server.node, "rancher/server/db/etcd/member/snap/db");
+        write_etcd_database(&database, "3.6.0");
+        failed_upgrade(&server, "crash-loop", || {
+            write_etcd_database(&database, "3.7.0")
+        });
+        let refusal = problem(&server.node, "E-K3S-ROLLBACK").expect("reported");
+        assert!(
+            refusal["what"].to_string().contains("3.6 to 3.7"),
+            "{refusal}"
+        );
+        recovers_with_the_new_k3s(server, 3);
+    });
+}
+
+#[test]
+fn rollback_that_etcd_rejects_does_not_crash_loop() {
+    isolated_for(4 * SOON, || {
+        let server = Server::new();
+        failed_upgrade(&server, "old-etcd", || ());
+        recovers_with_the_new_k3s(server, 4);
     });
 }
 

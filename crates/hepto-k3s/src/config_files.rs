@@ -12,6 +12,7 @@ use hepto_base::atomic_file;
 use zeroize::Zeroizing;
 
 use super::paths::{DATA, ETC, outside};
+use super::server_settings::ServerSettings;
 use super::{Arguments, Error, Role, Secret, Settings, argument};
 
 /// k3s's settings.
@@ -112,7 +113,7 @@ pub fn started_with(settings: &Settings) -> String {
         hasher.update(text.len().to_le_bytes());
         hasher.update(text);
     };
-    add(&argument::render(&settings.arguments));
+    add(&render(&settings.arguments, settings.held.as_ref()));
     match &settings.secret {
         Secret::Server { token, agent_token } => {
             add(token);
@@ -165,15 +166,34 @@ pub fn was_reset(directory: &Path) -> bool {
     text.lines().any(|line| line == "cluster-reset: true")
 }
 
-/// Writes what is the same for every k3s; whether one was last started with other settings.
-pub fn prepare(settings: &mut Settings) -> Result<bool, Error> {
+/// Writes what is the same for every k3s; whether one was last started with other settings. `has_etcd`: the node has etcd's data.
+pub fn prepare(settings: &mut Settings, has_etcd: bool) -> Result<bool, Error> {
     let etc = Folder::open(outside(&settings.directory, ETC))?;
     if settings.arguments.role == Role::Server {
         settings.arguments.founded = etc.founded(&outside(&settings.directory, DATA))?;
     }
+    settings.held = held_server_settings(settings, &etc).filter(|_| has_etcd);
     keep_password(&settings.directory)?;
     etc.write(RESOLV_CONF, settings.resolv_conf.as_bytes())?;
     Ok(etc.read(STARTED) != Some(started_with(settings)))
+}
+
+/// The server settings that one of several masters was last started with, if its config has changed them since.
+fn held_server_settings(settings: &Settings, etc: &Folder) -> Option<ServerSettings> {
+    let (arguments, directory) = (&settings.arguments, &settings.directory);
+    let is_master =
+        arguments.role == Role::Server && arguments.has_several_masters() && was_server(directory);
+    let previous = ServerSettings::parse(&etc.read(CONFIG).filter(|_| is_master)?);
+    (previous != ServerSettings::parse(&argument::render(arguments))).then_some(previous)
+}
+
+/// The text of k3s's config file.
+fn render(arguments: &Arguments, held: Option<&ServerSettings>) -> String {
+    let config = argument::render(arguments);
+    match held {
+        Some(held) => held.apply_to(&config),
+        None => config,
+    }
 }
 
 /// Where k3s has the password by which the master knows a node from its first registration on.
@@ -210,9 +230,13 @@ pub fn write_resolv_conf(path: &Path, text: &str) -> Result<(), Error> {
 }
 
 /// Writes k3s's config file, before each start: some of it depends on the version.
-pub fn write_config(directory: &Path, arguments: &Arguments) -> Result<(), Error> {
+pub fn write_config(
+    directory: &Path,
+    arguments: &Arguments,
+    held: Option<&ServerSettings>,
+) -> Result<(), Error> {
     let etc = Folder::open(outside(directory, ETC))?;
-    etc.write(CONFIG, argument::render(arguments).as_bytes())
+    etc.write(CONFIG, render(arguments, held).as_bytes())
 }
 
 /// Where kubelet looks for further settings; a k3s before 1.32 does not look.

@@ -142,38 +142,37 @@ const SERVER: &[&str] = &[
     "write-kubeconfig-name",
 ];
 
-/// What is odd about a flag of this name; nothing where k3s takes it, or where it is refused anyhow. Only ever a warning:
-/// a later k3s may know more.
+/// What is wrong with a flag of this name; nothing where k3s takes it, or where it is refused anyhow. A server's flag on an agent is
+/// an error. An unknown flag is only a warning: a later k3s may know it.
 pub fn judge(name: &str, role: Role) -> Option<Finding> {
     if BOTH.contains(&name) || refused_flags::of_flag(name).is_some() {
         return None;
     }
-    let of_server = SERVER.contains(&name);
-    let (what, fix) = match role {
-        Role::Server if of_server => return None,
-        Role::Agent if of_server => (
-            format!("`--{name}` in `k3s.args` is for the master alone: this node's k3s would end"),
-            "remove it here; what is meant for the cluster stands in the master's file".to_owned(),
-        ),
-        _ => {
-            let follows = match role {
-                Role::Server => "k3s would leave it out",
-                Role::Agent => "k3s would end",
-            };
-            let may: Vec<&str> = [BOTH, if role == Role::Server { SERVER } else { &[] }]
-                .concat()
-                .into_iter()
-                .filter(|known| refused_flags::of_flag(known).is_none())
-                .collect();
-            let fix = match nearest(name, &may) {
-                Some(near) => format!("did you mean `--{near}`?"),
-                None => format!("see what there is: k3s {} --help", role.command()),
-            };
-            let what =
-                format!("`--{name}` in `k3s.args` is no argument of k3s that is known: {follows}");
-            (what, fix)
-        }
+    if SERVER.contains(&name) {
+        return (role == Role::Agent).then(|| {
+            let what = format!(
+                "`--{name}` in `k3s.args` is for masters only: an agent's k3s exits with it"
+            );
+            Finding::new("E-K3S-ARG-ROLE", what)
+                .fix("remove it here; settings of the cluster belong in the config of every master")
+                .of_flag(name)
+        });
+    }
+    let follows = if role == Role::Server {
+        "k3s would leave it out"
+    } else {
+        "k3s would end"
     };
+    let may: Vec<&str> = [BOTH, if role == Role::Server { SERVER } else { &[] }]
+        .concat()
+        .into_iter()
+        .filter(|known| refused_flags::of_flag(known).is_none())
+        .collect();
+    let fix = match nearest(name, &may) {
+        Some(near) => format!("did you mean `--{near}`?"),
+        None => format!("see what there is: k3s {} --help", role.command()),
+    };
+    let what = format!("`--{name}` in `k3s.args` is no argument of k3s that is known: {follows}");
     Some(Finding::new("W-K3S-ARG", what).fix(fix).of_flag(name))
 }
 
@@ -205,7 +204,7 @@ mod tests {
     #[test]
     fn what_a_server_alone_knows_ends_an_agent() {
         assert_eq!(said("disable", Role::Server), "");
-        assert!(said("disable", Role::Agent).contains("for the master alone"));
+        assert!(said("disable", Role::Agent).starts_with("[E-K3S-ARG-ROLE]"));
         for known in ["node-label", "debug", "v"] {
             assert_eq!(said(known, Role::Agent) + &said(known, Role::Server), "");
         }

@@ -146,6 +146,7 @@ impl Lifecycle {
             Event::Refound => self.refound(now),
             Event::Refounded { moment } => self.founded_anew(moment),
             Event::Joined => self.joined(),
+            Event::Restart(why) => self.restart(now, Some(why)),
             Event::Turn => self.take_turn(now),
             Event::Left => self.leave(now),
             Event::Acquired(wanted) => {
@@ -158,6 +159,16 @@ impl Lifecycle {
             }
             Event::Prepared { settings, changed } => self.prepared(now, settings, changed),
             Event::DiskDone { plan, result } => self.disk_done(now, plan, result),
+            Event::RollbackRefused(obstacle) => {
+                if matches!(self.stage, Stage::Spawn) {
+                    self.upgrade.cancel_rollback(&obstacle);
+                    self.stage = Stage::MeshUp;
+                }
+            }
+            Event::DataTooNew => {
+                let why = self.upgrade.data_too_new();
+                self.restart(now, why);
+            }
             Event::Unprepared(why) => {
                 if matches!(self.stage, Stage::Spawn) {
                     self.back_off(now, why);

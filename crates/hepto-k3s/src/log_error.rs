@@ -52,6 +52,19 @@ pub fn says_reset(log: &Path, since: Option<Place>) -> bool {
     text(log, since).is_some_and(|text| text.contains("cluster membership has been reset"))
 }
 
+/// Whether k3s wrote that its etcd is older than the data: by the cluster version (`MustDetectDowngrade` in etcd's
+/// server/etcdserver/version) or by the storage version (`schemaChangesForVersion` in server/storage/schema).
+pub fn says_data_too_new(log: &Path, since: Option<Place>) -> bool {
+    text(log, since).is_some_and(|text| text.lines().any(is_data_too_new))
+}
+
+/// The same for one line of the log.
+pub fn is_data_too_new(line: &str) -> bool {
+    line.contains("invalid downgrade; server version is lower")
+        || line.contains("version \\\"3.") && line.contains("\\\" is not supported")
+        || line.contains("version \"3.") && line.contains("\" is not supported")
+}
+
 /// What was written behind `since`, or the end of it.
 fn text(log: &Path, since: Option<Place>) -> Option<String> {
     let mut file = File::open(log).ok()?;

@@ -7,12 +7,15 @@ use zeroize::Zeroizing;
 
 use crate::acquire::Store;
 use crate::argument::Arguments;
+use crate::server_settings::ServerSettings;
 
 /// What is supervised, and how.
 #[derive(Debug)]
 pub struct Settings {
     /// What the config file is made from; `founded` is found out here.
     pub arguments: Arguments,
+    /// The previous server settings, which replace those in `arguments` until all masters have the new ones; found out here too.
+    pub held: Option<ServerSettings>,
     /// The tokens.
     pub secret: Secret,
     /// The node's own folder, `<storage>/<node>`.

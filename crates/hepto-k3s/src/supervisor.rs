@@ -1,5 +1,6 @@
 //! What does in a node's sandbox as its [`Lifecycle`] decides: starts k3s, hears of it, asks how it is, ends it.
 
+mod maintenance;
 mod once_ready;
 mod others;
 mod problem;
@@ -12,6 +13,7 @@ use hepto_sandbox::{self as sandbox, Sandbox};
 use nix::sys::signal::Signal;
 use tokio::sync::oneshot;
 
+use self::maintenance::Monitor;
 use self::others::Others;
 use self::problem::{after_end, recent_fall};
 pub use self::problem::{clusterless, growing, masterless, quorumless};
@@ -87,6 +89,7 @@ pub struct Supervisor {
     /// Who writes the first heartbeats of the k3s that runs.
     heartbeat: Option<Worker<()>>,
     homes: Arc<Mutex<Homes>>,
+    monitor: Monitor,
 }
 
 impl Supervisor {
@@ -107,7 +110,10 @@ impl Supervisor {
         let changed = match leaves {
             // It goes on as it was started, with the settings of a master.
             true => Ok(false),
-            false => config_files::prepare(&mut settings),
+            false => {
+                let has_etcd = several_masters::has_etcd(&settings.directory);
+                config_files::prepare(&mut settings, has_etcd)
+            }
         };
         let changed = match changed {
             Ok(changed) => changed,
@@ -132,6 +138,7 @@ impl Supervisor {
             dns: None,
             heartbeat: None,
             homes: Arc::default(),
+            monitor: Monitor::default(),
         };
         if supervisor.sandbox.adopted()
             && let Ok(event) = tokio::time::timeout(REPLAY, supervisor.sandbox.event()).await
@@ -321,10 +328,17 @@ impl Supervisor {
             Heard::Exited { id, status, .. } if id == ID => {
                 self.heartbeat = None;
                 self.tell_joined(lifecycle);
-                match self.refounded() {
-                    Some(moment) => Event::Refounded { moment },
-                    None => Event::Exited(exit_reason::words(status, self.last_error())),
+                if let Some(moment) = self.refounded() {
+                    return lifecycle.handle(Instant::now(), Event::Refounded { moment });
                 }
+                let how = exit_reason::words(status, self.last_error());
+                lifecycle.handle(Instant::now(), Event::Exited(how));
+                let log = outside(&self.settings.directory, LOG);
+                // Without `log_begin` the line may be from an earlier k3s.
+                if self.log_begin.is_none() || !log_error::says_data_too_new(&log, self.log_begin) {
+                    return;
+                }
+                Event::DataTooNew
             }
             // One that founds the cluster anew says so too, and serves nobody.
             Heard::Notify { id, text }
@@ -344,7 +358,7 @@ impl Supervisor {
     async fn act(&mut self, lifecycle: &mut Lifecycle) {
         loop {
             // Before anything is done about it: who comes after us has to know what it finds.
-            self.save(lifecycle.trial());
+            self.save(lifecycle);
             self.follow_others(lifecycle);
             if self.action.is_none() {
                 self.action = lifecycle.poll_action();
@@ -355,7 +369,10 @@ impl Supervisor {
                 Some(Action::Unpack(_) | Action::Prepare) => {}
                 Some(Action::Disk(plan)) => {
                     let plan = plan.clone();
-                    self.begin_disk_work(plan).await;
+                    match self.rollback_obstacle(&plan) {
+                        Some(why) => lifecycle.handle(Instant::now(), Event::RollbackRefused(why)),
+                        None => self.begin_disk_work(plan).await,
+                    }
                 }
                 Some(Action::Spawn(known)) => {
                     let (known, join) = (known.clone(), lifecycle.join().clone());

@@ -8,6 +8,8 @@
 //!
 //! The stage is on the disk before anything is started, so that a supervisor that dies in between goes on from there, and
 //! a k3s that failed is not tried again and again.
+//!
+//! If the earlier k3s cannot open the datastore any more, the rollback is cancelled: FAILED without `from`, and the new k3s stays.
 
 pub mod progress_file;
 
@@ -47,7 +49,7 @@ pub enum Stage {
     Settling,
     /// It was not ready in time; the earlier one is about to be started.
     Returning(String),
-    /// The earlier one runs again.
+    /// The earlier one runs again; without `from`, the rollback was cancelled and the new one stays.
     Failed(String),
 }
 
@@ -300,11 +302,64 @@ impl Upgrade {
         self.trial = Some(Trial { stage, ..trial });
     }
 
+    /// The previous k3s cannot open the datastore, so the new one stays and is what later upgrades roll back to. Returns whether
+    /// there was a rollback to cancel.
+    pub fn cancel_rollback(&mut self, obstacle: &str) -> bool {
+        let Some(Trial {
+            from: Some(from),
+            to,
+            stage,
+            ..
+        }) = self.trial.clone()
+        else {
+            return false;
+        };
+        let is_reverted = self.wanted().is_some_and(|it| it.sha256 == from.sha256);
+        let (previous, tried, why) = match stage {
+            // The config names the previous one again: that is a downgrade, and it is refused.
+            _ if is_reverted => (Some(to.clone()), from, obstacle.to_owned()),
+            Stage::Returning(why) | Stage::Failed(why) => (
+                None,
+                to.clone(),
+                format!("{obstacle}; the upgrade failed because {why}"),
+            ),
+            Stage::Trying | Stage::Settling => (None, to.clone(), obstacle.to_owned()),
+        };
+        // With a third version in the config nothing has failed: that one is tried next.
+        let is_wanted = is_reverted || self.is_wanted();
+        self.trial = is_wanted.then(|| Trial {
+            from: previous,
+            to: tried,
+            settings: self.settings.clone().unwrap_or_default(),
+            stage: Stage::Failed(why),
+        });
+        (self.ran, self.good, self.due) = (Some(to.clone()), Some(to), None);
+        true
+    }
+
+    /// The k3s that ran last has exited because its etcd is older than the data. Returns why another one is started, if one is.
+    pub fn data_too_new(&mut self) -> Option<String> {
+        const WHY: &str = "its etcd is older than the cluster's data";
+        const OBSTACLE: &str = "the etcd of the previous k3s is older than the cluster's data";
+        let trial = self.trial.as_ref()?;
+        match trial.stage {
+            Stage::Trying => self.fail(WHY.into()),
+            // The new cluster version was still in etcd's log, or on another master, when the rollback was checked.
+            Stage::Failed(_) => self.cancel_rollback(OBSTACLE).then(|| OBSTACLE.into()),
+            Stage::Settling | Stage::Returning(_) => None,
+        }
+    }
+
+    /// The k3s that the next upgrade rolls back to.
+    pub fn good(&self) -> Option<&Known> {
+        self.good.as_ref()
+    }
+
     /// The node is ready.
     pub fn ready(&mut self, now: Instant) {
         self.good.clone_from(&self.ran);
         if let Some(trial) = &mut self.trial
-            && matches!(trial.stage, Stage::Trying | Stage::Settling)
+            && (matches!(trial.stage, Stage::Trying | Stage::Settling) || trial.from.is_none())
         {
             trial.stage = Stage::Settling;
             self.due = Some(now + SETTLED);

@@ -23,6 +23,7 @@ mod reload;
 pub mod reload_guard;
 pub mod resolvers;
 mod roll_call;
+mod server_settings;
 mod service;
 pub mod settings;
 mod watchdog;

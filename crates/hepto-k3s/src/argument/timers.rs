@@ -35,6 +35,11 @@ pub(super) const TOLERATION: &str = "default-unreachable-toleration-seconds=60";
 /// Kubernetes' own lease of a node, and the least grace that fits ours.
 const SHORT_GRACE: Duration = Duration::from_secs(40);
 
+/// kubelet deletes an image that no container has used for this long; by default only once the disk is 85 % full. The age counts from
+/// the last start of k3s at the earliest, so it must be shorter than the time between two certificate renewals. Images from
+/// `agent/images` are pinned, and stay.
+const IMAGE_MAX_AGE_HOURS: u32 = 90 * 24;
+
 /// What kubelet takes from a file alone. `extra` is `k3s.args`: who sets kubelet's pace there may count on the usual lease.
 pub(crate) fn kubelet_file(extra: &[String]) -> String {
     let lease = if sets_pace(extra) {
@@ -43,7 +48,7 @@ pub(crate) fn kubelet_file(extra: &[String]) -> String {
         NODE_GRACE
     };
     format!(
-        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nnodeLeaseDurationSeconds: {}\n",
+        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nimageMaximumGCAge: {IMAGE_MAX_AGE_HOURS}h\nnodeLeaseDurationSeconds: {}\n",
         lease.as_secs()
     )
 }
@@ -78,7 +83,7 @@ fn sets_pace(extra: &[String]) -> bool {
 }
 
 /// The last value that a component's setting is given by k3s's `flag`.
-fn given(extra: &[String], flag: &str, setting: &str) -> Option<String> {
+pub(crate) fn given(extra: &[String], flag: &str, setting: &str) -> Option<String> {
     let arguments = parse(extra).unwrap_or_default();
     arguments.iter().rev().find_map(|argument| {
         let (name, value) = argument.value.as_deref()?.split_once('=')?;

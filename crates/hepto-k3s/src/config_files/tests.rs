@@ -86,6 +86,7 @@ fn settings(role: Role, directory: &Path) -> Settings {
             kubelet: Vec::new(),
             extra: vec![],
         },
+        held: None,
         secret: match role {
             Role::Server => Secret::Server {
                 token: token.clone(),
@@ -107,9 +108,9 @@ fn every_file_of_k3s_is_written_for_root_alone_and_no_secret_is_in_the_config() 
     for role in [Role::Server, Role::Agent] {
         let home = tempfile::tempdir().unwrap();
         let mut settings = settings(role, home.path());
-        prepare(&mut settings).unwrap();
+        prepare(&mut settings, false).unwrap();
         write_secrets(&settings).unwrap();
-        write_config(home.path(), &settings.arguments).unwrap();
+        write_config(home.path(), &settings.arguments, None).unwrap();
         let etc = outside(home.path(), ETC);
         let mut names: Vec<String> = Vec::new();
         for entry in std::fs::read_dir(&etc).unwrap() {
@@ -152,14 +153,17 @@ fn every_file_of_k3s_is_written_for_root_alone_and_no_secret_is_in_the_config() 
 fn a_change_of_the_config_is_noticed() {
     let home = tempfile::tempdir().unwrap();
     let agent = || settings(Role::Agent, home.path());
-    assert!(prepare(&mut agent()).unwrap(), "none was started yet");
+    assert!(
+        prepare(&mut agent(), false).unwrap(),
+        "none was started yet"
+    );
     record_start(&agent()).unwrap();
-    assert!(!prepare(&mut agent()).unwrap());
+    assert!(!prepare(&mut agent(), false).unwrap());
     let mut other = agent();
     other.arguments.extra = vec!["--node-label=home=a".into()];
-    assert!(prepare(&mut other).unwrap());
+    assert!(prepare(&mut other, false).unwrap());
     assert!(
-        prepare(&mut other).unwrap(),
+        prepare(&mut other, false).unwrap(),
         "until it was started with that"
     );
     let mut other = agent();
@@ -167,7 +171,7 @@ fn a_change_of_the_config_is_noticed() {
         token: Zeroizing::new("another-token".to_owned()),
     };
     assert!(
-        prepare(&mut other).unwrap(),
+        prepare(&mut other, false).unwrap(),
         "a token is no line of the config"
     );
     let text = outside(home.path(), ETC).join(STARTED);
@@ -180,7 +184,7 @@ fn a_node_keeps_its_password_and_gets_one_where_a_power_cut_left_none() {
     let home = tempfile::tempdir().unwrap();
     let path = outside(home.path(), "/etc/rancher/node/password");
     let text = || {
-        prepare(&mut settings(Role::Agent, home.path())).unwrap();
+        prepare(&mut settings(Role::Agent, home.path()), false).unwrap();
         fs::read_to_string(&path).unwrap()
     };
     let first = text();
@@ -199,4 +203,25 @@ fn a_node_keeps_its_password_and_gets_one_where_a_power_cut_left_none() {
     // Of another k3s, which its master knows.
     fs::write(&path, "abc").unwrap();
     assert_eq!(text(), "abc");
+}
+
+#[test]
+fn only_a_member_of_several_masters_holds_its_previous_server_settings() {
+    for (masters, has_etcd, is_held) in [(3, true, true), (3, false, false), (1, true, false)] {
+        let home = tempfile::tempdir().unwrap();
+        let mut settings = settings(Role::Server, home.path());
+        let names = ["grumpy", "sleepy", "happy"].map(str::to_owned);
+        settings.arguments.masters = names[..masters].to_vec();
+        let start = |settings: &mut Settings| {
+            let changed = prepare(settings, has_etcd).unwrap();
+            record_start(settings).unwrap();
+            write_config(home.path(), &settings.arguments, settings.held.as_ref()).unwrap();
+            let config = fs::read_to_string(outside(home.path(), ETC).join(CONFIG)).unwrap();
+            (changed, config.contains("traefik"))
+        };
+        assert_eq!(start(&mut settings), (true, true));
+        settings.arguments.extra = vec!["--disable=".into()];
+        assert_eq!(start(&mut settings), (!is_held, is_held));
+        assert_eq!(start(&mut settings), (false, is_held), "after a reboot");
+    }
 }

@@ -35,6 +35,8 @@ pub enum Event {
     },
     /// k3s has on its disk by now what makes it a member of such a cluster.
     Joined,
+    /// k3s has to be restarted, for this reason.
+    Restart(String),
     /// It is this master's turn to end its k3s.
     Turn,
     /// This master is one no longer: its k3s is started anew as an agent.
@@ -60,6 +62,10 @@ pub enum Event {
         /// In words.
         result: Result<(), String>,
     },
+    /// The rollback of [`Action::Disk`] is impossible, for this reason: the previous k3s cannot open the datastore.
+    RollbackRefused(String),
+    /// k3s has exited because its etcd is older than the data. It follows [`Event::Exited`].
+    DataTooNew,
     /// What a start needs could not be written, which is no fault of this k3s.
     Unprepared(String),
     /// k3s runs: we started it, or an earlier supervisor did and it is adopted. One path for both: a sandbox tells

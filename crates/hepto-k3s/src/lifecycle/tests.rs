@@ -705,8 +705,10 @@ proptest! {
             if let Some(Event::Mesh { master_live, .. }) = event {
                 live = master_live;
             }
-            // Another k3s does not wait.
-            let wanted = matches!(event, Some(Event::Acquired(_) | Event::TrialOver { .. }));
+            // Another k3s does not wait. One that was acquired before the sandbox was there is noticed with the sandbox.
+            let is_replaced = machine.target() != machine.running();
+            let wanted = matches!(event, Some(Event::Acquired(_) | Event::TrialOver { .. }))
+                || is_replaced && matches!(event, Some(Event::Prepared { .. }));
             let before = machine.state();
             let retry = machine.retry_at().filter(|_| !wanted);
             match event {

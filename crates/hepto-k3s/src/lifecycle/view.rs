@@ -83,6 +83,12 @@ impl Lifecycle {
             || joins && (self.pid().is_some() || self.state() == State::Spawn)
     }
 
+    /// Whether this node has joined a cluster of several masters, or has begun to create one.
+    pub fn is_member(&self) -> bool {
+        let several = self.mesh.several.as_ref();
+        several.is_some_and(|it| matches!(it.membership, Membership::Founds | Membership::Joined))
+    }
+
     /// What the only master still waits for, to become the first of several; it works meanwhile.
     pub fn grows_with(&self) -> Option<&str> {
         let several = self.mesh.several.as_ref()?;
@@ -188,9 +194,23 @@ impl Lifecycle {
         Some(&trial.to.name)
     }
 
+    /// The k3s that the next upgrade rolls back to.
+    pub fn good(&self) -> Option<&Known> {
+        self.upgrade.good()
+    }
+
+    /// The name of a k3s that is not ready and cannot be rolled back, and why.
+    pub fn rollback_refused(&self) -> Option<(&str, &str)> {
+        let trial = self.trial().filter(|trial| trial.from.is_none())?;
+        match &trial.stage {
+            TrialStage::Failed(why) => Some((&trial.to.name, why)),
+            _ => None,
+        }
+    }
+
     /// The name of a k3s that could not take another's place, and why.
     pub fn failed(&self) -> Option<(&str, &str)> {
-        let trial = self.trial()?;
+        let trial = self.trial().filter(|trial| trial.from.is_some())?;
         match &trial.stage {
             TrialStage::Returning(why) | TrialStage::Failed(why) => Some((&trial.to.name, why)),
             TrialStage::Trying | TrialStage::Settling => None,

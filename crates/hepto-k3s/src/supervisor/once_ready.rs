@@ -46,7 +46,7 @@ impl Supervisor {
 
     /// Sets free what k3s's load balancer holds, where it is off. Its failure is tried again when the node is next ready.
     fn release_services(&self) {
-        if !service_lb::is_off(&self.settings.arguments) {
+        if self.holds_server_settings() || !service_lb::is_off(&self.settings.arguments) {
             return;
         }
         let (target, enter) = (self.target(), self.enter.clone());

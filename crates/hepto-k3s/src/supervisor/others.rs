@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use super::Supervisor;
-use crate::Role;
 use crate::acquire::PROGRAM;
 use crate::finding::Finding;
 use crate::lifecycle::{Event, Lifecycle, State};
@@ -14,6 +13,7 @@ use crate::several_masters::leaving::{self, Progress};
 use crate::several_masters::turn::{self, Standing};
 use crate::several_masters::version_skew;
 use crate::worker::Worker;
+use crate::{Role, config_files};
 
 /// A master that leaves the others is through by then, if nothing is in the way.
 const LONG: Duration = Duration::from_secs(30);
@@ -85,6 +85,20 @@ impl Supervisor {
         if before != Some(&joining) {
             let worker = learner::promote(joining.clone(), self.target(), self.enter.clone());
             self.others.joining = Some((joining, worker));
+        }
+    }
+
+    /// Whether k3s keeps its previous server settings, because not all masters are known to have the new ones.
+    pub fn holds_server_settings(&self) -> bool {
+        self.settings.held.is_some()
+    }
+
+    /// All masters have this one's server settings: restarts k3s with them if it was keeping the previous ones.
+    pub fn release_server_settings(&mut self, lifecycle: &mut Lifecycle) {
+        if self.settings.held.take().is_some() {
+            let settings = config_files::started_with(&self.settings);
+            let changed = true;
+            lifecycle.handle(Instant::now(), Event::Prepared { settings, changed });
         }
     }
 

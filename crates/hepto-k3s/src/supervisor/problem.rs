@@ -67,7 +67,7 @@ pub fn clusterless(awaited: &str, since: Duration) -> Option<Finding> {
 
 impl Supervisor {
     /// What is wrong with k3s now.
-    pub fn problem(&self, lifecycle: &Lifecycle) -> Option<Finding> {
+    pub(super) fn problem(&self, lifecycle: &Lifecycle) -> Option<Finding> {
         let state = lifecycle.state();
         let since = Instant::now().saturating_duration_since(lifecycle.since());
         if !lifecycle.mesh_allows_k3s()
@@ -167,6 +167,9 @@ pub(super) fn after_end(why: &str) -> &'static str {
     if why.contains("duplicate node name found") {
         return "the other masters still count on the datastore that this node had: if that is lost, take the node out on one of them, \
                 by its name, and it joins again: hepto-node kubectl delete node NAME";
+    }
+    if log_error::is_data_too_new(why) {
+        return "this k3s is older than the cluster's data: configure the version that the other masters run, then hepto-node reload";
     }
     // `ErrDifferentToken`'s text in k3s's pkg/cluster: its data is encrypted with the token, which is the cluster key.
     match why.contains("encrypted with different token") {

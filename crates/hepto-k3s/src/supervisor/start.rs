@@ -31,6 +31,12 @@ pub(super) async fn disk_done(work: Option<&mut DiskWork>) -> Result<Kubernetes,
 }
 
 impl Supervisor {
+    /// Why `plan` must not be carried out, if it is a rollback.
+    pub(super) fn rollback_obstacle(&self, plan: &Plan) -> Option<String> {
+        let is_rollback = matches!(plan, Plan::Return(_)) && self.role == Role::Server;
+        is_rollback.then(|| progress_file::rollback_obstacle(&self.settings.directory))?
+    }
+
     /// Has the disk do its part before a start, beside all else.
     pub(super) async fn begin_disk_work(&mut self, plan: Plan) {
         // One that was overtaken still writes.
@@ -79,6 +85,7 @@ impl Supervisor {
             false => several_masters::refuse_removed(&self.settings.directory),
         };
         fitted.map_err(|error| error.to_string())?;
+        self.record_maintenance();
         let program = self.program(known);
         self.log_begin = log_error::Place::end(&outside(&self.settings.directory, LOG));
         let spawned = self.sandbox.spawn(&program).await;
@@ -88,7 +95,7 @@ impl Supervisor {
     /// Writes what this machine and the k3s that is about to start need of each other.
     fn fit(&mut self, kubernetes: Kubernetes, join: &Join) -> Result<(), Error> {
         if self.role == Role::Agent && several_masters::has_etcd(&self.settings.directory) {
-            config_files::prepare(&mut self.settings)?;
+            config_files::prepare(&mut self.settings, false)?;
             let aside = several_masters::set_aside(&self.settings.directory)?;
             tracing::info!(
                 aside = %aside.unwrap_or_default().display(),
@@ -125,7 +132,7 @@ impl Supervisor {
             let from = refounding::begin(directory)?;
             arguments.join = Join::Anew { from };
         }
-        config_files::write_config(directory, &arguments)
+        config_files::write_config(directory, &arguments, self.settings.held.as_ref())
     }
 
     /// Has the pods go elsewhere, in half of the time that a stop may take: the other half is for those that stay.
@@ -179,10 +186,13 @@ impl Supervisor {
     }
 
     /// Has the disk know how far an upgrade is, and the log what became of it.
-    pub(super) fn save(&mut self, trial: Option<&Trial>) {
+    pub(super) fn save(&mut self, lifecycle: &Lifecycle) {
+        let trial = lifecycle.trial();
         if self.saved.as_ref() == trial {
             return;
         }
+        // A cancelled rollback changes it without the node becoming ready.
+        self.record_good(lifecycle.good());
         if let Some(trial) = trial {
             tell(self.saved.as_ref(), trial);
         }
@@ -239,6 +249,11 @@ fn tell(before: Option<&Trial>, trial: &Trial) {
         (Some(Stage::Trying), Stage::Settling) => {
             tracing::info!(k3s = name, "k3s was replaced, and is ready");
         }
+        (_, Stage::Failed(why)) if trial.from.is_none() => tracing::error!(
+            code = "E-K3S-ROLLBACK",
+            fix = "fix what k3s's log reports, or configure a later k3s; then hepto-node reload",
+            "{name} is not ready and is not rolled back: {why}"
+        ),
         (_, Stage::Returning(why)) => tracing::error!(
             code = "E-K3S-UPGRADE",
             fix = "its log has why; name another one in the config, or the same again, then hepto-node reload",

@@ -10,11 +10,14 @@ use hepto_base::atomic_file;
 use super::{Plan, Trial};
 use crate::acquire::{Known, PROGRAM, Store};
 use crate::datastore;
+use crate::etcd_version::EtcdVersion;
 
 const FOLDER: &str = "upgrade";
 const STATE: &str = "state.json";
 /// The datastore as it was when the earlier k3s had ended.
 const DATASTORE: &str = "state.db";
+/// etcd's cluster version at that time; missing if there was no etcd.
+const ETCD_VERSION: &str = "etcd-version";
 
 /// The trial that is under way, or failed; none where nothing can be read.
 pub fn read(directory: &Path) -> Option<Trial> {
@@ -65,7 +68,8 @@ pub fn prepare(directory: &Path, store: &Store, plan: &Plan) -> Result<(), Strin
             from: Some(from), ..
         }) => {
             whole(store, from)?;
-            keep(&datastore, &copy)
+            keep(&datastore, &copy)?;
+            record_etcd_version(directory)
         }
         Plan::Return(from) => {
             whole(store, from)?;
@@ -76,6 +80,31 @@ pub fn prepare(directory: &Path, store: &Store, plan: &Plan) -> Result<(), Strin
         }
         Plan::Try(_) | Plan::Start(_) => Ok(()),
     }
+}
+
+/// Why the previous k3s may be unable to open the datastore, if so. etcd's data is never restored, because the other masters keep
+/// writing: the previous k3s is only known to open the cluster version that it left.
+pub fn rollback_obstacle(directory: &Path) -> Option<String> {
+    let current = EtcdVersion::of_data(directory)?;
+    let recorded = fs::read_to_string(directory.join(FOLDER).join(ETCD_VERSION)).ok();
+    match recorded.as_deref().and_then(EtcdVersion::parse) {
+        Some(previous) if previous >= current => None,
+        Some(previous) => Some(format!(
+            "etcd has upgraded its data from version {previous} to {current}"
+        )),
+        None => Some(format!(
+            "the data is now in etcd {current}, which the previous k3s is not known to open"
+        )),
+    }
+}
+
+fn record_etcd_version(directory: &Path) -> Result<(), String> {
+    let path = directory.join(FOLDER).join(ETCD_VERSION);
+    let written = match EtcdVersion::of_data(directory) {
+        Some(version) => atomic_file::write(&path, 0o600, format!("{version}\n").as_bytes()),
+        None => atomic_file::remove(&path),
+    };
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 /// Copies the datastore, where there is one: agents have none, nor has a server before its first start.
@@ -109,5 +138,37 @@ fn whole(store: &Store, known: &Known) -> Result<(), String> {
             Err(format!("the k3s from before, {path}, is gone or damaged"))
         }
         Err(error) => Err(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hepto_tests::write_etcd_database;
+
+    use super::*;
+    use crate::etcd_version;
+
+    /// The obstacle after an upgrade that found and left these cluster versions.
+    fn obstacle(before: Option<&str>, after: Option<&str>) -> Option<String> {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let write = |version| write_etcd_database(&etcd_version::database(directory), version);
+        make(&directory.join(FOLDER)).unwrap();
+        before.into_iter().for_each(write);
+        record_etcd_version(directory).unwrap();
+        after.into_iter().for_each(write);
+        rollback_obstacle(directory)
+    }
+
+    #[test]
+    fn rollback_needs_the_cluster_version_from_before() {
+        assert_eq!(obstacle(None, None), None, "SQLite, or an agent");
+        assert_eq!(obstacle(Some("3.6.0"), Some("3.6.0")), None);
+        let upgraded = obstacle(Some("3.6.0"), Some("3.7.0")).unwrap();
+        assert!(upgraded.contains("from version 3.6 to 3.7"), "{upgraded}");
+        assert!(
+            obstacle(None, Some("3.6.0")).is_some(),
+            "migrated meanwhile"
+        );
     }
 }

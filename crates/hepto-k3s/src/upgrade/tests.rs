@@ -253,3 +253,77 @@ fn what_cannot_be_undone_is_not_tried() {
     assert_eq!(starts(&mut upgrade, now), (1, vec![]));
     assert_eq!(upgrade.want(version(2)), None);
 }
+
+/// Version 2 has replaced version 1 and has timed out.
+fn timed_out(now: Instant) -> Upgrade {
+    let mut upgrade = node();
+    upgrade.want(version(2));
+    starts(&mut upgrade, now);
+    assert!(
+        upgrade
+            .handle_timeout(now + 10 * MINUTE, true, None)
+            .is_some()
+    );
+    upgrade
+}
+
+#[test]
+fn cancelled_rollback_keeps_the_new_version_for_good() {
+    let now = Instant::now();
+    let mut upgrade = timed_out(now);
+    assert!(upgrade.cancel_rollback("etcd is at 3.7"));
+    assert_eq!(starts(&mut upgrade, now), (2, vec![]));
+    assert!((0..20).all(|_| upgrade.ended("exit code 1").is_none()));
+    assert_eq!(upgrade.poll_timeout(), None);
+    assert_eq!(starts(&mut upgrade, now), (2, vec![]));
+    // A later upgrade that fails must not go back to version 1 either.
+    assert_eq!(upgrade.want(version(3)), to_run(3));
+    starts(&mut upgrade, now);
+    upgrade.handle_timeout(now + 10 * MINUTE, true, None);
+    assert_eq!(starts(&mut upgrade, now), (2, vec!["return"]));
+}
+
+#[test]
+fn cancelled_rollback_is_forgotten_once_the_new_version_is_ready() {
+    let now = Instant::now();
+    let mut upgrade = timed_out(now);
+    upgrade.cancel_rollback("etcd is at 3.7");
+    starts(&mut upgrade, now);
+    upgrade.ready(now);
+    upgrade.handle_timeout(now + SETTLED, true, None);
+    assert_eq!(upgrade.trial(), None);
+}
+
+#[test]
+fn reverting_the_config_does_not_start_a_k3s_that_cannot_open_the_data() {
+    let now = Instant::now();
+    for (configured, started) in [(1, (2, vec![])), (3, (3, vec!["copy"]))] {
+        let mut upgrade = node();
+        upgrade.want(version(2));
+        starts(&mut upgrade, now);
+        upgrade.want(version(configured));
+        assert_eq!(upgrade.next(), Some(Plan::Return(version(1))));
+        assert!(upgrade.cancel_rollback("etcd is at 3.7"));
+        assert_eq!(starts(&mut upgrade, now), started);
+        assert_eq!(upgrade.trial().unwrap().from, Some(version(2)));
+    }
+}
+
+#[test]
+fn rollback_that_etcd_rejects_is_undone() {
+    let now = Instant::now();
+    let mut upgrade = timed_out(now);
+    assert_eq!(starts(&mut upgrade, now), (1, vec!["return"]));
+    assert!(upgrade.data_too_new().is_some());
+    assert_eq!(starts(&mut upgrade, now), (2, vec![]));
+    assert_eq!(upgrade.data_too_new(), None, "no other version is left");
+}
+
+#[test]
+fn downgrade_that_etcd_rejects_is_rolled_back_at_the_first_exit() {
+    let (mut upgrade, now) = (node(), Instant::now());
+    upgrade.want(version(0));
+    starts(&mut upgrade, now);
+    assert!(upgrade.data_too_new().is_some());
+    assert_eq!(starts(&mut upgrade, now), (1, vec!["return"]));
+}

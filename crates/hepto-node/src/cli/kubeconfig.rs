@@ -6,12 +6,14 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
 use std::str::FromStr;
+use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use hepto_k3s::administrator;
 use hepto_k3s::argument::API_PORT;
+use hepto_k3s::certificates::{DAY, Expiry};
 
 use super::{Target, expect_root, kubectl, print};
 use crate::fault::Fault;
@@ -97,7 +99,9 @@ pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
     // An agent has none, and says where there is one.
     kubectl::server(&node)?;
     let keys = Keys::read(&node)?;
+    let validity = keys.validity(SystemTime::now())?;
     print(keys.kubeconfig(&node.cluster, &args.servers).as_bytes())?;
+    eprintln!("{validity}");
     Ok(ExitCode::SUCCESS)
 }
 
@@ -106,6 +110,8 @@ struct Keys {
     authority: String,
     certificate: String,
     key: String,
+    /// The earlier expiry of the two certificates.
+    expiry: Expiry,
 }
 
 impl Keys {
@@ -122,11 +128,36 @@ impl Keys {
             let text = text.map_err(|error| refuse(format!("{}: {error}", path.display())))?;
             Ok(STANDARD.encode(text))
         };
+        let expiry = |path: &Path| {
+            Expiry::read(path).ok_or_else(|| refuse(format!("a certificate in {}", path.display())))
+        };
         Ok(Keys {
             authority: read(&files.authority)?,
             certificate: read(&files.certificate)?,
             key: read(&files.key)?,
+            expiry: std::cmp::min_by_key(
+                expiry(&files.certificate)?,
+                expiry(&files.authority)?,
+                |expiry| expiry.not_after,
+            ),
         })
+    }
+
+    /// How long the kubeconfig works, as a sentence; an error if it would not work at all.
+    fn validity(&self, now: SystemTime) -> Result<String, Fault> {
+        let (remaining, date) = (self.expiry.remaining(now), self.expiry.date());
+        if remaining.is_zero() {
+            let what = format!(
+                "the certificate {} expired on {date}",
+                self.expiry.file.display()
+            );
+            return Err(Fault::new("E-KUBECONFIG-EXPIRED", what)
+                .fix("try again when hepto-node status no longer reports an expired certificate"));
+        }
+        let days = remaining.as_secs() / DAY.as_secs();
+        Ok(format!(
+            "this kubeconfig expires on {date}, in {days} days: write a new one before then"
+        ))
     }
 
     /// A context for each server. All masters' certificate names `kubernetes`, whatever they are reached by.
@@ -135,7 +166,9 @@ impl Keys {
             authority,
             certificate,
             key,
+            expiry,
         } = self;
+        let date = expiry.date();
         let (mut clusters, mut contexts) = (String::new(), String::new());
         for server in servers {
             clusters += &format!(
@@ -148,7 +181,7 @@ impl Keys {
         }
         let first = servers.first().map(ToString::to_string).unwrap_or_default();
         format!(
-            "apiVersion: v1\nkind: Config\ncurrent-context: \"{first}\"\nclusters:\n{clusters}contexts:\n{contexts}users:\n\
+            "# Expires on {date}.\napiVersion: v1\nkind: Config\ncurrent-context: \"{first}\"\nclusters:\n{clusters}contexts:\n{contexts}users:\n\
              - name: \"{cluster}\"\n  user:\n    client-certificate-data: {certificate}\n    client-key-data: {key}\n"
         )
     }
@@ -185,14 +218,34 @@ mod tests {
         }
     }
 
-    #[test]
-    fn it_has_a_context_for_each_server_and_the_keys_once() {
+    fn keys() -> Keys {
         let [authority, certificate, key] = ["QUJD", "REVG", "R0hJ"].map(str::to_owned);
-        let keys = Keys {
+        Keys {
             authority,
             certificate,
             key,
-        };
+            expiry: Expiry {
+                file: "client-admin.crt".into(),
+                not_after: SystemTime::UNIX_EPOCH + 21_000 * DAY,
+            },
+        }
+    }
+
+    #[test]
+    fn reports_the_remaining_days_and_refuses_an_expired_certificate() {
+        let keys = keys();
+        let validity = |days: u32| keys.validity(keys.expiry.not_after - days * DAY);
+        let text = validity(83).expect("still valid");
+        assert!(text.contains("on 2027-07-01, in 83 days"), "{text}");
+        assert_eq!(
+            validity(0).expect_err("expired").code,
+            "E-KUBECONFIG-EXPIRED"
+        );
+    }
+
+    #[test]
+    fn it_has_a_context_for_each_server_and_the_keys_once() {
+        let keys = keys();
         let servers = ["grumpy", "sleepy"].map(|name| name.parse().expect("a server"));
         insta::assert_snapshot!(keys.kubeconfig("dwarfs", &servers));
     }

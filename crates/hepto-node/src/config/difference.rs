@@ -1,11 +1,13 @@
 //! Where two nodes differ in what their cluster shares.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use hepto_k3s::server_settings::SettingsDigest;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::shared_settings::{MTU, SETTINGS, Shared};
+use super::shared_settings::{MTU, SERVER_ARGS, SETTINGS, Shared};
 use super::{TUNNEL_OVERHEAD, tunnel_mtu};
 
 /// What `config diff --json` prints.
@@ -72,7 +74,11 @@ impl Comparison {
             node: shared.node.escape_debug().to_string(),
         };
         let mut comparison = Comparison::new(side(one_file, one), Some(side(other_file, other)));
-        for (setting, why) in SETTINGS {
+        let are_masters = one.is_one_of_several_masters() && other.is_one_of_several_masters();
+        for (setting, why) in SETTINGS
+            .into_iter()
+            .chain(are_masters.then_some(SERVER_ARGS))
+        {
             match (one.settings.get(setting), other.settings.get(setting)) {
                 (Some(here), Some(there)) => {
                     comparison.compare(setting, here, (&other.node, there), why);
@@ -139,6 +145,30 @@ impl Comparison {
                 let there = format!("{} (a tunnel of {mtu} bytes)", mtu + TUNNEL_OVERHEAD);
                 self.compare(setting, here, (node, &there), why);
             }
+        }
+    }
+
+    /// Compares the server settings of `mine` with the digests that the running masters publish, by name.
+    pub fn compare_server_settings(&mut self, mine: &Shared, digests: &BTreeMap<String, String>) {
+        let (setting, why) = SERVER_ARGS;
+        let (Some(own), Some(here)) = (&mine.server_settings, mine.settings.get(setting)) else {
+            return;
+        };
+        for master in mine.masters().into_iter().filter(|name| *name != mine.node) {
+            let Some(digest) = digests
+                .get(master)
+                .and_then(|hex| SettingsDigest::from_hex(hex))
+            else {
+                self.unknown.push(Unknown {
+                    setting: setting.to_owned(),
+                    why: format!("{master} is not a master yet, or runs an older hepto-node"),
+                });
+                continue;
+            };
+            let there = own
+                .difference(&digest)
+                .map(|flags| format!("another value of {flags}"));
+            self.compare(setting, here, (master, there.as_ref().unwrap_or(here)), why);
         }
     }
 

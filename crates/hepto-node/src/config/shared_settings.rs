@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use hepto_k3s::server_settings::SettingsDigest;
 use serde::{Deserialize, Serialize};
 
 use super::text;
@@ -64,6 +65,12 @@ pub const MTU: (&str, &str) = (
     "large packets are lost on the way, and small ones arrive: connections that open and then hang",
 );
 
+/// The one that only the masters of a cluster with several share: the server settings among their k3s flags.
+pub const SERVER_ARGS: (&str, &str) = (
+    "k3s.args",
+    "all masters need the same server settings: one that disables an add-on deletes it from the whole cluster",
+);
+
 /// The form of the text that [`Shared::fingerprint`] writes.
 const FORM: u32 = 1;
 
@@ -76,6 +83,8 @@ pub struct Shared {
     pub settings: BTreeMap<String, String>,
     /// Why a setting is not known, where there is something to say.
     pub missing: BTreeMap<String, String>,
+    /// Of a config of one of several masters: its server settings, as a running master publishes them.
+    pub server_settings: Option<SettingsDigest>,
 }
 
 /// The text.
@@ -87,6 +96,18 @@ struct Text {
 }
 
 impl Shared {
+    /// The masters that it names.
+    pub fn masters(&self) -> Vec<&str> {
+        let masters = self.settings.get("cluster.master");
+        masters.map_or_else(Vec::new, |names| names.split(", ").collect())
+    }
+
+    /// Whether the node is one of several masters.
+    pub fn is_one_of_several_masters(&self) -> bool {
+        let masters = self.masters();
+        masters.len() > 1 && masters.contains(&self.node.as_str())
+    }
+
     /// Takes up a setting that is there, or why it is not known.
     pub fn record(&mut self, setting: &str, value: Option<Result<String, String>>) {
         match value {
@@ -149,6 +170,7 @@ impl Shared {
             node: read.node,
             settings: read.shared,
             missing: BTreeMap::new(),
+            server_settings: None,
         }))
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use hepto_k3s::lifecycle::Cluster;
+use hepto_k3s::server_settings::SettingsDigest;
 use hepto_mesh::core::{Notice, Peer, PeerChange, Session};
 use hepto_mesh::key::OverlayKey;
 use hepto_mesh::name::NodeName;
@@ -73,6 +74,8 @@ pub(super) struct OtherMaster {
     pub datastore: Datastore,
     /// When that was founded anew, seconds since 1970; 0 for never.
     pub refounded: u64,
+    /// Its k3s server settings, if it publishes them.
+    pub server_settings: Option<SettingsDigest>,
 }
 
 /// What is known.
@@ -146,12 +149,28 @@ impl Core {
             }
             MeshEvent::Notice(notice) => {
                 self.notices.retain(|_, held| !notice.ends(held));
-                if notice.is_problem() && self.notices.len() < NOTICES_KEPT {
-                    self.notices.insert(notice.to_string(), notice);
+                if notice.is_problem() {
+                    self.keep_notice(notice);
                 }
                 Vec::new()
             }
         }
+    }
+
+    /// Most notices never end, so the table fills up over the years. Then one with the most frequent code makes room.
+    fn keep_notice(&mut self, notice: Notice) {
+        let text = notice.to_string();
+        if self.notices.len() >= NOTICES_KEPT && !self.notices.contains_key(&text) {
+            let count = |code| self.notices().filter(|held| held.code() == code).count();
+            let frequent = self
+                .notices
+                .iter()
+                .max_by_key(|(_, held)| count(held.code()));
+            if let Some(evicted) = frequent.map(|(text, _)| text.clone()) {
+                self.notices.remove(&evicted);
+            }
+        }
+        self.notices.insert(text, notice);
     }
 
     /// Something has changed in the node's network.
@@ -251,8 +270,27 @@ impl Core {
             is_live: self.live.contains(&peer.name),
             datastore: peer.datastore,
             refounded: peer.refounded,
+            server_settings: SettingsDigest::from_bytes(&peer.server_settings),
         };
         masters.map(other).collect()
+    }
+
+    /// Whether every other master is online and serves, so that the quorum survives a restart of this one.
+    pub fn masters_online(&self) -> bool {
+        let others = self.other_masters();
+        let serving = others
+            .iter()
+            .filter(|it| it.is_live && it.datastore == Datastore::Served);
+        serving.count() + 1 >= self.masters.iter().count()
+    }
+
+    /// The digest of each other node that publishes server settings, by name.
+    pub fn server_settings(&self) -> BTreeMap<String, String> {
+        let digest = |peer: &Peer| {
+            let digest = SettingsDigest::from_bytes(&peer.server_settings)?;
+            Some((peer.name.to_string(), digest.to_string()))
+        };
+        self.peers.members().filter_map(digest).collect()
     }
 
     /// All other nodes by name, and their WireGuard keys.
@@ -316,6 +354,7 @@ mod tests {
             mtu: 1420,
             datastore: Datastore::Unsaid,
             refounded: 0,
+            server_settings: Vec::new(),
         }))
     }
 
@@ -354,6 +393,29 @@ mod tests {
         let mut silent = report(1, 5);
         silent.unanswered = Some(Duration::from_secs(5));
         assert_eq!(told(&mut core, &[silent]), (false, false));
+    }
+
+    #[test]
+    fn full_notice_table_does_not_hide_a_new_problem() {
+        let mut core = core();
+        let flood = |core: &mut Core, first: usize| {
+            for number in first..first + 100 {
+                let name = format!("node{number}").parse().expect("a name");
+                let theirs = hepto_mesh::address::Addressing::Wesher;
+                core.on_mesh(MeshEvent::Notice(Notice::AddressingDiffers {
+                    name,
+                    theirs,
+                }));
+            }
+        };
+        flood(&mut core, 0);
+        core.on_mesh(MeshEvent::Notice(Notice::ShutOut));
+        flood(&mut core, 100);
+        assert_eq!(core.notices().count(), NOTICES_KEPT);
+        assert!(
+            core.notices()
+                .any(|notice| matches!(notice, Notice::ShutOut))
+        );
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod kubernetes;
 mod pauses;
 mod problems;
 mod requests;
+mod server_settings;
 mod standing;
 mod status_report;
 mod uplink;
@@ -11,6 +12,7 @@ mod uplink;
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use hepto_k3s::server_settings::SettingsDigest;
 use hepto_mesh::core::Notice;
 use hepto_mesh::name::NodeName;
 use hepto_mesh::record::Datastore;
@@ -123,8 +125,10 @@ pub(super) struct EventLoop<'a> {
     ways: Ways,
     /// The text of the node's `/etc/hosts`.
     hosts: String,
-    /// What the mesh was told of this node's part of the datastore.
-    datastore: (Datastore, u64),
+    /// What the mesh was last sent about this node's part of the datastore.
+    datastore: Option<(Datastore, u64)>,
+    /// This master's k3s server settings.
+    server_settings: Option<SettingsDigest>,
     started: Instant,
     /// Reports of the mesh, each with who asked for it.
     reports: (mpsc::Sender<Answered>, mpsc::Receiver<Answered>),
@@ -176,7 +180,8 @@ impl<'a> EventLoop<'a> {
             departed: Departed::default(),
             ways: Ways::new(Instant::now()),
             hosts: String::new(),
-            datastore: (Datastore::default(), 0),
+            datastore: None,
+            server_settings: super::server_settings::digest(config),
             started: Instant::now(),
             reports: mpsc::channel(4),
             changed: changed
@@ -238,6 +243,8 @@ impl<'a> EventLoop<'a> {
                 Event::Sessions => {
                     self.on_sessions().await;
                     self.parts.workload.admit(self.core.joining());
+                    self.release_server_settings();
+                    self.parts.workload.maintain(self.core.masters_online());
                     self.tell_kubernetes();
                     self.key_file.follow(config);
                     self.shortage.look();
@@ -387,7 +394,8 @@ impl<'a> EventLoop<'a> {
                     workload.mesh(master_live, has_peers);
                     workload.follow(refounded);
                     if let Some((cluster, missing)) = cluster {
-                        workload.cluster(cluster, missing);
+                        let cluster = self.gate_by_server_settings(cluster);
+                        self.parts.workload.cluster(cluster, missing);
                     }
                 }
                 Action::OverlayGone => {
@@ -461,11 +469,14 @@ impl<'a> EventLoop<'a> {
     fn tell_datastore(&mut self) {
         let workload = &self.parts.workload;
         let (datastore, refounded) = (workload.datastore(), workload.refounded());
-        if (datastore, refounded) != self.datastore {
-            self.datastore = (datastore, refounded);
+        if Some((datastore, refounded)) != self.datastore {
+            self.datastore = Some((datastore, refounded));
+            // In the same record: a master that reports a datastore without a digest is of an earlier release.
+            let digest = self.server_settings.as_ref().map(SettingsDigest::as_bytes);
             self.parts.mesh.command(Command::Datastore {
                 datastore,
                 refounded,
+                server_settings: digest.unwrap_or_default().to_vec(),
             });
         }
     }

@@ -356,6 +356,31 @@ impl Workload {
         }
     }
 
+    /// Restarts k3s if its certificates or etcd need it. `masters_online`: every other master serves.
+    pub fn maintain(&mut self, masters_online: bool) {
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.maintain(&mut self.lifecycle, masters_online);
+        }
+    }
+
+    /// Whether k3s keeps its previous server settings until all masters have the new ones.
+    pub fn holds_server_settings(&self) -> bool {
+        let supervisor = self.supervisor.as_ref();
+        supervisor.is_some_and(|supervisor| supervisor.holds_server_settings())
+    }
+
+    /// All masters have the new server settings: k3s is restarted with them.
+    pub fn release_server_settings(&mut self) {
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.release_server_settings(&mut self.lifecycle);
+        }
+    }
+
+    /// Whether this node has joined or created a cluster of several masters.
+    pub fn is_member(&self) -> bool {
+        self.lifecycle.is_member()
+    }
+
     /// Has these masters vote in the datastore as soon as they may, where this is a master's k3s.
     pub fn admit(&mut self, joining: BTreeSet<String>) {
         if let Some(supervisor) = &mut self.supervisor {

@@ -26,7 +26,7 @@ use crate::config::Diagnostic;
 use crate::fault::Fault;
 use format::{duration, join};
 pub use history::{QUARTER, QUARTERS, SpanState, SpanStatus};
-pub use k3s::{Download, K3sStatus};
+pub use k3s::{CertificateStatus, DatastoreStatus, Download, K3sStatus};
 pub use limits::{LimitStatus, LimitsStatus, RateStatus};
 pub use mesh::{AnchorStatus, MeshStatus, OTHER_FAMILY, RelayedStatus, UNASKED};
 pub use network::{HostLinkStatus, NetworkStatus, UplinkStatus};
@@ -217,8 +217,8 @@ impl Status {
                     duration(k3s.since_s),
                     k3s.restarts
                 );
-                if let Some(detail) = &k3s.detail {
-                    let _ = writeln!(out, "           {detail}");
+                for line in k3s.detail.iter().chain(&k3s.certificates_text()) {
+                    let _ = writeln!(out, "           {line}");
                 }
             }
             None => out += "  k3s      not enabled\n",
@@ -399,6 +399,19 @@ pub(crate) mod tests {
                 upgrade: None,
                 detail: None,
                 download: None,
+                certificate: Some(CertificateStatus {
+                    file: "/srv/grumpy/rancher/agent/client-kubelet.crt".into(),
+                    expires: 1_827_075_620,
+                }),
+                ca_certificate: Some(CertificateStatus {
+                    file: "/srv/grumpy/rancher/server/tls/client-ca.crt".into(),
+                    expires: 2_110_899_620,
+                }),
+                datastore: Some(DatastoreStatus {
+                    bytes: 24 << 20,
+                    quota_bytes: Some(2 << 30),
+                }),
+                server_settings: Default::default(),
             }),
             limits: LimitsStatus {
                 memory_bytes: LimitStatus {

@@ -243,6 +243,12 @@ fn agent(config: &Config, broken: &mut Broken) {
 fn files(config: &Config, broken: &mut Broken) {
     let kubelet = fs::read_to_string(config.data.join("agent/etc/kubelet.conf.d/05-hepto.conf"));
     broken.unless(
+        kubelet
+            .as_ref()
+            .is_ok_and(|text| text.contains("\nimageMaximumGCAge: 2160h\n")),
+        "kubelet would keep unused images until the disk is 85 % full",
+    );
+    broken.unless(
         kubelet.is_ok_and(|text| text.contains("\nnodeLeaseDurationSeconds: 120\n")),
         "kubelet would renew its lease so often that it wears the masters' disks",
     );

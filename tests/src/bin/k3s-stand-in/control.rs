@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `crash` | ends with 1, once: the word is struck out first |
 //! | `crash-loop` | ends with 1 at every start |
+//! | `old-etcd` | exits at every start like an etcd that is older than its data |
 //! | `hang` | answers nothing, and says no READY, while the word stands |
 //! | `ignore-term` | does not end at SIGTERM |
 //! | `leave-children` | starts a pod under a shim, which outlive k3s |
@@ -68,6 +69,9 @@ impl Control {
         }
         if stands("crash-loop") {
             die("crash-loop: as told");
+        }
+        if stands("old-etcd") {
+            die("invalid downgrade; server version is lower than determined cluster version");
         }
         self.hung.store(stands("hang"), Ordering::Relaxed);
         STUBBORN.store(stands("ignore-term"), Ordering::Relaxed);

@@ -1,15 +1,26 @@
-//! The cluster's certificates, where k3s keeps them: made at the first start, the same ever after.
+//! The cluster's certificates, where k3s keeps them. The CAs are made once. Like k3s, it issues the others for 365 days and renews
+//! them only at startup.
 
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
 };
+use rustls::RootCertStore;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+
+const VALIDITY: Duration = Duration::from_secs(365 * 86_400);
+/// A server renews a certificate that expires within this time.
+const RENEWAL_WINDOW: Duration = Duration::from_secs(120 * 86_400);
 
 /// A certificate with its key, both PEM.
 pub struct Pair {
@@ -38,12 +49,25 @@ impl Authorities {
             server,
             client,
         };
-        if !authorities.path("client-admin.crt").exists() {
+        if authorities.check_admin().is_err() {
             let admin = authorities.client("system:admin", Some("system:masters"))?;
             write(&authorities.path("client-admin.key"), &admin.key)?;
             write(&authorities.path("client-admin.crt"), &admin.certificate)?;
         }
         Ok(authorities)
+    }
+
+    /// Fails if the administrator's certificate is missing, from another CA, or due for renewal.
+    fn check_admin(&self) -> anyhow::Result<()> {
+        let mut roots = RootCertStore::empty();
+        roots.add(CertificateDer::from_pem_file(self.path("client-ca.crt"))?)?;
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?;
+        let admin = CertificateDer::from_pem_file(self.path("client-admin.crt"))?;
+        let then = SystemTime::now().duration_since(UNIX_EPOCH)? + RENEWAL_WINDOW;
+        verifier.verify_client_cert(&admin, &[], UnixTime::since_unix_epoch(then))?;
+        Ok(())
     }
 
     /// A file of the folder.
@@ -84,6 +108,8 @@ fn sign(mut params: CertificateParams, authority: &str, key: &KeyPair) -> anyhow
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
     ];
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?;
+    params.not_after = rcgen::date_time_ymd(1970, 1, 1) + now + VALIDITY;
     let own = KeyPair::generate()?;
     let signed = params.signed_by(&own, &Issuer::new(authority_params(authority), key))?;
     Ok(Pair {

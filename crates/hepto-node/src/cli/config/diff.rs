@@ -87,6 +87,9 @@ fn with_running(file: &Path, mine: &Shared) -> anyhow::Result<Comparison> {
     for (node, mtu) in tunnels.iter().filter(|(_, mtu)| *mtu > 0) {
         comparison.compare_tunnel(mine, node, *mtu);
     }
+    if let Some(k3s) = &status.k3s {
+        comparison.compare_server_settings(mine, &k3s.server_settings);
+    }
     let record = Record::read(&target::resolve(&target)?.path);
     if let (Some(record), Some(masters)) = (record, mine.settings.get(MASTERS)) {
         comparison.follows = new_masters::consequences(&record, masters);

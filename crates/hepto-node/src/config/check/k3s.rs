@@ -41,13 +41,17 @@ pub(super) struct Program {
     pub(super) upgrade_timeout: Duration,
 }
 
-/// `Some(None)` where k3s is off.
+/// `Some(None)` where k3s is off. `is_master` is `None` if the names that decide it are invalid.
 pub(super) fn k3s(
     file: &K3sSection,
-    is_master: bool,
+    is_master: Option<bool>,
     checking: &mut Checking<'_>,
 ) -> Option<Option<Program>> {
-    let role = if is_master { Role::Server } else { Role::Agent };
+    // Only an agent that runs k3s is restricted to the flags of an agent.
+    let role = match is_master {
+        Some(false) if is_enabled(file) => Role::Agent,
+        _ => Role::Server,
+    };
     let args = arguments(file.args.as_ref(), role, checking);
     let drain = match &file.drain {
         Some(text) => drain(text, checking),
@@ -111,7 +115,10 @@ fn arguments(texts: Option<&Vec<Text>>, role: Role, checking: &mut Checking<'_>)
         report(fault, found);
     }
     for fault in argument::warnings(&arguments, role) {
-        let found = Diagnostic::warning(fault.code, fault.what.as_str());
+        let found = match fault.code.starts_with("E-") {
+            true => Diagnostic::error(fault.code, fault.what.as_str()),
+            false => Diagnostic::warning(fault.code, fault.what.as_str()),
+        };
         report(fault, found);
     }
     arguments

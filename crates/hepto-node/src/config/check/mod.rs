@@ -99,13 +99,12 @@ fn config(path: &Path, file: &File, checking: &mut Checking<'_>) -> Option<Confi
     let operator = cluster::operator(&file.cluster, checking);
     let anchors = cluster::anchors(&file.cluster, identity.as_ref(), own_name, checking);
     let snapshot = snapshot::snapshot(&file.snapshot, checking);
-    let is_master =
-        (own_name.zip(identity.as_ref())).is_some_and(|(own, ids)| ids.masters.contains(own));
+    let is_master = (own_name.zip(identity.as_ref())).map(|(own, ids)| ids.masters.contains(own));
     let k3s = k3s::k3s(&file.k3s, is_master, checking);
     let limits = limits::limits(
         &file.limits,
         k3s::is_enabled(&file.k3s),
-        is_master,
+        is_master == Some(true),
         checking,
     );
     let metrics = metrics::metrics(&file.metrics, checking);

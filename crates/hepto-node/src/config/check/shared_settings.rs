@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use hepto_k3s::server_settings::ServerSettings;
 use hepto_mesh::identity::written;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use hepto_mesh::name::ClusterName;
@@ -10,7 +11,7 @@ use ipnet::IpNet;
 
 use super::{Checking, Report, cluster, examine, k3s, mesh, network, node};
 use crate::config::file::{ClusterSection, File, Text};
-use crate::config::shared_settings::Shared;
+use crate::config::shared_settings::{SERVER_ARGS, Shared};
 use crate::secret;
 
 /// Takes it out of a config's text. Of this machine the key files alone are looked at, as far as they are there.
@@ -57,6 +58,7 @@ fn common(file: &File, mut checking: Checking<'_>) -> Option<Shared> {
             .map(|(name, value)| (name.to_owned(), value))
             .into(),
         missing: BTreeMap::new(),
+        server_settings: None,
     };
     shared.record(
         "key.overlay",
@@ -70,6 +72,13 @@ fn common(file: &File, mut checking: Checking<'_>) -> Option<Shared> {
             "k3s.version",
             Some(version.map_or_else(unknown, |text| Ok(text.get_ref().clone()))),
         );
+        if shared.is_one_of_several_masters() {
+            let args = file.k3s.args.iter().flatten();
+            let args: Vec<String> = args.map(|arg| arg.get_ref().clone()).collect();
+            let settings = ServerSettings::configured(&args, &plan.pods, &plan.services);
+            shared.record(SERVER_ARGS.0, Some(Ok(settings.to_string())));
+            shared.server_settings = Some(settings.digest());
+        }
     }
     Some(shared)
 }

@@ -6,6 +6,11 @@ use crate::status::Status;
 pub(super) fn shown(status: &Status) -> Vec<Shown> {
     let k3s = status.k3s.as_ref();
     let state = k3s.map(|k3s| (vec![k3s.state.clone()], number(k3s.since_s)));
+    let certificates = k3s
+        .into_iter()
+        .flat_map(|k3s| [("leaf", &k3s.certificate), ("ca", &k3s.ca_certificate)])
+        .filter_map(|(kind, it)| Some((vec![kind.to_owned()], number(it.as_ref()?.expires))));
+    let datastore = k3s.and_then(|k3s| k3s.datastore);
     vec![
         (
             gauge(
@@ -26,6 +31,30 @@ pub(super) fn shown(status: &Status) -> Vec<Shown> {
         (
             counter("hepto_k3s_restarts", &[], "Starts of k3s after the first."),
             one(k3s.map(|k3s| f64::from(k3s.restarts))),
+        ),
+        (
+            gauge(
+                "hepto_k3s_certificate_expiry_timestamp_seconds",
+                &["kind"],
+                "Unix time of the earliest expiry: of kind `leaf`, renewed automatically, or `ca`.",
+            ),
+            certificates.collect(),
+        ),
+        (
+            gauge(
+                "hepto_k3s_datastore_bytes",
+                &[],
+                "On a master: the size of the database file.",
+            ),
+            one(datastore.map(|it| number(it.bytes))),
+        ),
+        (
+            gauge(
+                "hepto_k3s_datastore_quota_bytes",
+                &[],
+                "On a master with etcd: the size at which it rejects writes.",
+            ),
+            one(datastore.and_then(|it| it.quota_bytes).map(number)),
         ),
     ]
 }

@@ -15,15 +15,23 @@ use super::EventLoop;
 use crate::config::{Config, FirewallMode, Mode};
 use crate::node::limits;
 use crate::status::{
-    AnchorStatus, HostLinkStatus, MeshStatus, NetworkStatus, OTHER_FAMILY, PeerStatus, PortStatus,
-    RelayedStatus, RotationStatus, SpanState, Status, UNASKED, UnreachedStatus, UplinkStatus,
+    AnchorStatus, HostLinkStatus, K3sStatus, MeshStatus, NetworkStatus, OTHER_FAMILY, PeerStatus,
+    PortStatus, RelayedStatus, RotationStatus, SpanState, Status, UNASKED, UnreachedStatus,
+    UplinkStatus,
 };
 
 impl EventLoop<'_> {
     /// The whole report. `report` is what the mesh's thread answered, `shaped` what the kernel counted.
     pub(super) fn status(&self, report: &Report, shaped: &Shaped) -> Status {
         let mesh = &report.core;
-        let k3s = self.parts.workload.report(self.setup.config);
+        let k3s = self
+            .parts
+            .workload
+            .report(self.setup.config)
+            .map(|k3s| K3sStatus {
+                server_settings: self.core.server_settings(),
+                ..k3s
+            });
         let uplink = uplink(
             self.setup.config,
             self.parent(),

@@ -8,7 +8,7 @@ use hepto_k3s::{self as k3s, State};
 use super::super::pause;
 use super::Workload;
 use crate::config::Config;
-use crate::status::{Download, K3sStatus, Problem};
+use crate::status::{CertificateStatus, DatastoreStatus, Download, K3sStatus, Problem};
 
 impl Workload {
     /// How it stands, in a word; `None` without k3s.
@@ -39,6 +39,8 @@ impl Workload {
             Some(since) => since.elapsed().unwrap_or_default(),
             None => self.lifecycle.since().elapsed(),
         };
+        let observed = self.supervisor.as_ref().map(|it| it.observed().clone());
+        let observed = observed.unwrap_or_default();
         Some(K3sStatus {
             state: self.state()?,
             since_s: since.as_secs(),
@@ -48,6 +50,10 @@ impl Workload {
             upgrade: self.upgrade(),
             detail: (!details.is_empty()).then(|| details.join("; ")),
             download: self.download(),
+            certificate: observed.certificates.leaf.map(CertificateStatus::from),
+            ca_certificate: observed.certificates.ca.map(CertificateStatus::from),
+            datastore: observed.datastore.map(DatastoreStatus::from),
+            server_settings: Default::default(),
         })
     }
 
@@ -126,7 +132,14 @@ impl Workload {
                     what: format!("{name} did not take the earlier k3s's place, which runs on: {why}"),
                     fix: Some("see k3s's log; name another version, or change what it lacks in [k3s], then hepto-node reload".into()),
                 }));
-                supervisor.problem(&self.lifecycle)
+                problems.extend(self.lifecycle.rollback_refused().map(|(name, why)| Problem {
+                    code: "E-K3S-ROLLBACK".into(),
+                    what: format!("{name} is not ready and is not rolled back: {why}"),
+                    fix: Some("fix what k3s's log reports, or configure a later k3s; then hepto-node reload".into()),
+                }));
+                let diagnostics = supervisor.diagnostics(&self.lifecycle);
+                problems.extend(diagnostics.iter().map(Problem::from));
+                None
             }
             // Once a k3s is there, nothing else is waited for.
             None if self.lifecycle.state() == State::Waiting => {

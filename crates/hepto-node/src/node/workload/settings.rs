@@ -115,6 +115,7 @@ pub(super) fn k3s_settings(
     };
     k3s::Settings {
         arguments,
+        held: None,
         secret,
         directory: config.node_directory(),
         hosts: run_directory.join(sandbox::HOSTS),

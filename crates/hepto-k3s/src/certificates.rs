@@ -1,0 +1,286 @@
+//! When the certificates of a k3s expire.
+//!
+//! k3s issues leaf certificates for 365 days and renews them only when it starts: a server renews those within 120 days of their
+//! expiry (90 in older releases; `CertificateRenewDays` in its pkg/daemons/config), an agent requests all of its own again. The CAs
+//! last ten years and are never renewed. The certificate on port 6443 is not listed here: k3s renews it while it runs.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use yasna::tags::TAG_UTCTIME;
+use yasna::{ASN1Result, BERReader, Tag};
+
+use crate::finding::Finding;
+use crate::paths::{DATA, outside};
+use crate::role::Role;
+
+/// One day.
+pub const DAY: Duration = Duration::from_secs(86_400);
+/// With less left, automatic renewal is overdue and `status` reports it.
+const LEAF_WARNING: Duration = DAY.saturating_mul(60);
+/// The same for a CA, which an administrator has to rotate.
+const CA_WARNING: Duration = DAY.saturating_mul(180);
+
+// Listed by name, relative to the data directory: a file left by another role or release is never renewed, and must not count.
+const AGENT_LEAVES: &[&str] = &[
+    "agent/client-k3s-controller.crt",
+    "agent/client-kube-proxy.crt",
+    "agent/client-kubelet.crt",
+    "agent/serving-kubelet.crt",
+];
+const SERVER_LEAVES: &[&str] = &[
+    "server/tls/client-admin.crt",
+    "server/tls/client-auth-proxy.crt",
+    "server/tls/client-controller.crt",
+    "server/tls/client-k3s-cloud-controller.crt",
+    "server/tls/client-kube-apiserver.crt",
+    "server/tls/client-scheduler.crt",
+    "server/tls/client-supervisor.crt",
+    "server/tls/etcd/client.crt",
+    "server/tls/etcd/peer-server-client.crt",
+    "server/tls/etcd/server-client.crt",
+    "server/tls/kube-controller-manager/kube-controller-manager.crt",
+    "server/tls/kube-scheduler/kube-scheduler.crt",
+    "server/tls/serving-kube-apiserver.crt",
+];
+const AGENT_CAS: &[&str] = &["agent/client-ca.crt", "agent/server-ca.crt"];
+const SERVER_CAS: &[&str] = &[
+    "server/tls/client-ca.crt",
+    "server/tls/etcd/peer-ca.crt",
+    "server/tls/etcd/server-ca.crt",
+    "server/tls/request-header-ca.crt",
+    "server/tls/server-ca.crt",
+];
+
+/// A certificate and the end of its validity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Expiry {
+    /// The file, as the host sees it.
+    pub file: PathBuf,
+    /// Its `notAfter`.
+    pub not_after: SystemTime,
+}
+
+impl Expiry {
+    /// Reads the first certificate of a PEM file; the others are its chain. `None` if the file is missing or malformed.
+    pub fn read(file: &Path) -> Option<Expiry> {
+        let der = CertificateDer::from_pem_file(file).ok()?;
+        let seconds = yasna::parse_der(&der, not_after).ok()?;
+        Some(Expiry {
+            file: file.to_owned(),
+            not_after: UNIX_EPOCH + Duration::from_secs(seconds.try_into().unwrap_or(0)),
+        })
+    }
+
+    /// How long it stays valid; zero once it has expired.
+    pub fn remaining(&self, now: SystemTime) -> Duration {
+        self.not_after.duration_since(now).unwrap_or_default()
+    }
+
+    /// The date of the expiry in UTC, such as `2027-12-25`.
+    pub fn date(&self) -> String {
+        date(self.not_after)
+    }
+}
+
+/// The date in UTC, such as `2027-12-25`.
+pub fn date(time: SystemTime) -> String {
+    let mut text = humantime::format_rfc3339_seconds(time).to_string();
+    text.truncate("2027-12-25".len());
+    text
+}
+
+/// The certificates of a node that expire first.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Certificates {
+    /// Among those that a restart of k3s renews.
+    pub leaf: Option<Expiry>,
+    /// Among the CAs.
+    pub ca: Option<Expiry>,
+}
+
+impl Certificates {
+    /// Reads those of the node in `<storage>/<node>`.
+    pub fn read(directory: &Path, role: Role) -> Certificates {
+        let data = outside(directory, DATA);
+        let earliest = |agent: &[&str], server: &[&str]| {
+            let server = server.iter().filter(|_| role == Role::Server);
+            let files = server.chain(agent).map(|name| data.join(name));
+            files
+                .filter_map(|file| Expiry::read(&file))
+                .min_by_key(|expiry| expiry.not_after)
+        };
+        Certificates {
+            leaf: earliest(AGENT_LEAVES, SERVER_LEAVES),
+            ca: earliest(AGENT_CAS, SERVER_CAS),
+        }
+    }
+
+    /// Whether any has expired.
+    pub(crate) fn any_expired(&self, now: SystemTime) -> bool {
+        let mut both = self.leaf.iter().chain(&self.ca);
+        both.any(|expiry| expiry.remaining(now).is_zero())
+    }
+
+    /// What `status` reports about them.
+    pub(crate) fn diagnostics(&self, now: SystemTime) -> Vec<Finding> {
+        let leaf = self.leaf.as_ref().and_then(|it| leaf_diagnostic(it, now));
+        let ca = self.ca.as_ref().and_then(|it| ca_diagnostic(it, now));
+        leaf.into_iter().chain(ca).collect()
+    }
+}
+
+fn leaf_diagnostic(leaf: &Expiry, now: SystemTime) -> Option<Finding> {
+    let (file, date) = (leaf.file.display(), leaf.date());
+    let remaining = leaf.remaining(now);
+    if remaining.is_zero() {
+        let what = format!("the certificate {file} expired on {date}");
+        return Some(Finding::new("W-K3S-CERT-EXPIRED", what).fix(
+            "wait a few minutes: k3s is restarted to renew it, on an agent as soon as a master is online. If this stays, check the \
+             clock of this machine and of the masters: timedatectl",
+        ));
+    }
+    (remaining < LEAF_WARNING).then(|| {
+        let what = format!("the certificate {file} expires on {date} and has not been renewed yet");
+        Finding::new("W-K3S-CERT", what).fix(
+            "k3s is restarted to renew it when this node is ready and all masters are online: check hepto-node peers, and the clock \
+             of this machine and of the masters",
+        )
+    })
+}
+
+fn ca_diagnostic(ca: &Expiry, now: SystemTime) -> Option<Finding> {
+    let (file, date) = (ca.file.display(), ca.date());
+    let remaining = ca.remaining(now);
+    if remaining.is_zero() {
+        let what = format!("the cluster's CA certificate {file} expired on {date}");
+        return Some(Finding::new("E-K3S-CA-EXPIRED", what).fix(
+            "check this machine's clock: timedatectl. If it is right, the cluster needs new CA certificates: \
+             https://docs.k3s.io/cli/certificate",
+        ));
+    }
+    (remaining < CA_WARNING).then(|| {
+        let what = format!("the cluster's CA certificate {file} expires on {date}, and the cluster stops working then");
+        Finding::new("W-K3S-CA", what).fix(
+            "rotate the CA certificates on a master (https://docs.k3s.io/cli/certificate), then restart every node, masters first",
+        )
+    })
+}
+
+/// `notAfter` of a `Certificate` (RFC 5280 §4.1), in seconds since 1970.
+fn not_after(certificate: BERReader<'_, '_>) -> ASN1Result<i64> {
+    certificate.read_sequence(|certificate| {
+        let not_after = certificate.next().read_sequence(|fields| {
+            fields
+                .read_optional(|version| version.read_tagged(Tag::context(0), |it| it.read_u8()))?;
+            for _ in ["serialNumber", "signature", "issuer"] {
+                fields.next().read_der()?;
+            }
+            let not_after = fields.next().read_sequence(|validity| {
+                time(validity.next())?;
+                time(validity.next())
+            })?;
+            while fields.read_optional(|it| it.read_der())?.is_some() {}
+            Ok(not_after)
+        })?;
+        for _ in ["signatureAlgorithm", "signatureValue"] {
+            certificate.next().read_der()?;
+        }
+        Ok(not_after)
+    })
+}
+
+/// A `Time`: UTCTime until 2049, GeneralizedTime afterwards.
+fn time(reader: BERReader<'_, '_>) -> ASN1Result<i64> {
+    Ok(match reader.lookahead_tag()? {
+        TAG_UTCTIME => reader.read_utctime()?.datetime().unix_timestamp(),
+        _ => reader.read_generalized_time()?.datetime().unix_timestamp(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use hepto_tests::write_certificate;
+
+    use super::*;
+
+    fn day(number: u32) -> SystemTime {
+        UNIX_EPOCH + DAY * number
+    }
+
+    #[test]
+    fn reads_both_time_formats_and_ignores_the_chain() {
+        let directory = tempfile::tempdir().unwrap();
+        let [near, far] = ["near.crt", "far.crt"].map(|name| directory.path().join(name));
+        write_certificate(&near, day(21_000));
+        write_certificate(&far, day(30_000));
+        assert_eq!(Expiry::read(&near).unwrap().date(), "2027-07-01");
+        assert_eq!(Expiry::read(&far).unwrap().date(), "2052-02-20");
+        let chain = [&far, &near].map(|file| fs::read_to_string(file).unwrap());
+        fs::write(&far, chain.concat()).unwrap();
+        assert_eq!(Expiry::read(&far).unwrap().not_after, day(30_000));
+    }
+
+    #[test]
+    fn malformed_file_has_no_expiry() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("broken.crt");
+        assert_eq!(Expiry::read(&file), None);
+        let not_x509 = "-----BEGIN CERTIFICATE-----\nMAMCAQE=\n-----END CERTIFICATE-----\n";
+        for content in ["", "\0\0\0", not_x509] {
+            fs::write(&file, content).unwrap();
+            assert_eq!(Expiry::read(&file), None, "{content:?}");
+        }
+    }
+
+    #[test]
+    fn earliest_expiry_counts_only_files_of_the_role() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = outside(directory.path(), DATA);
+        for (name, expires) in [
+            ("agent/client-kubelet.crt", 21_005),
+            ("agent/serving-kubelet.crt", 21_004),
+            ("agent/server-ca.crt", 24_002),
+            ("server/tls/etcd/client.crt", 21_003),
+            ("server/tls/etcd/peer-ca.crt", 24_001),
+            // Written by older releases only.
+            ("server/tls/client-kube-proxy.crt", 20_000),
+        ] {
+            write_certificate(&data.join(name), day(expires));
+        }
+        let earliest = |role| {
+            let Certificates { leaf, ca } = Certificates::read(directory.path(), role);
+            [leaf, ca].map(|expiry| expiry.unwrap().not_after)
+        };
+        assert_eq!(earliest(Role::Agent), [day(21_004), day(24_002)]);
+        assert_eq!(earliest(Role::Server), [day(21_003), day(24_001)]);
+    }
+
+    #[test]
+    fn diagnostics_follow_the_remaining_time() {
+        let expiry = |number| {
+            Some(Expiry {
+                file: "a.crt".into(),
+                not_after: day(number),
+            })
+        };
+        let certificates = Certificates {
+            leaf: expiry(365),
+            ca: expiry(3650),
+        };
+        let codes = |today| -> Vec<&str> {
+            let diagnostics = certificates.diagnostics(day(today));
+            diagnostics.iter().map(|it| it.code).collect()
+        };
+        assert!(codes(305).is_empty());
+        assert_eq!(codes(306), ["W-K3S-CERT"]);
+        assert_eq!(codes(365), ["W-K3S-CERT-EXPIRED"]);
+        assert_eq!(codes(3470), ["W-K3S-CERT-EXPIRED"]);
+        assert_eq!(codes(3471), ["W-K3S-CERT-EXPIRED", "W-K3S-CA"]);
+        assert_eq!(codes(3650), ["W-K3S-CERT-EXPIRED", "E-K3S-CA-EXPIRED"]);
+    }
+}

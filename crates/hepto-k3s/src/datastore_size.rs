@@ -1,0 +1,105 @@
+//! How large a master's datastore is, and how close etcd is to its quota.
+//!
+//! Compaction frees pages inside the file and never shrinks it. k3s does that only when it starts: SQLite is vacuumed, and etcd is
+//! defragmented if 100 MB are free (`BootstrapDefragThresholdMegabytes` in its pkg/etcd). An etcd that reaches its quota rejects all
+//! writes until k3s starts again and clears the alarm.
+
+use std::fs;
+use std::path::Path;
+
+use crate::argument::timers;
+use crate::finding::Finding;
+use crate::{datastore, etcd_version, several_masters};
+
+/// etcd's default `quota-backend-bytes`.
+const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+/// From this share of the quota on, etcd is defragmented and `status` reports it.
+const NEARLY_FULL_PERCENT: u64 = 80;
+
+/// The size of a datastore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DatastoreSize {
+    /// Of its database file.
+    pub bytes: u64,
+    /// The size at which etcd rejects writes; `None` for SQLite, and if the quota is disabled.
+    pub quota_bytes: Option<u64>,
+}
+
+impl DatastoreSize {
+    /// Measures that of the master in `<storage>/<node>`, whose `k3s.args` are `args`; `None` before there is one.
+    pub(crate) fn read(directory: &Path, args: &[String]) -> Option<DatastoreSize> {
+        let (file, quota_bytes) = match several_masters::has_etcd(directory) {
+            true => (etcd_version::database(directory), quota(args)),
+            false => (datastore::path(directory), None),
+        };
+        let bytes = fs::metadata(file).ok()?.len();
+        Some(DatastoreSize { bytes, quota_bytes })
+    }
+
+    /// Whether etcd is close to its quota.
+    pub(crate) fn is_nearly_full(self) -> bool {
+        self.quota_bytes
+            .is_some_and(|quota| self.bytes >= quota / 100 * NEARLY_FULL_PERCENT)
+    }
+
+    /// Whether etcd has reached its quota.
+    pub(crate) fn is_full(self) -> bool {
+        self.quota_bytes.is_some_and(|quota| self.bytes >= quota)
+    }
+
+    /// What `status` reports about it.
+    pub(crate) fn diagnostic(self) -> Option<Finding> {
+        let quota = self.quota_bytes.filter(|_| self.is_nearly_full())? >> 20;
+        let what = format!(
+            "etcd uses more than {NEARLY_FULL_PERCENT} % of its quota of {quota} MiB; at the quota the cluster becomes read-only"
+        );
+        Some(Finding::new("W-K3S-ETCD-QUOTA", what).fix(
+            "k3s is restarted once a day to defragment it. If this stays, delete objects that are not needed, or raise the quota in \
+             k3s.args of every master: \"--etcd-arg=quota-backend-bytes=4294967296\"",
+        ))
+    }
+}
+
+/// As etcd reads its setting: 0 is the default, a negative number disables the quota.
+fn quota(args: &[String]) -> Option<u64> {
+    let configured = timers::given(args, "etcd-arg", "quota-backend-bytes");
+    match configured.and_then(|text| text.parse::<i64>().ok()) {
+        None | Some(0) => Some(DEFAULT_QUOTA_BYTES),
+        Some(bytes) => bytes.try_into().ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn create(file: &Path, bytes: u64) {
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::File::create(file).unwrap().set_len(bytes).unwrap();
+    }
+
+    #[test]
+    fn only_etcd_has_a_quota() {
+        let directory = tempfile::tempdir().unwrap();
+        let directory = directory.path();
+        let read = |args: &[&str]| {
+            let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+            DatastoreSize::read(directory, &args)
+        };
+        let is_reported = |args: &[&str]| read(args).unwrap().diagnostic().is_some();
+        assert_eq!(read(&[]), None);
+        create(&datastore::path(directory), 3 << 30);
+        assert_eq!(read(&[]).unwrap().bytes, 3 << 30);
+        assert!(!is_reported(&[]));
+
+        let database = etcd_version::database(directory);
+        create(&database, 1630 << 20);
+        fs::create_dir(database.parent().unwrap().with_file_name("wal")).unwrap();
+        assert!(!is_reported(&[]));
+        create(&database, 1640 << 20);
+        assert!(is_reported(&[]));
+        assert!(is_reported(&["--etcd-arg=quota-backend-bytes=0"]));
+        assert!(!is_reported(&["--etcd-arg=quota-backend-bytes=4294967296"]));
+        assert!(!is_reported(&["--etcd-arg", "quota-backend-bytes=-1"]));
+    }
+}

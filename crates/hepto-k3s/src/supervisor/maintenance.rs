@@ -1,0 +1,89 @@
+//! Checks certificates and the datastore's size, and restarts k3s when [`Maintenance`] says so.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use super::Supervisor;
+use crate::Role;
+use crate::certificates::Certificates;
+use crate::datastore_size::DatastoreSize;
+use crate::finding::Finding;
+use crate::lifecycle::{Event, Lifecycle, State};
+use crate::maintenance::{Conditions, Maintenance, Observation};
+
+/// Between two reads of the disk. It is also read whenever k3s changes its state.
+const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+
+/// The schedule and its input.
+#[derive(Debug, Default)]
+pub(super) struct Monitor {
+    schedule: Maintenance,
+    observed: Observation,
+    /// When `observed` was read, and the state of k3s then.
+    checked: Option<(Instant, State)>,
+}
+
+impl Supervisor {
+    /// Restarts k3s if its certificates or etcd need it. Call it every second. `masters_online`: every other master serves.
+    pub fn maintain(&mut self, lifecycle: &mut Lifecycle, masters_online: bool) {
+        let (now, state) = (Instant::now(), lifecycle.state());
+        let is_fresh = |(at, then)| then == state && now.duration_since(at) < CHECK_INTERVAL;
+        if !self.monitor.checked.is_some_and(is_fresh) {
+            self.observe();
+            self.monitor.checked = Some((now, state));
+        }
+        // An agent cannot start without a master, and a pending restart does the work anyway.
+        let runs = matches!(state, State::Joining | State::Ready | State::Degraded);
+        if !runs || !lifecycle.mesh_allows_k3s() || lifecycle.awaits_turn() {
+            return;
+        }
+        let conditions = Conditions {
+            is_ready: state == State::Ready,
+            masters_online: masters_online || self.role == Role::Agent,
+        };
+        let Monitor {
+            schedule, observed, ..
+        } = &mut self.monitor;
+        if let Some(reason) = schedule.poll(observed, conditions, now, SystemTime::now()) {
+            lifecycle.handle(now, Event::Restart(reason.into()));
+        }
+    }
+
+    /// Certificates and datastore, as they were last read.
+    pub fn observed(&self) -> &Observation {
+        &self.monitor.observed
+    }
+
+    /// Records that k3s is about to start.
+    pub(super) fn record_maintenance(&mut self) {
+        self.observe();
+        let Monitor {
+            schedule, observed, ..
+        } = &mut self.monitor;
+        schedule.record_start(observed, Instant::now(), SystemTime::now());
+    }
+
+    /// Everything that is wrong with k3s, its certificates and its datastore.
+    pub fn diagnostics(&self, lifecycle: &Lifecycle) -> Vec<Finding> {
+        let (observed, now) = (self.observed(), SystemTime::now());
+        let mut diagnostics = observed.certificates.diagnostics(now);
+        diagnostics.extend(observed.datastore.and_then(DatastoreSize::diagnostic));
+        // A failed probe would blame the master for what is an expired certificate.
+        let is_explained = |problem: &Finding| {
+            observed.certificates.any_expired(now)
+                && ["W-K3S-DEGRADED", "W-K3S-SLOW"].contains(&problem.code)
+        };
+        diagnostics.extend(self.problem(lifecycle).filter(|it| !is_explained(it)));
+        diagnostics
+    }
+
+    fn observe(&mut self) {
+        let (directory, args) = (&self.settings.directory, &self.settings.arguments.extra);
+        self.monitor.observed = Observation {
+            certificates: Certificates::read(directory, self.role),
+            datastore: match self.role {
+                Role::Server => DatastoreSize::read(directory, args),
+                Role::Agent => None,
+            },
+        };
+    }
+}

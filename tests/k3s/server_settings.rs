@@ -1,0 +1,124 @@
+//! No master starts with other server settings than the rest.
+
+use std::fs;
+use std::process::Stdio;
+
+use hepto_tests::{Node, isolated_for, until};
+
+use crate::masters::{are_one, cluster};
+use crate::{SOON, end, folder, k3s, problem, reaches, reloaded, starts};
+
+const WARNING: &str = "W-K3S-SERVER-SETTINGS";
+const THREE: &str = r#"masters = ["mars", "venus", "pluto"]"#;
+const ONE: &str = r#"master = "mars""#;
+const DEFAULTS: &str = "[k3s]\n";
+const TRAEFIK: &str = "[k3s]\nargs = [\"--disable=\"]\n";
+
+fn edit(node: &Node, from: &str, to: &str) {
+    let text = fs::read_to_string(&node.config).expect("the config file");
+    assert!(text.contains(from), "{text}");
+    fs::write(&node.config, text.replace(from, to)).expect("the config file");
+}
+
+/// Runs a command that has to fail; its output.
+fn refused(node: &Node, words: &[&str]) -> String {
+    let mut command = node.command(words);
+    command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = node.home().space().spawn(&mut command).expect("it starts");
+    let output = child.wait_with_output().expect("its output");
+    assert!(!output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn disables_traefik(node: &Node) -> bool {
+    let config = fs::read_to_string(folder(node, "etc-rancher/k3s/config.yaml"));
+    config.expect("k3s's config file").contains("traefik")
+}
+
+fn warns(node: &Node, words: &str) {
+    until(SOON, &format!("{} reports {words}", node.name()), || {
+        problem(node, WARNING).is_some_and(|it| it["what"].to_string().contains(words))
+    });
+}
+
+#[test]
+fn agent_with_other_server_settings_is_not_promoted() {
+    isolated_for(4 * SOON, || {
+        let (_lab, mut nodes) = cluster(&[]);
+        nodes.truncate(2);
+        edit(&nodes[0], DEFAULTS, TRAEFIK);
+        for node in &mut nodes {
+            edit(node, THREE, ONE);
+            node.start();
+        }
+        let [mars, venus] = &nodes[..] else {
+            unreachable!("two nodes")
+        };
+        reaches(venus, "ready");
+        until(SOON, "venus knows the master's settings", || {
+            k3s(venus).is_ok_and(|k3s| k3s["server_settings"]["mars"].is_string())
+        });
+        let [first, second] = [mars, venus].map(|it| it.config.to_str().expect("UTF-8"));
+
+        edit(venus, DEFAULTS, TRAEFIK);
+        let check = refused(venus, &["config", "check", second]);
+        assert!(check.contains("E-K3S-ARG-ROLE"), "{check}");
+        edit(venus, TRAEFIK, DEFAULTS);
+
+        nodes.iter().for_each(|node| edit(node, ONE, THREE));
+        let files = refused(venus, &["config", "diff", first, second]);
+        assert!(
+            files.contains("k3s.args: --disable= on mars, the defaults on venus"),
+            "{files}"
+        );
+        let running = refused(venus, &["config", "diff", second]);
+        assert!(
+            running.contains("another value of --disable on mars"),
+            "{running}"
+        );
+        let reload = refused(venus, &["reload", "--config", second]);
+        assert!(reload.contains("[E-K3S-SERVER-SETTINGS]"), "{reload}");
+        assert!(reload.contains("--disable on mars"), "{reload}");
+        assert_eq!(
+            (starts(venus), &reaches(venus, "ready")["ready"]),
+            (1, &true.into())
+        );
+        nodes.into_iter().rev().for_each(end);
+    });
+}
+
+#[test]
+fn server_settings_take_effect_when_all_masters_have_them() {
+    isolated_for(10 * SOON, || {
+        let (_lab, mut nodes) = cluster(&[]);
+        edit(&nodes[2], DEFAULTS, TRAEFIK);
+        nodes.iter_mut().for_each(Node::start);
+        until(SOON, "mars does not create the cluster", || {
+            k3s(&nodes[0]).is_ok_and(|k3s| k3s["detail"].to_string().contains("--disable on pluto"))
+        });
+        warns(&nodes[2], "--disable on mars");
+        assert!(nodes.iter().all(|node| starts(node) == 0));
+        edit(&nodes[2], TRAEFIK, DEFAULTS);
+        reloaded(&nodes[2]);
+        are_one(&nodes);
+
+        let before = starts(&nodes[0]);
+        edit(&nodes[0], DEFAULTS, TRAEFIK);
+        reloaded(&nodes[0]);
+        warns(&nodes[0], "take effect when all masters have them");
+        warns(&nodes[1], "--disable on mars");
+        assert_eq!(starts(&nodes[0]), before);
+        assert!(disables_traefik(&nodes[0]));
+
+        for node in &nodes[1..] {
+            edit(node, DEFAULTS, TRAEFIK);
+            assert!(node.ask(&["reload"]).status.success());
+        }
+        until(4 * SOON, "all masters run with Traefik", || {
+            !nodes.iter().any(disables_traefik)
+        });
+        are_one(&nodes);
+        assert!(nodes.iter().all(|node| problem(node, WARNING).is_none()));
+        nodes.into_iter().for_each(end);
+    });
+}
