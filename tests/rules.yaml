@@ -88,3 +88,25 @@ tests:
         exp_samples:
           - {labels: '{alertname="HeptoPeerSilent", peer="eris"}', value: 1}
           - {labels: '{alertname="HeptoPeerUnreachable", instance="venus", peer="pluto"}', value: 1}
+
+  - name: certificates alert 30 days ahead, CAs 90 days ahead and once, etcd at 90 % of its quota
+    interval: 5m
+    input_series:
+      # Time starts at 0: these expire after 29, 79, 89 and 91 days.
+      - {series: 'hepto_k3s_certificate_expiry_timestamp_seconds{job="old", instance="mars", kind="leaf"}', values: '2505600x24'}
+      - {series: 'hepto_k3s_certificate_expiry_timestamp_seconds{job="old", instance="venus", kind="leaf"}', values: '6825600x24'}
+      - {series: 'hepto_k3s_certificate_expiry_timestamp_seconds{job="old", instance="mars", kind="ca"}', values: '7689600x24'}
+      - {series: 'hepto_k3s_certificate_expiry_timestamp_seconds{job="old", instance="venus", kind="ca"}', values: '7689600x24'}
+      - {series: 'hepto_k3s_certificate_expiry_timestamp_seconds{job="young", instance="ceres", kind="ca"}', values: '7862400x24'}
+      - {series: 'hepto_k3s_datastore_bytes{instance="full"}', values: '910x24'}
+      - {series: 'hepto_k3s_datastore_quota_bytes{instance="full"}', values: '1000x24'}
+      - {series: 'hepto_k3s_datastore_bytes{instance="roomy"}', values: '890x24'}
+      - {series: 'hepto_k3s_datastore_quota_bytes{instance="roomy"}', values: '1000x24'}
+      - {series: 'hepto_k3s_datastore_bytes{instance="sqlite"}', values: '5000x24'}
+    promql_expr_test:
+      - expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        eval_time: 2h
+        exp_samples:
+          - {labels: '{alertname="HeptoCAExpiring", job="old"}', value: 1}
+          - {labels: '{alertname="HeptoCertificateExpiring", job="old", instance="mars"}', value: 1}
+          - {labels: '{alertname="HeptoDatastoreNearlyFull", instance="full"}', value: 1}

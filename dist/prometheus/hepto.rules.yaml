@@ -68,6 +68,29 @@ groups:
         annotations:
           summary: "k3s of {{ $labels.instance }} restarts again and again"
           description: "hepto-node status shows why it last ended."
+      - alert: HeptoCertificateExpiring
+        # The node renews them 80 days ahead.
+        expr: hepto_k3s_certificate_expiry_timestamp_seconds{kind="leaf"} - time() < 30 * 86400
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "a certificate of {{ $labels.instance }} expires within 30 days"
+          description: "Its automatic renewal has not happened. hepto-node status names the file and the fix."
+      - alert: HeptoCAExpiring
+        # All nodes have the same CAs: one alert for the cluster.
+        expr: min by (job) (hepto_k3s_certificate_expiry_timestamp_seconds{kind="ca"}) - time() < 90 * 86400
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "a CA of the cluster expires within 90 days"
+          description: "The cluster stops working then. Rotate the CAs: docs/guide/administer.md."
+      - alert: HeptoDatastoreNearlyFull
+        expr: hepto_k3s_datastore_bytes / hepto_k3s_datastore_quota_bytes > 0.9
+        for: 1h
+        labels: {severity: critical}
+        annotations:
+          summary: "etcd on {{ $labels.instance }} uses more than 90 % of its quota"
+          description: "At the quota the cluster becomes read-only. hepto-node status on that master shows the fix."
       - alert: HeptoMemoryKills
         expr: increase(hepto_memory_kills_total[1h]) > 0
         labels: {severity: warning}
