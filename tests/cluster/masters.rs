@@ -20,6 +20,7 @@ use crate::pods;
 use crate::report::Report;
 use crate::small::is_kubelab;
 use crate::writer::{Writer, Written};
+use crate::{certificates, rollback};
 
 const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
 /// From one home to another and back, milliseconds, unless `HEPTO_ROUND_TRIP` says so.
@@ -68,6 +69,23 @@ pub fn grow(report: &mut Report) {
             Ok(format!("after {took:.1} s"))
         },
     );
+    cluster.stop(report);
+}
+
+/// Three masters whose certificates expire, and an upgrade that cannot be rolled back.
+pub fn maintenance(report: &mut Report) {
+    if is_kubelab() {
+        return report.saw(
+            "checked with a real k3s alone",
+            "maintenance of three masters",
+        );
+    }
+    let mut cluster = placed(&NAMES, |recipe| recipe);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    are_ready(&cluster.nodes);
+    pods::start(&cluster, report);
+    certificates::check_masters(&cluster, report);
+    rollback::check(&cluster, report);
     cluster.stop(report);
 }
 

@@ -1,0 +1,200 @@
+//! Certificates that are about to expire, or have, with a real k3s. OpenSSL re-signs them with the cluster's CAs, so no clock changes.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Instant;
+
+use hepto_tests::Node;
+
+use crate::PATIENCE;
+use crate::cluster::{Cluster, ask, folder, k3s, reaches, soon};
+use crate::life::same;
+use crate::pods;
+use crate::report::Report;
+use crate::small::is_kubelab;
+
+/// The CAs, relative to a master's `server/tls`.
+const CAS: [&str; 5] = [
+    "client-ca",
+    "server-ca",
+    "request-header-ca",
+    "etcd/server-ca",
+    "etcd/peer-ca",
+];
+const DAY_SECONDS: u64 = 86_400;
+
+/// A master and an agent.
+pub fn check(report: &mut Report) {
+    if is_kubelab() {
+        return report.saw("checked with a real k3s alone", "certificate renewal");
+    }
+    let mut cluster = Cluster::new(&["mars", "venus"]);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.nodes.iter().for_each(|node| reaches(node, "ready"));
+    pods::start(&cluster, report);
+    let [master, agent] = [&cluster.nodes[0], &cluster.nodes[1]];
+    report.check(
+        "status and kubeconfig report the dates that OpenSSL reads",
+        || reported_dates(master),
+    );
+    for (node, role) in [(agent, "an agent"), (master, "the master")] {
+        let what = format!("{role} with 30 days left renews at a reload: 0 pod restarts");
+        report.check(&what, || renews(&cluster, &[node], 30));
+        let what =
+            format!("{role} whose certificates have expired recovers by itself: 0 pod restarts");
+        report.check(&what, || renews(&cluster, &[node], -1));
+    }
+    cluster.stop(report);
+}
+
+/// All nodes of `cluster` are masters.
+pub fn check_masters(cluster: &Cluster, report: &mut Report) {
+    let masters: Vec<&Node> = cluster.nodes.iter().collect();
+    report.check(
+        "three masters with 30 days left renew one at a time: 0 pod restarts",
+        || renews(cluster, &masters, 30),
+    );
+    report.check(
+        "three masters whose certificates have all expired recover by themselves: 0 pod restarts",
+        || renews(cluster, &masters, -1),
+    );
+}
+
+/// Lets all leaf certificates of `nodes` expire in `days`, and waits until they are renewed. With days left the nodes are reloaded,
+/// which saves waiting for the periodic check, and no two may be down together.
+fn renews(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String, String> {
+    let lives = pods::lives(cluster.master())?;
+    let before: Vec<i32> = nodes
+        .iter()
+        .map(|node| k3s(node))
+        .collect::<Result<_, _>>()?;
+    let tls = folder(cluster.master()).join("server/tls");
+    let files: Vec<PathBuf> = nodes
+        .iter()
+        .flat_map(|node| leaves(&folder(node)))
+        .collect();
+    files.iter().try_for_each(|file| resign(file, &tls, days))?;
+    let start = Instant::now();
+    if days > 0 {
+        nodes
+            .iter()
+            .try_for_each(|node| ask(node, &["reload"]).map(drop))?;
+    }
+    let (outcome, _) = soon(3 * PATIENCE, || {
+        let (mut down, mut done) = (0, 0);
+        for (node, before) in nodes.iter().zip(&before) {
+            let k3s = node.status()?["k3s"].clone();
+            let is_new = k3s["pid"] != *before;
+            down += usize::from(k3s["state"] == "restarting" || is_new && k3s["ready"] == false);
+            done += usize::from(is_new && k3s["ready"] == true);
+        }
+        if days > 0 && down > 1 {
+            return Ok(Err(format!("{down} nodes are without k3s at once")));
+        }
+        (done == nodes.len())
+            .then_some(Ok(()))
+            .ok_or_else(|| format!("{done} have restarted\n{}", cluster.logs()))
+    })?;
+    outcome?;
+    let took = start.elapsed().as_secs_f64();
+    let almost_a_year = (364 * DAY_SECONDS).to_string();
+    for file in &files {
+        openssl(&[
+            "x509",
+            "-noout",
+            "-checkend",
+            &almost_a_year,
+            "-in",
+            text(file),
+        ])
+        .map_err(|_| format!("{} was not renewed", file.display()))?;
+    }
+    same(cluster, &lives)?;
+    for node in nodes {
+        let problems = node.status()?["problems"].to_string();
+        if problems.contains("K3S-CERT") || node.log().contains("k3s hung") {
+            return Err(format!("{problems}\n{}", node.log()));
+        }
+    }
+    Ok(format!("{} certificates, after {took:.0} s", files.len()))
+}
+
+fn reported_dates(master: &Node) -> Result<String, String> {
+    let date = |file: &str| -> Result<String, String> {
+        let line = openssl(&[
+            "x509", "-noout", "-enddate", "-dateopt", "iso_8601", "-in", file,
+        ])?;
+        let date = line.trim_start_matches("notAfter=").split(' ').next();
+        Ok(date.unwrap_or_default().to_owned())
+    };
+    let k3s = master.status()?["k3s"].clone();
+    let file = |key: &str| k3s[key]["file"].as_str().ok_or_else(|| k3s.to_string());
+    let (leaf, ca) = (date(file("certificate")?)?, date(file("ca_certificate")?)?);
+    let line = format!("certificates valid until {leaf}, CA until {ca}");
+    let status = String::from_utf8_lossy(&master.ask(&["status"]).stdout).into_owned();
+    let admin = date(text(&folder(master).join("server/tls/client-admin.crt")))?;
+    let kubeconfig = ask(master, &["kubeconfig", "mars.example"])?;
+    (status.contains(&line) && kubeconfig.contains(&admin))
+        .then(|| format!("{line}; {kubeconfig}"))
+        .ok_or_else(|| format!("{line} and {admin} are not in {status} and {kubeconfig}"))
+}
+
+/// Every leaf certificate that k3s has written, found without hepto-node's own list.
+fn leaves(data: &Path) -> Vec<PathBuf> {
+    let directories = [
+        "agent",
+        "server/tls",
+        "server/tls/etcd",
+        "server/tls/kube-controller-manager",
+        "server/tls/kube-scheduler",
+    ];
+    let entries = directories
+        .iter()
+        .filter_map(|it| fs::read_dir(data.join(it)).ok());
+    let is_leaf = |path: &PathBuf| {
+        let name = text(path);
+        name.ends_with(".crt") && !name.ends_with("-ca.crt") && !name.ends_with("-ca.nochain.crt")
+    };
+    let files = entries.flatten().flatten().map(|entry| entry.path());
+    files.filter(is_leaf).collect()
+}
+
+/// Signs a certificate again, with the same subject, key and extensions, to expire in `days`.
+fn resign(file: &Path, tls: &Path, days: i32) -> Result<(), String> {
+    let issued = |ca: &&str| {
+        let ca = tls.join(format!("{ca}.crt"));
+        openssl(&["verify", "-no_check_time", "-CAfile", text(&ca), text(file)]).is_ok()
+    };
+    let ca = CAS.into_iter().find(issued);
+    let ca = ca.ok_or_else(|| format!("no CA has issued {}", file.display()))?;
+    let [certificate, key] = ["crt", "key"].map(|it| tls.join(format!("{ca}.{it}")));
+    // OpenSSL signs a request, or a certificate that is self-signed.
+    let (own_key, request) = (file.with_extension("key"), file.with_extension("csr"));
+    let x509 = |input: &Path, options: &[&str]| {
+        let common = ["x509", "-copy_extensions", "copy", "-in", text(input)];
+        openssl(&[&common[..], options].concat())
+    };
+    x509(
+        file,
+        &["-x509toreq", "-key", text(&own_key), "-out", text(&request)],
+    )?;
+    let days = days.to_string();
+    let signer = ["-CA", text(&certificate), "-CAkey", text(&key)];
+    let signed = x509(&request, &[&["-req", "-days", &days], &signer[..]].concat())?;
+    let chain = fs::read_to_string(&certificate).map_err(|error| error.to_string())?;
+    fs::write(file, signed + &chain).map_err(|error| error.to_string())
+}
+
+fn openssl(arguments: &[&str]) -> Result<String, String> {
+    let output = Command::new("openssl").args(arguments).output();
+    let output = output.map_err(|error| format!("openssl, of the package openssl: {error}"))?;
+    match output.status.success() {
+        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+    }
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().expect("the tests' paths are UTF-8")
+}

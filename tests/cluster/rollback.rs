@@ -1,0 +1,80 @@
+//! A failed upgrade that leaves etcd's data at a later version. No k3s with a later etcd is needed: a script takes the place of the
+//! new k3s, raises the cluster version in the real database, and exits.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use hepto_k3s::etcd_version::EtcdVersion;
+use hepto_tests::Node;
+
+use crate::PATIENCE;
+use crate::cluster::{Cluster, ask, eventually, folder, set, soon, this_k3s};
+use crate::report::Report;
+
+const NEW_K3S: &str = r#"#!/bin/sh
+[ "$1" = server ] || { echo "k3s version v1.99.0+k3s1"; exit 0; }
+LC_ALL=C sed -i 's/clusterVersion3\.[0-9]\.0/clusterVersion3.9.0/g' /var/lib/rancher/k3s/server/db/etcd/member/snap/db
+exit 1
+"#;
+
+/// Checks it on the last of three masters, whose etcd is unusable afterwards.
+pub fn check(cluster: &Cluster, report: &mut Report) {
+    let pluto = &cluster.nodes[2];
+    let directory = pluto.recipe.storage.join(pluto.name());
+    let (version, _) = eventually("etcd's database has a cluster version", || {
+        EtcdVersion::of_data(&directory).ok_or_else(|| "it is unreadable".to_owned())
+    });
+    report.check(
+        "the cluster version in the database is the one that etcd logs",
+        || {
+            let logged = format!("\"cluster-version\":\"{version}\"");
+            (log(pluto).contains(&logged))
+                .then(|| version.to_string())
+                .ok_or_else(|| format!("etcd has not logged {logged}"))
+        },
+    );
+    let script = cluster.lab.directory.join("new-k3s");
+    fs::write(&script, NEW_K3S).expect("the script");
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("its mode");
+    report.check(
+        "the previous k3s is not started on the upgraded data",
+        || {
+            let starts = || log(pluto).matches("Starting k3s").count();
+            let before = starts();
+            set(pluto, "k3s", "binary", &format!("{script:?}"))?;
+            ask(pluto, &["reload"])?;
+            let what = problem(pluto, "E-K3S-ROLLBACK")?;
+            (before > 0 && starts() == before)
+                .then_some(what)
+                .ok_or_else(|| format!("{before} starts, then {}", starts()))
+        },
+    );
+    report.check(
+        "configured explicitly, it is rejected by etcd and given up at its first exit",
+        || {
+            set(pluto, "k3s", "binary", &format!("{:?}", this_k3s()))?;
+            ask(pluto, &["reload"])?;
+            let what = problem(pluto, "E-K3S-UPGRADE")?;
+            (what.contains("its etcd is older than the cluster's data"))
+                .then(|| what.clone())
+                .ok_or_else(|| format!("{what}\n{}", cluster.logs()))
+        },
+    );
+}
+
+fn log(node: &Node) -> String {
+    let file = folder(node).with_file_name("log").join("k3s.log");
+    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
+}
+
+/// Waits until `status` reports this code; its text.
+fn problem(node: &Node, code: &str) -> Result<String, String> {
+    let reported = soon(PATIENCE, || {
+        let status = node.status()?;
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        let found = problems.find(|problem| problem["code"] == code);
+        let what = found.map(|problem| problem["what"].to_string());
+        what.ok_or_else(|| format!("{} {}", status["k3s"], status["problems"]))
+    });
+    reported.map(|(what, _)| what)
+}

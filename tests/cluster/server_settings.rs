@@ -1,0 +1,149 @@
+//! A master with Traefik becomes the first of three, and Traefik stays. With a real k3s only: kubelab supports one master.
+
+use std::fs;
+use std::time::Instant;
+
+use hepto_tests::{Node, Recipe};
+
+use crate::cluster::{Cluster, ask, eventually, json, k3s, number, reaches, set, soon};
+use crate::life::same;
+use crate::report::Report;
+use crate::small::is_kubelab;
+use crate::{PATIENCE, pods};
+
+const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
+const WITH_TRAEFIK: &str = r#"["--disable="]"#;
+
+/// Follows the guides for a website and for three masters.
+pub fn check(report: &mut Report) {
+    if is_kubelab() {
+        return report.saw("checked with a real k3s alone", "server settings");
+    }
+    let places = [(1, NAMES[0]), (2, NAMES[1]), (3, NAMES[2])];
+    let mut cluster = Cluster::placed(&places, |_, recipe| Recipe {
+        anchors: (1..=3)
+            .map(|home| format!("2001:db8:77::1:{home}"))
+            .collect(),
+        ..recipe
+    });
+    set(cluster.master(), "k3s", "args", WITH_TRAEFIK).expect("the master's config");
+    cluster.nodes.iter_mut().for_each(Node::start);
+    let (chart, _) = eventually("k3s deploys Traefik", || traefik(cluster.master()));
+    eventually("all nodes are ready", || all_ready(&cluster));
+    pods::start(&cluster, report);
+    let keeps_traefik = || match traefik(cluster.master())? == chart {
+        true => Ok(()),
+        false => Err("Traefik was deleted and deployed again".to_owned()),
+    };
+    report.check(
+        "agents without the master's --disable= are refused as masters, and their k3s keeps running",
+        || {
+            let message = refused(&cluster)?;
+            keeps_traefik().map(|()| message)
+        },
+    );
+    report.check(
+        "with it they become masters, and Traefik stays: 0 pod restarts",
+        || {
+            let took = grow(&cluster)?;
+            keeps_traefik().map(|()| took)
+        },
+    );
+    report.check(
+        "a master that loses the line is warned, and Traefik stays when its k3s restarts",
+        || {
+            let warning = held(&cluster.nodes[1])?;
+            keeps_traefik().map(|()| warning)
+        },
+    );
+    cluster.stop(report);
+}
+
+/// The UID of Traefik's HelmChart, unless it is missing or being deleted.
+fn traefik(master: &Node) -> Result<String, String> {
+    let chart = json(
+        master,
+        &["-n", "kube-system", "get", "helmchart", "traefik"],
+    )?;
+    let metadata = &chart["metadata"];
+    (metadata["deletionTimestamp"].is_null())
+        .then(|| metadata["uid"].to_string())
+        .ok_or_else(|| "Traefik is being deleted".to_owned())
+}
+
+fn all_ready(cluster: &Cluster) -> Result<(), String> {
+    cluster.nodes.iter().try_for_each(|node| {
+        let status = node.status()?;
+        (status["k3s"]["ready"] == true)
+            .then_some(())
+            .ok_or_else(|| {
+                format!(
+                    "{} {}\n{}",
+                    status["k3s"],
+                    status["problems"],
+                    cluster.logs()
+                )
+            })
+    })
+}
+
+fn refused(cluster: &Cluster) -> Result<String, String> {
+    for node in &cluster.nodes {
+        let text = fs::read_to_string(&node.config).map_err(|error| error.to_string())?;
+        let text = text.replace("master = \"mars\"", &format!("masters = {NAMES:?}"));
+        fs::write(&node.config, text).map_err(|error| error.to_string())?;
+    }
+    ask(cluster.master(), &["reload"])?;
+    for node in &cluster.nodes[1..] {
+        let before = k3s(node)?;
+        let message = ask(node, &["reload"])
+            .err()
+            .ok_or("the reload is accepted")?;
+        if !message.contains("E-K3S-SERVER-SETTINGS") || k3s(node)? != before {
+            return Err(message);
+        }
+    }
+    Ok("E-K3S-SERVER-SETTINGS".to_owned())
+}
+
+fn grow(cluster: &Cluster) -> Result<String, String> {
+    let (lives, _) = soon(PATIENCE, || pods::lives(cluster.master()))?;
+    let start = Instant::now();
+    for node in &cluster.nodes[1..] {
+        set(node, "k3s", "args", WITH_TRAEFIK)?;
+        ask(node, &["reload"])?;
+    }
+    soon(3 * PATIENCE, || {
+        number(&cluster.nodes)?;
+        all_ready(cluster)
+    })?;
+    let took = start.elapsed().as_secs_f64();
+    same(cluster, &lives)?;
+    Ok(format!("after {took:.0} s"))
+}
+
+/// Replaces the line by another argument, which restarts k3s; then puts it back.
+fn held(master: &Node) -> Result<String, String> {
+    let before = k3s(master)?;
+    set(master, "k3s", "args", r#"["--node-label=site=attic"]"#)?;
+    ask(master, &["reload"])?;
+    let (warning, _) = soon(2 * PATIENCE, || {
+        let status = master.status()?;
+        let mut problems = status["problems"].as_array().into_iter().flatten();
+        let warning = problems.find(|it| it["code"] == "W-K3S-SERVER-SETTINGS");
+        let has_restarted = status["k3s"]["pid"] != before && status["k3s"]["ready"] == true;
+        let warning = warning.filter(|_| has_restarted);
+        warning
+            .map(|it| it["what"].to_string())
+            .ok_or_else(|| format!("{} {}", status["k3s"], status["problems"]))
+    })?;
+    set(
+        master,
+        "k3s",
+        "args",
+        r#"["--disable=", "--node-label=site=attic"]"#,
+    )?;
+    ask(master, &["reload", "--wait"])?;
+    reaches(master, "ready");
+    Ok(warning)
+}
