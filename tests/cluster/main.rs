@@ -6,6 +6,7 @@
 
 mod apps;
 mod beside;
+mod certificates;
 mod closed;
 mod cluster;
 mod cordon;
@@ -26,6 +27,8 @@ mod owner;
 mod pods;
 mod replicas;
 mod report;
+mod rollback;
+mod server_settings;
 mod small;
 mod upgrade;
 mod volumes;
@@ -114,6 +117,33 @@ fn one_master_becomes_three() {
     isolated_for(LIMIT, || {
         let mut report = Report::new("A master becomes the first of three");
         masters::grow(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn masters_keep_equal_server_settings() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("A master with Traefik becomes three");
+        server_settings::check(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn masters_renew_certificates_and_refuse_a_rollback() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("Certificates and rollback with three masters");
+        masters::maintenance(&mut report);
+        report.end();
+    });
+}
+
+#[test]
+fn certificates_are_renewed() {
+    isolated_for(LIMIT, || {
+        let mut report = Report::new("Certificates expire");
+        certificates::check(&mut report);
         report.end();
     });
 }

@@ -6,6 +6,7 @@
 
 mod adoption;
 mod balancer;
+mod certificates;
 mod cluster;
 mod contract;
 mod crash;
@@ -27,6 +28,7 @@ mod pause;
 mod released;
 mod reload;
 mod secret;
+mod server_settings;
 mod snapshot;
 mod stop;
 mod upgrade;

@@ -10,6 +10,8 @@
 //! network, never by its types. Start reading at `node.rs`.
 
 mod capture;
+mod certificate;
+mod etcd_database;
 mod filter;
 mod isolate;
 mod lab;
@@ -29,6 +31,8 @@ mod stand_in;
 mod wait;
 
 pub use capture::{Capture, Seen};
+pub use certificate::write_certificate;
+pub use etcd_database::write_etcd_database;
 pub use filter::Filter;
 pub use hepto_net::lab::{Echo, Home, Internet, LAN, Space, echo, throughput};
 pub use isolate::{directory, isolated, isolated_for};

@@ -234,6 +234,8 @@ pub struct Content {
 const TAIL_RESTORED: u8 = 1;
 /// In the tail: when the cluster's datastore was last founded anew of which this master has a part; the same.
 const TAIL_REFOUNDED: u8 = 2;
+/// In the tail: a master's digest of its k3s server settings, at most 22 bytes. The mesh does not interpret it.
+const TAIL_SERVER_SETTINGS: u8 = 3;
 
 impl Content {
     /// When the node was last brought up from a snapshot; 0 for never. Of two machines with one identity the later is
@@ -246,6 +248,19 @@ impl Content {
     /// datastores the later is the cluster's.
     pub fn refounded(&self) -> u64 {
         self.moment(TAIL_REFOUNDED)
+    }
+
+    /// A master's digest of its k3s server settings; empty if the node publishes none.
+    pub fn server_settings(&self) -> &[u8] {
+        tail_value(&self.tail, TAIL_SERVER_SETTINGS).unwrap_or_default()
+    }
+
+    /// Appends that digest to the tail, which must have no later type yet.
+    pub(crate) fn push_server_settings(&mut self, digest: &[u8]) {
+        if !digest.is_empty() {
+            self.tail.push(TAIL_SERVER_SETTINGS);
+            put_short(&mut self.tail, digest);
+        }
     }
 
     /// A moment in the tail, seconds since 1970; 0 where there is none.

@@ -130,6 +130,7 @@ mod tests {
             mtu: 1320,
             datastore: hepto_mesh::record::Datastore::Unsaid,
             refounded: 0,
+            server_settings: Vec::new(),
         }
     }
 

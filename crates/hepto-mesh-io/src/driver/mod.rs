@@ -136,6 +136,8 @@ pub enum Command {
         datastore: Datastore,
         /// When it was last founded anew, seconds since 1970; 0 for never.
         refounded: u64,
+        /// A master's digest of its k3s server settings; empty on an agent.
+        server_settings: Vec<u8>,
     },
     /// Applies the statements of one command. Responds with how many of them hold, or with why they
     /// could not be stored.

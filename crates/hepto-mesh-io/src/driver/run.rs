@@ -197,9 +197,11 @@ impl Driver {
             Command::Datastore {
                 datastore,
                 refounded,
+                server_settings,
             } => self.handle(Input::Datastore {
                 datastore,
                 refounded,
+                server_settings,
             }),
             Command::Statements(statements, reply) => {
                 let held = self.core.submit(&statements, Instant::now());

@@ -110,6 +110,8 @@ pub enum Input<'a> {
         datastore: Datastore,
         /// When it was last founded anew, seconds since 1970; 0 for never.
         refounded: u64,
+        /// A master's digest of its k3s server settings; empty on an agent.
+        server_settings: Vec<u8>,
     },
     /// [`super::Core::next_timeout`] has come.
     Timeout,
@@ -251,6 +253,8 @@ pub struct Peer {
     pub datastore: Datastore,
     /// When that was last founded anew, seconds since 1970; 0 for never.
     pub refounded: u64,
+    /// A master's digest of its k3s server settings; empty if it publishes none.
+    pub server_settings: Vec<u8>,
 }
 
 impl Peer {

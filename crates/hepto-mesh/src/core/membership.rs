@@ -384,6 +384,7 @@ impl Membership {
             mtu: content.mtu,
             datastore: entry.record.datastore(),
             refounded: entry.record.content().refounded(),
+            server_settings: entry.record.content().server_settings().to_vec(),
         };
         (peer, keys.key_id)
     }
@@ -457,6 +458,7 @@ mod tests {
             mtu: 1320,
             datastore: Datastore::default(),
             refounded: 0,
+            server_settings: Vec::new(),
         };
         let mut state = PeerState::new(peer, established);
         state.established = Some(established);

@@ -115,6 +115,7 @@ pub struct Core {
     datastore: Datastore,
     /// When that was last founded anew, seconds since 1970; 0 for never.
     refounded: u64,
+    server_settings: Vec<u8>,
     book: Book,
     /// The book has changed since the peers were brought in line with it.
     book_changed: bool,
@@ -186,6 +187,7 @@ impl Core {
             settled: saved.settled,
             datastore: Datastore::default(),
             refounded: 0,
+            server_settings: Vec::new(),
             book: Book::new(settings.prefixes.clone(), own, saved.members, trust, now),
             book_changed: true,
             membership,
@@ -249,8 +251,10 @@ impl Core {
             Input::Datastore {
                 datastore,
                 refounded,
+                server_settings,
             } => {
                 (self.datastore, self.refounded) = (datastore, refounded);
+                self.server_settings = server_settings;
                 self.republish(now);
             }
             Input::Timeout => {}

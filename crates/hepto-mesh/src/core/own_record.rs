@@ -55,6 +55,7 @@ impl Core {
         content.endpoints = self.endpoints.own(now);
         content.flags = address_conflict::flags(&self.settings, self.settled, self.datastore);
         content.tail = tail(self.settings.restored, self.refounded);
+        content.push_server_settings(&self.server_settings);
         put_membership_hash(&mut content.tail, self.book.trust().view().hash());
         content.key_ids = self.keyring.in_record();
         if content != *self.book.own().content() {

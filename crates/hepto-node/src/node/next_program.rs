@@ -18,8 +18,8 @@ use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::new_masters;
 use super::service::watched;
+use super::{new_masters, server_settings};
 use crate::config::Config;
 use crate::fault::{Exit, Fault};
 use crate::state::{Change, Record, State, changes, immutable};
@@ -186,6 +186,8 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Fa
         return Err(refuse(&changes).exit(Exit::BadConfig));
     }
     new_masters::expect_fit(config).map_err(|fault| fault.exit(Exit::BadConfig))?;
+    server_settings::expect_equal(config, run_directory)
+        .map_err(|fault| fault.exit(Exit::BadConfig))?;
     sandbox::understands(run_directory)?;
     Ok(format!("{GREETING}{}", env!("CARGO_PKG_VERSION")))
 }

@@ -74,6 +74,7 @@ impl EventLoop<'_> {
             fix: Some(disk.fix.into()),
         }));
         problems.extend(self.key_file.problem());
+        problems.extend(self.server_settings_problem());
         problems.extend(self.parts.workload.problems(self.setup.config));
         problems.extend(self.shortage.problem());
         problems.extend(self.disk.problem());
