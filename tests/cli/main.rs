@@ -3,6 +3,7 @@
 mod diff;
 mod documents;
 mod floors;
+mod recipes;
 mod released;
 mod schema;
 

@@ -1,0 +1,272 @@
+//! The guides' shell recipes, run from the page: when a step fails, the recipe fails and earlier data stays intact.
+//!
+//! `tar`, `age` and `jq` are the real programs. Scripts replace `ssh`, `systemctl`, `podman`, `kubectl` and `hepto-node`.
+//! `tests/k3s/snapshot.rs` runs the volume backup against a real node. `documents.rs` checks that the French guides have the
+//! same code blocks.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use tempfile::TempDir;
+
+use super::documents::{files, read, root};
+use super::{hepto, text};
+
+/// The only code block of a guide that contains `marker`.
+fn recipe(guide: &str, marker: &str) -> String {
+    let page = read(&root().join("docs/guide").join(guide));
+    let blocks = page.split("```").skip(1).step_by(2);
+    let found: Vec<&str> = blocks.filter(|block| block.contains(marker)).collect();
+    assert_eq!(found.len(), 1, "{guide}: blocks with {marker:?}");
+    found[0].to_owned()
+}
+
+/// A directory that is the machine's file system and the working directory of a recipe.
+struct Machine {
+    root: TempDir,
+    /// The public half of `operator.key`.
+    recipient: String,
+}
+
+impl Machine {
+    fn new() -> Machine {
+        let root = tempfile::tempdir().expect("a directory");
+        let key = root.path().join("operator.key");
+        let generated = hepto(&["keys", "generate", "operator", "--out", text(&key)]);
+        let line = String::from_utf8_lossy(&generated.stdout);
+        let recipient = line.split('"').nth(1).expect("a recipient").to_owned();
+        let machine = Machine { root, recipient };
+        machine.program("ssh", r#"shift; exec sh -c "$*""#);
+        machine.program("systemctl", r#"echo "$1" >>systemctl.log"#);
+        machine
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("a directory");
+        fs::write(path, content).expect("a file");
+    }
+
+    fn read(&self, name: &str) -> String {
+        read(&self.path(name))
+    }
+
+    /// Replaces a program by a shell script.
+    fn program(&self, name: &str, script: &str) {
+        self.write("script", &format!("#!/bin/sh\n{script}\n"));
+        // Installed by another process: a file that this one wrote may still be open in a fork of another test (ETXTBSY).
+        self.succeeds(&format!("install -D script bin/{name}"));
+    }
+
+    /// Runs a block as if it was pasted into a shell: without `-e`.
+    fn run(&self, block: &str) -> Output {
+        let mut block = block.replace("age1...", &self.recipient);
+        for directory in ["/srv", "/etc/hepto", "/var/lib/rancher"] {
+            block = block.replace(directory, text(&self.path(&directory[1..])));
+        }
+        let path = std::env::var("PATH").expect("a search path");
+        Command::new("bash")
+            .args(["-c", &block])
+            .current_dir(self.root.path())
+            .env("PATH", format!("{}:{path}", self.path("bin").display()))
+            .output()
+            .expect("bash starts")
+    }
+
+    fn succeeds(&self, block: &str) -> String {
+        let output = self.run(block);
+        assert!(output.status.success(), "{block}\n{output:?}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    fn fails(&self, block: &str) {
+        let output = self.run(block);
+        assert!(!output.status.success(), "{block}\n{output:?}");
+    }
+}
+
+const EXEC: &str = r#"shift 2; exec "$@""#;
+const POST: &str = "var/lib/rancher/k3s/storage/pvc-1_blog_data/post";
+
+#[test]
+fn failed_volume_backup_keeps_the_previous_backup() {
+    for guide in ["administer.md", "administrer.fr.md"] {
+        let (backup, machine) = (recipe(guide, "age -r"), Machine::new());
+        machine.program("hepto-node", EXEC);
+        machine.write(POST, "hello");
+        machine.succeeds(&backup);
+        let previous = fs::read(machine.path("grumpy-volumes.age")).unwrap();
+        for (program, failure) in [
+            // The node is paused or stopped.
+            ("hepto-node", "exit 1"),
+            ("tar", "echo partial; exit 2"),
+            ("tar", "echo partial; kill -9 $$"),
+            ("age", "exit 1"),
+            // The remote disk is full.
+            ("cat", "head -c 10; exit 1"),
+        ] {
+            machine.program(program, failure);
+            machine.fails(&backup);
+            let current = fs::read(machine.path("grumpy-volumes.age")).unwrap();
+            assert!(current == previous, "{guide}: {program}: {failure}");
+            fs::remove_file(machine.path("bin").join(program)).unwrap();
+            machine.program("hepto-node", EXEC);
+        }
+        // The node lost its disk.
+        fs::remove_dir_all(machine.path(POST).parent().unwrap()).unwrap();
+        machine.fails(&backup);
+
+        let restore = recipe(guide, "--wildcards");
+        let restore = restore.lines().find(|line| line.starts_with("age -d"));
+        machine.succeeds(restore.expect("the command that unpacks"));
+        assert_eq!(machine.read(POST), "hello");
+    }
+}
+
+#[test]
+fn volume_backup_keeps_seven_days_and_tolerates_changing_files() {
+    let (backup, machine) = (recipe("administer.md", "age -r"), Machine::new());
+    machine.program("hepto-node", EXEC);
+    machine.write(POST, "hello");
+    for day in 1..=8 {
+        machine.write(&format!("grumpy-volumes-2001-01-0{day}.age"), "old");
+    }
+    machine.program("tar", r#"PATH=${PATH#*:}; tar "$@"; exit 1"#);
+    machine.succeeds(&backup);
+    let kept = machine.succeeds("ls grumpy-volumes-*");
+    assert_eq!(kept.lines().count(), 7, "{kept}");
+    assert!(kept.starts_with("grumpy-volumes-2001-01-03.age"), "{kept}");
+    let archive = machine.succeeds("age -d -i operator.key grumpy-volumes.age | gzip -d");
+    assert!(archive.contains("pvc-1_blog_data/post"));
+}
+
+#[test]
+fn failed_restore_starts_no_master_and_moves_no_volume() {
+    for (guide, marker) in [
+        ("move-the-master.md", "--unproved"),
+        ("move-the-master.md", "operator.key --force"),
+        ("several-masters.md", "operator.key --force"),
+    ] {
+        let machine = Machine::new();
+        machine.program("hepto-node", "exit 1");
+        machine.write("systemctl.log", "");
+        machine.write("srv/grumpy/disk.img", "current");
+        machine.write("srv/grumpy.before-20260101T000000Z/disk.img", "stale");
+        machine.fails(&recipe(guide, marker));
+        assert_eq!(machine.read("srv/grumpy/disk.img"), "current", "{guide}");
+        assert_eq!(machine.read("systemctl.log").replace("stop\n", ""), "");
+        assert!(machine.path("operator.key").exists(), "for the retry");
+    }
+}
+
+#[test]
+fn rollback_to_a_snapshot_keeps_the_current_volumes() {
+    let restore = "mv srv/grumpy srv/grumpy.before-20270101T000000Z; mkdir -p srv/grumpy/rancher";
+    for guide in ["move-the-master.md", "several-masters.md"] {
+        for volume in ["disk.img", "rancher/storage/pvc-1_blog_data/post"] {
+            let machine = Machine::new();
+            machine.program("hepto-node", restore);
+            let current = format!("srv/grumpy/{volume}");
+            machine.write(&current, "current");
+            let stale = format!("srv/grumpy.before-20260101T000000Z/{volume}");
+            machine.write(&stale, "stale");
+            machine.succeeds(&recipe(guide, "operator.key --force"));
+            assert_eq!(machine.read(&current), "current", "{guide}");
+            assert_eq!(machine.read("systemctl.log"), "stop\nstart\n");
+        }
+    }
+}
+
+#[test]
+fn unreadable_snapshot_keeps_the_existing_config() {
+    let (extract, machine) = (recipe("move-the-master.md", "tar xzO"), Machine::new());
+    machine.write("etc/hepto/grumpy.toml", "edited");
+    machine.write("grumpy.age", "not a snapshot");
+    machine.fails(&extract);
+    assert_eq!(machine.read("etc/hepto/grumpy.toml"), "edited");
+    machine.write("node.toml", "from the snapshot");
+    machine.succeeds("tar cz node.toml | age -r age1... >grumpy.age");
+    machine.succeeds(&extract);
+    assert_eq!(machine.read("etc/hepto/grumpy.toml"), "from the snapshot");
+}
+
+#[test]
+fn default_config_does_not_replace_an_edited_one() {
+    let machine = Machine::new();
+    machine.program("hepto-node", "echo default");
+    machine.write("etc/hepto/grumpy.toml", "edited");
+    machine.fails(&recipe("first-cluster.md", "config default"));
+    assert_eq!(machine.read("etc/hepto/grumpy.toml"), "edited");
+}
+
+#[test]
+fn failed_export_keeps_the_previous_export() {
+    let (export, machine) = (recipe("from-podman.md", "kinds="), Machine::new());
+    let objects = r#"{"items":[{"kind":"Namespace","metadata":{"name":"blog"}}]}"#;
+    machine.program("kubectl", &format!("echo '{objects}'"));
+    machine.succeeds(&export);
+    machine.program("kubectl", "exit 1");
+    machine.fails(&export);
+    assert!(machine.read("before.json").contains("blog"));
+}
+
+#[test]
+fn failed_volume_copy_fails_the_migration() {
+    let (copy, machine) = (recipe("from-podman.md", "cp -a"), Machine::new());
+    machine.write("srv/grumpy.podman/storage/pvc-1_blog_data/post", "hello");
+    machine.write("srv/grumpy/rancher/storage/pvc-2_blog_data/post", "");
+    machine.succeeds(&copy);
+    machine.program("cp", "exit 1");
+    machine.fails(&copy);
+}
+
+#[test]
+fn data_of_a_running_pod_is_neither_moved_nor_deleted() {
+    let machine = Machine::new();
+    machine.program("podman", "exit 125");
+    machine.write("srv/grumpy/data", "");
+    machine.fails(&recipe("from-podman.md", "podman pod stop"));
+    assert!(machine.path("srv/grumpy/data").exists());
+    machine.write("srv/grumpy.podman/data", "");
+    machine.fails(&recipe("from-podman.md", "podman pod rm"));
+    assert!(machine.path("srv/grumpy.podman/data").exists());
+}
+
+/// The shell truncates the target of `>` before the command runs, so a command that fails leaves an empty file.
+#[test]
+fn no_recipe_redirects_into_a_file_that_may_exist() {
+    let (mut checked, mut unsafe_lines) = (0, Vec::new());
+    for page in files(&root().join("docs/guide"), "md") {
+        let page_text = read(&page);
+        // Blocks that name a language are not shell commands.
+        let blocks = page_text.split("```").skip(1).step_by(2);
+        let shell = blocks.filter(|block| block.starts_with('\n'));
+        let prose = page_text.split("```").step_by(2);
+        let inline = prose.flat_map(|part| part.split('`').skip(1).step_by(2));
+        let inline = inline.filter(|code| code.starts_with("hepto-node "));
+        for line in shell.flat_map(str::lines).chain(inline) {
+            for target in line.split(" >").skip(1) {
+                let target = target.trim_start().split([' ', '\'']).next().unwrap();
+                let is_safe = target.starts_with(['>', '&'])
+                    || target == "/dev/null"
+                    || target.ends_with(".new")
+                    || line.contains("noclobber");
+                checked += 1;
+                if !is_safe {
+                    unsafe_lines.push(format!("{}: {line}", page.display()));
+                }
+            }
+        }
+    }
+    assert!(checked > 10, "only {checked} redirections were found");
+    assert!(
+        unsafe_lines.is_empty(),
+        "write to FILE.new, then `&& mv`:\n{}",
+        unsafe_lines.join("\n")
+    );
+}
