@@ -426,3 +426,72 @@ fn without_an_operators_key_none_is_made_and_status_says_what_to_do() {
         end(node);
     });
 }
+
+#[test]
+fn agent_that_rejoins_with_an_empty_disk_gets_the_snapshot_again() {
+    isolated_for(4 * SOON, || {
+        let lab = Lab::new(PROGRAM);
+        let (_, recipient) = operator(&lab, "operator.key");
+        let mut nodes = cluster(&lab, &[&recipient, "every = \"never\""]);
+        let (mars, mut venus) = (nodes.remove(0), nodes.remove(0));
+        let made = call(&mars, &["snapshot", "now"]);
+        assert!(made.status.success(), "{}", said(&made));
+        let reported_on = |holders: &[&str]| {
+            until(SOON, &format!("the copies are on {holders:?}"), || {
+                mars.status().unwrap_or_default()["snapshot"]["on"] == serde_json::json!(holders)
+            });
+        };
+        reported_on(&["pluto", "venus"]);
+
+        assert!(venus.stop(SOON).success());
+        fs::remove_dir_all(venus.recipe.storage.join("venus")).expect("the disk is lost");
+        fs::remove_file(venus.config.with_extension("toml.identity")).expect("the disk is lost");
+        until(SOON, "venus is forgotten", || {
+            call(&mars, &["node", "forget", "venus", "--yes"])
+                .status
+                .success()
+        });
+        reported_on(&["pluto"]);
+        venus.start();
+        reported_on(&["pluto", "venus"]);
+        let name = mars.status().expect("it runs")["snapshot"]["last"].clone();
+        let copy =
+            |node: &Node| fs::read(folder(node, "snapshots").join(name.as_str().unwrap())).unwrap();
+        assert!(copy(&venus) == copy(&mars));
+        nodes.into_iter().chain([venus, mars]).for_each(end);
+    });
+}
+
+#[test]
+fn volume_backup_of_the_guide_fails_on_a_paused_node_and_keeps_the_previous_backup() {
+    isolated_for(3 * SOON, || {
+        let (lab, mut mars) = server();
+        let (_, recipient) = operator(&lab, "operator.key");
+        mars.start();
+        reaches(&mars, "ready");
+        let volume = folder(&mars, "rancher").join("storage/pvc-1_blog_data");
+        fs::create_dir_all(&volume).unwrap();
+        fs::write(volume.join("post"), "hello").unwrap();
+        let mut blocks = include_str!("../../docs/guide/administer.md").split("```");
+        let backup = blocks.find(|block| block.contains("age -r")).unwrap();
+        let backup = backup.replace("age1...", recipient.split('"').nth(1).unwrap());
+        let run = |script: &str| {
+            let programs =
+                format!(r#"ssh() {{ sh -c "$2"; }}; hepto-node() {{ {PROGRAM} "$@"; }}"#);
+            let mut command = Command::new("bash");
+            command.args(["-c", &format!("{programs}\n{script}")]);
+            let child = mars
+                .home()
+                .space()
+                .spawn(command.current_dir(&lab.directory));
+            child.expect("bash starts").wait().unwrap().success()
+        };
+        assert!(run(&backup));
+        assert!(call(&mars, &["pause"]).status.success());
+        assert!(!run(&backup));
+        assert!(run(
+            "age -d -i operator.key grumpy-volumes.age | tar -xzO | grep -qx hello"
+        ));
+        end(mars);
+    });
+}

@@ -7,7 +7,7 @@ use hepto_mesh::name::NodeName;
 
 use super::Shared;
 use super::store::{Bounds, SnapshotStore};
-use super::transfer;
+use super::transfer::Receiver;
 use crate::config::SNAPSHOT_PORT;
 use crate::status::Problem;
 
@@ -17,6 +17,7 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Runs until the node stops.
 pub(super) fn run(shared: &Shared, store: &SnapshotStore, masters: &[NodeName], bounds: Bounds) {
     let mut listener: Option<(Ipv6Addr, TcpListener)> = None;
+    let mut receiver = Receiver::new(store, bounds, &shared.ends);
     shared.lock().report.kept = store.list();
     while !shared.ends() {
         let own = shared.lock().own;
@@ -37,7 +38,7 @@ pub(super) fn run(shared: &Shared, store: &SnapshotStore, masters: &[NodeName], 
             if shared.ends() {
                 return;
             }
-            serve(shared, store, masters, bounds, stream, from.ip());
+            serve(shared, store, masters, &mut receiver, stream, from.ip());
         }
     }
 }
@@ -70,7 +71,7 @@ fn serve(
     shared: &Shared,
     store: &SnapshotStore,
     masters: &[NodeName],
-    bounds: Bounds,
+    receiver: &mut Receiver<'_>,
     stream: TcpStream,
     from: IpAddr,
 ) {
@@ -84,13 +85,15 @@ fn serve(
     if stream.set_nonblocking(false).is_err() {
         return;
     }
-    shared.lock().report.doing = Some(format!("takes one from {master}"));
-    let taken = transfer::receive(stream, store, master, bounds, &shared.ends);
+    let taken = receiver.serve(stream, master, || {
+        shared.lock().report.doing = Some(format!("takes one from {master}"));
+    });
     let mut state = shared.lock();
     state.report.doing = None;
     state.report.kept = store.list();
     match taken {
-        Ok(kept) => {
+        Ok(None) => {}
+        Ok(Some(kept)) => {
             state.report.trouble = None;
             tracing::info!(
                 name = kept.name,

@@ -8,7 +8,7 @@ use hepto_mesh::name::NodeName;
 use super::create::Job;
 use super::schedule::{Act, Made, Schedule};
 use super::store::SnapshotStore;
-use super::transfer::{self, Offer};
+use super::transfer::{self, CopyState, Offer};
 use super::{Report, Shared};
 use crate::config::SNAPSHOT_PORT;
 use crate::control::Answer;
@@ -38,6 +38,8 @@ pub(super) fn run(shared: &Shared, job: &Job, every: Option<Duration>, agents: u
         if asked {
             schedule.ask(Instant::now());
         }
+        schedule.retain_members(&members);
+        publish_holders(shared, &schedule);
         match schedule.next(Instant::now(), &members) {
             Act::Make => {
                 make(shared, job, &mut schedule);
@@ -58,9 +60,26 @@ pub(super) fn run(shared: &Shared, job: &Job, every: Option<Duration>, agents: u
                     }
                 });
             }
+            Act::Check(agent) => {
+                let latest = store.list_of(&job.node).pop();
+                let copy = check(shared, &store, &agent, latest.as_ref(), &mut offer);
+                schedule.checked(&agent, copy, Instant::now());
+                publish_holders(shared, &schedule);
+                tell(shared, job, &schedule, |_| {});
+            }
             Act::Wait(until) => shared.wait(None, until),
         }
     }
+}
+
+/// Updates the reported holders, and notes when one was lost.
+fn publish_holders(shared: &Shared, schedule: &Schedule) {
+    let holders: Vec<NodeName> = schedule.holders().cloned().collect();
+    let report = &mut shared.lock().report;
+    if holders.len() < report.holders.len() {
+        report.holder_lost = Some(Instant::now());
+    }
+    report.holders = holders;
 }
 
 fn tell(shared: &Shared, job: &Job, schedule: &Schedule, change: impl FnOnce(&mut Report)) {
@@ -129,6 +148,42 @@ fn problem(fault: &Fault) -> Problem {
     }
 }
 
+/// The agent's address, and the offer of the latest snapshot, which is cached in `offer`.
+fn prepare<'a>(
+    shared: &Shared,
+    store: &SnapshotStore,
+    agent: &NodeName,
+    latest: Option<&Kept>,
+    offer: &'a mut Option<Offer>,
+) -> Result<(SocketAddr, &'a Offer), String> {
+    let latest = latest.ok_or("there is no snapshot any more")?;
+    let address = shared.lock().members.get(agent).copied();
+    let to = SocketAddr::from((address.ok_or("is no member any more")?, SNAPSHOT_PORT));
+    let current = match offer.take().filter(|offer| offer.name == latest.name) {
+        Some(cached) => cached,
+        None => Offer::of(store, latest).map_err(|error| error.to_string())?,
+    };
+    Ok((to, offer.insert(current)))
+}
+
+/// What a holder reports about its copy; `None` without a response.
+fn check(
+    shared: &Shared,
+    store: &SnapshotStore,
+    agent: &NodeName,
+    latest: Option<&Kept>,
+    offer: &mut Option<Offer>,
+) -> Option<CopyState> {
+    let copy = prepare(shared, store, agent, latest, offer)
+        .and_then(|(to, offer)| transfer::check(to, offer).map_err(|error| error.to_string()));
+    match &copy {
+        Ok(CopyState::Missing) => tracing::info!(%agent, "the agent no longer has the snapshot"),
+        Ok(_) => {}
+        Err(error) => tracing::debug!(%agent, error, "the snapshot's copy was not confirmed"),
+    }
+    copy.ok()
+}
+
 fn push(
     shared: &Shared,
     store: &SnapshotStore,
@@ -137,13 +192,7 @@ fn push(
     offer: &mut Option<Offer>,
     rate: u64,
 ) -> Result<(), String> {
-    let latest = latest.ok_or("there is no snapshot any more")?;
-    let address = shared.lock().members.get(agent).copied();
-    let to = SocketAddr::from((address.ok_or("is no member any more")?, SNAPSHOT_PORT));
-    if offer.as_ref().is_none_or(|offer| offer.name != latest.name) {
-        *offer = Some(Offer::of(store, latest).map_err(|error| error.to_string())?);
-    }
-    let offer = offer.as_ref().ok_or("there is no snapshot any more")?;
+    let (to, offer) = prepare(shared, store, agent, latest, offer)?;
     let progress = |have: u64| {
         let percent = have * 100 / offer.size.max(1);
         doing(shared, format!("sends one to {agent}, {percent} %"));

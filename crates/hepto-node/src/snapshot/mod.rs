@@ -81,8 +81,10 @@ struct State {
 #[derive(Debug, Default, Clone)]
 struct Report {
     kept: Vec<Kept>,
-    /// Agents that hold the latest.
+    /// Agents that confirm that they hold the latest.
     holders: Vec<NodeName>,
+    /// When one of them last stopped doing so.
+    holder_lost: Option<Instant>,
     next: Option<Instant>,
     doing: Option<String>,
     /// What last went wrong, until it goes well.
@@ -195,6 +197,7 @@ impl Snapshots {
         let wanted = self.wanted.min(others);
         if let Some(last) = report.kept.last()
             && report.holders.len() < wanted
+            && report.holder_lost.is_none_or(|at| at.elapsed() >= PATIENCE)
             && last.made.until(Timestamp::now()) >= PATIENCE.as_secs()
         {
             let why: Vec<String> = report

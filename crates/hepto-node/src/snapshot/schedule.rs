@@ -2,12 +2,14 @@
 //!
 //! One is made at each interval and when asked. Each is then to lie on so many agents: those that hold the one before
 //! come first, then the others by name; one that cannot be reached is tried again later, and meanwhile the next takes
-//! its place.
+//! its place. Each holder is polled, and counts only for as long as it confirms its copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use hepto_mesh::name::NodeName;
+
+use super::transfer::CopyState;
 
 /// k3s has not made its datastore yet: looked at again after this.
 const NOT_YET: Duration = Duration::from_secs(5);
@@ -17,6 +19,16 @@ const LONGEST_RETRY: Duration = Duration::from_secs(3600);
 /// After an agent was not reached or refused: this, doubled each time.
 const AGAIN: Duration = Duration::from_secs(5);
 const LONGEST_AGAIN: Duration = Duration::from_secs(600);
+/// Between two checks of a holder.
+const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same for a holder of an earlier release, which reads the whole file for each check.
+const CHECK_INTERVAL_LEGACY: Duration = Duration::from_secs(600);
+/// Consecutive checks without a response after which a holder no longer counts. A reload misses fewer.
+const MAX_MISSED_CHECKS: u32 = 3;
+/// Initial backoff for an agent that loses the same snapshot repeatedly: one that lacks the space for the snapshots of all
+/// masters deletes one for each that it receives.
+const RESEND_BACKOFF: Duration = Duration::from_secs(600);
+const MAX_RESEND_BACKOFF: Duration = Duration::from_secs(24 * 3600);
 
 /// What is to be done now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +37,8 @@ pub enum Act {
     Make,
     /// Send the latest one to this agent.
     Push(NodeName),
+    /// Check that this holder still has the latest one.
+    Check(NodeName),
     /// Nothing, until this time or until something happens.
     Wait(Option<Instant>),
 }
@@ -40,6 +54,14 @@ pub enum Made {
     Badly,
 }
 
+/// An agent that has confirmed the latest snapshot.
+#[derive(Debug)]
+struct Holder {
+    next_check: Instant,
+    /// Consecutive checks without a response.
+    missed_checks: u32,
+}
+
 /// What happened so far.
 #[derive(Debug)]
 pub struct Schedule {
@@ -49,7 +71,9 @@ pub struct Schedule {
     failures: u32,
     /// There is a latest snapshot, to be sent.
     latest: bool,
-    holders: BTreeSet<NodeName>,
+    holders: BTreeMap<NodeName, Holder>,
+    /// How often each agent has lost the latest.
+    losses: BTreeMap<NodeName, u32>,
     /// Who held the one before.
     before: BTreeSet<NodeName>,
     waits: BTreeMap<NodeName, (Instant, u32)>,
@@ -70,7 +94,8 @@ impl Schedule {
             due: every.map(rest),
             failures: 0,
             latest: latest.is_some(),
-            holders: BTreeSet::new(),
+            holders: BTreeMap::new(),
+            losses: BTreeMap::new(),
             before: BTreeSet::new(),
             waits: BTreeMap::new(),
         }
@@ -87,7 +112,8 @@ impl Schedule {
             (Made::Well, every) => {
                 self.failures = 0;
                 self.latest = true;
-                self.before = std::mem::take(&mut self.holders);
+                self.before = std::mem::take(&mut self.holders).into_keys().collect();
+                self.losses.clear();
                 self.waits.clear();
                 every.map(|every| now + every)
             }
@@ -106,7 +132,11 @@ impl Schedule {
     pub fn pushed(&mut self, agent: &NodeName, kept: bool, now: Instant) {
         if kept {
             self.waits.remove(agent);
-            self.holders.insert(agent.clone());
+            let holder = Holder {
+                next_check: now + CHECK_INTERVAL,
+                missed_checks: 0,
+            };
+            self.holders.insert(agent.clone(), holder);
             return;
         }
         let (until, failures) = self.waits.entry(agent.clone()).or_insert((now, 0));
@@ -114,9 +144,48 @@ impl Schedule {
         *failures += 1;
     }
 
+    /// Takes the result of a check; `None`: the holder did not respond.
+    pub fn checked(&mut self, agent: &NodeName, copy: Option<CopyState>, now: Instant) {
+        let Some(holder) = self.holders.get_mut(agent) else {
+            return;
+        };
+        match copy {
+            Some(CopyState::Intact) => {
+                (holder.next_check, holder.missed_checks) = (now + CHECK_INTERVAL, 0);
+            }
+            Some(CopyState::IntactLegacy) => {
+                (holder.next_check, holder.missed_checks) = (now + CHECK_INTERVAL_LEGACY, 0);
+            }
+            Some(CopyState::Missing) => {
+                self.holders.remove(agent);
+                self.before.insert(agent.clone());
+                let losses = self.losses.entry(agent.clone()).or_default();
+                if let Some(repeats) = losses.checked_sub(1) {
+                    let backoff = doubled(RESEND_BACKOFF, repeats, MAX_RESEND_BACKOFF);
+                    self.waits.insert(agent.clone(), (now + backoff, 0));
+                }
+                *losses += 1;
+            }
+            None if holder.missed_checks + 1 < MAX_MISSED_CHECKS => {
+                holder.missed_checks += 1;
+                holder.next_check = now + AGAIN * holder.missed_checks;
+            }
+            None => {
+                self.holders.remove(agent);
+                self.pushed(agent, false, now);
+            }
+        }
+    }
+
+    /// Forgets the holders that left the cluster. One that joins again under the same name may have an empty disk.
+    pub fn retain_members(&mut self, members: &[NodeName]) {
+        self.holders.retain(|name, _| members.contains(name));
+        self.waits.retain(|name, _| members.contains(name));
+    }
+
     /// Who holds the latest.
     pub fn holders(&self) -> impl Iterator<Item = &NodeName> {
-        self.holders.iter()
+        self.holders.keys()
     }
 
     /// When the next is made.
@@ -129,20 +198,37 @@ impl Schedule {
         if self.due.is_some_and(|due| due <= now) {
             return Act::Make;
         }
-        if !self.latest || self.holders.len() >= self.agents {
-            return Act::Wait(self.due);
-        }
-        let wait = |name: &NodeName| self.waits.get(name).map_or(now, |(until, _)| *until);
-        let lacking = members.iter().filter(|name| !self.holders.contains(*name));
-        let first = lacking.min_by_key(|name| {
-            let waits = wait(name).max(now);
-            (waits, !self.before.contains(*name), (*name).clone())
-        });
-        match first {
-            Some(name) if wait(name) <= now => Act::Push(name.clone()),
-            Some(name) => Act::Wait(Some(self.due.map_or(wait(name), |due| due.min(wait(name))))),
+        let checks = self.holders.iter();
+        let checks = checks.map(|(name, holder)| (holder.next_check, Act::Check(name.clone())));
+        let push = self.next_push(now, members);
+        let push = push.map(|(at, name)| (at, Act::Push(name.clone())));
+        match checks.chain(push).min_by_key(|(at, _)| *at) {
+            Some((at, act)) if at <= now => act,
+            Some((at, _)) => Act::Wait(Some(self.due.map_or(at, |due| due.min(at)))),
             None => Act::Wait(self.due),
         }
+    }
+
+    /// Which agent is sent the latest next, and when; `None` while it has enough copies.
+    fn next_push<'a>(
+        &self,
+        now: Instant,
+        members: &'a [NodeName],
+    ) -> Option<(Instant, &'a NodeName)> {
+        if !self.latest || self.holders.len() >= self.agents {
+            return None;
+        }
+        let due = |name: &NodeName| {
+            self.waits
+                .get(name)
+                .map_or(now, |(until, _)| now.max(*until))
+        };
+        let lacking = members
+            .iter()
+            .filter(|name| !self.holders.contains_key(*name));
+        lacking
+            .map(|name| (due(name), name))
+            .min_by_key(|(at, name)| (*at, !self.before.contains(*name), *name))
     }
 }
 
@@ -221,7 +307,7 @@ mod tests {
         schedule.pushed(&name("happy"), true, now);
         assert_eq!(
             schedule.next(now, &members),
-            Act::Wait(Some(now + HOUR)),
+            Act::Wait(Some(now + CHECK_INTERVAL)),
             "two have it"
         );
         schedule.made(Made::Well, now + HOUR);
@@ -243,6 +329,73 @@ mod tests {
             Act::Wait(Some(now + LONGEST_AGAIN))
         );
         assert_eq!(schedule.next(now, &[]), Act::Wait(None), "nobody is there");
+    }
+
+    /// A schedule that wants one copy, which doc has confirmed.
+    fn held_by_doc(now: Instant) -> Schedule {
+        let mut schedule = Schedule::new(None, 1, Some(HOUR), now);
+        schedule.pushed(&name("doc"), true, now);
+        schedule
+    }
+
+    #[test]
+    fn lost_copy_is_not_reported_and_is_sent_again() {
+        let (now, doc, members) = (Instant::now(), name("doc"), names(&["bashful", "doc"]));
+        let mut schedule = held_by_doc(now);
+        let now = now + CHECK_INTERVAL;
+        assert_eq!(schedule.next(now, &members), Act::Check(doc.clone()));
+        for (copy, interval) in [
+            (CopyState::Intact, CHECK_INTERVAL),
+            (CopyState::IntactLegacy, CHECK_INTERVAL_LEGACY),
+        ] {
+            schedule.checked(&doc, Some(copy), now);
+            assert_eq!(
+                schedule.next(now, &members),
+                Act::Wait(Some(now + interval))
+            );
+        }
+        schedule.checked(&doc, Some(CopyState::Missing), now);
+        assert_eq!(schedule.holders().count(), 0);
+        assert_eq!(schedule.next(now, &members), Act::Push(doc));
+    }
+
+    #[test]
+    fn repeated_loss_of_one_snapshot_backs_off() {
+        let (now, doc, members) = (Instant::now(), name("doc"), names(&["doc"]));
+        let mut schedule = held_by_doc(now);
+        for expected in [
+            Act::Push(doc.clone()),
+            Act::Wait(Some(now + RESEND_BACKOFF)),
+            Act::Wait(Some(now + 2 * RESEND_BACKOFF)),
+        ] {
+            schedule.pushed(&doc, true, now);
+            schedule.checked(&doc, Some(CopyState::Missing), now);
+            assert_eq!(schedule.next(now, &members), expected);
+        }
+        schedule.made(Made::Well, now);
+        assert_eq!(schedule.next(now, &members), Act::Push(doc));
+    }
+
+    #[test]
+    fn unresponsive_holder_is_replaced_after_three_checks() {
+        let (now, doc, members) = (Instant::now(), name("doc"), names(&["doc", "happy"]));
+        let mut schedule = held_by_doc(now);
+        for copy in [None, None, Some(CopyState::Intact), None, None] {
+            schedule.checked(&doc, copy, now);
+            assert_eq!(schedule.holders().count(), 1);
+        }
+        schedule.checked(&doc, None, now);
+        assert_eq!(schedule.holders().count(), 0);
+        assert_eq!(schedule.next(now, &members), Act::Push(name("happy")));
+    }
+
+    #[test]
+    fn holder_that_leaves_and_rejoins_is_sent_the_snapshot_again() {
+        let now = Instant::now();
+        let mut schedule = held_by_doc(now);
+        schedule.retain_members(&[]);
+        assert_eq!(schedule.holders().count(), 0);
+        assert_eq!(schedule.next(now, &names(&["doc"])), Act::Push(name("doc")));
     }
 
     #[test]

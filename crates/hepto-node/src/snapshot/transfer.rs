@@ -3,12 +3,16 @@
 //! The master says in a line of JSON what it brings; the agent answers from which byte on it wants it, so that what was
 //! cut goes on; the bytes follow; the agent answers that it keeps them, once length and digest hold and the file is
 //! on its disk. WireGuard proves who speaks; what is in it, the agent cannot read.
+//!
+//! An offer with `check` transfers nothing: the agent responds whether its copy is intact. An agent of an earlier release ignores
+//! that field, and its response to the offer gives the same information.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use hepto_mesh::name::NodeName;
 use serde::de::DeserializeOwned;
@@ -27,6 +31,8 @@ const SILENCE: Duration = Duration::from_secs(30);
 const CONNECT: Duration = Duration::from_secs(5);
 /// How much is read and written at a time, bytes.
 const PIECE: usize = 16 * 1024;
+/// How long an agent trusts the digest of a file whose size and modification time have not changed.
+const DIGEST_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 
 /// What the master brings.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +44,9 @@ pub struct Offer {
     pub size: u64,
     /// Its SHA-256, hexadecimal.
     pub digest: String,
+    /// Only a query whether the agent has this file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    check: bool,
 }
 
 impl Offer {
@@ -51,6 +60,7 @@ impl Offer {
             name: kept.name.clone(),
             size: kept.size,
             digest: store::digest(&mut File::open(store.path(&kept.name))?)?,
+            check: false,
         })
     }
 }
@@ -65,6 +75,38 @@ pub enum Answer {
     Kept,
     /// It does not take it, and why.
     Refused(String),
+    /// To a check: whether it has an intact copy.
+    Intact(bool),
+}
+
+/// What an agent reports about its copy of a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CopyState {
+    /// Size and digest match.
+    Intact,
+    /// The same, from an agent of an earlier release.
+    IntactLegacy,
+    /// It has none, or a damaged one.
+    Missing,
+}
+
+/// Queries whether an agent still has the snapshot of `offer`.
+///
+/// # Errors
+/// The agent is unreachable or does not respond.
+pub fn check(to: SocketAddr, offer: &Offer) -> io::Result<CopyState> {
+    let mut stream = connect(to)?;
+    let request = Offer {
+        check: true,
+        ..offer.clone()
+    };
+    say(&mut stream, &request)?;
+    // It may read the whole file from a slow disk.
+    Ok(match hear(&mut stream, 4 * SILENCE)? {
+        Answer::Intact(true) => CopyState::Intact,
+        Answer::Kept => CopyState::IntactLegacy,
+        Answer::Intact(false) | Answer::From(_) | Answer::Refused(_) => CopyState::Missing,
+    })
 }
 
 /// Sends a snapshot to an agent, at most `rate` bytes a second, and waits until it keeps it. `progress` hears how many
@@ -87,6 +129,7 @@ pub fn send(
         Answer::From(from) if from <= offer.size => from,
         Answer::From(from) => return Err(format!("asks for byte {from} of {}", offer.size)),
         Answer::Kept => return Ok(()),
+        Answer::Intact(_) => return Err("answers out of turn".into()),
         Answer::Refused(why) => return Err(format!("refuses: {why}")),
     };
     let mut file = File::open(store.path(&offer.name)).map_err(|error| error.to_string())?;
@@ -118,7 +161,7 @@ pub fn send(
     match hear(&mut stream, 4 * SILENCE).map_err(cut)? {
         Answer::Kept => Ok(()),
         Answer::Refused(why) => Err(format!("refuses: {why}")),
-        Answer::From(_) => Err("answers out of turn".into()),
+        Answer::From(_) | Answer::Intact(_) => Err("answers out of turn".into()),
     }
 }
 
@@ -128,29 +171,89 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Takes a snapshot of the node `master` from a stream that was proved to be its own, and puts it in the store. Gives
-/// what is kept now.
-///
-/// # Errors
-/// A sentence: what was refused, or that the line was cut. The sender was told, too.
-pub fn receive(
-    mut stream: TcpStream,
-    store: &SnapshotStore,
-    master: &NodeName,
+/// An agent's side of transfers and checks.
+pub struct Receiver<'a> {
+    store: &'a SnapshotStore,
     bounds: Bounds,
-    ends: &AtomicBool,
-) -> Result<Kept, String> {
-    let cut = |error: io::Error| format!("the transfer was cut: {error}");
-    let offer: Offer = hear(&mut stream, SILENCE).map_err(cut)?;
-    let taken = acceptable(&offer, master, bounds)
-        .and_then(|()| take(&mut stream, store, &offer, bounds, ends));
-    let answer = match &taken {
-        Ok(_) => Answer::Kept,
-        Err(why) => Answer::Refused(why.clone()),
-    };
-    // A sender that has hung up asks again.
-    let told = say(&mut stream, &answer);
-    told.map_err(cut).and(taken)
+    ends: &'a AtomicBool,
+    /// The file of each master that was hashed last.
+    digests: BTreeMap<NodeName, CachedDigest>,
+}
+
+struct CachedDigest {
+    /// Name, size and modification time.
+    file: (String, u64, SystemTime),
+    digest: String,
+    computed: Instant,
+}
+
+impl<'a> Receiver<'a> {
+    /// Stores snapshots in `store`. A transfer is aborted once `ends` is set.
+    pub fn new(store: &'a SnapshotStore, bounds: Bounds, ends: &'a AtomicBool) -> Self {
+        Receiver {
+            store,
+            bounds,
+            ends,
+            digests: BTreeMap::new(),
+        }
+    }
+
+    /// Serves one request from a stream that was authenticated as that of `master`. `on_transfer` is called before a transfer.
+    /// Returns the stored snapshot; `None` for a check.
+    ///
+    /// # Errors
+    /// A sentence: why the offer was refused, or that the connection was lost.
+    pub fn serve(
+        &mut self,
+        mut stream: TcpStream,
+        master: &NodeName,
+        on_transfer: impl FnOnce(),
+    ) -> Result<Option<Kept>, String> {
+        let cut = |error: io::Error| format!("the transfer was cut: {error}");
+        let offer: Offer = hear(&mut stream, SILENCE).map_err(cut)?;
+        if offer.check {
+            let intact = self.is_intact(&offer, master, Instant::now());
+            // The master repeats a check whose response is lost.
+            let _ = say(&mut stream, &Answer::Intact(intact));
+            return Ok(None);
+        }
+        on_transfer();
+        let taken = acceptable(&offer, master, self.bounds)
+            .and_then(|()| take(&mut stream, self.store, &offer, self.bounds, self.ends));
+        let answer = match &taken {
+            Ok(_) => Answer::Kept,
+            Err(why) => Answer::Refused(why.clone()),
+        };
+        // A sender that has disconnected retries.
+        say(&mut stream, &answer).map_err(cut).and(taken).map(Some)
+    }
+
+    fn is_intact(&mut self, offer: &Offer, master: &NodeName, now: Instant) -> bool {
+        store::named(&offer.name).is_some_and(|(of, _)| of == *master)
+            && self
+                .digest(&offer.name, master, now)
+                .is_ok_and(|digest| digest == offer.digest)
+    }
+
+    fn digest(&mut self, name: &str, master: &NodeName, now: Instant) -> io::Result<String> {
+        let mut opened = File::open(self.store.path(name))?;
+        let metadata = opened.metadata()?;
+        let file = (name.to_owned(), metadata.len(), metadata.modified()?);
+        if let Some(cached) = self.digests.get(master)
+            && cached.file == file
+            && now.saturating_duration_since(cached.computed) < DIGEST_LIFETIME
+        {
+            return Ok(cached.digest.clone());
+        }
+        let digest = store::digest(&mut opened)?;
+        let cached = CachedDigest {
+            file,
+            digest: digest.clone(),
+            computed: now,
+        };
+        self.digests.insert(master.clone(), cached);
+        Ok(digest)
+    }
 }
 
 fn acceptable(offer: &Offer, master: &NodeName, bounds: Bounds) -> Result<(), String> {

@@ -35,7 +35,7 @@ pub struct SnapshotStatus {
     /// On the master: seconds between two; `null` where they are made only when asked for.
     #[serde(default)]
     pub every_s: Option<u64>,
-    /// On the master: the agents that keep it.
+    /// On the master: the agents that confirmed an intact copy at their last check.
     pub on: Vec<String>,
     /// On the master: seconds until the next is made.
     pub next_in_s: Option<u64>,

@@ -48,13 +48,13 @@ fn meet(
     agent: &SnapshotStore,
     bounds: Bounds,
     send: impl FnOnce(SocketAddr) -> Result<(), String>,
-) -> (Result<(), String>, Result<Kept, String>) {
+) -> (Result<(), String>, Result<Option<Kept>, String>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
     thread::scope(|scope| {
         let received = scope.spawn(|| {
             let (stream, _) = listener.accept().unwrap();
-            receive(stream, agent, &grumpy(), bounds, &AtomicBool::new(false))
+            Receiver::new(agent, bounds, &AtomicBool::new(false)).serve(stream, &grumpy(), || {})
         });
         (send(address), received.join().unwrap())
     })
@@ -72,7 +72,7 @@ fn a_snapshot_arrives_whole_and_only_so_many_are_kept() {
         let (store, offer) = master(here.path(), second, 100_000);
         let (sent, received) = meet(&agent, BOUNDS, |to| plainly(&store, &offer, to));
         sent.expect("sent");
-        assert_eq!(received.expect("received").name, offer.name);
+        assert_eq!(received.expect("received").unwrap().name, offer.name);
         let bytes = |store: &SnapshotStore| std::fs::read(store.path(&offer.name)).unwrap();
         assert_eq!(bytes(&store), bytes(&agent));
     }
@@ -219,4 +219,64 @@ fn the_rate_is_kept() {
         begin.elapsed() >= Duration::from_millis(500),
         "64 KiB at 128 KiB a second"
     );
+}
+
+#[test]
+fn check_reports_the_copy_and_transfers_nothing() {
+    let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (store, offer) = master(here.path(), 0, 1000);
+    let agent = SnapshotStore::of(there.path());
+    let expect = |copy: CopyState| {
+        let (_, received) = meet(&agent, BOUNDS, |to| {
+            assert_eq!(check(to, &offer).unwrap(), copy);
+            Ok(())
+        });
+        assert_eq!(received, Ok(None));
+    };
+    expect(CopyState::Missing);
+    assert!(!agent.path("").exists());
+    for _ in 0..2 {
+        let (sent, _) = meet(&agent, BOUNDS, |to| plainly(&store, &offer, to));
+        sent.expect("sent");
+        expect(CopyState::Intact);
+        std::fs::write(agent.path(&offer.name), [0; 1000]).unwrap();
+        expect(CopyState::Missing);
+    }
+}
+
+#[test]
+fn silent_corruption_is_found_when_the_cached_digest_expires() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, offer) = master(folder.path(), 0, 1000);
+    let (ends, now) = (AtomicBool::new(false), Instant::now());
+    let mut receiver = Receiver::new(&store, BOUNDS, &ends);
+    assert!(receiver.is_intact(&offer, &grumpy(), now));
+    assert!(!receiver.is_intact(&offer, &"doc".parse().unwrap(), now));
+    let mut file = store.draft(&offer.name, false).unwrap();
+    let modified = file.metadata().unwrap().modified().unwrap();
+    file.write_all(b"rot").unwrap();
+    file.set_modified(modified).unwrap();
+    assert!(receiver.is_intact(&offer, &grumpy(), now), "not read again");
+    assert!(!receiver.is_intact(&offer, &grumpy(), now + DIGEST_LIFETIME));
+}
+
+#[test]
+fn check_understands_agents_of_earlier_releases() {
+    let folder = tempfile::tempdir().unwrap();
+    let (_, offer) = master(folder.path(), 0, 1000);
+    assert!(!serde_json::to_string(&offer).unwrap().contains("check"));
+    for (response, copy) in [
+        ("\"kept\"\n", CopyState::IntactLegacy),
+        ("{\"from\":0}\n", CopyState::Missing),
+    ] {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut stream, _) = listener.accept().unwrap();
+                hear::<Offer>(&mut stream, SILENCE).unwrap();
+                stream.write_all(response.as_bytes()).unwrap();
+            });
+            assert_eq!(check(listener.local_addr().unwrap(), &offer).unwrap(), copy);
+        });
+    }
 }
