@@ -1,6 +1,6 @@
 //! Where nodes can be reached: which addresses count, and which of them are our own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
@@ -31,7 +31,11 @@ pub(super) enum Change {
 /// Our own endpoints, and the filter for everyone's.
 #[derive(Debug)]
 pub(super) struct Endpoints {
+    /// The port in use: the configured one, or a fallback port.
     port: u16,
+    configured_port: u16,
+    /// Where the configured port was last observed. Kept from a port change until that port is observed again.
+    remembered: Vec<SocketAddr>,
     prefixes: Prefixes,
     configured: Vec<SocketAddr>,
     /// Where the home's router lets others in, as it says itself.
@@ -54,6 +58,8 @@ impl Endpoints {
         let configured = configured.iter().copied().map(plain_socket).collect();
         Self {
             port,
+            configured_port: port,
+            remembered: Vec::new(),
             prefixes,
             configured,
             opened: Vec::new(),
@@ -99,14 +105,38 @@ impl Endpoints {
         seen || self.forwarded().any(|known| *known == address) || self.is_interface(address)
     }
 
-    /// Takes the port that we speak from. Whether that is news.
-    pub fn set_port(&mut self, port: u16) -> bool {
-        let news = std::mem::replace(&mut self.port, port) != port;
-        if news {
-            // They are of the old one.
-            self.observations.clear();
+    /// Takes the port in use. Returns whether it has changed.
+    pub fn set_port(&mut self, port: u16, now: Instant) -> bool {
+        if port == self.port {
+            return false;
         }
-        news
+        self.remembered = self.at_configured_port(now);
+        self.port = port;
+        // They are of the old port.
+        self.observations.clear();
+        true
+    }
+
+    /// The public addresses of the configured port, also while a fallback port is in use. For an IP address at which that port
+    /// was never observed, this assumes that the NAT preserves ports, as most do.
+    fn at_configured_port(&self, now: Instant) -> Vec<SocketAddr> {
+        let current = self.worth_a_try(now);
+        if current.is_empty() {
+            return self.remembered.clone();
+        }
+        if self.port == self.configured_port {
+            return current;
+        }
+        let at = |ip: IpAddr| {
+            let known = self.remembered.iter().find(|known| known.ip() == ip);
+            known.map_or(SocketAddr::new(ip, self.configured_port), |known| *known)
+        };
+        ips(&current).into_iter().map(at).collect()
+    }
+
+    /// Whether the node is observed at the same public IP addresses as before it left the configured port.
+    pub fn has_same_public_ips(&self, now: Instant) -> bool {
+        ips(&self.worth_a_try(now)) == ips(&self.remembered)
     }
 
     /// Takes what the home's router has opened. Whether that is news.
@@ -130,6 +160,7 @@ impl Endpoints {
         }
         let before = std::mem::replace(&mut self.interface, addresses);
         self.observations.clear();
+        self.remembered.clear();
         if before.iter().all(|ip| self.interface.contains(ip)) {
             Change::Added
         } else {
@@ -157,6 +188,9 @@ impl Endpoints {
         if !self.is_usable(address) || self.interface.contains(&address.ip()) {
             self.observations.remove(&key);
             return;
+        }
+        if self.port == self.configured_port {
+            self.remembered.clear();
         }
         let before = self.observations.get(&key);
         let stayed = before.filter(|seen| seen.address == address);
@@ -237,6 +271,9 @@ impl Endpoints {
 
     /// What our record says: configured first, then observed, then the uplink's own (global ones first), at most
     /// [`ENDPOINTS_MAX`]; in the order of the wire.
+    ///
+    /// On a fallback port the record lists the configured port too. The node returns to it after a restart or when it loses all
+    /// peers, and may then have no way to tell them.
     pub fn own(&self, now: Instant) -> Vec<Endpoint> {
         let configured = self
             .forwarded()
@@ -247,11 +284,20 @@ impl Endpoints {
             .map(|address| Endpoint::new(EndpointKind::Observed, address));
         let mut interface = self.interface.clone();
         interface.sort_by_key(|ip| (is_private(*ip), *ip));
-        let interface = interface
-            .into_iter()
-            .map(|ip| Endpoint::new(EndpointKind::Interface, SocketAddr::new(ip, self.port)));
+        let interface_at = |port| {
+            let addresses = interface.iter().map(move |ip| SocketAddr::new(*ip, port));
+            addresses.map(|address| Endpoint::new(EndpointKind::Interface, address))
+        };
+        let usual = self.at_configured_port(now).into_iter();
+        let usual = usual
+            .map(|address| Endpoint::new(EndpointKind::Observed, address))
+            .chain(interface_at(self.configured_port));
         let mut own: Vec<Endpoint> = Vec::new();
-        for endpoint in configured.chain(observed).chain(interface) {
+        for endpoint in configured
+            .chain(observed)
+            .chain(interface_at(self.port))
+            .chain(usual)
+        {
             let known = own.iter().any(|known| known.address == endpoint.address);
             if !known && own.len() < ENDPOINTS_MAX && self.is_usable(endpoint.address) {
                 own.push(endpoint);
@@ -260,6 +306,10 @@ impl Endpoints {
         own.sort();
         own
     }
+}
+
+fn ips(addresses: &[SocketAddr]) -> BTreeSet<IpAddr> {
+    addresses.iter().map(SocketAddr::ip).collect()
 }
 
 /// Whether an address leads nowhere beyond the home's own network.
@@ -291,6 +341,34 @@ mod tests {
 
     fn name(text: &str) -> NodeName {
         text.parse().expect("a name")
+    }
+
+    #[test]
+    fn record_lists_the_configured_port_while_a_fallback_port_is_in_use() {
+        let (mut endpoints, now) = (endpoints(&["192.168.1.2"]), testing::now());
+        let listed = |endpoints: &Endpoints, address: &str| {
+            let own = endpoints.own(now);
+            own.iter().any(|it| it.address == socket(address))
+        };
+        endpoints.observe(&name("mars"), socket("30.0.0.1:4000"), now);
+        assert!(endpoints.set_port(20000, now));
+        endpoints.observe(&name("mars"), socket("30.0.0.1:5000"), now);
+        assert!(endpoints.has_same_public_ips(now));
+        for address in [
+            "30.0.0.1:4000",
+            "30.0.0.1:5000",
+            "192.168.1.2:20000",
+            "192.168.1.2:51820",
+        ] {
+            assert!(listed(&endpoints, address), "{address}");
+        }
+        endpoints.observe(&name("mars"), socket("30.0.0.2:5000"), now);
+        assert!(!endpoints.has_same_public_ips(now));
+        assert!(listed(&endpoints, "30.0.0.2:51820") && !listed(&endpoints, "30.0.0.1:4000"));
+        assert!(endpoints.set_port(51820, now));
+        assert!(listed(&endpoints, "30.0.0.2:51820") && !listed(&endpoints, "30.0.0.2:5000"));
+        endpoints.observe(&name("mars"), socket("30.0.0.2:6000"), now);
+        assert_eq!(endpoints.own(now).len(), 2);
     }
 
     #[test]

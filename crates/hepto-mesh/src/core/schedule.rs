@@ -265,7 +265,8 @@ impl Core {
         }
         let has_peers = !self.is_alone();
         self.source_port.update(had_peers, has_peers, now);
-        if had_peers && !has_peers {
+        // An old session may resume during a probe without a HELLO, and only a HELLO's response reports the public address.
+        if had_peers != has_peers && (!has_peers || self.source_port.may_return_early(now)) {
             self.schedule.everyone = true;
         }
         let since = self.schedule.has_peers_since.filter(|_| has_peers);

@@ -1,108 +1,146 @@
-//! Another port, when nobody answers any more.
+//! When the node uses a fallback port in place of the configured one.
 //!
-//! When a home gets another public address, some routers go on sending under the old one what passed through them before, for as
-//! long as any of it does. They know it by its ports. So a node that has lost everybody speaks from another port; later it goes
-//! back to its own, which its router may forward.
+//! After a home gets a new public address, some routers keep translating existing flows to the old one for as long as those flows
+//! carry packets. A new source port is a new flow. So a node that has lost all peers probes from a fallback port. A probe lasts
+//! only seconds: peers that have no anchor to query can find the node only at its configured port. If a probe reaches a peer and
+//! the public address has changed, the node stays on the fallback port until the stale flows have expired. If the address is the
+//! same, the outage merely ended during the probe, and the node returns at once.
 //!
-//! A Linux router without a firewall takes calls that nobody inside has asked for, and then gives the node another port towards
-//! the callers. When all who see the node are such callers, none can tell the others of the port that they would reach it at. From
-//! a port that nobody has called, all see the same one.
+//! A Linux router without a firewall tracks unsolicited inbound packets as flows of its own, and then maps the node to another
+//! external port towards their senders. If all observers of the node are such senders, none can report a port that works for
+//! others. From a port that nobody has contacted, all observe the same one.
 
 use std::time::{Duration, Instant};
 
 use super::{Core, Output};
 
-/// How long all others are missed at first: those that are elsewhere are found in less.
-const MISSED: Duration = Duration::from_secs(15);
-/// How long each port is tried. A router forgets most of what is silent for a minute.
-const TRIED: Duration = Duration::from_secs(60);
-/// Changes after which the cause is another one.
-const TRIES: u32 = 4;
-/// How long the own port rests before it is taken again. Routers forget what is silent for three minutes, but for a few.
-const REST: Duration = Duration::from_secs(600);
-/// How long a peer is reached through a relay alone, while others see the node at different ports, until it speaks from another.
+/// From the loss of the last peer to the first port change. Peers that merely moved are found sooner.
+const FIRST_PROBE_DELAY: Duration = Duration::from_secs(15);
+/// How long a probe stays on its fallback port: three rounds of HELLOs.
+const PROBE_DURATION: Duration = Duration::from_secs(5);
+/// Time on the configured port between two probes, for the first [`FREQUENT_PROBES`] and afterwards.
+const PROBE_INTERVAL: Duration = Duration::from_secs(30);
+const PROBE_INTERVAL_LATER: Duration = Duration::from_secs(300);
+const FREQUENT_PROBES: u32 = 10;
+/// For how long after a successful probe an unchanged public address ends the fallback.
+const EARLY_RETURN_WINDOW: Duration = Duration::from_secs(10);
+/// How long the node stays on a fallback port that it needs. Most routers expire an idle flow within three minutes.
+const FALLBACK_DURATION: Duration = Duration::from_secs(600);
+/// How long a peer is reached only through a relay, while observers disagree on the node's port, before the port is changed.
 const RELAYED: Duration = Duration::from_secs(120);
 /// When that is tried again: behind a symmetric NAT it changes nothing.
 const RELAYED_AGAIN: Duration = Duration::from_secs(24 * 3600);
 
-/// Which port the node speaks from.
+/// Which port the node uses, and when that changes.
 #[derive(Debug, Default)]
 pub(super) struct SourcePort {
-    /// Not the configured one, since then.
-    other: Option<Instant>,
-    /// When everybody was lost, and how often the port was changed since.
-    alone: Option<(Instant, u32)>,
-    /// When it was last changed for the sake of peers that are reached through a relay. It stays so: no router forwards a port at
-    /// which others do not see the node.
+    /// Since when a fallback port is in use.
+    fallback: Option<Instant>,
+    /// Set while the node has lost all peers.
+    isolation: Option<Isolation>,
+    /// When the node last returned early. If it needs a fallback port again soon after, the configured port itself is blocked.
+    returned_early: Option<Instant>,
+    /// When the port was last changed for the sake of relayed peers. That fallback is permanent: no router forwards a port at
+    /// which others do not observe the node.
     relayed: Option<Instant>,
 }
 
+#[derive(Debug)]
+struct Isolation {
+    next_change: Instant,
+    /// Probes since the last peer was lost.
+    probes: u32,
+}
+
 impl SourcePort {
-    /// Follows whether anybody is reached.
+    /// Tracks whether any peer is connected.
     pub fn update(&mut self, had_peers: bool, has_peers: bool, now: Instant) {
         if has_peers {
-            self.alone = None;
+            self.isolation = None;
         } else if had_peers {
-            self.alone = Some((now, 0));
+            self.isolation = Some(Isolation {
+                next_change: now + FIRST_PROBE_DELAY,
+                probes: 0,
+            });
         }
     }
 
-    fn is_alone(&self) -> bool {
-        self.alone.is_some()
+    /// Since when the node is connected on a fallback port that a probe chose.
+    fn probed_fallback(&self) -> Option<Instant> {
+        self.fallback
+            .filter(|_| self.isolation.is_none() && self.fallback != self.relayed)
     }
 
-    /// When the port is to be changed next.
-    pub fn due(&self) -> Option<Instant> {
-        match self.alone {
-            Some((_, TRIES..)) => None,
-            Some((since, tries)) => Some(since + MISSED + tries * TRIED),
-            None => {
-                let left = self.other.filter(|_| self.other != self.relayed);
-                left.map(|since| since + REST)
-            }
+    /// When the port changes next.
+    fn due(&self) -> Option<Instant> {
+        match &self.isolation {
+            Some(isolation) => Some(isolation.next_change),
+            None => Some(self.probed_fallback()? + FALLBACK_DURATION),
         }
     }
 
-    /// Changes it for the sake of peers that are reached through a relay, unless that was done of late.
-    fn change_for_relayed(&mut self, now: Instant) -> bool {
-        let lately = |at: Instant| now.saturating_duration_since(at) < RELAYED_AGAIN;
-        let changes = self.other.is_none() && !self.relayed.is_some_and(lately);
-        if changes {
-            (self.other, self.relayed) = (Some(now), Some(now));
-        }
-        changes
-    }
-
-    /// Changes it if it is time. Says whether the configured one is to be taken.
+    /// Changes the port if that is due. Returns whether the configured one is next.
     fn change(&mut self, now: Instant) -> Option<bool> {
         self.due().filter(|due| *due <= now)?;
-        if let Some((_, tries)) = &mut self.alone {
-            *tries += 1;
+        let to_configured = self.fallback.is_some();
+        self.fallback = (!to_configured).then_some(now);
+        if let Some(isolation) = &mut self.isolation {
+            isolation.probes = isolation.probes.saturating_add((!to_configured).into());
+            isolation.next_change = now
+                + match to_configured {
+                    false => PROBE_DURATION,
+                    true if isolation.probes < FREQUENT_PROBES => PROBE_INTERVAL,
+                    true => PROBE_INTERVAL_LATER,
+                };
         }
-        let own = self.other.is_some();
-        self.other = (!own).then_some(now);
-        Some(own)
+        Some(to_configured)
+    }
+
+    /// Whether a probe has just succeeded, and the configured port is not known to be blocked.
+    pub fn may_return_early(&self, now: Instant) -> bool {
+        let within = |at: Option<Instant>, time| {
+            at.is_some_and(|at| now.saturating_duration_since(at) < time)
+        };
+        within(self.probed_fallback(), EARLY_RETURN_WINDOW)
+            && !within(self.returned_early, FALLBACK_DURATION)
+    }
+
+    fn return_early(&mut self, now: Instant) {
+        (self.fallback, self.returned_early) = (None, Some(now));
+    }
+
+    /// Changes the port for the sake of relayed peers, unless that was done recently.
+    fn change_for_relayed(&mut self, now: Instant) -> bool {
+        let lately = |at: Instant| now.saturating_duration_since(at) < RELAYED_AGAIN;
+        let changes = self.fallback.is_none() && !self.relayed.is_some_and(lately);
+        if changes {
+            (self.fallback, self.relayed) = (Some(now), Some(now));
+        }
+        changes
     }
 }
 
 impl Core {
-    /// When to speak from another port. An anchor stays where everybody looks for it. Who reaches others goes back to its own only
-    /// while an anchor can tell them what port the router gives it then: they may be closed to any other.
+    /// When the port changes next. An anchor never leaves its port. A connected node returns from a long fallback only while an
+    /// anchor can report its new external port to peers whose routers block any other.
     pub(super) fn port_due(&self) -> Option<Instant> {
         let due = self.source_port.due().filter(|_| !self.is_anchor());
-        due.filter(|_| self.source_port.is_alone() || self.anchors.any_answers(self.now))
+        due.filter(|_| self.source_port.isolation.is_some() || self.anchors.any_answers(self.now))
     }
 
-    /// Speaks from another port if it is time.
+    /// Changes the port if that is due.
     pub(super) fn change_port(&mut self, now: Instant) {
-        if self.port_due().is_some()
+        if self.source_port.may_return_early(now) && self.endpoints.has_same_public_ips(now) {
+            self.source_port.return_early(now);
+            self.outputs.push_back(Output::SourcePort { own: true });
+        } else if self.port_due().is_some()
             && let Some(own) = self.source_port.change(now)
         {
             self.outputs.push_back(Output::SourcePort { own });
         }
     }
 
-    /// Others see this node at different ports: speaks from another one if a peer is reached through a relay alone.
+    /// Observers disagree on this node's port: changes it if a peer is reached only through a relay.
     pub(super) fn change_port_for_relayed(&mut self, now: Instant) {
         let relayed = |time| time >= RELAYED;
         let mut peers = self.membership.live(now);
@@ -114,9 +152,9 @@ impl Core {
         }
     }
 
-    /// The node speaks from this port now.
+    /// The tunnel uses this port now.
     pub(super) fn set_port(&mut self, port: u16, now: Instant) {
-        if self.endpoints.set_port(port) {
+        if self.endpoints.set_port(port, now) {
             self.republish(now);
             self.schedule.call_everyone();
         }
@@ -126,44 +164,73 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::core::testing;
+
+    /// Loses all peers at `now`, and reconnects during the first probe. Returns when that was.
+    fn reconnect_by_probe(port: &mut SourcePort, now: Instant) -> Instant {
+        let probe = now + FIRST_PROBE_DELAY;
+        port.update(true, false, now);
+        assert_eq!(port.change(probe), Some(false));
+        assert!(!port.may_return_early(probe), "no peer yet");
+        port.update(false, true, probe);
+        probe
+    }
 
     #[test]
-    fn who_has_lost_everybody_tries_another_port_and_goes_back_to_its_own() {
-        let start = crate::core::testing::now();
+    fn isolated_node_probes_briefly_and_never_gives_up() {
+        let start = testing::now();
         let mut port = SourcePort::default();
         port.update(false, false, start);
-        assert_eq!(port.due(), None, "nobody was ever reached");
+        assert_eq!(port.due(), None, "it never had a peer");
         port.update(true, false, start);
-        let changes = (0..1000u64).filter_map(|second| {
+        let changes = (0..3600u64).filter_map(|second| {
             let own = port.change(start + Duration::from_secs(second))?;
             Some((second, own))
         });
         let changes: Vec<_> = changes.collect();
         assert_eq!(
-            changes,
-            [(15, false), (75, true), (135, false), (195, true)]
+            changes[..4],
+            [(15, false), (20, true), (50, false), (55, true)]
         );
+        assert_eq!(
+            changes[changes.len() - 3..],
+            [(3080, true), (3380, false), (3385, true)]
+        );
+    }
 
-        port.update(true, false, start);
-        let changed = start + MISSED;
-        assert_eq!(port.change(changed), Some(false));
-        port.update(false, true, changed);
-        assert_eq!(port.due(), Some(changed + REST));
-        assert_eq!(port.change(changed + REST), Some(true));
+    #[test]
+    fn needed_fallback_lasts_until_stale_flows_have_expired() {
+        let mut port = SourcePort::default();
+        let probe = reconnect_by_probe(&mut port, testing::now());
+        assert!(!port.may_return_early(probe + EARLY_RETURN_WINDOW));
+        assert_eq!(port.due(), Some(probe + FALLBACK_DURATION));
+        assert_eq!(port.change(probe + FALLBACK_DURATION), Some(true));
         assert_eq!(port.due(), None);
     }
 
     #[test]
-    fn who_is_seen_at_different_ports_leaves_its_own_for_good() {
-        let now = crate::core::testing::now();
+    fn blocked_configured_port_does_not_cause_flapping() {
+        let mut port = SourcePort::default();
+        let first = reconnect_by_probe(&mut port, testing::now());
+        assert!(port.may_return_early(first));
+        port.return_early(first);
+        assert_eq!(port.due(), None);
+        let second = reconnect_by_probe(&mut port, first + Duration::from_secs(13));
+        assert!(!port.may_return_early(second));
+    }
+
+    #[test]
+    fn fallback_for_relayed_peers_is_permanent() {
+        let now = testing::now();
         let mut port = SourcePort::default();
         assert!(port.change_for_relayed(now));
         assert_eq!(port.due(), None);
+        assert!(!port.may_return_early(now));
         assert!(!port.change_for_relayed(now + RELAYED_AGAIN));
 
         port.update(true, false, now);
-        assert_eq!(port.change(now + MISSED), Some(true));
-        port.update(false, true, now + MISSED);
+        assert_eq!(port.change(now + FIRST_PROBE_DELAY), Some(true));
+        port.update(false, true, now + FIRST_PROBE_DELAY);
         assert!(!port.change_for_relayed(now + RELAYED));
         assert!(port.change_for_relayed(now + RELAYED_AGAIN));
     }

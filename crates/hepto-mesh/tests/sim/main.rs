@@ -22,6 +22,7 @@ mod lies;
 mod life;
 mod many;
 mod node;
+mod outage;
 mod path;
 mod probe;
 mod relay;

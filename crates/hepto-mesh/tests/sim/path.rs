@@ -68,11 +68,14 @@ fn the_same_while_one_of_two_anchors_is_down() {
 fn two_homes_without_an_anchor_keep_the_ports_at_which_they_reach_one_another() {
     seeds(4, |seed| {
         let mut world = behind_routers(seed, 1, 2);
-        world.nodes[1].cut_until = world.now + seconds(40);
-        world.pass(seconds(40));
-        assert_ne!(world.nodes[1].port, PORT, "it tries another port");
+        // The outage ends during a probe, with a new public address: the node stays on its fallback port.
+        world.nodes[1].cut_until = world.now + seconds(60);
+        world.within(seconds(40), "a probe", |world| world.nodes[1].port != PORT);
+        redial(&mut world, 1);
+        world.nodes[1].cut_until = world.now;
         let direct = |world: &World| world.connected(1, 2) && !world.is_relayed(1, 2);
         world.within(seconds(60), "back", direct);
+        assert_ne!(world.nodes[1].port, PORT);
         world.kill(0);
         for minute in 0..15 {
             world.pass(seconds(60));

@@ -30,6 +30,8 @@ pub struct Router {
     pub public: Ipv4Addr,
     pub mapping: Mapping,
     pub filtering: Filtering,
+    /// The outer port is the inner one, as on Linux. Only for a router with one node behind it.
+    pub preserves_ports: bool,
     /// A mapping ends after so much silence from inside; so does what the firewall lets in.
     pub lifetime: Duration,
     /// The provider's router that this one is behind.
@@ -84,6 +86,7 @@ impl Router {
             public: public.into(),
             mapping: Mapping::EndpointIndependent,
             filtering: Filtering::AddressAndPortDependent,
+            preserves_ports: false,
             lifetime: Duration::from_secs(120),
             carrier: None,
             forwards: Vec::new(),
@@ -161,7 +164,8 @@ impl Router {
         if inner.is_ipv6() {
             return inner;
         }
-        let port = self.held(inner, to, now);
+        let preserved = self.preserves_ports.then_some(inner.port());
+        let port = self.held(inner, to, now).or(preserved);
         SocketAddr::new(self.public.into(), port.unwrap_or_else(|| self.next_port()))
     }
 
