@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::line::{behind_routers, meet};
 use crate::meet::stream;
+use crate::reload::{longest_silence, reloaded};
 use crate::{SOON, new_lab, seconds};
 
 const LIMIT: Duration = Duration::from_secs(120);
@@ -111,5 +112,31 @@ fn a_home_with_ipv4_alone_meets_one_with_ipv6_alone_unless_the_owner_of_the_rela
                 .then_some(())
                 .ok_or(format!("{up:?}"))
         });
+    });
+}
+
+#[test]
+fn reload_of_the_relay_keeps_relayed_sessions() {
+    isolated_for(LIMIT, || {
+        let lab = new_lab();
+        let (mut nodes, routers) = behind_routers(&lab);
+        routers[0].lose("ip6");
+        routers[1].lose("ip");
+        nodes.extend(lab.nodes(&["mars"]));
+        nodes.iter_mut().for_each(Node::start);
+        meet(&nodes, SOON);
+        let [venus, pluto, mars] = &nodes[..] else {
+            unreachable!("there are three")
+        };
+        let mut direct = Duration::ZERO;
+        let relayed = longest_silence(venus, pluto, || {
+            direct = longest_silence(venus, mars, || {
+                reloaded(mars);
+                meet(&nodes, SOON);
+            });
+        });
+        println!("pause: {direct:?} to the relay, {relayed:?} through it");
+        // Without the routes the pause is the ends' timeout of 13 s, however fast the machine is.
+        assert!(relayed < direct + seconds(3), "{relayed:?}, {direct:?}");
     });
 }

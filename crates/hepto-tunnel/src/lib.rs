@@ -61,7 +61,7 @@ pub use error::Error;
 pub use observer::{Observer, View};
 pub use offload::capability::Offload;
 pub use peer::{PeerConfig, PeerReport};
-pub use relay::RelayReport;
+pub use relay::{RelayReport, RelayRoute};
 pub use sink::{Datagram, Sink};
 pub use socket::{Messenger, Socket};
 pub use tun::Tun;

@@ -65,7 +65,7 @@ impl View {
             line("endpoint", &endpoint);
         }
         // Zero is never.
-        let handshake = peer.last_handshake.and_then(|age| now.checked_sub(age));
+        let handshake = peer.handshake_age.and_then(|age| now.checked_sub(age));
         let handshake = handshake.and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         let handshake = handshake.unwrap_or_default();
         line("last_handshake_time_sec", &handshake.as_secs());
@@ -97,7 +97,7 @@ mod tests {
     fn the_protocols_text() {
         let met = PeerReport {
             endpoint: "[2001:db8::2]:51820".parse().ok(),
-            last_handshake: Some(Duration::from_millis(1500)),
+            handshake_age: Some(Duration::from_millis(1500)),
             rx_bytes: 1000,
             rx_packets: 2,
             tx_bytes: 500,

@@ -72,6 +72,8 @@ pub struct PeerReport {
     pub endpoint: Option<SocketAddr>,
     /// Since the last handshake; None without a session that can send.
     pub last_handshake: Option<Duration>,
+    /// Since the last handshake, also after its session has ended; None before the first.
+    pub handshake_age: Option<Duration>,
     /// Since anything authentic came from it, to within a quarter of a second; None if never.
     pub last_received: Option<Duration>,
     /// For how long it was asked for a sign of life in vain; None: it answers, or was not silent for long.
@@ -185,8 +187,10 @@ impl Peer {
         }
     }
 
-    /// Keeps what `older`, the same peer under another preshared key, knew of the place.
+    /// Keeps what `older`, the same peer under another preshared key, knew of the place, and the time of its last handshake.
     pub(crate) fn inherit(&self, older: &Peer) {
+        let completed = older.lock().protocol.completed;
+        self.lock().protocol.completed = completed;
         self.endpoint.store(older.endpoint.load_full());
         self.learned
             .store(older.learned.load(Ordering::Relaxed), Ordering::Relaxed);
@@ -317,6 +321,7 @@ impl Peer {
             public_key: self.public_key,
             endpoint: self.endpoint().map(|endpoint| endpoint.remote),
             last_handshake,
+            handshake_age: (state.protocol.completed).map(|at| now.saturating_duration_since(at)),
             last_received: state.received.age(now),
             unanswered: state.silence.unanswered(now),
             round_trip: state.silence.round_trip.smoothed(),

@@ -57,6 +57,8 @@ pub(crate) struct Protocol {
     initiator: bool,
     /// The last handshake that both sides know of, while its session can send.
     established: Option<Instant>,
+    /// The same, kept after its session has ended.
+    pub(crate) completed: Option<Instant>,
     /// The session of our last answer, by the index that the peer's data will bear, and when we gave it.
     answered: Option<([u8; 4], Instant)>,
     #[cfg(feature = "without-crypto")]
@@ -121,6 +123,7 @@ impl Protocol {
             tunn,
             initiator: false,
             established: None,
+            completed: None,
             answered: None,
             #[cfg(feature = "without-crypto")]
             clear: plaintext::Clear::default(),
@@ -163,7 +166,7 @@ impl Protocol {
                 let (length, now) = (answer.len(), Instant::now());
                 self.initiator = matches!(message, Message::Response { .. });
                 if self.initiator {
-                    self.established = Some(now);
+                    (self.established, self.completed) = (Some(now), Some(now));
                     Opened::Established { length }
                 } else {
                     self.answered = answer[4..].first_chunk().map(|index| (*index, now));
@@ -182,7 +185,7 @@ impl Protocol {
         if matches!(opened, Opened::Packet { .. } | Opened::Keepalive)
             && let Some((_, at)) = self.answered.take_if(|(index, _)| datagram[4..8] == *index)
         {
-            self.established = Some(at);
+            (self.established, self.completed) = (Some(at), Some(at));
         }
         if opened == Opened::Malformed
             && matches!(message, Message::Data { .. })

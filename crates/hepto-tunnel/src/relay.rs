@@ -33,11 +33,22 @@ pub struct RelayReport {
     pub bytes: u64,
 }
 
+/// What a tunnel needs to keep relaying for a pair that an earlier tunnel of this node relayed for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RelayRoute {
+    /// The public keys of the two ends.
+    pub between: [[u8; 32]; 2],
+    /// The receiver index of each end; None before its first handshake message.
+    pub indices: [Option<u32>; 2],
+}
+
 /// All pairs.
 pub(crate) struct Relay(Mutex<State>);
 
 struct State {
     pairs: Vec<Pair>,
+    /// Restored routes whose ends are not both peers yet, and when they were restored.
+    pending: Vec<(RelayRoute, Instant)>,
     limit: Option<Limit>,
 }
 
@@ -133,6 +144,7 @@ impl Relay {
         let limit = limit.map(|a_second| Limit::new(a_second, Instant::now()));
         Relay(Mutex::new(State {
             pairs: Vec::new(),
+            pending: Vec::new(),
             limit,
         }))
     }
@@ -176,6 +188,49 @@ impl Relay {
         });
     }
 
+    pub(crate) fn routes(&self) -> Vec<RelayRoute> {
+        let state = self.lock();
+        let active = state.pairs.iter().map(|pair| RelayRoute {
+            between: [0, 1].map(|at| pair.ends[at].peer.public_key),
+            indices: [0, 1].map(|at| pair.ends[at].index),
+        });
+        active.collect()
+    }
+
+    /// Keeps `routes` until [`Relay::activate`] finds their ends.
+    pub(crate) fn restore(&self, routes: Vec<RelayRoute>, now: Instant) {
+        let routes = routes.into_iter().take(PAIRS);
+        self.lock().pending = routes.map(|route| (route, now)).collect();
+    }
+
+    /// Starts to relay for the restored routes whose ends are both peers.
+    pub(crate) fn activate(
+        &self,
+        find_peer: impl Fn(&[u8; 32]) -> Option<Arc<Peer>>,
+        now: Instant,
+    ) {
+        let mut state = self.lock();
+        let State { pairs, pending, .. } = &mut *state;
+        pending.retain(|(route, _)| {
+            let end = |at: usize| {
+                Some(End {
+                    peer: find_peer(&route.between[at])?,
+                    recipient: Recipient::new(route.between[at]),
+                    index: route.indices[at],
+                })
+            };
+            let Some((one, other)) = end(0).and_then(|one| Some((one, end(1)?))) else {
+                return true;
+            };
+            pairs.push(Pair {
+                ends: [one, other],
+                used: now,
+                bytes: 0,
+            });
+            false
+        });
+    }
+
     /// Nobody reaches this one through us any more, nor it anyone.
     pub(crate) fn forget(&self, public_key: &[u8; 32]) {
         self.lock().pairs.retain(|pair| !pair.has(public_key));
@@ -186,6 +241,7 @@ impl Relay {
         let mut state = self.lock();
         let lives = |pair: &Pair| now.saturating_duration_since(pair.used) < SILENCE;
         state.pairs.retain(lives);
+        (state.pending).retain(|(_, since)| now.saturating_duration_since(*since) < SILENCE);
     }
 
     /// Where `bytes` in messages like this one go on to. `message` is not for us.
@@ -197,7 +253,7 @@ impl Relay {
         bytes: usize,
     ) -> Passage {
         let mut state = self.lock();
-        let State { pairs, limit } = &mut *state;
+        let State { pairs, limit, .. } = &mut *state;
         let goes = |sender: &End, receiver: &End| match message {
             Message::Data { index } | Message::Cookie { index } => {
                 receiver.index == Some(index) && sender.is_at(from)

@@ -19,7 +19,7 @@ use crate::observer::Observer;
 use crate::offload::capability::{Capabilities, Offload};
 use crate::peer::{Peer, PeerConfig, PeerReport, Timeouts};
 use crate::protocol::{HANDSHAKE, HandshakeFilter};
-use crate::relay::{Relay, RelayReport};
+use crate::relay::{Relay, RelayReport, RelayRoute};
 use crate::rx::Receiver;
 use crate::shared::Shared;
 use crate::sink::Sink;
@@ -173,6 +173,9 @@ impl Tunnel {
             });
             Some(entries)
         });
+        let table = self.shared.table.load();
+        let find_peer = |key: &[u8; 32]| Some(Arc::clone(table.peer(table.keyed(key)?)));
+        self.shared.relay.activate(find_peer, Instant::now());
     }
 
     /// Removes a peer with its session. Nothing happens when there is none.
@@ -223,6 +226,17 @@ impl Tunnel {
     /// Who reaches whom through us.
     pub fn relayed(&self) -> Vec<RelayReport> {
         self.shared.relay.report()
+    }
+
+    /// The relayed pairs, for the tunnel that replaces this one.
+    pub fn relay_routes(&self) -> Vec<RelayRoute> {
+        self.shared.relay.routes()
+    }
+
+    /// Resumes relaying for the pairs of an earlier tunnel, each as soon as both of its ends are peers. The ends keep their session
+    /// with each other. Call it before the first [`set_peer`](Tunnel::set_peer).
+    pub fn restore_relay_routes(&self, routes: Vec<RelayRoute>) {
+        self.shared.relay.restore(routes, Instant::now());
     }
 
     /// Every peer, in no particular order.

@@ -1,6 +1,8 @@
 //! A reload: the installed program is asked first, then takes this process's place. Namespace, TUN, init, k3s and pods
 //! stay as they are, and the new program takes them over as after a crash.
 
+pub(super) mod relay_routes;
+
 use std::path::Path;
 
 use tokio::sync::oneshot;

@@ -476,6 +476,10 @@ fn a_tunnel_that_ends_in_order_says_so() {
     a.tunnel.say_farewell();
     assert!(told(&changed), "the owner hears of it at once");
     wait("no session", SOON, || b.report(1).last_handshake.is_none());
+    assert!(
+        b.report(1).handshake_age.is_some(),
+        "it outlives the session"
+    );
     assert_eq!(b.tunnel.counters().malformed, 0);
     a.connect(2, "192.0.2.2:51820");
     assert!(a.reaches(&b, SOON) && b.reaches(&a, SOON), "it is back");

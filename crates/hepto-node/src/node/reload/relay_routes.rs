@@ -1,0 +1,89 @@
+//! Carries the relay's routes across a reload, in a file of the run directory. Without them the relayed nodes would notice only
+//! by a timeout that their packets are dropped.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hepto_base::atomic_file;
+use hepto_tunnel::{RelayRoute, Tunnel};
+use serde::{Deserialize, Serialize};
+
+use crate::config::{Config, Relay};
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    /// With `mesh.relay` unset, the node relayed because it is one of these anchors. `None`: the config enabled relaying.
+    anchors: Option<Vec<String>>,
+    /// Public keys and receiver indices.
+    routes: Vec<[([u8; 32], Option<u32>); 2]>,
+}
+
+fn path(run_directory: &Path) -> PathBuf {
+    run_directory.join("relay-routes.json")
+}
+
+fn anchors(config: &Config) -> Vec<String> {
+    let anchors = config.cluster.anchors.iter();
+    anchors.map(ToString::to_string).collect()
+}
+
+/// Saves the routes for the next program.
+pub fn save(config: &Config, run_directory: &Path, tunnel: &Tunnel) {
+    let ends = |route: RelayRoute| [0, 1].map(|at| (route.between[at], route.indices[at]));
+    let saved = Saved {
+        anchors: (config.mesh.relay == Relay::Auto).then(|| anchors(config)),
+        routes: tunnel.relay_routes().into_iter().map(ends).collect(),
+    };
+    let json = serde_json::to_vec(&saved).expect("numbers and strings are valid JSON");
+    if let Err(error) = atomic_file::write(&path(run_directory), 0o600, &json) {
+        tracing::debug!(%error, "the relay's routes were not saved: relayed nodes reconnect after a timeout");
+    }
+}
+
+/// Restores the routes that the previous program saved, if the new config still lets this node relay.
+pub fn restore(config: &Config, run_directory: &Path, tunnel: &Tunnel) {
+    let json = fs::read(path(run_directory)).unwrap_or_default();
+    // A file that stays is overwritten at the next reload.
+    let _ = atomic_file::remove(&path(run_directory));
+    let Ok(saved) = serde_json::from_slice::<Saved>(&json) else {
+        return;
+    };
+    if still_relays(
+        config.mesh.relay,
+        saved.anchors.as_deref(),
+        &anchors(config),
+    ) {
+        let route = |ends: [([u8; 32], Option<u32>); 2]| RelayRoute {
+            between: ends.map(|(key, _)| key),
+            indices: ends.map(|(_, index)| index),
+        };
+        tunnel.restore_relay_routes(saved.routes.into_iter().map(route).collect());
+    }
+}
+
+/// Whether a node is an anchor is known only later, so it counts as one while no anchor was removed from the config.
+fn still_relays(relay: Relay, anchors_before: Option<&[String]>, anchors: &[String]) -> bool {
+    match relay {
+        Relay::Off => false,
+        Relay::On | Relay::Limited(_) => true,
+        Relay::Auto => {
+            anchors_before.is_some_and(|before| before.iter().all(|it| anchors.contains(it)))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_are_dropped_when_the_config_may_have_disabled_relaying() {
+        let both = ["mars".to_owned(), "venus".to_owned()];
+        let one = &both[..1];
+        assert!(still_relays(Relay::Auto, Some(one), &both));
+        assert!(still_relays(Relay::On, Some(&both), one));
+        assert!(!still_relays(Relay::Auto, Some(&both), one));
+        assert!(!still_relays(Relay::Auto, None, one));
+        assert!(!still_relays(Relay::Off, Some(one), one));
+    }
+}
