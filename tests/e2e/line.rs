@@ -77,6 +77,19 @@ fn a_home_is_back_within_a_minute_though_its_router_goes_on_under_the_old_addres
         let took = meet(&nodes, seconds(60));
         println!("back after {took:?}");
         assert!(nodes[0].log().contains("the mesh tries another port"));
+        let mesh = nodes[0].status().expect("it runs")["mesh"].clone();
+        assert_eq!(mesh["configured_port"], 51820);
+        let port = mesh["port"].as_u64().expect("a port");
+        let sockets = nodes[0].exec_net(&["ss", "-Hlun"]).expect("ss runs");
+        assert!(
+            port != 51820 && sockets.contains(&format!(":{port} ")),
+            "{port}: {sockets}"
+        );
+        let text = String::from_utf8_lossy(&nodes[0].ask(&["status"]).stdout).into_owned();
+        assert!(
+            text.contains(&format!("UDP port {port} (fallback; 51820")),
+            "{text}"
+        );
     });
 }
 
@@ -161,6 +174,9 @@ fn who_is_stopped_or_killed_is_shown_as_gone() {
         assert!(nodes[2].stop(SOON).success(), "{}", nodes[2].log());
         for node in &nodes[..2] {
             println!("stopped: {:?}", gone(node, "pluto", seconds(2)));
+            for peer in node.peers().expect("it runs") {
+                assert!(peer["handshake_age_s"].is_u64(), "{peer}");
+            }
         }
         nodes[1].crash();
         println!("killed: {:?}", gone(&nodes[0], "venus", seconds(15)));

@@ -44,7 +44,7 @@ fn reload(node: &Node) -> Output {
     node.ask(&["reload", "--wait"])
 }
 
-fn reloaded(node: &Node) {
+pub fn reloaded(node: &Node) {
     let output = reload(node);
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}");
@@ -71,7 +71,7 @@ fn refused_by(asking: &Node, node: &Node, words: &str) {
 }
 
 /// The longest time without an answer from `to`, asked again and again while `work` is done and until it answers.
-fn longest_silence(from: &Node, to: &Node, work: impl FnOnce()) -> Duration {
+pub fn longest_silence(from: &Node, to: &Node, work: impl FnOnce()) -> Duration {
     let over = AtomicBool::new(false);
     let request = Echo {
         patience: Duration::from_millis(100),
@@ -473,5 +473,29 @@ fn a_node_that_does_not_run_is_not_reloaded() {
         assert_eq!(output.status.code(), Some(3), "{said}");
         assert!(said.contains("E-NOT-RUNNING"), "{said}");
         assert!(!Path::new("/run/hepto").exists());
+    });
+}
+
+#[test]
+fn command_right_after_a_reload_waits_for_the_new_program() {
+    isolated_for(seconds(90), || {
+        let lab = new_lab();
+        let mut node = lab.nodes(&["mars"]).remove(0);
+        node.start();
+        node.overlay();
+        let commands: [&[&str]; 5] = [
+            &["status"],
+            &["peers"],
+            &["exec", "--", "true"],
+            &["reload"],
+            &["stop"],
+        ];
+        for command in commands {
+            for arguments in [&["reload"], command] {
+                let output = node.ask(arguments);
+                assert!(output.status.success(), "{arguments:?}: {output:?}");
+            }
+        }
+        assert!(node.end(SOON).success());
     });
 }

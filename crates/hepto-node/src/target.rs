@@ -2,7 +2,10 @@
 
 use std::fs;
 use std::io::ErrorKind;
+use std::iter;
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
@@ -23,22 +26,72 @@ pub struct Target {
     pub node: Option<String>,
 }
 
+/// How long a command waits for the control socket of a node that is starting or reloading.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 impl RunDirectory {
-    /// Connects to the node.
+    /// Connects to the node. A node that is starting or reloading has no control socket for a moment: this waits for it.
     ///
     /// # Errors
-    /// `E-NOT-RUNNING` (exit code 3) when no process answers there, `E-TARGET-PERMISSION` (77) for others than root.
+    /// `E-NOT-RUNNING` (exit code 3) when no process responds there, `E-TARGET-PERMISSION` (77) for others than root.
     pub fn connect(&self) -> Result<Client, Fault> {
-        Client::connect(&self.path).map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => only_root(&self.path),
-            _ => {
-                let what = format!("{} does not run: {error}", self.name());
-                Fault::new("E-NOT-RUNNING", what)
-                    .fix("start it: hepto-node run --config FILE, or its systemd unit")
-                    .exit(Exit::NotReady)
-            }
-        })
+        self.connect_within(STARTUP_TIMEOUT)
     }
+
+    /// The same with another limit on the wait.
+    ///
+    /// # Errors
+    /// As [`RunDirectory::connect`].
+    pub fn connect_within(&self, timeout: Duration) -> Result<Client, Fault> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let error = match Client::connect(&self.path) {
+                Ok(client) => return Ok(client),
+                Err(error) => error,
+            };
+            if error.kind() == ErrorKind::PermissionDenied {
+                return Err(only_root(&self.path));
+            }
+            let name = self.name();
+            let (what, fix) = match Record::read(&self.path).and_then(|it| supervisor(&it)) {
+                Some(_) if Instant::now() < deadline => {
+                    thread::sleep(STARTUP_POLL_INTERVAL);
+                    continue;
+                }
+                Some(pid) => (
+                    format!("{name} is starting or reloading (PID {pid}) and does not respond yet"),
+                    "try again; if it stays, read the node's log",
+                ),
+                None => (
+                    format!("{name} does not run: {error}"),
+                    "start it: hepto-node run --config FILE, or its systemd unit",
+                ),
+            };
+            let fault = Fault::new("E-NOT-RUNNING", what).fix(fix);
+            return Err(fault.exit(Exit::NotReady));
+        }
+    }
+}
+
+/// The PID of a process that has the node's lock file open: the supervisor, or the guard that rolls back a failed reload.
+/// Trying the lock instead would make a concurrent start fail.
+fn supervisor(record: &Record) -> Option<i32> {
+    let lock = record.directory.join("lock").canonicalize().ok()?;
+    let has_lock_open = |pid: &i32| {
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd"))
+            .into_iter()
+            .flatten();
+        descriptors
+            .flatten()
+            .any(|entry| fs::read_link(entry.path()).is_ok_and(|path| path == lock))
+    };
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let others = processes.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    // A command may hold the lock itself, to work on a stopped node.
+    let own = rustix::process::getpid().as_raw_nonzero().get();
+    let mut candidates = iter::once(record.pid).chain(others);
+    candidates.find(|pid| *pid != own && has_lock_open(pid))
 }
 
 fn only_root(path: &Path) -> Fault {
@@ -179,6 +232,41 @@ mod tests {
         );
         let none = among(host(&[]).path(), None).unwrap_err();
         assert_eq!((none.code, none.exit), ("E-TARGET-NONE", Exit::NotReady));
+    }
+
+    #[test]
+    fn connect_waits_only_while_a_process_holds_the_node() {
+        let (runs, storage) = (host(&["acides.grumpy"]), tempfile::tempdir().unwrap());
+        let run = among(runs.path(), None).unwrap();
+        let record = Record {
+            directory: storage.path().to_owned(),
+            ..Record::default()
+        };
+        fs::write(
+            run.path.join("node.json"),
+            serde_json::to_vec(&record).unwrap(),
+        )
+        .unwrap();
+        let lock = crate::state::lock(storage.path()).unwrap();
+        let crashed = run.connect().unwrap_err();
+        assert!(crashed.what.contains("does not run"), "{crashed}");
+
+        let mut command = std::process::Command::new("sleep");
+        let mut holder = command
+            .arg("60")
+            .stdin(lock.try_clone().unwrap())
+            .spawn()
+            .unwrap();
+        let (start, timeout) = (Instant::now(), Duration::from_millis(100));
+        let starting = run.connect_within(timeout).unwrap_err();
+        holder.kill().unwrap();
+        holder.wait().unwrap();
+        assert!(start.elapsed() >= timeout);
+        assert!(
+            starting.what.contains("starting or reloading"),
+            "{starting}"
+        );
+        assert_eq!(starting.exit, Exit::NotReady);
     }
 
     #[test]

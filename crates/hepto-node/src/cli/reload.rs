@@ -71,6 +71,11 @@ pub fn run(args: ReloadArgs) -> anyhow::Result<ExitCode> {
             run_directory.name()
         );
     } else {
+        // The kernel may close the old listener after this connection. A request that it still accepts fails once it is closed,
+        // so the user's next command cannot meet it.
+        if let Ok(mut client) = Client::connect(&run_directory.path) {
+            let _ = client.ask(Ask::Peers);
+        }
         eprintln!("{} is reloading", run_directory.name());
     }
     Ok(ExitCode::SUCCESS)

@@ -136,8 +136,15 @@ pub fn peers(args: PeersArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Sends a request that is safe to repeat. A reload closes the open connections: the request is then sent to the new program.
 pub(super) fn ask(target: &Target, ask: Ask) -> anyhow::Result<Answer> {
-    target::resolve(target)?.connect()?.ask(ask)
+    let node = target::resolve(target)?;
+    let mut client = node.connect()?;
+    let result = client.ask(ask.clone());
+    if result.is_err() && client.wait_end(Duration::from_millis(1)) {
+        return node.connect()?.ask(ask);
+    }
+    result
 }
 
 #[cfg(test)]

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use clap::{Args, ValueEnum};
 
-use super::{Target, show};
+use super::Target;
 use crate::control::{Answer, Ask};
 use crate::fault::{Exit, Fault};
 use crate::status::{ANCHOR_FAMILY, AnchorStatus, MeshStatus, Status};
+use crate::target;
 
 /// How often the node is asked.
 const EVERY: Duration = Duration::from_millis(250);
@@ -65,7 +66,7 @@ pub(super) fn wait(
 ) -> anyhow::Result<Option<String>> {
     let until = Instant::now() + timeout;
     loop {
-        let missing = match show::ask(target, Ask::Status) {
+        let missing = match status(target) {
             Ok(Answer::Status(status)) => match missing(goal, &status)? {
                 None => return Ok(None),
                 Some(missing) => missing,
@@ -79,6 +80,12 @@ pub(super) fn wait(
         }
         thread::sleep(EVERY.min(until.saturating_duration_since(Instant::now())));
     }
+}
+
+/// One poll. It does not wait for a node that is starting, so that the caller's timeout holds.
+fn status(target: &Target) -> anyhow::Result<Answer> {
+    let mut client = target::resolve(target)?.connect_within(Duration::ZERO)?;
+    client.ask(Ask::Status)
 }
 
 /// Why there is no report yet; as an error, what no waiting mends: another user's command, no such config.

@@ -16,8 +16,11 @@ pub struct MeshStatus {
     pub identity: String,
     /// This node's overlay addresses.
     pub addresses: Vec<IpAddr>,
-    /// The public UDP port.
+    /// The public UDP port that the node uses now.
     pub port: u16,
+    /// `mesh.port` of the config. It differs from `port` while the node uses a fallback port to get past a router.
+    #[serde(default)]
+    pub configured_port: Option<u16>,
     /// The tunnel's MTU, bytes.
     pub mtu: u16,
     /// What the tunnel leaves to the kernel: `tso`, `uso`, `udp_segment`, `udp_gro`; what this kernel lacks is absent.
@@ -45,6 +48,16 @@ pub struct MeshStatus {
     pub relayed_bytes: u64,
     /// Datagrams and packets that were refused, by reason, since the start; reasons with none are absent.
     pub refused: BTreeMap<String, u64>,
+}
+
+impl MeshStatus {
+    /// The port in use, and the configured one where that differs.
+    pub(super) fn port_text(&self) -> String {
+        match self.configured_port.filter(|port| *port != self.port) {
+            Some(configured) => format!("{} (fallback; {configured} is not in use)", self.port),
+            None => self.port.to_string(),
+        }
+    }
 }
 
 /// Two nodes that find no direct way, and reach one another through this one.

@@ -24,7 +24,7 @@ pub struct PeerStatus {
     /// Where it says that it can be reached.
     #[serde(default)]
     pub endpoints: Vec<SocketAddr>,
-    /// Seconds since the last handshake.
+    /// Seconds since the last handshake, also after its session has ended; `null` if there was none since the last start or reload.
     pub handshake_age_s: Option<u64>,
     /// Whether there is a live session.
     pub session: bool,
@@ -75,7 +75,9 @@ pub fn peers_text(peers: &[PeerStatus]) -> String {
             peer.name.clone(),
             if peer.session { "up" } else { "none" }.into(),
             peer.handshake_age_s
-                .map_or("never".into(), |age| format!("{} ago", duration(age))),
+                .map_or("not since start".into(), |age| {
+                    format!("{} ago", duration(age))
+                }),
             peer.rtt_ms.map_or("?".into(), |rtt| format!("{rtt:.1} ms")),
             peer.loss_percent
                 .map_or("?".into(), |loss| format!("{loss:.0} %")),
