@@ -281,3 +281,61 @@ fn a_router_that_refuses_is_told_of() {
         assert!(String::from_utf8_lossy(&shown.stdout).contains(&text));
     });
 }
+
+#[test]
+fn restart_of_the_routers_daemon_reopens_the_port_at_once() {
+    isolated_for(seconds(60), || {
+        let [here, _there] = homes();
+        let router = here.internet.space();
+        let options = "enable_upnp=yes\nenable_natpmp=yes";
+        let daemon = Daemon::start(&here, options);
+        let mut mars = here.node(&here.home(1), here.recipe(1, "mars"));
+        mars.start();
+        says(&mars, "open", Some("PCP"));
+        // The node's link stays up, as behind a switch.
+        drop(daemon);
+        load(router, "flush chain inet filter prerouting_miniupnpd");
+        assert!(!opened(router).contains("dnat"));
+        let _daemon = Daemon::start(&here, options);
+        let (_, took) = within(SOON, "the port is forwarded again", || {
+            let rules = opened(router);
+            rules.contains("dnat").then_some(()).ok_or(rules)
+        });
+        println!("open again after {took:?}");
+    });
+}
+
+#[test]
+fn second_nat_is_reported_by_pcp() {
+    second_nat_is_reported("enable_upnp=yes\nenable_natpmp=yes");
+}
+
+#[test]
+fn second_nat_is_reported_by_upnp() {
+    second_nat_is_reported("enable_upnp=yes\nenable_natpmp=no");
+}
+
+fn second_nat_is_reported(options: &str) {
+    isolated_for(seconds(60), || {
+        let [here, _there] = homes();
+        for command in [
+            "ip -4 address flush dev wan0",
+            "ip address add 192.168.0.7/24 dev wan0",
+        ] {
+            let child = here
+                .internet
+                .space()
+                .spawn(Command::new("sh").args(["-c", command]));
+            assert!(child.expect("sh starts").wait().expect("sh ends").success());
+        }
+        let _daemon = Daemon::start(&here, options);
+        let mut mars = here.node(&here.home(1), here.recipe(1, "mars"));
+        mars.start();
+        within(SOON, "the second NAT is named", || {
+            let port = said(&mars, false)?.to_string();
+            port.contains("behind another router")
+                .then_some(())
+                .ok_or(port)
+        });
+    });
+}

@@ -12,8 +12,12 @@ use serde::{Deserialize, Serialize};
 /// where the router closes nothing before its time.
 pub const LEASE: Duration = Duration::from_secs(1200);
 /// A router that was restarted has forgotten the port: it is asked again this often, however long its lease.
-const RENEWAL: Duration = Duration::from_secs(300);
-/// The same for a router with short leases.
+pub(crate) const RENEWAL: Duration = Duration::from_secs(300);
+/// UPnP routers announce no restart that the node receives, so a port forward is checked this often.
+const UPNP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The least time between two rounds that the router's own messages cause.
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(3);
+/// The shortest interval between two renewals, for a router with short leases.
 const RENEWAL_MIN: Duration = Duration::from_secs(10);
 /// The first pause after a round in which no protocol opened the port. It doubles: router and node often start together.
 const PAUSE: Duration = Duration::from_secs(30);
@@ -91,6 +95,10 @@ pub enum Answer {
     },
     /// The router speaks the protocol, and does not open the port, for this reason.
     Refused(String),
+    /// It refuses, and has no public address: only this private one, or none that it reports.
+    NoPublicAddress(Option<IpAddr>),
+    /// The request for this external port was sent, and no response came: the port may be open.
+    Unconfirmed(u16),
     /// Nobody speaks it there.
     Silent,
 }
@@ -106,6 +114,8 @@ pub enum Step {
         protocol: Protocol,
         /// The port outside that would be best.
         external_port: u16,
+        /// Whether to wait for a slow response. The first round does not, since most routers never respond.
+        long_timeout: bool,
     },
     /// Give a port back, and say to [`Core::gave_back`] whether the router has heard it.
     GiveBack(Mapping),
@@ -185,6 +195,10 @@ struct Asked {
     /// The protocol that opened the port last, and the port outside: asked first, and for the same.
     last: Option<(Protocol, u16)>,
     held: Option<Held>,
+    /// Mappings that the router may have without having confirmed them: the latest of each protocol.
+    unconfirmed: Vec<Mapping>,
+    /// A UPnP router was found in this round, and did not respond to the request.
+    upnp_timed_out: bool,
     refusal: Option<(Protocol, String)>,
     /// A whole round has found nothing.
     tried: bool,
@@ -211,6 +225,8 @@ impl Asked {
                 mapping: *mapping,
                 until: now + RENEWAL,
             }),
+            unconfirmed: Vec::new(),
+            upnp_timed_out: false,
             refusal: None,
             tried: false,
             failures: 0,
@@ -225,6 +241,20 @@ impl Asked {
         let others = others.filter(|protocol| Some(*protocol) != first);
         self.round = first.into_iter().chain(others).collect();
         self.refusal = None;
+        self.upnp_timed_out = false;
+    }
+
+    fn add_unconfirmed(&mut self, mapping: Mapping) {
+        self.unconfirmed
+            .retain(|it| it.protocol != mapping.protocol);
+        self.unconfirmed.push(mapping);
+    }
+
+    /// Stops reporting the port as open. The router may still have the mapping, even one without expiry.
+    fn release(&mut self) {
+        if let Some(held) = self.held.take() {
+            self.add_unconfirmed(held.mapping);
+        }
     }
 
     fn state(&self) -> State {
@@ -233,6 +263,7 @@ impl Asked {
                 protocol: held.mapping.protocol,
                 external: held.mapping.external,
             },
+            (None, _) if self.upnp_timed_out => State::Asking,
             (None, Some((protocol, why))) if self.tried => State::Refused {
                 protocol: *protocol,
                 why: why.clone(),
@@ -254,6 +285,8 @@ pub struct Core {
     /// What an earlier run has left open, as long as the way there is not known.
     before: Vec<Mapping>,
     leaving: VecDeque<Leaving>,
+    /// When the last round was due that a message of the router caused.
+    announced: Option<Instant>,
 }
 
 /// A port that nobody wants any more.
@@ -284,6 +317,7 @@ impl Core {
             asked: Vec::new(),
             before,
             leaving: VecDeque::new(),
+            announced: None,
         }
     }
 
@@ -335,13 +369,28 @@ impl Core {
         }
     }
 
+    /// The router has announced a restart, or responded late to a search: requests all mappings again, with a rate limit.
+    pub fn announced(&mut self, now: Instant) {
+        let due = match self.announced {
+            Some(pending) if pending > now => pending,
+            Some(last) => now.max(last + ANNOUNCEMENT_INTERVAL),
+            None => now,
+        };
+        self.announced = Some(due);
+        for asked in &mut self.asked {
+            (asked.failures, asked.due) = (0, asked.due.min(due));
+        }
+    }
+
     /// What is to be done now.
     pub fn next(&mut self, now: Instant) -> Step {
         if let Some(leaving) = self.leaving.iter().find(|leaving| leaving.due <= now) {
             return Step::GiveBack(leaving.mapping);
         }
         for asked in &mut self.asked {
-            asked.held.take_if(|held| held.until <= now);
+            if asked.held.as_ref().is_some_and(|held| held.until <= now) {
+                asked.release();
+            }
             if asked.round.is_empty() && asked.due <= now {
                 asked.begin();
             }
@@ -350,6 +399,11 @@ impl Core {
                     way: asked.way,
                     protocol: *protocol,
                     external_port: asked.last.map_or(self.port, |(_, port)| port),
+                    long_timeout: asked.failures % 2 == 1
+                        || asked
+                            .held
+                            .as_ref()
+                            .is_some_and(|held| held.mapping.protocol == *protocol),
                 };
             }
         }
@@ -401,7 +455,14 @@ impl Core {
                 asked.round.clear();
                 asked.refusal = None;
                 asked.failures = 0;
-                asked.due = now + (lease / 2).clamp(RENEWAL_MIN, RENEWAL);
+                asked
+                    .unconfirmed
+                    .retain(|it| it.protocol != protocol || it.external.port() != external.port());
+                let max_interval = match protocol {
+                    Protocol::Upnp if way.own.is_ipv4() => UPNP_CHECK_INTERVAL,
+                    _ => RENEWAL,
+                };
+                asked.due = now + (lease / 2).clamp(RENEWAL_MIN, max_interval);
                 return;
             }
             Answer::Refused(why) => {
@@ -411,6 +472,19 @@ impl Core {
                     asked.round.retain(|other| *other != Protocol::NatPmp);
                 }
             }
+            // It explains any other refusal: miniupnpd, for one, then reports a lack of resources.
+            Answer::NoPublicAddress(address) => {
+                asked.refusal = Some((protocol, no_public_address(address)));
+            }
+            Answer::Unconfirmed(external_port) => {
+                asked.upnp_timed_out |= protocol == Protocol::Upnp;
+                asked.add_unconfirmed(Mapping {
+                    way,
+                    protocol,
+                    port: self.port,
+                    external: SocketAddr::new(way.own, external_port),
+                });
+            }
             Answer::Silent => {}
         }
         if asked.round.is_empty() {
@@ -419,8 +493,9 @@ impl Core {
             asked.due = now + pause.min(PAUSE_MAX);
             asked.failures += 1;
             // A word is believed at once. Silence may be a router that was busy, or another one.
-            if asked.refusal.is_some() || asked.failures >= SILENT_ROUNDS {
-                asked.held = None;
+            let refused = asked.refusal.is_some() && !asked.upnp_timed_out;
+            if refused || asked.failures >= SILENT_ROUNDS {
+                asked.release();
             }
         }
     }
@@ -444,10 +519,27 @@ impl Core {
             .collect()
     }
 
+    /// Mappings that may be open although the router has not confirmed them. A stop deletes these too.
+    pub fn unconfirmed(&self) -> Vec<Mapping> {
+        let all = self.asked.iter().flat_map(|asked| &asked.unconfirmed);
+        all.copied().collect()
+    }
+
     /// Whether nothing will ever be left to do.
     pub fn is_done(&self) -> bool {
         !self.wanted && self.before.is_empty() && self.leaving.is_empty()
     }
+}
+
+fn no_public_address(address: Option<IpAddr>) -> String {
+    let cause = match address {
+        Some(address) => {
+            format!("it is behind another router or CGNAT, its own address being {address}")
+        }
+        None => "it has no public IPv4 address: it is behind another router or CGNAT, or offline"
+            .to_owned(),
+    };
+    format!("{cause}; forward the port in both routers, or use an anchor in another home")
 }
 
 #[cfg(test)]

@@ -5,25 +5,29 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 use std::fs;
-use std::io;
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_base::atomic_file;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::{oneshot, watch};
 
 use crate::core::{Answer, Core, Mapping, Outcome, Protocol, Step, Way, is_public};
 use crate::pcp::Nonce;
-use crate::udp::Ending;
+use crate::udp::{Attempts, Ending};
 use crate::upnp::Upnp;
-use crate::{nat_pmp, pcp};
+use crate::{announcement, nat_pmp, pcp};
 
-/// How long a stop waits for the router. What is not given back by then closes with its lease.
-const STOP: Duration = Duration::from_secs(3);
+/// How long a stop waits for a slow router: for a request in progress, then for the deletion. What is not deleted by then closes
+/// with its lease.
+const STOP: Duration = Duration::from_secs(12);
 /// Public IPv6 addresses of one node that are let in.
 const ADDRESSES: usize = 4;
 
@@ -73,6 +77,8 @@ struct Told {
 #[derive(Debug)]
 pub struct PortMapper {
     commands: Sender<Command>,
+    /// Wakes the thread by a byte for each command, and by its end of file.
+    wake: UnixStream,
     told: watch::Receiver<Told>,
     place: Place,
     ending: Arc<Ending>,
@@ -89,6 +95,9 @@ impl PortMapper {
             return Ok(None);
         }
         let (commands, receiver) = channel();
+        let (wake, woken) = UnixStream::pair()?;
+        wake.set_nonblocking(true)?;
+        woken.set_nonblocking(true)?;
         let (sender, told) = watch::channel(Told::default());
         let ending = Arc::new(Ending::default());
         let worker = Worker {
@@ -106,7 +115,7 @@ impl PortMapper {
             told: sender,
         };
         let run = move || match enter() {
-            Ok(()) => worker.run(&receiver),
+            Ok(()) => worker.run(&receiver, &woken),
             Err(error) => {
                 tracing::warn!(code = "W-PORT-ENTER", fix = "run hepto-node as root", %error, "the router cannot be asked to open the port");
             }
@@ -116,6 +125,7 @@ impl PortMapper {
             .spawn(run)?;
         Ok(Some(PortMapper {
             commands,
+            wake,
             told,
             place: Place::default(),
             ending,
@@ -166,6 +176,7 @@ impl PortMapper {
     fn tell(&self, command: Command) {
         // A thread that has ended had nothing left to do.
         let _ = self.commands.send(command);
+        let _ = (&self.wake).write(&[0]);
     }
 }
 
@@ -183,37 +194,43 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, commands: &Receiver<Command>) {
+    fn run(mut self, commands: &Receiver<Command>, woken: &UnixStream) {
+        let announcements = announcement::listen()
+            .inspect_err(
+                |error| tracing::debug!(%error, "the router's announcements are not received"),
+            )
+            .ok();
         loop {
             let step = self.core.next(Instant::now());
             self.tell(matches!(step, Step::Wait(_)) && self.placed);
-            let command = match step {
+            match step {
                 Step::Ask {
                     way,
                     protocol,
                     external_port,
+                    long_timeout,
                 } => {
-                    let answer = self
-                        .asker
-                        .ask(&way, self.ipv4.as_ref(), protocol, external_port);
-                    let now = Instant::now();
-                    self.core.answered(way, protocol, answer, now);
-                    commands.try_recv().ok()
+                    let attempts = if long_timeout {
+                        Attempts::Many
+                    } else {
+                        Attempts::Few
+                    };
+                    let answer =
+                        self.asker
+                            .ask(&way, self.ipv4.as_ref(), protocol, external_port, attempts);
+                    self.core.answered(way, protocol, answer, Instant::now());
                 }
                 Step::GiveBack(mapping) => {
-                    let heard = self.asker.give_back(&mapping, self.ipv4.as_ref());
+                    let heard = self.asker.give_back(&mapping, true, self.ipv4.as_ref());
                     self.core.gave_back(mapping, heard, Instant::now());
-                    commands.try_recv().ok()
                 }
                 Step::Wait(_) if self.core.is_done() => return,
-                Step::Wait(until) => {
-                    let wait = until.map(|until| until.saturating_duration_since(Instant::now()));
-                    match commands.recv_timeout(wait.unwrap_or(Duration::MAX)) {
-                        Ok(command) => Some(command),
-                        Err(RecvTimeoutError::Timeout) => None,
-                        Err(RecvTimeoutError::Disconnected) => return,
-                    }
-                }
+                Step::Wait(until) => self.wait(until, woken, announcements.as_ref()),
+            }
+            let command = match commands.try_recv() {
+                Ok(command) => Some(command),
+                Err(TryRecvError::Empty) => None,
+                Err(TryRecvError::Disconnected) => return,
             };
             match command {
                 Some(Command::Place(place)) => {
@@ -225,7 +242,10 @@ impl Worker {
                 Some(Command::AskAgain) => self.core.ask_again(Instant::now()),
                 Some(Command::Close(done)) => {
                     for mapping in self.core.mappings() {
-                        self.asker.give_back(&mapping, self.ipv4.as_ref());
+                        self.asker.give_back(&mapping, true, self.ipv4.as_ref());
+                    }
+                    for mapping in self.core.unconfirmed() {
+                        self.asker.give_back(&mapping, false, self.ipv4.as_ref());
                     }
                     // The folder that it lies in is the next to go.
                     let _ = self.save(&[]);
@@ -234,6 +254,36 @@ impl Worker {
                 }
                 None => {}
             }
+        }
+    }
+
+    /// Waits for a command, a message from the router, or `until`.
+    fn wait(
+        &mut self,
+        until: Option<Instant>,
+        mut woken: &UnixStream,
+        announcements: Option<&UdpSocket>,
+    ) {
+        let sockets = [
+            Some(woken.as_fd()),
+            announcements.map(AsFd::as_fd),
+            self.asker.upnp.search_socket(),
+        ];
+        let sockets = sockets.into_iter().flatten();
+        let mut watched: Vec<_> = sockets
+            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
+            .collect();
+        let timeout = until.and_then(|until| {
+            Timespec::try_from(until.saturating_duration_since(Instant::now())).ok()
+        });
+        // After an interruption the caller polls again.
+        let _ = poll(&mut watched, timeout.as_ref());
+        // One byte at a time, since the caller takes one command at a time.
+        let _ = woken.read(&mut [0]);
+        let router = self.ipv4.map(|way| way.router);
+        let announced = announcements.is_some_and(|socket| announcement::received(socket, router));
+        if self.asker.upnp.receive_late_response() || announced {
+            self.core.announced(Instant::now());
         }
     }
 
@@ -283,22 +333,41 @@ struct Asker {
 }
 
 impl Asker {
-    fn ask(&mut self, way: &Way, ipv4: Option<&Way>, protocol: Protocol, external: u16) -> Answer {
+    fn ask(
+        &mut self,
+        way: &Way,
+        ipv4: Option<&Way>,
+        protocol: Protocol,
+        external: u16,
+        attempts: Attempts,
+    ) -> Answer {
         match protocol {
             // There is no time left to open anything.
             _ if self.ending.has_begun() => Answer::Silent,
-            Protocol::Pcp => pcp::open(way, &self.nonce, self.port, external, &self.ending),
-            Protocol::NatPmp => nat_pmp::open(way, self.port, external, &self.ending),
+            Protocol::Pcp => match pcp::open(
+                way,
+                &self.nonce,
+                self.port,
+                external,
+                attempts,
+                &self.ending,
+            ) {
+                refusal @ Answer::Refused(_) if way.own.is_ipv4() => {
+                    nat_pmp::explain_refusal(way, &self.ending).unwrap_or(refusal)
+                }
+                answer => answer,
+            },
+            Protocol::NatPmp => nat_pmp::open(way, self.port, external, attempts, &self.ending),
             Protocol::Upnp => self.upnp.open(way, ipv4, self.port, external, &self.ending),
         }
     }
 
     /// Whether the router has heard it.
-    fn give_back(&mut self, mapping: &Mapping, ipv4: Option<&Way>) -> bool {
+    fn give_back(&mut self, mapping: &Mapping, confirmed: bool, ipv4: Option<&Way>) -> bool {
         match mapping.protocol {
             Protocol::Pcp => pcp::close(mapping, &self.nonce, &self.ending),
             Protocol::NatPmp => nat_pmp::close(mapping, &self.ending),
-            Protocol::Upnp => self.upnp.close(mapping, ipv4, &self.ending),
+            Protocol::Upnp => self.upnp.close(mapping, confirmed, ipv4, &self.ending),
         }
     }
 }

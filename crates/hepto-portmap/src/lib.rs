@@ -6,8 +6,11 @@
 //! Start reading at [`core`](crate::core), which decides what is asked when; `driver` carries that out on the thread
 //! `hepto-port`, with `pcp`, `nat_pmp` and `upnp` for the three protocols.
 
+mod announcement;
 pub mod core;
 mod driver;
+#[cfg(feature = "internals")]
+pub mod internals;
 mod nat_pmp;
 mod pcp;
 mod udp;

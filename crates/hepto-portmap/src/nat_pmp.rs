@@ -3,9 +3,9 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::core::{Answer, LEASE, Mapping, Way};
+use crate::core::{Answer, LEASE, Mapping, Way, is_public};
 use crate::pcp::{number, seconds};
-use crate::udp::{self, Ending};
+use crate::udp::{self, Attempts, Ending, NoResponse};
 
 const VERSION: u8 = 0;
 const ADDRESS: u8 = 0;
@@ -13,29 +13,47 @@ const MAP_UDP: u8 = 1;
 const RESPONSE: u8 = 0x80;
 
 /// Asks for a port, or for a longer lease of it.
-pub fn open(way: &Way, port: u16, external: u16, ending: &Ending) -> Answer {
-    let address = udp::ask(way, &[VERSION, ADDRESS], ending, address);
-    let address = match address {
-        Some(Ok(address)) => address,
-        Some(Err(answer)) => return answer,
-        None => return Answer::Silent,
+pub fn open(way: &Way, port: u16, external: u16, attempts: Attempts, ending: &Ending) -> Answer {
+    let address = match udp::ask(way, &[VERSION, ADDRESS], attempts, ending, address) {
+        Ok(Ok(address)) => address,
+        Ok(Err(answer)) => return answer,
+        Err(_) => return Answer::Silent,
     };
     let question = request(port, external, LEASE);
-    match udp::ask(way, &question, ending, |bytes| mapped(bytes, port)) {
-        Some(Ok((external, lease))) => Answer::Open {
+    match udp::ask(way, &question, Attempts::Many, ending, |bytes| {
+        mapped(bytes, port)
+    }) {
+        Ok(Ok((external, lease))) => Answer::Open {
             external: SocketAddr::new(address.into(), external),
             lease,
         },
-        Some(Err(answer)) => answer,
-        None => Answer::Silent,
+        Ok(Err(answer)) => not_public(address).unwrap_or(answer),
+        Err(NoResponse::TimedOut) => Answer::Unconfirmed(external),
+        Err(NoResponse::Unreachable) => Answer::Silent,
     }
+}
+
+/// Queries whether the lack of a public address explains a refusal by PCP, which has no such query.
+pub fn explain_refusal(way: &Way, ending: &Ending) -> Option<Answer> {
+    match udp::ask(way, &[VERSION, ADDRESS], Attempts::Few, ending, address).ok()? {
+        Ok(address) => not_public(address),
+        Err(answer) => matches!(answer, Answer::NoPublicAddress(_)).then_some(answer),
+    }
+}
+
+fn not_public(address: Ipv4Addr) -> Option<Answer> {
+    let reported = (!address.is_unspecified()).then_some(address.into());
+    (!is_public(address.into())).then_some(Answer::NoPublicAddress(reported))
 }
 
 /// Gives a port back (§3.4). Whether the router has heard it.
 pub fn close(mapping: &Mapping, ending: &Ending) -> bool {
     let port = mapping.port;
     let question = request(port, 0, Duration::ZERO);
-    udp::ask(&mapping.way, &question, ending, |bytes| mapped(bytes, port)).is_some()
+    udp::ask(&mapping.way, &question, Attempts::Few, ending, |bytes| {
+        mapped(bytes, port)
+    })
+    .is_ok()
 }
 
 fn request(port: u16, external: u16, lease: Duration) -> Vec<u8> {
@@ -47,7 +65,7 @@ fn request(port: u16, external: u16, lease: Duration) -> Vec<u8> {
 }
 
 /// The router's own address (§3.2); None for what is no answer to that question.
-fn address(bytes: &[u8]) -> Option<Result<Ipv4Addr, Answer>> {
+pub fn address(bytes: &[u8]) -> Option<Result<Ipv4Addr, Answer>> {
     if let Err(answer) = head(bytes, ADDRESS)? {
         return Some(Err(answer));
     }
@@ -56,7 +74,7 @@ fn address(bytes: &[u8]) -> Option<Result<Ipv4Addr, Answer>> {
 }
 
 /// The port outside, and for how long (§3.3).
-fn mapped(bytes: &[u8], port: u16) -> Option<Result<(u16, Duration), Answer>> {
+pub fn mapped(bytes: &[u8], port: u16) -> Option<Result<(u16, Duration), Answer>> {
     if let Err(answer) = head(bytes, MAP_UDP)? {
         return Some(Err(answer));
     }
@@ -78,7 +96,7 @@ fn head(bytes: &[u8], operation: u8) -> Option<Result<(), Answer>> {
         0 => return Some(Ok(())),
         1 | 5 => return Some(Err(Answer::Silent)),
         2 => "it does not allow that".into(),
-        3 => "it has no connection to the Internet".into(),
+        3 => return Some(Err(Answer::NoPublicAddress(None))),
         4 => "it has no port left for this node".into(),
         code => format!("it says error {code}"),
     };

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use crate::core::{Answer, LEASE, Mapping, Way};
-use crate::udp::{self, Ending};
+use crate::udp::{self, Attempts, Ending, NoResponse};
 
 const VERSION: u8 = 2;
 const MAP: u8 = 1;
@@ -17,17 +17,32 @@ const LENGTH: usize = 60;
 pub type Nonce = [u8; 12];
 
 /// Asks for a port, or for a longer lease of it.
-pub fn open(way: &Way, nonce: &Nonce, port: u16, external: u16, ending: &Ending) -> Answer {
+pub fn open(
+    way: &Way,
+    nonce: &Nonce,
+    port: u16,
+    external: u16,
+    attempts: Attempts,
+    ending: &Ending,
+) -> Answer {
     let question = request(way, nonce, port, external, LEASE);
-    let answer = udp::ask(way, &question, ending, |bytes| parse(bytes, nonce, port));
-    answer.unwrap_or(Answer::Silent)
+    match udp::ask(way, &question, attempts, ending, |bytes| {
+        parse(bytes, nonce, port)
+    }) {
+        Ok(answer) => answer,
+        Err(NoResponse::TimedOut) => Answer::Unconfirmed(external),
+        Err(NoResponse::Unreachable) => Answer::Silent,
+    }
 }
 
 /// Gives a port back (§15.1). Whether the router has heard it.
 pub fn close(mapping: &Mapping, nonce: &Nonce, ending: &Ending) -> bool {
     let Mapping { way, port, .. } = mapping;
     let question = request(way, nonce, *port, 0, Duration::ZERO);
-    udp::ask(way, &question, ending, |bytes| parse(bytes, nonce, *port)).is_some()
+    udp::ask(way, &question, Attempts::Few, ending, |bytes| {
+        parse(bytes, nonce, *port)
+    })
+    .is_ok()
 }
 
 fn request(way: &Way, nonce: &Nonce, port: u16, external: u16, lease: Duration) -> Vec<u8> {
@@ -61,7 +76,7 @@ fn wide(address: IpAddr) -> Ipv6Addr {
 }
 
 /// None for what is no answer to our question.
-fn parse(bytes: &[u8], nonce: &Nonce, port: u16) -> Option<Answer> {
+pub fn parse(bytes: &[u8], nonce: &Nonce, port: u16) -> Option<Answer> {
     // A router that speaks NAT-PMP alone answers in that (§9).
     if *bytes.first()? != VERSION {
         return Some(Answer::Silent);
@@ -70,6 +85,10 @@ fn parse(bytes: &[u8], nonce: &Nonce, port: u16) -> Option<Answer> {
         return None;
     }
     let code = *bytes.get(3)?;
+    // Some routers send an error without the request's payload.
+    if code != 0 && bytes.len() == 24 {
+        return Some(refusal(code));
+    }
     let body = bytes.get(24..LENGTH)?;
     if body[..12] != *nonce || body[12] != UDP || number(body, 16)? != port {
         return None;
@@ -161,6 +180,8 @@ mod tests {
         assert_eq!(parse(&answer, &NONCE, 51821), None);
         assert_eq!(parse(&question, &NONCE, 51820), None, "an echo");
         assert_eq!(parse(&answer[..59], &NONCE, 51820), None);
+        let header_only = &granted(&question, 2)[..24];
+        assert_eq!(parse(header_only, &NONCE, 51820), Some(refusal(2)));
         let nat_pmp = [0, 0x81, 0, 1, 0, 0, 0, 0];
         assert_eq!(parse(&nat_pmp, &NONCE, 51820), Some(Answer::Silent));
         let refused = parse(&granted(&question, 2), &NONCE, 51820);

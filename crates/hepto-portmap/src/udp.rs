@@ -11,12 +11,28 @@ use crate::core::Way;
 
 /// Where PCP and NAT-PMP are answered (RFC 6887 §19.3).
 const SERVER: u16 = 5351;
-/// How long each try waits. RFC 6886 §3.1 begins with the first, too; what takes longer is asked again in the next round.
-const TRIES: [Duration; 3] = [
-    Duration::from_millis(250),
-    Duration::from_millis(500),
-    Duration::from_millis(1000),
-];
+/// The timeout of each attempt. It starts at 250 ms and doubles (RFC 6886 §3.1).
+const FIRST_TIMEOUT: Duration = Duration::from_millis(250);
+/// How often a blocked read checks whether the node is stopping.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How many times a request is sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Attempts {
+    /// 1.75 s in all.
+    Few = 3,
+    /// 7.75 s in all.
+    Many = 5,
+}
+
+/// Why a request has no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NoResponse {
+    /// It could not be sent, or nothing listens on the router's port.
+    Unreachable,
+    /// The router may have received it.
+    TimedOut,
+}
 
 /// Said once: what goes on is to end soon.
 #[derive(Debug, Default)]
@@ -44,39 +60,47 @@ impl Way {
     }
 }
 
-/// Asks the router until `parse` makes sense of an answer; None when there is none. While the node ends there is one try.
+/// Sends a request until `parse` accepts a response. While the node is stopping there is one attempt.
 pub fn ask<T>(
     way: &Way,
-    question: &[u8],
+    request: &[u8],
+    attempts: Attempts,
     ending: &Ending,
     parse: impl Fn(&[u8]) -> Option<T>,
-) -> Option<T> {
-    let socket = UdpSocket::bind((way.own, 0)).ok()?;
-    // A connected socket hears the router alone, and that nothing listens there.
-    socket.connect(way.router_at(SERVER)).ok()?;
-    let tries = if ending.has_begun() { 1 } else { TRIES.len() };
-    for patience in &TRIES[..tries] {
-        socket.send(question).ok()?;
-        let end = Instant::now() + *patience;
-        while let Some(left) = left(end) {
-            socket.set_read_timeout(Some(left)).ok()?;
+) -> Result<T, NoResponse> {
+    let unreachable = |_| NoResponse::Unreachable;
+    let socket = UdpSocket::bind((way.own, 0)).map_err(unreachable)?;
+    // A connected socket receives only from the router, and reports ICMP errors.
+    socket.connect(way.router_at(SERVER)).map_err(unreachable)?;
+    for attempt in 0..attempts as u32 {
+        socket.send(request).map_err(unreachable)?;
+        let deadline = Instant::now() + FIRST_TIMEOUT * (1 << attempt);
+        while let Some(left) = left(deadline).filter(|_| attempt == 0 || !ending.has_begun()) {
+            socket
+                .set_read_timeout(Some(left.min(POLL_INTERVAL)))
+                .map_err(unreachable)?;
             // The longest message of PCP (RFC 6887 §7).
-            let mut answer = [0; 1100];
-            match socket.recv(&mut answer) {
+            let mut response = [0; 1100];
+            match socket.recv(&mut response) {
                 Ok(length) => {
-                    if let Some(parsed) = parse(&answer[..length]) {
-                        return Some(parsed);
+                    if let Some(parsed) = parse(&response[..length]) {
+                        return Ok(parsed);
                     }
                 }
-                Err(error) if error.kind() == ErrorKind::ConnectionRefused => return None,
-                Err(_) => break,
+                Err(error) if is_timeout(&error) => {}
+                Err(error) => return Err(unreachable(error)),
             }
         }
         if ending.has_begun() {
             break;
         }
     }
-    None
+    Err(NoResponse::TimedOut)
+}
+
+/// Whether a read merely has no data yet.
+pub fn is_timeout(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted)
 }
 
 /// What is left until a moment; none when it has passed.

@@ -58,6 +58,7 @@ impl Play {
                     way,
                     protocol,
                     external_port,
+                    ..
                 } => {
                     let at = (self.now - start).as_secs();
                     self.asked.push((at, protocol, external_port));
@@ -308,4 +309,59 @@ fn ipv6_needs_no_address_of_the_routers() {
     });
     assert!(matches!(play.state(), State::Open { .. }));
     assert_eq!(play.endpoints(), [], "the node tells that address anyway");
+}
+
+#[test]
+fn announcements_renew_at_once_with_a_rate_limit() {
+    let mut play = play();
+    play.pass(100, |_, _| open("203.0.113.5:51820", 3600));
+    play.asked.clear();
+    play.core.announced(play.now);
+    play.pass(1, |_, _| open("203.0.113.5:51820", 3600));
+    assert_eq!(play.asked.len(), 1);
+    for _ in 0..30 {
+        play.core.announced(play.now);
+        play.pass(1, |_, _| open("203.0.113.5:51820", 3600));
+    }
+    assert_eq!(play.asked.len(), 11);
+}
+
+#[test]
+fn upnp_forward_is_checked_every_minute() {
+    let mut play = play();
+    play.pass(130, |protocol, _| match protocol {
+        Protocol::Upnp => open("203.0.113.5:51820", 3600),
+        _ => Answer::Silent,
+    });
+    let times: Vec<u64> = play.asked[2..].iter().map(|(at, ..)| *at).collect();
+    assert_eq!(times, [0, 60, 120]);
+}
+
+#[test]
+fn timed_out_request_is_no_refusal_and_is_remembered_for_the_stop() {
+    let mut play = play();
+    play.pass(1, |protocol, port| match protocol {
+        Protocol::Upnp => Answer::Unconfirmed(port),
+        _ => refused(),
+    });
+    assert_eq!(play.state(), State::Asking);
+    assert_eq!(play.core.unconfirmed().len(), 1);
+    let retry = play.core.next(play.now + PAUSE);
+    assert!(matches!(
+        retry,
+        Step::Ask {
+            long_timeout: true,
+            ..
+        }
+    ));
+    play.pass(60, |protocol, _| match protocol {
+        Protocol::Upnp => open("203.0.113.5:51820", 3600),
+        _ => refused(),
+    });
+    assert_eq!(play.core.unconfirmed(), []);
+    play.pass(600, |_, _| Answer::Silent);
+    assert_eq!(
+        (play.core.mappings().len(), play.core.unconfirmed().len()),
+        (0, 1)
+    );
 }

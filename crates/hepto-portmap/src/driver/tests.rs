@@ -1,7 +1,6 @@
 //! The thread in front of a router of ours, which has an address of the loopback's own and does what a test asks of it.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Mutex;
 
@@ -21,6 +20,20 @@ enum Kind {
     Permanent,
     /// UPnP that lets nobody open anything.
     Strict,
+    /// The same, and it reports a lease with an end as an invalid argument.
+    InvalidArgument,
+    /// Its only service is WANPPPConnection:2, in a description that is not well-formed.
+    Ppp2,
+    /// Its only service is the DSL Forum's.
+    Legacy,
+    /// Its first service is disconnected, and accepts mappings all the same.
+    TwoConnections,
+    /// It reports a missing entry by empty values, and a renewal as a conflict.
+    Sloppy,
+    /// It responds to a search after 6 s.
+    SlowDiscovery,
+    /// It takes 4 s to add a mapping.
+    SlowMapping,
     /// Noise, at all its ports.
     Noise,
 }
@@ -50,13 +63,18 @@ impl Router {
             serve(&mapping, |question| match kind {
                 Kind::Pcp => pcp(question, &own),
                 Kind::NatPmp => nat_pmp(question, &own),
+                Kind::SlowMapping => Some(vec![0, question[1] | 0x80, 0, 1, 0, 0, 0, 1]),
                 Kind::Noise => Some(vec![question.len() as u8; 700]),
                 _ => None,
             });
         });
         if !matches!(kind, Kind::Pcp | Kind::NatPmp) {
             thread::spawn(move || {
+                let delay = std::sync::Once::new();
                 serve(&search, |_| {
+                    if kind == Kind::SlowDiscovery {
+                        delay.call_once(|| thread::sleep(Duration::from_secs(6)));
+                    }
                     Some(
                         format!(
                             "HTTP/1.1 200 OK\r\nLOCATION: http://192.0.2.1:{}/d\r\n\r\n",
@@ -137,6 +155,11 @@ fn page(mut stream: TcpStream, kind: Kind, list: &List) {
     };
     let external = value("NewExternalPort").parse().unwrap_or_default();
     let mut list = list.lock().unwrap();
+    let service = |urn: &str, path: &str| {
+        format!(
+            "<service><serviceType>urn:{urn}</serviceType><controlURL>{path}</controlURL></service>"
+        )
+    };
     let known = list.get(&external).cloned();
     let done = |text: &str| (200, format!("<r>{text}</r>"));
     let failed = |code: u16| (500, format!("<e><errorCode>{code}</errorCode></e>"));
@@ -152,6 +175,20 @@ fn page(mut stream: TcpStream, kind: Kind, list: &List) {
     });
     let (status, body) = match action.unwrap_or_default() {
         _ if kind == Kind::Noise => (200, "<".repeat(200_000)),
+        _ if question.starts_with("POST /unused") => {
+            done("<NewConnectionStatus>Disconnected</NewConnectionStatus>")
+        }
+        "/d" if kind == Kind::Ppp2 => done(&format!(
+            "<x:name>A & B</x:name>{}",
+            service("schemas-upnp-org:service:WANPPPConnection:2", "/c")
+        )),
+        "/d" if kind == Kind::Legacy => {
+            done(&service("dslforum-org:service:WANPPPConnection:1", "c"))
+        }
+        "/d" if kind == Kind::TwoConnections => done(
+            &(service("schemas-upnp-org:service:WANIPConnection:1", "/unused")
+                + &service("schemas-upnp-org:service:WANPPPConnection:1", "/c")),
+        ),
         "/d" => done(
             "<service><serviceType>urn:schemas-upnp-org:service:WANIPConnection:1</serviceType><controlURL>/c</controlURL></service>",
         ),
@@ -160,8 +197,13 @@ fn page(mut stream: TcpStream, kind: Kind, list: &List) {
             Some((client, port)) => done(&format!(
                 "<NewInternalClient>{client}</NewInternalClient><NewInternalPort>{port}</NewInternalPort>"
             )),
+            None if kind == Kind::Sloppy => done("<NewInternalClient></NewInternalClient>"),
             None => failed(714),
         },
+        "AddPortMapping" if kind == Kind::Sloppy && known.is_some() => failed(718),
+        "AddPortMapping" if kind == Kind::InvalidArgument && value("NewLeaseDuration") != "0" => {
+            failed(402)
+        }
         "AddPortMapping" if kind == Kind::Strict => failed(606),
         "AddPortMapping" if kind == Kind::Permanent && value("NewLeaseDuration") != "0" => {
             failed(725)
@@ -177,6 +219,10 @@ fn page(mut stream: TcpStream, kind: Kind, list: &List) {
         },
         _ => (404, String::new()),
     };
+    drop(list);
+    if kind == Kind::SlowMapping && action == Some("AddPortMapping") {
+        thread::sleep(Duration::from_secs(4));
+    }
     let _ = write!(
         stream,
         "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n{body}",
@@ -250,12 +296,19 @@ fn open(protocol: Protocol, port: u16) -> State {
 
 #[test]
 fn each_protocol_opens_the_port_and_gives_it_back() {
-    for (number, kind, protocol, port) in [
+    let routers = [
         (1, Kind::Pcp, Protocol::Pcp, 4711),
         (2, Kind::NatPmp, Protocol::NatPmp, PORT),
         (3, Kind::Upnp, Protocol::Upnp, PORT),
         (4, Kind::Permanent, Protocol::Upnp, PORT),
-    ] {
+        (10, Kind::InvalidArgument, Protocol::Upnp, PORT),
+        (11, Kind::Ppp2, Protocol::Upnp, PORT),
+        (12, Kind::Legacy, Protocol::Upnp, PORT),
+        (13, Kind::TwoConnections, Protocol::Upnp, PORT),
+        (14, Kind::Sloppy, Protocol::Upnp, PORT),
+        (15, Kind::SlowMapping, Protocol::Upnp, PORT),
+    ];
+    let check = |(number, kind, protocol, port): (u8, Kind, Protocol, u16)| {
         let (home, router) = (Home::new(number), Router::start(number, kind));
         let mut mapper = home.mapper(true, &router);
         assert_eq!(settled(&mut mapper), open(protocol, port), "{kind:?}");
@@ -263,7 +316,12 @@ fn each_protocol_opens_the_port_and_gives_it_back() {
         block(mapper.stop());
         assert_eq!(router.list(), [], "{kind:?}");
         assert!(!home.file().exists());
-    }
+    };
+    thread::scope(|scope| {
+        for router in routers {
+            scope.spawn(move || check(router));
+        }
+    });
 }
 
 #[test]
@@ -320,4 +378,43 @@ fn the_next_program_finds_what_this_one_left_open() {
         assert!(Instant::now() < end, "it is closed");
         thread::sleep(Duration::from_millis(20));
     }
+}
+
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
+    // Less than the backoff after a failed round.
+    let deadline = Instant::now() + Duration::from_secs(28);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+#[test]
+fn late_discovery_response_opens_the_port() {
+    let (home, router) = (Home::new(16), Router::start(16, Kind::SlowDiscovery));
+    let mapper = home.mapper(true, &router);
+    wait_until("the port is open", || {
+        let outcomes = mapper.outcomes();
+        outcomes
+            .first()
+            .is_some_and(|it| it.state == open(Protocol::Upnp, PORT))
+    });
+}
+
+#[test]
+fn stop_during_a_slow_request_deletes_the_mapping() {
+    let (home, router) = (Home::new(17), Router::start(17, Kind::SlowMapping));
+    let mapper = home.mapper(true, &router);
+    wait_until("the request has arrived", || !router.list().is_empty());
+    block(mapper.stop());
+    assert_eq!(router.list(), []);
+}
+
+#[test]
+fn conflict_with_the_own_entry_keeps_the_external_port() {
+    let (home, router) = (Home::new(18), Router::start(18, Kind::Sloppy));
+    router.list.lock().unwrap().insert(PORT, (OWN.into(), PORT));
+    let mut mapper = home.mapper(true, &router);
+    assert_eq!(settled(&mut mapper), open(Protocol::Upnp, PORT));
+    assert_eq!(router.list(), [(PORT, PORT)]);
 }

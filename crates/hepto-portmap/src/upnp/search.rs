@@ -2,10 +2,11 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use super::description::resolve;
+use crate::announcement::MAX_BATCH;
 use crate::core::Way;
 use crate::udp::{Ending, left};
 
@@ -16,63 +17,84 @@ const PATIENCE: Duration = Duration::from_millis(1500);
 /// Once there was an answer, the others are not far.
 const MORE: Duration = Duration::from_millis(200);
 /// Descriptions of one router that are looked at.
-const LOCATIONS: usize = 4;
-/// The devices and services that may open a port. Those of a later version answer to the first, too.
-const TARGETS: [&str; 3] = [
+const LOCATIONS: usize = 8;
+/// The devices and services that may open a port. Some routers respond only to their own version, or only as a root device.
+const TARGETS: [&str; 5] = [
     "urn:schemas-upnp-org:device:InternetGatewayDevice:1",
     "urn:schemas-upnp-org:service:WANIPConnection:1",
     "urn:schemas-upnp-org:service:WANPPPConnection:1",
+    "urn:schemas-upnp-org:device:InternetGatewayDevice:2",
+    "upnp:rootdevice",
 ];
 
 /// The port at which the node hears a router's answers, which the node's firewall has to let in: they are no answers to the
 /// kernel, since the question went to a group. It is that of port mapping clients (RFC 6886 §3.2.1).
 pub const SEARCH_PORT: u16 = 5350;
 
-/// Port and path of the router's descriptions, as far as it has some.
-pub fn locations(way: &Way, ending: &Ending) -> Vec<(u16, String)> {
-    search(way, ending).unwrap_or_default()
+/// One search. Its socket stays open after the search has timed out, for a router that responds later.
+pub struct Search {
+    pub socket: UdpSocket,
+    pub router: IpAddr,
+    /// Port and path of the router's descriptions.
+    pub locations: Vec<(u16, String)>,
 }
 
-fn search(way: &Way, ending: &Ending) -> std::io::Result<Vec<(u16, String)>> {
-    // Where the port is taken, a firewall lets in what the router sends from where it was asked.
-    let socket =
-        UdpSocket::bind((way.own, SEARCH_PORT)).or_else(|_| UdpSocket::bind((way.own, 0)))?;
-    let mut found: Vec<(u16, String)> = Vec::new();
-    // UDP may lose one, and Wi-Fi often loses what goes to a group.
-    for _ in 0..2 {
-        for to in [SocketAddr::from((GROUP, PORT)), way.router_at(PORT)] {
-            for target in TARGETS {
-                // What cannot be sent is not answered.
-                let _ = socket.send_to(question(target).as_bytes(), to);
+impl Search {
+    /// Sends the search and waits for the first responses.
+    pub fn run(way: &Way, ending: &Ending) -> std::io::Result<Search> {
+        // Where the port is taken, a firewall lets in what the router sends from where it was asked.
+        let socket =
+            UdpSocket::bind((way.own, SEARCH_PORT)).or_else(|_| UdpSocket::bind((way.own, 0)))?;
+        let mut search = Search {
+            socket,
+            router: way.router,
+            locations: Vec::new(),
+        };
+        // UDP may lose one, and Wi-Fi often loses multicast.
+        for _ in 0..2 {
+            for to in [SocketAddr::from((GROUP, PORT)), way.router_at(PORT)] {
+                for target in TARGETS {
+                    // A search that cannot be sent times out.
+                    let _ = search.socket.send_to(question(target).as_bytes(), to);
+                }
             }
-        }
-        let mut end = Instant::now() + PATIENCE;
-        while let Some(left) = left(end) {
-            if ending.has_begun() {
-                return Ok(found);
+            let mut deadline = Instant::now() + PATIENCE;
+            while let Some(left) = left(deadline).filter(|_| !ending.has_begun()) {
+                search.socket.set_read_timeout(Some(left.min(MORE)))?;
+                if search.receive().unwrap_or(false) {
+                    deadline = Instant::now() + MORE;
+                }
             }
-            socket.set_read_timeout(Some(left.min(MORE)))?;
-            let mut answer = [0; 2048];
-            // "Refused", too: another router may still answer by the group.
-            let Ok((length, from)) = socket.recv_from(&mut answer) else {
-                continue;
-            };
-            let location = location(&answer[..length]).filter(|_| from.ip() == way.router);
-            if let Some(location) = location
-                && !found.contains(&location)
-            {
-                found.push(location);
-                end = Instant::now() + MORE;
-            }
-            if found.len() == LOCATIONS {
+            if !search.locations.is_empty() || ending.has_begun() {
                 break;
             }
         }
-        if !found.is_empty() {
-            break;
-        }
+        search.socket.set_nonblocking(true)?;
+        Ok(search)
     }
-    Ok(found)
+
+    /// Reads the queued responses. Returns whether one has a new location.
+    pub fn receive_late(&mut self) -> bool {
+        let known = self.locations.len();
+        for _ in 0..MAX_BATCH {
+            if self.receive().is_err() {
+                break;
+            }
+        }
+        self.locations.len() > known
+    }
+
+    /// Reads one response. Returns whether it has a new location.
+    fn receive(&mut self) -> std::io::Result<bool> {
+        let mut response = [0; 2048];
+        let (length, from) = self.socket.recv_from(&mut response)?;
+        let new = location(&response[..length]).filter(|location| {
+            from.ip() == self.router
+                && self.locations.len() < LOCATIONS
+                && !self.locations.contains(location)
+        });
+        Ok(new.map(|location| self.locations.push(location)).is_some())
+    }
 }
 
 fn question(target: &str) -> String {
@@ -81,8 +103,8 @@ fn question(target: &str) -> String {
     )
 }
 
-fn location(answer: &[u8]) -> Option<(u16, String)> {
-    let text = std::str::from_utf8(answer).ok()?;
+pub fn location(answer: &[u8]) -> Option<(u16, String)> {
+    let text = String::from_utf8_lossy(answer);
     let mut lines = text.lines();
     let first = lines.next()?;
     if !first.starts_with("HTTP/1.") || !first.contains(" 200") {

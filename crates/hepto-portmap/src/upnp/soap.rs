@@ -3,17 +3,18 @@
 use std::fmt::Write as _;
 use std::str::FromStr;
 
-use roxmltree::Document;
-
 use super::description::Service;
-use super::http;
+use super::{http, xml};
 use crate::core::Way;
+use crate::udp::Ending;
 
 /// Why an action was not done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     /// Nobody answered who speaks UPnP.
     Silent,
+    /// The router responded with this HTTP status and no UPnP error code.
+    Status(u16),
     /// The service's own code.
     Code(u16),
 }
@@ -30,18 +31,19 @@ impl Values {
     }
 }
 
-/// Calls an action. The values of its arguments need no escape in XML.
+/// Calls an action. The values of its arguments need no escape in XML. With `cancel`, a stop of the node aborts the wait.
 pub fn call(
     way: &Way,
     service: &Service,
     action: &str,
     arguments: &[(&str, &str)],
+    cancel: Option<&Ending>,
 ) -> Result<Values, Failure> {
     let Service { kind, port, path } = service;
     let headers =
         format!("Content-Type: text/xml; charset=\"utf-8\"\r\nSOAPAction: \"{kind}#{action}\"\r\n");
     let body = envelope(kind, action, arguments);
-    let answer = http::ask(way, *port, "POST", path, &headers, &body);
+    let answer = http::ask(way, *port, "POST", path, &headers, &body, cancel);
     let answer = answer.map_err(|_| Failure::Silent)?;
     parse(answer.status, &answer.body)
 }
@@ -58,26 +60,24 @@ fn envelope(kind: &str, action: &str, arguments: &[(&str, &str)]) -> String {
     )
 }
 
-fn parse(status: u16, body: &str) -> Result<Values, Failure> {
-    let document = Document::parse(body).map_err(|_| Failure::Silent)?;
-    let leaves = document
-        .descendants()
-        .filter(|node| node.is_element() && node.children().all(|child| !child.is_element()));
-    let value = |node: roxmltree::Node<'_, '_>| {
-        let text = node.text().unwrap_or_default();
-        (node.tag_name().name().to_owned(), text.to_owned())
-    };
-    let values = Values(leaves.map(value).collect());
-    match status {
-        200 => Ok(values),
-        _ => Err(values
-            .parse("errorCode")
-            .map_or(Failure::Silent, Failure::Code)),
+pub fn parse(status: u16, body: &str) -> Result<Values, Failure> {
+    let values = Values(
+        xml::tags(body)
+            .filter(|(_, text)| !text.is_empty())
+            .collect(),
+    );
+    // Some routers send a fault with the status 200, and some a success without a body.
+    match (values.parse("errorCode"), status) {
+        (Some(code), _) => Err(Failure::Code(code)),
+        (None, 200..300) => Ok(values),
+        (None, status) => Err(Failure::Status(status)),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use roxmltree::Document;
+
     use super::*;
 
     #[test]
@@ -89,8 +89,9 @@ mod tests {
         assert_eq!(values.parse::<u16>("NewExternalIPAddress"), None);
         let fault = "<e><detail><UPnPError><errorCode>718</errorCode></UPnPError></detail></e>";
         assert_eq!(parse(500, fault), Err(Failure::Code(718)));
-        assert_eq!(parse(404, "<html/>"), Err(Failure::Silent));
-        assert_eq!(parse(200, "404"), Err(Failure::Silent));
+        assert_eq!(parse(404, "<html/>"), Err(Failure::Status(404)));
+        assert_eq!(parse(200, fault), Err(Failure::Code(718)));
+        assert!(parse(200, "").is_ok());
     }
 
     #[test]
