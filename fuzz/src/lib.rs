@@ -33,6 +33,14 @@ mod hepto_node {
 }
 pub use hepto_node::*;
 
+#[path = "../../crates/hepto-node/src/snapshot"]
+#[allow(dead_code)]
+mod snapshot {
+    pub mod archive;
+    pub mod store;
+}
+pub use snapshot::archive;
+
 /// A cluster for which no seed was signed.
 pub fn cluster() -> ClusterName {
     "fuzz".parse().expect("a name")

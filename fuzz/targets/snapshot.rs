@@ -1,0 +1,70 @@
+//! Snapshots, which agents store and anyone can encrypt to the public key: the age format, then gzip, then tar.
+//!
+//! The first byte selects the layer. The input is wrapped in the layers around it, which no mutation would get past.
+#![no_main]
+
+use std::fs;
+use std::io::Write;
+use std::sync::LazyLock;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use hepto_fuzz::secret::SystemRandom;
+use hepto_fuzz::{age, archive};
+use libfuzzer_sys::fuzz_target;
+
+static IDENTITY: LazyLock<[age::Identity; 1]> =
+    LazyLock::new(|| [age::Identity::generate(&mut SystemRandom)]);
+
+fuzz_target!(|data: &[u8]| {
+    let Some((layer, data)) = data.split_first() else {
+        return;
+    };
+    match layer % 4 {
+        0 => assert!(!read(data), "nobody encrypted it to this key"),
+        // A valid header and nonce, and the input as the payload.
+        1 => {
+            let empty = encrypt(&[]);
+            let header = &empty[..empty.len() - 16];
+            assert!(!read(&[header, data].concat()), "it is not authentic");
+        }
+        2 => drop(read(&encrypt(data))),
+        _ => {
+            let mut gzip = GzEncoder::new(Vec::new(), Compression::none());
+            gzip.write_all(&with_checksums(data)).expect("memory");
+            read(&encrypt(&gzip.finish().expect("memory")));
+        }
+    }
+});
+
+fn encrypt(plain: &[u8]) -> Vec<u8> {
+    let writer = age::Writer::new(&IDENTITY[0].recipient(), &mut SystemRandom, Vec::new());
+    let mut writer = writer.expect("memory");
+    writer.write_all(plain).expect("memory");
+    writer.finish().expect("memory")
+}
+
+/// Corrects the checksum of every block that looks like a tar header.
+fn with_checksums(tar: &[u8]) -> Vec<u8> {
+    let mut tar = tar.to_vec();
+    for block in tar.chunks_exact_mut(512) {
+        if block[257..].starts_with(b"ustar") {
+            let mut header = tar::Header::from_byte_slice(block).clone();
+            header.set_cksum();
+            block.copy_from_slice(header.as_bytes());
+        }
+    }
+    tar
+}
+
+/// Unpacks as `restore --unproved` does, and checks that nothing is written beside the target. Returns whether it was accepted.
+fn read(file: &[u8]) -> bool {
+    let proved = archive::read(file, &*IDENTITY, Some("a key that no seed knows"), None);
+    assert!(proved.is_err(), "nobody has the cluster key");
+    let parent = tempfile::tempdir().expect("a directory");
+    let target = parent.path().join("node");
+    fs::create_dir(&target).expect("a directory");
+    let accepted = archive::read(file, &*IDENTITY, None, Some(&target)).is_ok();
+    assert_eq!(fs::read_dir(parent.path()).expect("a directory").count(), 1);
+    accepted
+}
