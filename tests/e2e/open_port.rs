@@ -307,35 +307,37 @@ fn restart_of_the_routers_daemon_reopens_the_port_at_once() {
 
 #[test]
 fn second_nat_is_reported_by_pcp() {
-    second_nat_is_reported("enable_upnp=yes\nenable_natpmp=yes");
+    isolated_for(seconds(60), || {
+        second_nat_is_reported("enable_upnp=yes\nenable_natpmp=yes");
+    });
 }
 
 #[test]
 fn second_nat_is_reported_by_upnp() {
-    second_nat_is_reported("enable_upnp=yes\nenable_natpmp=no");
+    isolated_for(seconds(60), || {
+        second_nat_is_reported("enable_upnp=yes\nenable_natpmp=no");
+    });
 }
 
 fn second_nat_is_reported(options: &str) {
-    isolated_for(seconds(60), || {
-        let [here, _there] = homes();
-        for command in [
-            "ip -4 address flush dev wan0",
-            "ip address add 192.168.0.7/24 dev wan0",
-        ] {
-            let child = here
-                .internet
-                .space()
-                .spawn(Command::new("sh").args(["-c", command]));
-            assert!(child.expect("sh starts").wait().expect("sh ends").success());
-        }
-        let _daemon = Daemon::start(&here, options);
-        let mut mars = here.node(&here.home(1), here.recipe(1, "mars"));
-        mars.start();
-        within(SOON, "the second NAT is named", || {
-            let port = said(&mars, false)?.to_string();
-            port.contains("behind another router")
-                .then_some(())
-                .ok_or(port)
-        });
+    let [here, _there] = homes();
+    for command in [
+        "ip -4 address flush dev wan0",
+        "ip address add 192.168.0.7/24 dev wan0",
+    ] {
+        let child = here
+            .internet
+            .space()
+            .spawn(Command::new("sh").args(["-c", command]));
+        assert!(child.expect("sh starts").wait().expect("sh ends").success());
+    }
+    let _daemon = Daemon::start(&here, options);
+    let mut mars = here.node(&here.home(1), here.recipe(1, "mars"));
+    mars.start();
+    within(SOON, "the second NAT is named", || {
+        let port = said(&mars, false)?.to_string();
+        port.contains("behind another router")
+            .then_some(())
+            .ok_or(port)
     });
 }

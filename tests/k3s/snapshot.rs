@@ -428,7 +428,7 @@ fn without_an_operators_key_none_is_made_and_status_says_what_to_do() {
 }
 
 #[test]
-fn agent_that_rejoins_with_an_empty_disk_gets_the_snapshot_again() {
+fn agent_that_rejoins_without_its_copy_gets_the_snapshot_again() {
     isolated_for(4 * SOON, || {
         let lab = Lab::new(PROGRAM);
         let (_, recipient) = operator(&lab, "operator.key");
@@ -444,8 +444,7 @@ fn agent_that_rejoins_with_an_empty_disk_gets_the_snapshot_again() {
         reported_on(&["pluto", "venus"]);
 
         assert!(venus.stop(SOON).success());
-        fs::remove_dir_all(venus.recipe.storage.join("venus")).expect("the disk is lost");
-        fs::remove_file(venus.config.with_extension("toml.identity")).expect("the disk is lost");
+        fs::remove_dir_all(folder(&venus, "snapshots")).expect("its copies are lost");
         until(SOON, "venus is forgotten", || {
             call(&mars, &["node", "forget", "venus", "--yes"])
                 .status
