@@ -54,21 +54,24 @@ impl RunDirectory {
                 return Err(only_root(&self.path));
             }
             let name = self.name();
-            let (what, fix) = match Record::read(&self.path).and_then(|it| supervisor(&it)) {
+            let fault = match Record::read(&self.path).and_then(|it| supervisor(&it)) {
                 Some(_) if Instant::now() < deadline => {
                     thread::sleep(STARTUP_POLL_INTERVAL);
                     continue;
                 }
-                Some(pid) => (
-                    format!("{name} is starting or reloading (PID {pid}) and does not respond yet"),
-                    "try again; if it stays, read the node's log",
-                ),
-                None => (
-                    format!("{name} does not run: {error}"),
-                    "start it: hepto-node run --config FILE, or its systemd unit",
-                ),
+                Some(pid) => {
+                    let what = format!(
+                        "{name} is starting or reloading (PID {pid}) and does not respond yet"
+                    );
+                    Fault::new("E-NOT-RUNNING", what)
+                        .fix("try again; if it stays, read the node's log")
+                }
+                None => {
+                    let what = format!("{name} does not run: {error}");
+                    Fault::new("E-NOT-RUNNING", what)
+                        .fix("start it: hepto-node run --config FILE, or its systemd unit")
+                }
             };
-            let fault = Fault::new("E-NOT-RUNNING", what).fix(fix);
             return Err(fault.exit(Exit::NotReady));
         }
     }
