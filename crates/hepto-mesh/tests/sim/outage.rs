@@ -71,7 +71,9 @@ fn agents_reconnect_after_overlapping_outages_and_the_loss_of_the_anchor() {
 fn agents_reconnect_without_an_anchor_after_any_outages_and_restarts() {
     seeds(24, |seed| {
         let agents = 2 + seed % 3;
-        let behind_nat: Vec<bool> = (0..agents).map(|bit| seed / 3 >> bit & 1 == 0).collect();
+        let behind_nat: Vec<bool> = (0..agents)
+            .map(|bit| (seed / 3) & (1 << bit) == 0)
+            .collect();
         let mut world = cluster(seed, &behind_nat);
         let events = 2 + world.below(8);
         let anchor_fails_at = world.below(events);
