@@ -19,6 +19,8 @@ need unshare util-linux
 need wireguard-go wireguard-go
 need wg wireguard-tools
 need miniupnpd miniupnpd-nftables
+need age age
+need jq jq
 need python3 python3
 need git git
 for extra in "$@"; do need "${extra%%:*}" "${extra#*:}"; done

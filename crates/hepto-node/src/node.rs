@@ -231,6 +231,7 @@ impl Made {
         });
         let (inbox, receiver) = driver::inbox();
         let tunnel = &*self.tunnel.insert(tunnel(setup, network, inbox).await?);
+        reload::relay_routes::restore(config, directory, tunnel);
         self.uapi = Some(Uapi::serve(directory, tunnel.observer()));
         // The overlay's own addresses stand before the first peer: gossip binds to them.
         let uplink = match network.converge().await {

@@ -25,6 +25,7 @@ mod life;
 mod many;
 mod model;
 mod node;
+mod outage;
 mod path;
 mod probe;
 mod relay;

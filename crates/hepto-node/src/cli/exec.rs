@@ -9,7 +9,7 @@ use hepto_sandbox as sandbox;
 use nix::sys::signal::{SigHandler, Signal, signal};
 
 use super::Target;
-use crate::control::{Answer, Ask, Client};
+use crate::control::{Answer, Ask};
 use crate::fault::{Exit, Fault};
 use crate::paths::RunDirectory;
 use crate::target;
@@ -51,7 +51,7 @@ pub fn run(args: ExecArgs) -> anyhow::Result<ExitCode> {
 
 /// Whether a node runs whose k3s is off: then its network is all that there is to enter.
 fn has_no_workload(node: &RunDirectory) -> bool {
-    let asked = Client::connect(&node.path).map_err(anyhow::Error::from);
+    let asked = node.connect().map_err(anyhow::Error::from);
     let answer = asked.and_then(|mut client| client.ask(Ask::Status));
     matches!(answer, Ok(Answer::Status(status)) if status.k3s.is_none())
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::Section;
 use crate::config::{self, Shown};
-use crate::control::{Answer, Ask, Client};
+use crate::control::{Answer, Ask};
 use crate::paths::RunDirectory;
 use crate::status::peers_text;
 use crate::uninstall::NodeFacts;
@@ -53,7 +53,8 @@ pub fn program() -> Section {
 /// What the node says of itself.
 pub fn control(node: &RunDirectory) -> Section {
     let title = "status and peers";
-    let asked = Client::connect(&node.path)
+    let asked = node
+        .connect()
         .map_err(anyhow::Error::from)
         .and_then(|mut client| {
             let status = match client.ask(Ask::Status)? {

@@ -285,6 +285,8 @@ impl<'a> EventLoop<'a> {
                 Event::Checked(checked) => {
                     if checked.is_ok() {
                         self.save_mesh().await;
+                        let directory = self.setup.state.run_directory();
+                        super::reload::relay_routes::save(config, directory, self.parts.tunnel);
                     }
                     let lives_with = self.parts.network.troubles().iter().map(|it| it.code);
                     let (state, manager) = (self.setup.state, &mut self.process.manager);

@@ -177,7 +177,10 @@ impl Status {
         let _ = writeln!(
             out,
             "  mesh     {} of {} nodes reachable, UDP port {}, MTU {}",
-            mesh.reachable, mesh.members, mesh.port, mesh.mtu
+            mesh.reachable,
+            mesh.members,
+            mesh.port_text(),
+            mesh.mtu
         );
         let _ = writeln!(out, "           {}", join(&mesh.addresses));
         // Who may let it in compares that with what he sees.
@@ -339,6 +342,7 @@ pub(crate) mod tests {
                     "10.44.7.9".parse().expect("v4"),
                 ],
                 port: 51820,
+                configured_port: Some(51820),
                 mtu: 1320,
                 offload: vec!["tso".into()],
                 members: 3,

@@ -77,7 +77,8 @@ impl EventLoop<'_> {
             mesh: MeshStatus {
                 identity: mesh.fingerprint.clone(),
                 addresses: mesh.addresses.clone(),
-                port: self.setup.config.mesh.port,
+                port: self.parts.tunnel.port(),
+                configured_port: Some(self.setup.config.mesh.port),
                 mtu: self.setup.config.tunnel_mtu(),
                 offload: offload(self.parts.tunnel.offload()),
                 members: mesh.members.len() + 1,
@@ -186,7 +187,7 @@ impl EventLoop<'_> {
                 relay: member.relay.as_ref().map(ToString::to_string),
                 endpoints: member.endpoints.iter().map(|it| it.address).collect(),
                 handshake_age_s: peer
-                    .and_then(|peer| peer.last_handshake)
+                    .and_then(|peer| peer.handshake_age)
                     .map(|age| age.as_secs()),
                 session: member.live,
                 rtt_ms: measured
