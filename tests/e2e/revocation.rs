@@ -205,6 +205,9 @@ fn masters_that_revoke_each_other_are_both_out_until_the_third_settles_it() {
                 .iter()
                 .all(|it| !has_problem(it, "E-MESH-DISPUTE"))
         });
+        until(3 * SOON, "grumpy applies", || {
+            has(&list(&nodes[2]), "applicants", "grumpy")
+        });
         does(&nodes[2], &["node", "accept", "grumpy"]);
         let members = [&nodes[0], &nodes[2], &nodes[3]];
         meet(members);

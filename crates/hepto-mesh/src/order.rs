@@ -66,6 +66,8 @@ pub struct Revocation {
     pub is_in_force: bool,
     /// Whether an accept has named it as lifted.
     pub is_lifted: bool,
+    /// Whether it is one of two by which masters revoked each other.
+    pub is_disputed: bool,
     /// Whether the identity is a master's by this node's config.
     pub is_of_master: bool,
 }
@@ -159,17 +161,24 @@ impl Facts {
     }
 
     /// The identity that `node accept` would give this name: the applicant's, or, to settle a
-    /// conflict, that of a member or a master with a revocation to lift.
+    /// conflict, that of a member or a disputed master with a revocation to lift.
     pub fn candidate(&self, name: &NodeName) -> Option<[u8; 32]> {
-        let applicant = self.applicants.iter().find(|(it, _)| it == name);
+        let revocations = || self.log().revocations.iter();
         let is_settleable = |it: &&Revocation| {
             let is_member = self
                 .node(name)
                 .is_some_and(|node| node.identity == it.identity);
-            it.name == *name && !it.is_lifted && (is_member || it.is_in_force && it.is_of_master)
+            it.name == *name && !it.is_lifted && (is_member || it.is_disputed)
         };
-        let revoked = self.log().revocations.iter().find(is_settleable);
-        (applicant.map(|(_, identity)| *identity)).or(revoked.map(|it| it.identity))
+        let in_conflict = revocations().find(is_settleable).map(|it| it.identity);
+        let applicant = self.applicants.iter().find(|(it, _)| it == name);
+        match applicant.map(|(_, identity)| *identity) {
+            // A revoked predecessor keeps applying, and a conflict's command is not meant for it.
+            Some(identity) if revocations().any(|it| it.is_in_force && it.identity == identity) => {
+                in_conflict.or(Some(identity))
+            }
+            applicant => applicant.or(in_conflict),
+        }
     }
 
     /// Whether this identity is a master's that signs, or did until it was revoked.
@@ -185,11 +194,15 @@ impl Facts {
         self.nodes.iter().find(|node| node.name == *name)
     }
 
+    fn origin(&self) -> [u8; 4] {
+        let own = self.nodes.first().map(|node| short_digest(&node.identity));
+        own.unwrap_or_default()
+    }
+
     /// A tail with this node as the origin.
     fn tail(&self) -> Tail {
-        let own = self.nodes.first().map(|node| short_digest(&node.identity));
         Tail {
-            origin: Some(own.unwrap_or_default()),
+            origin: Some(self.origin()),
             ..Tail::default()
         }
     }
@@ -227,6 +240,10 @@ pub fn confirm(facts: &Facts) -> Vec<Content> {
 /// Admits only names that are accepted or invited. Every present member is accepted, so that it
 /// stays one on nodes that have not met it yet.
 pub fn close(facts: &Facts, sequence: u64) -> Vec<Content> {
+    close_with(facts, sequence, &facts.tail())
+}
+
+fn close_with(facts: &Facts, sequence: u64, tail: &Tail) -> Vec<Content> {
     let accept = |node: &Node| {
         // The lowest sequence that takes the name: so a concurrent decision about it wins, on the
         // nodes of older releases too.
@@ -239,7 +256,7 @@ pub fn close(facts: &Facts, sequence: u64) -> Vec<Content> {
         Content::claim(&node.name, sequence, node.identity)
     };
     let accepts = facts.nodes.iter().filter(|node| !node.accepted).map(accept);
-    let lock = lock(sequence, CLOSED, &facts.tail());
+    let lock = lock(sequence, CLOSED, tail);
     confirm(facts)
         .into_iter()
         .chain(accepts)
@@ -277,7 +294,12 @@ pub fn revoke(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Conte
         .nodes
         .iter_mut()
         .for_each(|node| node.accepted |= node.name == *name);
-    let mut contents = close(&others, sequence);
+    // Each revocation has its own lock, so an unlock between two of them lifts only the first.
+    let lock = Tail {
+        origin: Some(std::array::from_fn(|at| facts.origin()[at] ^ identity[at])),
+        ..Tail::default()
+    };
+    let mut contents = close_with(&others, sequence, &lock);
     if facts.is_master(&identity) {
         // Its votes become void, and the masters that it revoked have to stay out.
         contents.extend_from_slice(&facts.log().votes);
@@ -350,6 +372,7 @@ pub fn forget(facts: &Facts, sequence: u64, name: &NodeName) -> Result<Vec<Conte
     };
     let tail = Tail {
         record: Some(record),
+        forgotten: facts.identity_of(name).as_ref().map(short_digest),
         ..facts.tail()
     };
     Ok(vec![about(

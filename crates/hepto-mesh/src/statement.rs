@@ -57,6 +57,8 @@ const TAIL_ORIGIN: u8 = 7;
 const TAIL_LIFTS: u8 = 8;
 /// In the tail: [`Tail::revocations`], 2 bytes.
 const TAIL_REVOCATIONS: u8 = 9;
+/// In the tail: [`Tail::forgotten`], 4 bytes.
+const TAIL_FORGOTTEN: u8 = 10;
 
 /// Max number of replaced overlay keys that fit into one statement.
 pub const REPLACED_MAX: usize = 4;
@@ -179,6 +181,7 @@ impl Content {
             revocations: value(TAIL_REVOCATIONS)
                 .and_then(|value| value.try_into().ok())
                 .map(u16::from_be_bytes),
+            forgotten: value(TAIL_FORGOTTEN).and_then(|value| value.try_into().ok()),
         }
     }
 }
@@ -206,6 +209,8 @@ pub struct Tail {
     pub lifts: Option<DecisionId>,
     /// Number of revocations that were known when a key rotation was prepared.
     pub revocations: Option<u16>,
+    /// Prefix of the identity whose records a forget is about.
+    pub forgotten: Option<[u8; 4]>,
 }
 
 impl Tail {
@@ -239,6 +244,7 @@ impl Tail {
                 TAIL_REVOCATIONS,
                 self.revocations.map(|count| count.to_be_bytes().to_vec()),
             ),
+            (TAIL_FORGOTTEN, self.forgotten.map(Vec::from)),
         ];
         let mut tail = Vec::new();
         for (kind, value) in values {

@@ -12,6 +12,8 @@ use crate::record::{Content as Record, FLAG_MERGES};
 
 /// Max applicants that are remembered; the oldest goes first.
 const MAX_APPLICANTS: usize = 16;
+/// An applicant that has sent nothing for so long is not listed. One that runs retries each minute.
+const APPLICANT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A node that applied for membership and was refused, and that the operator could accept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +53,8 @@ impl Applicants {
             ago: now.saturating_duration_since(*at),
             ..applicant.clone()
         };
-        self.0.values().map(aged).collect()
+        let applicants = self.0.values().map(aged);
+        applicants.filter(|it| it.ago < APPLICANT_TIMEOUT).collect()
     }
 }
 

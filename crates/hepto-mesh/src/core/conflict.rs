@@ -71,8 +71,8 @@ impl Conflict {
         match self {
             Conflict::Dispute { one, other } => format!(
                 "on another master, bring back the one that you trust: hepto-node node accept {one}, or hepto-node node accept {other}; \
-                 to keep both out: hepto-node node revoke {one}; if no other master runs, remove the one that you do not trust from \
-                 cluster.masters on every node"
+                 to keep both out: hepto-node node revoke {one}; if no other master runs, set cluster.operator on every node, and \
+                 add --key to the command"
             ),
             Conflict::Overruled { name } | Conflict::LegacyAccept { name, .. } => format!(
                 "to keep it out, on a master: hepto-node node revoke {name}; to keep it in, here: hepto-node node accept {name}"

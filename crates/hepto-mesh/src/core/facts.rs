@@ -66,7 +66,7 @@ impl Core {
         for (name, (holder, sequence)) in &trust.view().holders {
             match holder {
                 Holder::Accepted(identity) => facts.accepted.push((name.clone(), *identity)),
-                Holder::Forgotten(_) => facts.forgotten.push((name.clone(), *sequence)),
+                Holder::Forgotten { .. } => facts.forgotten.push((name.clone(), *sequence)),
                 Holder::Revoked(_) | Holder::Contested => {}
             }
         }

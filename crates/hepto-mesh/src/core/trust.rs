@@ -270,7 +270,12 @@ impl Trust {
             }),
             Some(Holder::Revoked(_)) => Err(Refusal::Revoked { name: name() }),
             Some(Holder::Contested) => Err(Refusal::Closed { name: name() }),
-            Some(Holder::Forgotten(last)) if last >= record.sequence.into() => {
+            Some(Holder::Forgotten {
+                last_record,
+                identity: forgotten,
+            }) if last_record >= record.sequence.into()
+                && forgotten.is_none_or(|it| it == short_digest(&identity)) =>
+            {
                 Err(Refusal::Forgotten { name: name() })
             }
             _ if self.is_closed() && !spares_member => Err(Refusal::Closed { name: name() }),
@@ -290,7 +295,7 @@ impl Trust {
             .as_ref()
             .and_then(|name| self.view.holder(name));
         match content.kind {
-            Accept if content.subject == NOBODY => matches!(holder, Some(Holder::Forgotten(_))),
+            Accept if content.subject == NOBODY => matches!(holder, Some(Holder::Forgotten { .. })),
             Accept => holder == Some(Holder::Accepted(content.subject)),
             Revoke => self.is_revoked(&content.subject),
             Lock => self.is_closed() == (content.subject == CLOSED),
@@ -316,6 +321,8 @@ impl Trust {
                 identity: it.content.subject,
                 is_in_force: self.view.is_in_force(it),
                 is_lifted: self.view.lifted.contains(&it.id),
+                is_disputed: (self.view.disputes.iter())
+                    .any(|pair| pair.contains(&it.content.subject)),
                 is_of_master: self.authorities.contains(&it.content.subject),
             })
         };

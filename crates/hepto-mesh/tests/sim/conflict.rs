@@ -1,7 +1,7 @@
 //! Conflicts that need a person: every node shows them, and the command that it names settles them.
 
 use hepto_mesh::core::{Conflict, Holder, Input};
-use hepto_mesh::identity::Identity;
+use hepto_mesh::identity::{Identity, digest};
 use hepto_mesh::order;
 use hepto_mesh::statement::Statement;
 
@@ -188,6 +188,59 @@ fn former_master_with_its_old_config_decides_nothing() {
         assert!(world.all_connected(&[1, 2, 3]));
         assert_eq!(world.nodes[1].report(world.now).holders, []);
     });
+}
+
+#[test]
+fn operator_key_settles_a_dispute_that_an_offline_master_has_confirmed() {
+    seeds(3, |seed| {
+        let mut world = dispute(seed);
+        world.kill(2);
+        let operator = Identity::generate(&mut world.rng);
+        for node in [0, 3, 4] {
+            world.nodes[node].settings.operator = Some(digest(&operator.public()));
+            restart(&mut world, node);
+        }
+        world.pass(seconds(30));
+        for is_accept in [true, false] {
+            let facts = world.nodes[3].report(world.now).facts;
+            let contents = match is_accept {
+                true => order::accept(&facts, facts.next(&operator.public()), &name("n0")).unwrap(),
+                false => order::confirm(&facts),
+            };
+            for content in contents {
+                world.input(
+                    3,
+                    Input::Statement(Statement::sign(content, &cluster(), &operator).raw()),
+                );
+            }
+        }
+        assert_settled(&mut world, &[0, 3, 4], &[1]);
+    });
+}
+
+#[test]
+fn accept_does_not_restore_a_revoked_master_that_has_not_applied() {
+    let mut world = masters(1, 3, 3);
+    world.kill(1);
+    revoke(&mut world, "n1");
+    let facts = world.nodes[0].report(world.now).facts;
+    assert_eq!(
+        order::accept(&facts, 512, &name("n1")),
+        Err(order::OrderError::NobodyAsks(name("n1")))
+    );
+}
+
+#[test]
+fn each_of_two_revocations_signed_together_locks_the_cluster() {
+    let mut world = masters(1, 4, 1);
+    let facts = world.nodes[0].report(world.now).facts;
+    for node in ["n2", "n3"] {
+        say(&mut world, |_, _| {
+            order::revoke(&facts, 256, &name(node)).unwrap()
+        });
+        assert!(world.nodes[0].report(world.now).closed);
+        say(&mut world, order::open);
+    }
 }
 
 #[test]

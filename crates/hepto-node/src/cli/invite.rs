@@ -10,7 +10,7 @@ use hepto_mesh::name::NodeName;
 use hepto_mesh::order;
 use hepto_mesh::sealed_keys::Keys;
 
-use super::order::to_sign;
+use super::order::{report, to_sign};
 use super::{Target, keys, print};
 use crate::config::{self, ClusterSecret, Config};
 use crate::control::Standing;
@@ -65,7 +65,11 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         let name = name.ok_or_else(|| nobody_invited(args.withdraw.as_ref()))?;
         let withdrawn = order::withdraw(sequence, name);
         match operator::decide(&mut client, &signer, facts, withdrawn)? {
-            None => eprintln!("the invitation for {name} is withdrawn"),
+            None => report(
+                &mut client,
+                &format!("the invitation for {name} is withdrawn"),
+                None,
+            )?,
             Some(text) => to_sign(&text)?,
         }
         return Ok(ExitCode::SUCCESS);

@@ -68,6 +68,8 @@ pub fn carry_out(
         Err(fault) => return Err(fault.into()),
     };
     if decision.contents.is_empty() {
+        // What holds may still be only in memory.
+        operator::hand_over(&mut client, &[])?;
         eprintln!("{}: there was nothing to sign", decision.done);
         return Ok(ExitCode::SUCCESS);
     }

@@ -21,6 +21,8 @@ enum Outcome {
     Offline,
     Unconfirmed,
     Ignores,
+    /// It is about to be dropped: the cluster is locked, and no decision accepts it.
+    Unaccepted,
 }
 
 impl Outcome {
@@ -39,6 +41,9 @@ impl Outcome {
             Outcome::Ignores => format!(
                 "NOT enforced on: {names}. Their hepto-node is too old, and ignores revocations, locks and new keys. Update them"
             ),
+            Outcome::Unaccepted => format!(
+                "DROPPED within seconds: {names}. They joined while this was decided, and the lock does not accept them. To keep one: hepto-node node accept NAME"
+            ),
         }
     }
 }
@@ -52,7 +57,10 @@ pub fn report(client: &mut Client, without: Option<&str>) -> anyhow::Result<Stri
     let deadline = Instant::now() + CONFIRMATION_TIMEOUT;
     loop {
         let standing = super::standing(client)?;
-        let outcomes = outcomes(&standing.list, &standing.enforcement, without);
+        let nodes = standing.facts.nodes.iter();
+        let unaccepted = nodes.filter(|node| standing.list.closed && !node.accepted);
+        let unaccepted: Vec<&str> = unaccepted.map(|node| node.name.as_str()).collect();
+        let outcomes = outcomes(&standing.list, &standing.enforcement, &unaccepted, without);
         if !outcomes.contains_key(&Outcome::Unconfirmed) || Instant::now() >= deadline {
             let lines = outcomes
                 .iter()
@@ -66,12 +74,14 @@ pub fn report(client: &mut Client, without: Option<&str>) -> anyhow::Result<Stri
 fn outcomes<'a>(
     list: &'a NodeList,
     enforcement: &BTreeMap<String, Enforcement>,
+    unaccepted: &[&str],
     without: Option<&str>,
 ) -> BTreeMap<Outcome, Vec<&'a str>> {
     let mut outcomes: BTreeMap<Outcome, Vec<&str>> = BTreeMap::new();
     let others = list.nodes.iter().filter(|node| node.state != "self");
     for node in others.filter(|node| Some(&*node.name) != without) {
         let outcome = match (enforcement.get(&node.name), node.is_reached()) {
+            _ if unaccepted.contains(&&*node.name) => Outcome::Unaccepted,
             (Some(Enforcement::Ignores), _) => Outcome::Ignores,
             (Some(Enforcement::Agrees), _) => Outcome::Confirmed,
             (_, false) => Outcome::Offline,
@@ -98,6 +108,7 @@ mod tests {
             ("happy", "reached", Legacy),
             ("sleepy", "unreached", Differs),
             ("sneezy", "unreached", Ignores),
+            ("bashful", "reached", Agrees),
             ("target", "reached", Differs),
         ];
         let listed = nodes.map(|(name, state, _)| ListedNode {
@@ -123,9 +134,10 @@ mod tests {
             (Outcome::Offline, vec!["sleepy"]),
             (Outcome::Unconfirmed, vec!["dopey"]),
             (Outcome::Ignores, vec!["sneezy"]),
+            (Outcome::Unaccepted, vec!["bashful"]),
         ];
         assert_eq!(
-            outcomes(&list, &enforcement, Some("target")),
+            outcomes(&list, &enforcement, &["bashful"], Some("target")),
             expected.into()
         );
     }

@@ -191,7 +191,7 @@ pub fn hand_over(client: &mut Client, statements: &[Vec<u8>]) -> anyhow::Result<
                 "the decision is not stored: {what}. It applies until this node restarts, and on the nodes that receive it before then"
             );
             Err(Fault::new("E-OPERATOR-STORE", what)
-                .fix(format!("{fix}, then run the command again"))
+                .fix(format!("{fix}. The node retries every 30 seconds, and hepto-node status shows an error until it is stored; an invitation has to be made again"))
                 .into())
         }
         Answer::Held(held) if held == statements.len() => Ok(()),

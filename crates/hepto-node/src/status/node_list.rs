@@ -257,7 +257,7 @@ pub fn departed(report: &Report) -> BTreeSet<String> {
         )
     };
     let gone = report.holders.iter().filter(|(name, holder)| {
-        matches!(holder, Holder::Revoked(_) | Holder::Forgotten(_))
+        matches!(holder, Holder::Revoked(_) | Holder::Forgotten { .. })
             && !is_member(name)
             && !is_disputed(name)
     });

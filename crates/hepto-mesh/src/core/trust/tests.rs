@@ -350,6 +350,52 @@ fn stored_decisions_of_a_master_that_an_older_release_revoked_stay_and_are_confi
 }
 
 #[test]
+fn master_that_revoked_its_appointer_keeps_its_decisions_after_it_retires() {
+    let appointed = decision(Accept, 1, "sleepy", public("sleepy"), None);
+    let deposed = revoke(2, "grumpy");
+    let before = received(&[
+        (&appointed, "grumpy"),
+        (&appointed, "sleepy"),
+        (&deposed, "sleepy"),
+        (&revoke(3, "mars"), "sleepy"),
+    ]);
+    let authorities = Authorities::new(None, vec![name("happy")], before.authorities.pins());
+    let mut trust = Trust::new(authorities, before.logged(), Vec::new());
+    merge(&mut trust);
+    assert!(is_revoked(&trust, "mars", "mars"));
+}
+
+#[test]
+fn second_revocation_of_an_identity_leaves_its_successor_the_name() {
+    let successor = decision(Accept, 2, "mars", public("new-disk"), None);
+    let trust = received(&[
+        (&revoke(1, "mars"), "grumpy"),
+        (&successor, "grumpy"),
+        (&revoke(5, "mars"), "sleepy"),
+    ]);
+    assert_eq!(judge(&trust, "mars", "new-disk"), Ok(()));
+}
+
+#[test]
+fn forget_does_not_refuse_another_machine_with_lower_record_sequences() {
+    let tail = Tail {
+        record: Some(u64::MAX),
+        forgotten: Some(short_digest(&public("mars"))),
+        ..Tail::default()
+    };
+    let forget = Content {
+        tail: tail.encode(),
+        ..legacy(Accept, 1, "mars", NOBODY)
+    };
+    let trust = received(&[(&forget, "grumpy")]);
+    assert_eq!(
+        judge(&trust, "mars", "mars"),
+        Err(Refusal::Forgotten { name: name("mars") })
+    );
+    assert_eq!(judge(&trust, "mars", "new-disk"), Ok(()));
+}
+
+#[test]
 fn huge_sequence_does_not_advance_the_clock() {
     let huge = Content {
         sequence: u64::MAX,

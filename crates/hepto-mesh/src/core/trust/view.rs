@@ -22,8 +22,13 @@ pub enum Holder {
     Accepted([u8; 32]),
     /// This identity had it and was revoked. Nobody has it until it is accepted again.
     Revoked([u8; 32]),
-    /// It is free. Records up to this sequence are those of the forgotten node.
-    Forgotten(u64),
+    /// It is free.
+    Forgotten {
+        /// The forgotten node's records have sequences up to this one.
+        last_record: u64,
+        /// Prefix of its identity, which older releases do not record.
+        identity: Option<[u8; 4]>,
+    },
     /// Two machines redeemed one invitation, and no authority has confirmed either.
     Contested,
 }
@@ -59,7 +64,7 @@ impl View {
             disputes: vote::disputes(log, &upheld),
             ..View::default()
         };
-        view.exclude_void_appointees(log);
+        view.exclude_void_appointees(log, &upheld);
         let valid = log
             .decisions()
             .filter(|it| view.is_signed(it, Role::Former));
@@ -73,7 +78,7 @@ impl View {
         view.merge_names(log, contested);
         view.merge_locks(log);
         view.merge_rotations(log);
-        view.hash = view.compute_hash();
+        view.hash = view.compute_hash(log);
         view
     }
 
@@ -106,7 +111,8 @@ impl View {
     }
 
     /// A machine to which only a revoked master gave a master's name never had authority.
-    fn exclude_void_appointees(&mut self, log: &Log) {
+    /// A master that won the vote against its appointer is not meant.
+    fn exclude_void_appointees(&mut self, log: &Log, upheld: &BTreeSet<DecisionId>) {
         let signers = log.decisions().flat_map(Decision::signers);
         let former: BTreeSet<&Key> = (signers.filter(|(_, role)| *role == Role::Former))
             .map(|(key, _)| key)
@@ -119,7 +125,10 @@ impl View {
             let is_by_excluded =
                 |accept: &Decision| self.excluded.iter().any(|it| accept.is_signed_by(it));
             let accepts = || log.of_kind(Accept).filter(|it| it.content.subject == **key);
-            accepts().any(is_by_excluded) && !accepts().any(is_endorsed)
+            let mut upheld = upheld.iter().filter_map(|id| log.get(Revoke, id));
+            accepts().any(is_by_excluded)
+                && !accepts().any(is_endorsed)
+                && !upheld.any(|it| it.is_signed_by(key))
         };
         let void: Vec<Key> = former.into_iter().filter(is_void).copied().collect();
         self.excluded.extend(void);
@@ -207,15 +216,30 @@ impl View {
         let mut ranked = Vec::new();
         for accept in self.valid(log, Accept) {
             let holder = match accept.content.subject {
-                _ if accept.is_negative() => Holder::Forgotten(accept.tail.record.unwrap_or(0)),
+                _ if accept.is_negative() => Holder::Forgotten {
+                    last_record: accept.tail.record.unwrap_or(0),
+                    identity: accept.tail.forgotten,
+                },
                 identity if self.revoked.contains_key(&identity) => continue,
                 identity => Holder::Accepted(identity),
             };
             ranked.push((accept, true, holder));
         }
+        // Revoking an identity again does not take the name from a successor accepted in between.
+        let is_repeated = |revocation: &Decision| {
+            let in_force = self
+                .revoked
+                .get(&revocation.content.subject)
+                .into_iter()
+                .flatten();
+            let mut others = in_force.filter_map(|id| log.get(Revoke, id));
+            others.any(|it| {
+                it.content.name == revocation.content.name && it.rank() < revocation.rank()
+            })
+        };
         let blocking = self
             .valid(log, Revoke)
-            .filter(|it| self.blocks_name(log, it));
+            .filter(|it| self.blocks_name(log, it) && !is_repeated(it));
         ranked.extend(blocking.map(|it| (it, false, Holder::Revoked(it.content.subject))));
         ranked.extend(
             contested
@@ -271,19 +295,21 @@ impl View {
         self.rotation = winner.map(|rotation| rotation.id);
     }
 
-    fn compute_hash(&self) -> Option<[u8; 8]> {
+    fn compute_hash(&self, log: &Log) -> Option<[u8; 8]> {
         let mut state = Vec::new();
         for (name, (holder, _)) in &self.holders {
             state.extend_from_slice(name.as_str().as_bytes());
             match holder {
                 Holder::Accepted(identity) => state.extend([0].iter().chain(identity)),
                 Holder::Revoked(_) => state.push(1),
-                Holder::Forgotten(_) => state.push(2),
+                Holder::Forgotten { .. } => state.push(2),
                 Holder::Contested => state.push(3),
             }
         }
         state.extend(self.revoked.keys().flatten());
         state.extend(self.rotation.iter().flatten());
+        let withdrawals = self.valid(log, Invite).filter(|it| it.is_negative());
+        state.extend(withdrawals.flat_map(|it| it.id));
         state.extend((!self.locks.is_empty()).then_some(4));
         let hash = Blake2s256::digest(&state);
         hash.first_chunk().copied().filter(|_| !state.is_empty())
