@@ -40,13 +40,13 @@ pub fn conflicts(world: &World, node: usize) -> Vec<Conflict> {
 
 fn revoke_at(world: &mut World, master: usize, node: &str) {
     say_at(world, master, |facts, sequence| {
-        order::revoke(facts, sequence, &name(node)).unwrap()
+        order::revoke(facts, sequence, &name(node)).expect("the revocation fits")
     });
 }
 
 fn accept_at(world: &mut World, master: usize, node: &str) {
     say_at(world, master, |facts, sequence| {
-        order::accept(facts, sequence, &name(node)).unwrap()
+        order::accept(facts, sequence, &name(node)).expect("the acceptance fits")
     });
 }
 

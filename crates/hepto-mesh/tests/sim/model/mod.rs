@@ -45,22 +45,25 @@ impl Cluster {
         let signer = self.operator.as_ref().unwrap_or(&node.identity).clone();
         let facts = node.report(self.world.now).facts;
         let sequence = facts.next(&signer.public());
-        let contents = match command {
-            Command::Revoke(target) => order::revoke(&facts, sequence, &node_name(target)).unwrap(),
-            Command::Accept(target) => order::accept(&facts, sequence, &node_name(target)).unwrap(),
-            Command::Lock => order::close(&facts, sequence),
-            Command::Unlock => order::open(&facts, sequence),
-            Command::Rotate => {
-                let id = |key: &OverlayKey| key.derive(&cluster()).key_id;
-                // One operator key on both sides of a split can pick the same key ID twice.
-                let key =
-                    std::iter::repeat_with(|| rotation::generate(&facts, &mut self.world.rng))
-                        .find(|key| self.keys.iter().all(|other| id(other) != id(key)))
-                        .unwrap();
-                self.keys.push(key.clone());
-                rotation::order(&facts, sequence, &key, GRACE, &[], &mut self.world.rng)
-            }
-        };
+        let contents =
+            match command {
+                Command::Revoke(target) => order::revoke(&facts, sequence, &node_name(target))
+                    .expect("the revocation fits"),
+                Command::Accept(target) => order::accept(&facts, sequence, &node_name(target))
+                    .expect("the acceptance fits"),
+                Command::Lock => order::close(&facts, sequence),
+                Command::Unlock => order::open(&facts, sequence),
+                Command::Rotate => {
+                    let id = |key: &OverlayKey| key.derive(&cluster()).key_id;
+                    // One operator key on both sides of a split can pick the same key ID twice.
+                    let key =
+                        std::iter::repeat_with(|| rotation::generate(&facts, &mut self.world.rng))
+                            .find(|key| self.keys.iter().all(|other| id(other) != id(key)))
+                            .expect("the iterator is endless");
+                    self.keys.push(key.clone());
+                    rotation::order(&facts, sequence, &key, GRACE, &[], &mut self.world.rng)
+                }
+            };
         let sign = |content| Statement::sign(content, &cluster(), &signer);
         contents.into_iter().map(sign).collect()
     }
@@ -124,7 +127,11 @@ impl Cluster {
     /// The members that a node lists, itself included.
     fn listed(&self, node: usize) -> Nodes {
         let members = self.world.nodes[node].report(self.world.now).members;
-        let number = |name: &NodeName| name.as_str()[1..].parse::<usize>().unwrap();
+        let number = |name: &NodeName| {
+            name.as_str()[1..]
+                .parse::<usize>()
+                .expect("a name such as n3")
+        };
         (members.iter().map(|it| number(&it.name)).chain([node])).collect()
     }
 
@@ -135,7 +142,7 @@ impl Cluster {
         let expected = &Nodes::from_iter(0..self.world.nodes.len()) - &side.revoked;
         let state = |node: usize| {
             let it = &self.world.nodes[node];
-            let core = it.core.as_ref().unwrap();
+            let core = it.core.as_ref().expect("the node runs");
             let closed = it.report(self.world.now).closed;
             (self.listed(node), closed, core.overlay_key().check_value())
         };
@@ -175,7 +182,7 @@ impl Cluster {
             self.wait("it converges", check);
             self.world.pass(STABLE_FOR);
         }
-        check(self).unwrap();
+        check(self).expect("the nodes stay converged");
     }
 }
 
@@ -213,7 +220,10 @@ impl StateMachineTest for Cluster {
                 cluster.signed.insert(target, statements);
             }
             Transition::Apply { on, target } => {
-                let statements = cluster.signed.remove(&target).unwrap();
+                let statements = cluster
+                    .signed
+                    .remove(&target)
+                    .expect("the master signed while offline");
                 cluster.submit(on, &statements);
             }
             Transition::Split(cut) => {

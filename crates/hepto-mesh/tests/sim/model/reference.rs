@@ -116,7 +116,9 @@ impl Model {
 
     pub fn side_of(&self, node: usize) -> &Side {
         let mut sides = self.sides.iter();
-        sides.find(|side| side.nodes.contains(&node)).unwrap()
+        sides
+            .find(|side| side.nodes.contains(&node))
+            .expect("every node is on a side")
     }
 
     fn is_member(&self, node: usize) -> bool {
@@ -146,7 +148,9 @@ impl Model {
 
     fn run(&mut self, on: usize, command: Command) {
         let mut sides = self.sides.iter_mut();
-        let side = sides.find(|side| side.nodes.contains(&on)).unwrap();
+        let side = sides
+            .find(|side| side.nodes.contains(&on))
+            .expect("every node is on a side");
         side.history.push((on, command));
         match command {
             Command::Revoke(target) => {
