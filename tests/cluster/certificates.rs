@@ -1,5 +1,6 @@
 //! Certificates that are about to expire, or have, with a real k3s. OpenSSL re-signs them with the cluster's CAs, so no clock changes.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -81,14 +82,20 @@ fn renews(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String, Strin
             .iter()
             .try_for_each(|node| ask(node, &["reload"]).map(drop))?;
     }
+    let mut renewed = BTreeSet::new();
     let (outcome, _) = soon(3 * PATIENCE, || {
-        let (mut down, mut done) = (0, 0);
+        let mut down = 0;
         for (node, before) in nodes.iter().zip(&before) {
             let k3s = node.status()?["k3s"].clone();
             let is_new = k3s["pid"] != *before;
-            down += usize::from(k3s["state"] == "restarting" || is_new && k3s["ready"] == false);
-            done += usize::from(is_new && k3s["ready"] == true);
+            if is_new && k3s["ready"] == true {
+                renewed.insert(node.name());
+            }
+            // A master that is back may fail a probe while the next one causes an election.
+            let is_starting = is_new && !renewed.contains(node.name());
+            down += usize::from(k3s["state"] == "restarting" || is_starting);
         }
+        let done = renewed.len();
         if days > 0 && down > 1 {
             return Ok(Err(format!("{down} nodes are without k3s at once")));
         }

@@ -50,7 +50,7 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
         },
     );
     report.check(
-        "configured explicitly, it is rejected by etcd and given up at its first exit",
+        "configured explicitly, it is rejected by etcd and given up",
         || {
             set(pluto, "k3s", "binary", &format!("{:?}", this_k3s()))?;
             ask(pluto, &["reload"])?;

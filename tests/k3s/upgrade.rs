@@ -379,6 +379,15 @@ fn rollback_that_etcd_rejects_does_not_crash_loop() {
     });
 }
 
+#[test]
+fn rollback_that_etcd_rejects_is_abandoned_when_k3s_hangs() {
+    isolated_for(4 * SOON, || {
+        let server = Server::new();
+        failed_upgrade(&server, "old-etcd-hangs", || ());
+        recovers_with_the_new_k3s(server, 4);
+    });
+}
+
 /// A table of ours in k3s's datastore.
 struct Data(PathBuf);
 

@@ -167,7 +167,7 @@ impl Lifecycle {
             }
             Event::DataTooNew => {
                 let why = self.upgrade.data_too_new();
-                self.restart(now, why);
+                self.restart_unready(now, why);
             }
             Event::Unprepared(why) => {
                 if matches!(self.stage, Stage::Spawn) {

@@ -333,12 +333,7 @@ impl Supervisor {
                 }
                 let how = exit_reason::words(status, self.last_error());
                 lifecycle.handle(Instant::now(), Event::Exited(how));
-                let log = outside(&self.settings.directory, LOG);
-                // Without `log_begin` the line may be from an earlier k3s.
-                if self.log_begin.is_none() || !log_error::says_data_too_new(&log, self.log_begin) {
-                    return;
-                }
-                Event::DataTooNew
+                return self.detect_data_too_new(lifecycle);
             }
             // One that founds the cluster anew says so too, and serves nobody.
             Heard::Notify { id, text }

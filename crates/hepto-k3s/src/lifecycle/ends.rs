@@ -24,6 +24,17 @@ impl Lifecycle {
         }
     }
 
+    /// The same for a k3s that can never become ready: it serves nobody, so it waits for no turn.
+    pub(super) fn restart_unready(&mut self, now: Instant, why: Option<String>) {
+        match (&self.stage, why) {
+            (Stage::Running(_), Some(why)) => {
+                self.last_error = Some(why);
+                self.tell_to_end(now, After::Anew);
+            }
+            (_, why) => self.restart(now, why),
+        }
+    }
+
     pub(super) fn tell_to_end(&mut self, now: Instant, after: After) {
         if let Stage::Running(Running { pid, .. }) = self.stage {
             self.actions.clear();

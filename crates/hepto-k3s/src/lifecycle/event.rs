@@ -64,7 +64,7 @@ pub enum Event {
     },
     /// The rollback of [`Action::Disk`] is impossible, for this reason: the previous k3s cannot open the datastore.
     RollbackRefused(String),
-    /// k3s has exited because its etcd is older than the data. It follows [`Event::Exited`].
+    /// k3s has logged that its etcd is older than the data. It has exited, or it hangs.
     DataTooNew,
     /// What a start needs could not be written, which is no fault of this k3s.
     Unprepared(String),

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use super::Supervisor;
+use super::{LOG, Supervisor, outside};
 use crate::Role;
 use crate::certificates::Certificates;
 use crate::datastore_size::DatastoreSize;
 use crate::finding::Finding;
 use crate::lifecycle::{Event, Lifecycle, State};
+use crate::log_error;
 use crate::maintenance::{Conditions, Maintenance, Observation};
 
 /// Between two reads of the disk. It is also read whenever k3s changes its state.
@@ -20,6 +21,8 @@ pub(super) struct Monitor {
     observed: Observation,
     /// When `observed` was read, and the state of k3s then.
     checked: Option<(Instant, State)>,
+    /// Whether the lifecycle knows that etcd rejected the data at this start of k3s.
+    is_rejection_reported: bool,
 }
 
 impl Supervisor {
@@ -30,6 +33,10 @@ impl Supervisor {
         if !self.monitor.checked.is_some_and(is_fresh) {
             self.observe();
             self.monitor.checked = Some((now, state));
+        }
+        // After etcd has rejected the data, k3s may hang instead of exiting.
+        if state == State::Joining && self.role == Role::Server {
+            self.detect_data_too_new(lifecycle);
         }
         // An agent cannot start without a master, and a pending restart does the work anyway.
         let runs = matches!(state, State::Joining | State::Ready | State::Degraded);
@@ -48,6 +55,18 @@ impl Supervisor {
         }
     }
 
+    /// Reports, once for each start, that k3s's etcd is older than the data.
+    pub(super) fn detect_data_too_new(&mut self, lifecycle: &mut Lifecycle) {
+        // Without `log_begin` the line may be from an earlier k3s.
+        if self.log_begin.is_none() || self.monitor.is_rejection_reported {
+            return;
+        }
+        if log_error::says_data_too_new(&outside(&self.settings.directory, LOG), self.log_begin) {
+            self.monitor.is_rejection_reported = true;
+            lifecycle.handle(Instant::now(), Event::DataTooNew);
+        }
+    }
+
     /// Certificates and datastore, as they were last read.
     pub fn observed(&self) -> &Observation {
         &self.monitor.observed
@@ -55,6 +74,7 @@ impl Supervisor {
 
     /// Records that k3s is about to start.
     pub(super) fn record_maintenance(&mut self) {
+        self.monitor.is_rejection_reported = false;
         self.observe();
         let Monitor {
             schedule, observed, ..

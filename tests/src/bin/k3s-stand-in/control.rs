@@ -7,6 +7,7 @@
 //! | `crash` | ends with 1, once: the word is struck out first |
 //! | `crash-loop` | ends with 1 at every start |
 //! | `old-etcd` | exits at every start like an etcd that is older than its data |
+//! | `old-etcd-hangs` | logs the same and hangs, as the real k3s does |
 //! | `hang` | answers nothing, and says no READY, while the word stands |
 //! | `ignore-term` | does not end at SIGTERM |
 //! | `leave-children` | starts a pod under a shim, which outlive k3s |
@@ -73,7 +74,14 @@ impl Control {
         if stands("old-etcd") {
             die("invalid downgrade; server version is lower than determined cluster version");
         }
-        self.hung.store(stands("hang"), Ordering::Relaxed);
+        let is_rejected = stands("old-etcd-hangs");
+        if is_rejected {
+            eprintln!(
+                "panic: invalid downgrade; server version is lower than determined cluster version"
+            );
+        }
+        self.hung
+            .store(stands("hang") || is_rejected, Ordering::Relaxed);
         STUBBORN.store(stands("ignore-term"), Ordering::Relaxed);
         if stands("leave-children") && !std::mem::replace(children, true) {
             crate::pod::start(data)?;
