@@ -87,8 +87,8 @@ fn decisions_hold_across_an_upgrade_and_a_rollback_of_the_master() {
             until(SOON, "the earlier release accepts", || {
                 run(master, &["node", "accept", "doc"]).is_ok()
             });
-            Node::all_meet(&Vec::from_iter(&nodes), Instant::now(), SOON);
             replace_file(&path, &ours());
+            Node::all_meet(&Vec::from_iter(&nodes), Instant::now(), SOON);
         }
         reload(master);
         Node::all_meet(&Vec::from_iter(&nodes), Instant::now(), SOON);
@@ -97,6 +97,8 @@ fn decisions_hold_across_an_upgrade_and_a_rollback_of_the_master() {
         for (program, enforces) in [(released(), released_enforces()), (ours(), true)] {
             replace_file(&path, &program);
             reload(master);
+            // Reports are checked against today's schema, so today's program asks for them.
+            replace_file(&path, &ours());
             Node::all_meet(&[master, &nodes[1], &nodes[3]], Instant::now(), SOON);
             if enforces {
                 until(SOON, "happy is out", || !has_peer(master, "happy"));

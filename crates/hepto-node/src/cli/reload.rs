@@ -84,6 +84,8 @@ pub fn run(args: ReloadArgs) -> anyhow::Result<ExitCode> {
 /// What there was before, and has to be again.
 struct Seen {
     reached: BTreeSet<String>,
+    /// Revoked nodes, which will not be reached again. Only [`Seen::after_reload`] fills this in.
+    revoked: BTreeSet<String>,
     uplink: String,
     k3s_ready: bool,
     /// A k3s that is on its way into another's place.
@@ -107,6 +109,7 @@ impl Seen {
         let problems = status.problems.iter();
         Ok(Seen {
             reached: reached.map(|peer| peer.name).collect(),
+            revoked: BTreeSet::new(),
             k3s_ready: status.k3s.as_ref().is_some_and(|k3s| k3s.ready),
             upgrade: status.k3s.and_then(|k3s| k3s.upgrade),
             wrong: problems
@@ -123,11 +126,24 @@ impl Seen {
         })
     }
 
+    /// The state after the reload. The new program may enforce a revocation that the earlier one did not know.
+    fn after_reload(run_directory: &Path) -> anyhow::Result<Seen> {
+        let mut client = Client::connect(run_directory)?;
+        let mut seen = Seen::by(&mut client)?;
+        // After a rollback to a release without revocations, this request fails.
+        if let Ok(Answer::Nodes(standing)) = client.ask(Ask::Nodes) {
+            let revoked = standing.list.shut_out.into_iter();
+            seen.revoked = revoked.map(|node| node.name).collect();
+        }
+        Ok(seen)
+    }
+
     /// What of `self` is not there yet, in words.
     fn missing(&self, now: &Seen) -> Option<String> {
         let unreached: Vec<&str> = self
             .reached
             .difference(&now.reached)
+            .filter(|name| !now.revoked.contains(*name))
             .map(String::as_str)
             .collect();
         if self.uplink == "up" && now.uplink != "up" {
@@ -190,9 +206,7 @@ fn wait(
     let mut since = start;
     let mut ended = None;
     loop {
-        let now = Client::connect(run_directory)
-            .map_err(anyhow::Error::from)
-            .and_then(|mut client| Seen::by(&mut client));
+        let now = Seen::after_reload(run_directory);
         // First of all: the program from before may run the node again already, as if nothing had been.
         if process.has_ended().context("the node's process")? {
             match &now {
@@ -249,6 +263,7 @@ mod tests {
     fn seen(reached: &[&str], uplink: &str, k3s_ready: bool) -> Seen {
         Seen {
             reached: reached.iter().map(ToString::to_string).collect(),
+            revoked: BTreeSet::new(),
             uplink: uplink.into(),
             k3s_ready,
             upgrade: None,
@@ -283,6 +298,19 @@ mod tests {
         assert_eq!(missing(&trying), "v2 is not ready yet");
         let mesh_only = seen(&[], "waiting", false);
         assert_eq!(mesh_only.missing(&seen(&[], "waiting", false)), None);
+    }
+
+    #[test]
+    fn revoked_node_is_not_waited_for() {
+        let before = seen(&["mars", "venus"], "up", true);
+        let now = Seen {
+            revoked: BTreeSet::from(["venus".to_owned()]),
+            ..seen(&[], "up", true)
+        };
+        assert_eq!(
+            before.missing(&now).as_deref(),
+            Some("not reached again: mars")
+        );
     }
 
     #[test]
