@@ -348,7 +348,7 @@ fn signed_sync(body: Vec<u8>, signer: u8) -> Vec<u8> {
         let signed = match part {
             Part::Own(raw) | Part::Record(raw) => signed_record(raw, signer),
             Part::Statement(raw) => signed_statement(raw, signer),
-            Part::Digest { .. } | Part::Wants(_) => Vec::new(),
+            Part::Digest { .. } | Part::Wants(_) | Part::Key(_) => Vec::new(),
         };
         let part = match part {
             Part::Own(_) => Part::Own(&signed),
