@@ -31,7 +31,8 @@ pub fn check(report: &mut Report) {
     let (chart, _) = eventually("k3s deploys Traefik", || traefik(cluster.master()));
     eventually("all nodes are ready", || all_ready(&cluster));
     pods::start(&cluster, report);
-    let keeps_traefik = || match traefik(cluster.master())? == chart {
+    // The first master's API is down for a moment when its k3s moves from SQLite to etcd.
+    let keeps_traefik = || match soon(PATIENCE, || traefik(cluster.master()))?.0 == chart {
         true => Ok(()),
         false => Err("Traefik was deleted and deployed again".to_owned()),
     };
