@@ -53,8 +53,8 @@ const INCLUDED_PATHS: [&str; 11] = [
     // Manifests that the operator added for k3s to deploy.
     "rancher/server/manifests",
 ];
-/// The size limit for files other than the datastore: keys, certificates and manifests.
-const MAX_FILE_BYTES: u64 = 16 << 20;
+/// Files up to this size are read at once, because k3s may rewrite them. Larger ones are streamed.
+const MAX_BUFFERED_BYTES: u64 = 16 << 20;
 /// The maximum length of an entry name, in bytes.
 const MAX_NAME_LEN: usize = 1024;
 
@@ -312,11 +312,12 @@ impl<W: Write> Packer<W> {
             }
         } else if stat.is_symlink() {
             self.link(name, &fs::read_link(path)?)?;
-        } else if stat.is_file() && stat.len() <= MAX_FILE_BYTES {
+        } else if stat.is_file() && stat.len() > MAX_BUFFERED_BYTES {
+            let file = File::open(path)?;
+            self.file(name, mode, file.metadata()?.len(), file)?;
+        } else if stat.is_file() {
             let mut bytes = Zeroizing::new(Vec::new());
-            match File::open(path)
-                .and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes))
-            {
+            match File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
                 read => read?,
             };
@@ -362,8 +363,13 @@ impl<W: Write> Packer<W> {
     fn file(&mut self, name: &str, mode: u32, length: u64, bytes: impl Read) -> io::Result<()> {
         self.mac.entry(name, EntryType::Regular, mode, length);
         let mut header = header(EntryType::Regular, mode, length);
-        let reader = MacReader(bytes.take(length), &mut self.mac);
-        self.tar.append_data(&mut header, name, reader)
+        let mut bytes = bytes.take(length);
+        let reader = MacReader(&mut bytes, &mut self.mac);
+        self.tar.append_data(&mut header, name, reader)?;
+        match bytes.limit() {
+            0 => Ok(()),
+            _ => Err(io::Error::other(format!("{name} shrank while it was read"))),
+        }
     }
 }
 

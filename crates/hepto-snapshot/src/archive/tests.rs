@@ -172,6 +172,18 @@ fn round_trip_restores_only_required_files_with_modes() {
 }
 
 #[test]
+fn large_manifest_is_restored() {
+    let fixture = Fixture::new();
+    let name = "rancher/server/manifests/large.yaml";
+    let bytes = vec![b'#'; usize::try_from(MAX_BUFFERED_BYTES).unwrap() + 1];
+    put(&fixture.dir.path().join("grumpy"), name, 0o600, &bytes);
+    let snapshot = fixture.snapshot(metadata());
+    let into = tempfile::tempdir().unwrap();
+    read(&snapshot[..], &fixture.keys, Some(KEY), Some(into.path())).unwrap();
+    assert!(fs::read(into.path().join(name)).unwrap() == bytes);
+}
+
+#[test]
 fn mac_is_verified_without_extraction() {
     let fixture = Fixture::new();
     let snapshot = fixture.snapshot(metadata());
