@@ -268,6 +268,11 @@ fn check_token_rotation(master: &Node) -> Result<String, String> {
     let file = file
         .ok_or("no cluster key in the config")?
         .trim_matches('"');
+    fs::write(file, "AWrongClusterKeyAWrongKey0000004").map_err(|error| error.to_string())?;
+    match reload(master) {
+        Err(output) if output.contains("E-RELOAD-KEY") => {}
+        other => return Err(format!("a reload with a wrong key: {other:?}")),
+    }
     fs::write(file, NEW).map_err(|error| error.to_string())?;
     let start = Instant::now();
     reload(master)?;

@@ -22,7 +22,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::service::handled_signals;
-use super::{new_masters, server_settings};
+use super::{cluster_key, new_masters, server_settings};
 use crate::state::{Change, RunRecord, State, changes, immutable};
 
 /// Timeout for the successor's config check. A loaded machine reads a binary slowly.
@@ -181,7 +181,8 @@ pub(super) fn execute(program: &Path, arguments: &[OsString]) -> io::Result<Infa
 /// # Errors
 /// `E-RELOAD-RESTART` if a changed setting requires a restart. `E-RELOAD-FIXED` if the node's data
 /// or its cluster depends on a changed setting. `E-K3S-DATASTORE` if its datastore is incompatible
-/// with the masters. `E-SANDBOX-VERSION` if the node's init has another protocol version.
+/// with the masters. `E-RELOAD-KEY` if the cluster key was replaced. `E-SANDBOX-VERSION` if the
+/// node's init has another protocol version.
 pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Diagnostic> {
     let runs_with = RunRecord::read(run_directory).unwrap_or_default().immutable;
     let changes = changes(&runs_with, &immutable(config));
@@ -189,6 +190,7 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Di
         return Err(changes_error(&changes).with_exit(Exit::BadConfig));
     }
     new_masters::check_datastore(config).map_err(|error| error.with_exit(Exit::BadConfig))?;
+    cluster_key::check_before_reload(config).map_err(|error| error.with_exit(Exit::BadConfig))?;
     server_settings::check_before_reload(config, run_directory)
         .map_err(|error| error.with_exit(Exit::BadConfig))?;
     sandbox::check_protocol_version(run_directory)?;
