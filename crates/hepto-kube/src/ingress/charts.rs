@@ -46,7 +46,7 @@ pub fn traefik_selector() -> Value {
     json!({ "app.kubernetes.io/name": "traefik", "app.kubernetes.io/instance": TRAEFIK })
 }
 
-/// cert-manager cannot work without an API server. On a master, it depends on no other home.
+/// An ACME challenge needs an API server anyway. On a master, it depends on no other home.
 pub fn prefer_masters() -> Value {
     let expression = json!({ "key": CONTROL_PLANE_LABEL, "operator": "Exists" });
     let term = json!({ "weight": 100, "preference": { "matchExpressions": [expression] } });
@@ -59,6 +59,8 @@ fn helm_chart(settings: &Settings, repo: &str, chart: (&str, &str), values: &Val
         "chart": chart.0,
         "version": chart.1,
         "targetNamespace": NAMESPACE,
+        // Runs the Helm job on a master. It has a cluster administrator's credentials.
+        "bootstrap": true,
         // JSON is YAML.
         "valuesContent": format!("{values:#}"),
     });
@@ -66,6 +68,14 @@ fn helm_chart(settings: &Settings, repo: &str, chart: (&str, &str), values: &Val
         spec["repoCA"] = ca.as_str().into();
     }
     json!({ "spec": spec })
+}
+
+/// Tolerates the taints that administrators commonly give masters.
+fn master_tolerations() -> Value {
+    json!([
+        { "key": CONTROL_PLANE_LABEL, "operator": "Exists", "effect": "NoSchedule" },
+        { "key": "CriticalAddonsOnly", "operator": "Exists" },
+    ])
 }
 
 fn traefik_values() -> Value {
@@ -81,10 +91,7 @@ fn traefik_values() -> Value {
         "deployment": { "kind": "DaemonSet" },
         // A node that runs Traefik gets its service account, which can read all Secrets.
         "nodeSelector": { APPROVED_LABEL: "true" },
-        "tolerations": [
-            { "key": CONTROL_PLANE_LABEL, "operator": "Exists", "effect": "NoSchedule" },
-            { "key": "CriticalAddonsOnly", "operator": "Exists" },
-        ],
+        "tolerations": master_tolerations(),
         "priorityClassName": "system-cluster-critical",
         // A second pod could not get the host ports.
         "updateStrategy": { "rollingUpdate": { "maxUnavailable": 1, "maxSurge": 0 } },
@@ -122,6 +129,11 @@ fn traefik_values() -> Value {
 }
 
 fn cert_manager_values() -> Value {
+    // cert-manager can read all Secrets, and cannot work without a master.
+    let on_masters = json!({
+        "nodeSelector": { CONTROL_PLANE_LABEL: "true" },
+        "tolerations": master_tolerations(),
+    });
     json!({
         "fullnameOverride": CERT_MANAGER,
         // Deleting the CRDs would delete the users' Certificates.
@@ -134,9 +146,10 @@ fn cert_manager_values() -> Value {
             "defaultIssuerKind": "ClusterIssuer",
             "defaultIssuerGroup": "cert-manager.io",
         },
-        "affinity": prefer_masters(),
-        "webhook": { "affinity": prefer_masters() },
-        "cainjector": { "affinity": prefer_masters() },
+        "nodeSelector": on_masters["nodeSelector"],
+        "tolerations": on_masters["tolerations"],
+        "webhook": on_masters,
+        "cainjector": on_masters,
         // Creating the ClusterIssuer is the same check, without another image to pull.
         "startupapicheck": { "enabled": false },
     })
