@@ -78,18 +78,25 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
     output(&args.common, &report, text)
 }
 
-/// Prints the agents that are about to be approved, and returns whether to continue. Only a user
-/// on a terminal is prompted.
-fn confirm_approval(agents: &[&str], is_confirmed: bool) -> io::Result<bool> {
+/// Prints the agents that are about to be approved, and returns whether to continue.
+///
+/// # Errors
+/// Without a terminal, unless confirmed: a script that only changes the token must not approve
+/// whoever has opted in since.
+fn confirm_approval(agents: &[&str], is_confirmed: bool) -> anyhow::Result<bool> {
     if agents.is_empty() {
         return Ok(true);
     }
+    let nodes = agents.join(", ");
+    if !is_confirmed && !io::stdin().is_terminal() {
+        let error = diagnostic!(E_INGRESS_OPTION::approval, nodes);
+        return Err(error.with_exit(Exit::Usage).into());
+    }
     eprintln!(
-        "These agents will be approved as ingress nodes: {}\n\
-         Whoever controls one can read all of the cluster's Secrets, including the DNS token.",
-        agents.join(", ")
+        "These agents will be approved as ingress nodes: {nodes}\n\
+         Whoever controls one can read all of the cluster's Secrets, including the DNS token."
     );
-    if is_confirmed || !io::stdin().is_terminal() {
+    if is_confirmed {
         return Ok(true);
     }
     eprint!("Approve? [y/N] ");

@@ -90,7 +90,7 @@ pub struct EnableArgs {
     /// approves none
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     pub nodes: Option<Vec<String>>,
-    /// Do not prompt before approving agents
+    /// Approve the agents that have opted in without a prompt
     #[arg(long)]
     pub yes: bool,
     /// Maximum time to wait for the installation, such as 90s or 1h
