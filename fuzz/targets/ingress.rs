@@ -43,6 +43,7 @@ fn perform(ingress: &mut Ingress, action: Action, now: u64) {
         Action::CheckLocal => ingress.on_local_check(CheckResult::Reachable, now),
         Action::Check(address) => ingress.on_check(address, CheckResult::Closed(80)),
         Action::CheckProvider => ingress.on_provider_check(true),
+        Action::CheckSites => ingress.on_site_check(true),
         Action::Lookup => ingress.on_lookup(vec![Lookup::Found(Record::default())], now),
         Action::Update { slot, update, .. } => {
             // No message can make the node publish an address of the sender's choice.

@@ -218,6 +218,9 @@ pub(crate) fn dns_problems(
             let delay = Duration::from_secs((at - now).next_multiple_of(300));
             problems.push(diagnostic!(W_INGRESS_DNS::hold_down, name, delay));
         }
+        if failover.is_waiting_for_a_site(now) {
+            problems.push(diagnostic!(W_INGRESS_DNS::no_site, name));
+        }
         if failover.is_provider_unreachable() {
             problems.push(diagnostic!(W_INGRESS_DNS_UPDATE::unreachable, name));
         }

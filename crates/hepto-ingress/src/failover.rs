@@ -8,6 +8,8 @@
 //! - With two homes, a partition looks like an outage. But a record that changes proves that its
 //!   writer is alive. So a node that sees a change to an address that it cannot reach starts a
 //!   *hold-down*, during which it does not take over.
+//! - For the same reason, a standby that can serve none of the sites waits until it can. Visitors
+//!   would gain nothing after an outage, and would lose the sites in a partition.
 
 mod monitor;
 mod tenure;
@@ -75,6 +77,7 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Decision {
     pub checks: Vec<Check>,
     pub checks_provider: bool,
+    pub checks_sites: bool,
     /// A takeover starts, so all names need an update.
     pub starts_takeover: bool,
     /// The record already points here, and this node has become active.
@@ -147,9 +150,12 @@ impl Failover {
         };
         self.is_taking_over = (may_take_over || was_taking_over)
             && self.monitor.has_failed(now)
+            && (is_certain || self.monitor.serves_a_site())
             && self.monitor.unserved_time(now) >= delay + rank_delay;
+        let is_candidate = checks.is_some() && may_take_over;
         Decision {
-            checks_provider: checks.is_some() && may_take_over,
+            checks_provider: is_candidate,
+            checks_sites: is_candidate && !is_certain,
             checks: checks.unwrap_or_default(),
             starts_takeover: self.is_taking_over && !was_taking_over,
             has_adopted: false,
@@ -244,6 +250,10 @@ impl Failover {
         self.monitor.on_provider_check(is_reachable);
     }
 
+    pub fn on_site_check(&mut self, serves_a_site: bool) {
+        self.monitor.on_site_check(serves_a_site);
+    }
+
     fn is_announced(&self, record: &Record) -> bool {
         let first = record.addresses().next();
         first.is_some_and(|it| self.announced.contains(&it))
@@ -280,6 +290,11 @@ impl Failover {
 
     pub fn is_provider_unreachable(&self) -> bool {
         self.monitor.is_provider_unreachable()
+    }
+
+    /// Whether this standby would take over if it could serve a site.
+    pub fn is_waiting_for_a_site(&self, now: u64) -> bool {
+        self.is_unserved(now) && !self.is_taking_over && !self.monitor.serves_a_site()
     }
 
     /// The addresses that this active node has published.

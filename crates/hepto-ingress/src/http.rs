@@ -1,10 +1,10 @@
-//! Performs a check: blocking requests for the check route, from the calling thread's network
-//! namespace.
+//! Performs the checks: blocking requests for the check route and for the sites, from the calling
+//! thread's network namespace.
 
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ureq::Agent;
 use ureq::tls::{TlsConfig, TlsProvider};
@@ -13,6 +13,10 @@ use crate::message::CheckResult;
 
 /// Limit for one request, from connecting to the end of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Limit for all requests of [`serves_a_site`], which must end before the next round.
+const SITES_TIMEOUT: Duration = Duration::from_secs(8);
+/// A controller without retries may pick a replica in an offline home.
+const SITE_ATTEMPTS: usize = 3;
 const MAX_HEADER_BYTES: usize = 16 * 1024;
 const MAX_BODY_BYTES: u64 = 512;
 
@@ -27,6 +31,23 @@ pub fn check(address: IpAddr, path: &str, is_own: impl Fn(&str) -> bool) -> Chec
         CheckResult::Reachable => request("https", 443),
         failure => failure,
     }
+}
+
+/// Returns false only if the controller at `address` responds with a server error for each of
+/// `hosts`. Any doubt, such as a slow site, must not prevent a takeover.
+pub fn serves_a_site(address: IpAddr, hosts: &[String]) -> bool {
+    let url = format!("https://{}/", SocketAddr::new(address, 443));
+    hosts.is_empty() || !all_sites_fail(&url, hosts, SITES_TIMEOUT)
+}
+
+fn all_sites_fail(url: &str, hosts: &[String], timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
+    let fails = |host: &String| {
+        let agent = agent(deadline.saturating_duration_since(Instant::now()));
+        let response = agent.get(url).header("Host", host).call();
+        response.is_ok_and(|it| it.status().is_server_error())
+    };
+    (0..SITE_ATTEMPTS).all(|_| hosts.iter().all(fails))
 }
 
 fn request(
@@ -57,10 +78,19 @@ fn request(
 
 /// Returns the status and the start of the body.
 fn get(url: &str, timeout: Duration) -> Result<(u16, String), ureq::Error> {
+    let mut response = agent(timeout).get(url).call()?;
+    let mut body = Vec::new();
+    let reader = response.body_mut().as_reader();
+    reader.take(MAX_BODY_BYTES).read_to_end(&mut body)?;
+    let body = String::from_utf8_lossy(&body).into_owned();
+    Ok((response.status().as_u16(), body))
+}
+
+fn agent(timeout: Duration) -> Agent {
     let tls = TlsConfig::builder()
         .provider(TlsProvider::Rustls)
         .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        // The route has no host name, so it gets the controller's self-signed certificate.
+        // The URLs have no host name, so they get the controller's self-signed certificate.
         .disable_verification(true);
     let config = Agent::config_builder()
         .tls_config(tls.build())
@@ -74,17 +104,12 @@ fn get(url: &str, timeout: Duration) -> Result<(u16, String), ureq::Error> {
         .input_buffer_size(2 * MAX_HEADER_BYTES)
         .output_buffer_size(MAX_HEADER_BYTES)
         .timeout_global(Some(timeout));
-    let mut response = config.build().new_agent().get(url).call()?;
-    let mut body = Vec::new();
-    let reader = response.body_mut().as_reader();
-    reader.take(MAX_BODY_BYTES).read_to_end(&mut body)?;
-    let body = String::from_utf8_lossy(&body).into_owned();
-    Ok((response.status().as_u16(), body))
+    config.build().new_agent()
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Write};
+    use std::io::{self, BufRead, BufReader, Write};
     use std::net::TcpListener;
     use std::thread;
 
@@ -157,6 +182,45 @@ mod tests {
             let expected = CheckResult::OtherDevice(server.port());
             assert_eq!(result(scheme, server, LONG), expected, "{response}");
         }
+    }
+
+    /// Serves hosts whose names are the status of their response, and returns the URL.
+    fn serve_sites() -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/", listener.local_addr().unwrap());
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
+                let status = head.iter().find_map(|it| it.strip_prefix("host: "));
+                let status = status.unwrap();
+                write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").unwrap();
+            }
+        });
+        url
+    }
+
+    #[test]
+    fn sites_fail_only_if_each_has_a_server_error() {
+        let url = serve_sites();
+        for (hosts, expected) in [
+            (["502", "503"], true),
+            (["500", "504"], true),
+            (["502", "200"], false),
+            (["401", "502"], false),
+            (["502", "404"], false),
+        ] {
+            let fail = all_sites_fail(&url, &hosts.map(String::from), LONG);
+            assert_eq!(fail, expected, "{hosts:?}");
+        }
+    }
+
+    #[test]
+    fn slow_or_unknown_sites_do_not_prevent_a_takeover() {
+        let url = format!("http://{}/", serve(false, ""));
+        let timeout = Duration::from_secs(1);
+        assert!(!all_sites_fail(&url, &["slow".into()], timeout));
+        assert!(serves_a_site([127, 0, 0, 1].into(), &[]));
     }
 
     #[test]

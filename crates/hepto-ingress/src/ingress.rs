@@ -52,6 +52,8 @@ pub enum Action {
     Check(IpAddr),
     /// Connect to the provider without a request, then call [`Ingress::on_provider_check`].
     CheckProvider,
+    /// Request the sites from this node's controller, then call [`Ingress::on_site_check`].
+    CheckSites,
     /// Resolve all names, then call [`Ingress::on_lookup`].
     Lookup,
     /// Save the state, send the update, then call [`Ingress::on_update`] with `slot`.
@@ -149,6 +151,7 @@ impl Ingress {
         let decision = self.failover.poll(&context, now);
         actions.extend(decision.checks.into_iter().map(|it| self.check_action(it)));
         actions.extend(decision.checks_provider.then_some(Action::CheckProvider));
+        actions.extend(decision.checks_sites.then_some(Action::CheckSites));
         if decision.starts_takeover {
             self.names.invalidate_except(&[]);
         } else if decision.has_adopted {
@@ -248,6 +251,11 @@ impl Ingress {
     /// Takes the result of [`Action::CheckProvider`].
     pub fn on_provider_check(&mut self, is_reachable: bool) {
         self.failover.on_provider_check(is_reachable);
+    }
+
+    /// Takes the result of [`Action::CheckSites`].
+    pub fn on_site_check(&mut self, serves_a_site: bool) {
+        self.failover.on_site_check(serves_a_site);
     }
 
     /// Takes the result of [`Action::Lookup`], in the order of the names.

@@ -4,3 +4,4 @@ pub mod certificate;
 pub mod names;
 pub mod node_status;
 pub mod setup;
+pub mod site_hosts;

@@ -9,6 +9,7 @@ use crate::controllers::ingress_certificates::IngressCertificates;
 use crate::controllers::pause_label::paused_since;
 use crate::controllers::uncordon::Uncordon;
 use crate::ingress::{Delivery, HostCertificate};
+use crate::ingress_objects::site_hosts;
 use crate::node::NodeExt;
 use crate::reconciler::Reconciler;
 use crate::state::State;
@@ -43,6 +44,8 @@ pub struct Report {
     pub is_leader: bool,
     /// The cluster's ingress setup, on an ingress node.
     pub ingress: Delivery,
+    /// The hosts of all Ingresses, on an ingress node; `None` until its Node is in the cache.
+    pub site_hosts: Option<Vec<String>>,
     /// The hosts of all Ingresses, on a master of a cluster with an ingress node.
     pub certificates: Vec<HostCertificate>,
     /// One for each controller that keeps failing.
@@ -65,6 +68,7 @@ impl Report {
             paused: paused.collect(),
             is_leader: state.is_leader,
             ingress: state.ingress_setup.clone(),
+            site_hosts: state.own_node().map(|it| site_hosts::decode(it)),
             certificates: match IngressCertificates::is_active(state) {
                 true => state.certificates.clone(),
                 false => Vec::new(),

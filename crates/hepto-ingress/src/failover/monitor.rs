@@ -39,6 +39,8 @@ pub(super) struct Monitor {
     failed_at: u64,
     /// Consecutive rounds in which the provider was unreachable.
     provider_failures: u32,
+    /// The last result of requesting the sites from this node's controller; true without one.
+    serves_a_site: bool,
     witnesses: Selector,
 }
 
@@ -51,6 +53,7 @@ impl Monitor {
             failures: 0,
             failed_at: 0,
             provider_failures: 0,
+            serves_a_site: true,
             witnesses: Selector::default(),
         }
     }
@@ -64,6 +67,7 @@ impl Monitor {
     /// Discards the results so far.
     pub fn cancel(&mut self) {
         (self.running, self.failures, self.provider_failures) = (None, 0, 0);
+        self.serves_a_site = true;
     }
 
     /// Returns the checks to start if a round is due. With `checks_provider`, the caller must also
@@ -140,6 +144,14 @@ impl Monitor {
         if let Some(result) = self.running.as_mut().and_then(|it| it.provider.as_mut()) {
             *result = Some(is_reachable);
         }
+    }
+
+    pub fn on_site_check(&mut self, serves_a_site: bool) {
+        self.serves_a_site = serves_a_site;
+    }
+
+    pub fn serves_a_site(&self) -> bool {
+        self.serves_a_site
     }
 
     pub fn unserved_time(&self, now: u64) -> u64 {

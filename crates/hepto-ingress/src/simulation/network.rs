@@ -41,6 +41,8 @@ pub struct Internet {
     pub cuts: BTreeSet<(usize, usize)>,
     /// The cuts affect only the mesh.
     pub passes_http: bool,
+    /// The homes with a replica of the site; `None` if the nodes know of no site.
+    pub replicas: Option<Vec<usize>>,
 }
 
 impl Internet {
@@ -76,7 +78,13 @@ impl Internet {
         one == other || (0..self.homes.len()).any(|it| is_direct(one, it) && is_direct(it, other))
     }
 
-    /// Requests the check route from a home, or from a visitor's network.
+    /// Whether the controller in a home reaches a replica.
+    pub fn serves_site(&self, home: usize) -> bool {
+        let is_usable = |replica: &usize| self.is_connected(home, *replica);
+        (self.replicas.as_ref()).is_none_or(|it| it.iter().any(is_usable))
+    }
+
+    /// Requests the check route from a home, or the site from a visitor's network.
     pub fn request(&self, from: Option<usize>, address: IpAddr) -> CheckResult {
         let closed = CheckResult::Closed(80);
         if from.is_some_and(|it| address.is_ipv6() && !self.homes[it].has_ipv6) {
@@ -99,6 +107,7 @@ impl Internet {
         };
         match forward {
             _ if !self.homes[home].is_online || from.is_some_and(is_cut) => closed,
+            _ if from.is_none() && !self.serves_site(home) => closed,
             Forward::To(node) if self.machines[node].has_controller => CheckResult::Reachable,
             Forward::AdminPage => CheckResult::OtherDevice(80),
             Forward::To(_) | Forward::Closed => closed,

@@ -52,6 +52,41 @@ fn partition_of_two_homes_moves_the_name_once() {
 }
 
 #[test]
+fn name_stays_with_the_only_home_that_serves_the_site() {
+    simulate("A B c", |world| {
+        world.internet.replicas = Some(vec![0, 2]);
+        isolate_all(world);
+        assert_eq!((world.run(HOUR), world.moves()), (0, "".into()));
+        assert!(world.codes(1).contains(&Code::W_INGRESS_DNS));
+        assert_heals(world);
+        assert_eq!(world.codes(1), []);
+    });
+}
+
+#[test]
+fn name_moves_to_the_only_home_that_serves_the_site_and_stays() {
+    simulate("A B C", |world| {
+        world.internet.replicas = Some(vec![2]);
+        isolate_all(world);
+        world.assert_recovers(MAX_OUTAGE);
+        assert_eq!((world.run(HOUR), world.moves()), (0, "C".into()));
+    });
+}
+
+#[test]
+fn standby_takes_over_once_the_site_has_failed_over() {
+    simulate("A B c", |world| {
+        world.internet.replicas = Some(vec![0]);
+        world.internet.homes[0].is_online = false;
+        world.run(600);
+        world.internet.replicas = Some(vec![2]);
+        // One round, two updates and the TTL.
+        world.assert_recovers(80);
+        assert_eq!(world.moves(), "B");
+    });
+}
+
+#[test]
 fn witness_in_a_third_home_prevents_the_move() {
     simulate("A B c", |world| {
         world.internet.cut(0, 1);

@@ -250,6 +250,10 @@ impl World {
                 let delay = if has_provider { 1 } else { 7 };
                 self.complete(node, delay, move |it, _| it.on_provider_check(has_provider));
             }
+            Action::CheckSites => {
+                let serves_site = self.internet.serves_site(home);
+                self.complete(node, 2, move |it, _| it.on_site_check(serves_site));
+            }
             Action::Lookup => {
                 let records = self.nodes[node].resolver.resolve(&self.zone, is_online, at);
                 let lookups =

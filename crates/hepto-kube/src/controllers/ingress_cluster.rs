@@ -1,5 +1,6 @@
-//! Keeps the objects that depend on the set of approved ingress nodes: their label, their access to
-//! the setup, the check route's endpoints, and the addresses in the status of Traefik's Services.
+//! Keeps the objects that depend on the set of approved ingress nodes: their label and annotations,
+//! their access to the setup, the check route's endpoints, and the addresses in the status of
+//! Traefik's Services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,9 +21,10 @@ use crate::ingress::manifests::{
     CHECK_ENDPOINTS, CHECK_SERVICE, HAIRPIN_SERVICE, PUBLISHED_SERVICE, ROLE, ROLE_BINDING, SECRET,
 };
 use crate::ingress_objects::names::{
-    APPROVED_LABEL, CHECK, RESPONDER_PORT, REVISION_ANNOTATION, SETUP,
+    APPROVED_LABEL, CHECK, HOSTS_ANNOTATION, RESPONDER_PORT, REVISION_ANNOTATION, SETUP,
 };
 use crate::ingress_objects::node_status::{ACTIVE, IngressNode, REACHABLE, has_label, revision};
+use crate::ingress_objects::site_hosts;
 use crate::node::NodeExt;
 use crate::reconciler::{Reconciler, Requeue};
 use crate::rest::{Object, is_managed, items, text};
@@ -47,21 +49,29 @@ pub struct Input {
     nodes: Vec<IngressNode>,
     /// By node name.
     marks: BTreeMap<String, Marks>,
+    /// The wanted value of the hosts annotation.
+    hosts: Option<String>,
 }
 
-/// The approved label and the revision annotation of a Node.
+/// The approved label and the leader's annotations on a Node.
 #[derive(PartialEq)]
 struct Marks {
     label: Option<String>,
     revision: Option<String>,
+    hosts: Option<String>,
 }
 
 impl Marks {
-    /// Returns `None` if the Node has neither.
+    /// Returns `None` if the Node has neither the label nor a revision.
     fn of(node: &Node) -> Option<Marks> {
         let label = node.labels().get(APPROVED_LABEL).cloned();
         let revision = revision(node).cloned();
-        (label.is_some() || revision.is_some()).then_some(Marks { label, revision })
+        let hosts = node.annotations().get(HOSTS_ANNOTATION).cloned();
+        (label.is_some() || revision.is_some()).then_some(Marks {
+            label,
+            revision,
+            hosts,
+        })
     }
 }
 
@@ -83,6 +93,7 @@ impl Reconciler for IngressCluster {
         Input {
             nodes: nodes().filter_map(|it| IngressNode::of(it)).collect(),
             marks: marks.collect(),
+            hosts: site_hosts::encode(state.certificates.iter().map(|it| it.host.as_str())),
         }
     }
 
@@ -151,7 +162,7 @@ async fn grant_access(client: &Client, secret: &Value, nodes: &[IngressNode]) ->
     ROLE_BINDING.apply(client, binding).await.map(drop)
 }
 
-/// Removes the approved label and the revision annotation from all Nodes but `approved`.
+/// Removes the approved label and the annotations from all Nodes but `approved`.
 async fn unmark_others(
     context: &Context,
     input: &Input,
@@ -159,7 +170,7 @@ async fn unmark_others(
 ) -> Result<(), Error> {
     let patch = json!({ "metadata": {
         "labels": { APPROVED_LABEL: null },
-        "annotations": { REVISION_ANNOTATION: null },
+        "annotations": { REVISION_ANNOTATION: null, HOSTS_ANNOTATION: null },
     } });
     for name in input.marks.keys() {
         if !approved.iter().any(|node| node.name == *name) {
@@ -170,7 +181,7 @@ async fn unmark_others(
     Ok(())
 }
 
-/// Sets the approved label and the revision annotation on `approved`.
+/// Sets the approved label and the annotations on `approved`.
 async fn mark(
     context: &Context,
     input: &Input,
@@ -180,6 +191,7 @@ async fn mark(
     let wanted = Marks {
         label: Some("true".into()),
         revision: Some(revision.into()),
+        hosts: input.hosts.clone(),
     };
     for node in approved {
         if input.marks.get(&node.name) != Some(&wanted) {
@@ -187,7 +199,10 @@ async fn mark(
                 // The UID is immutable, so the patch fails on a later Node of the same name.
                 "uid": node.uid,
                 "labels": { APPROVED_LABEL: wanted.label },
-                "annotations": { REVISION_ANNOTATION: wanted.revision },
+                "annotations": {
+                    REVISION_ANNOTATION: wanted.revision,
+                    HOSTS_ANNOTATION: wanted.hosts,
+                },
             } });
             let result = client::patch(&context.nodes(), &node.name, &patch).await;
             tolerate(&[NOT_FOUND], result)?;

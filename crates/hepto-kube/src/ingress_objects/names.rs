@@ -26,6 +26,8 @@ pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 pub const STATUS_ANNOTATION: &str = "hepto-node/ingress-status";
 /// Set by the leader on each Node that may read the setup. It changes with the Secret.
 pub const REVISION_ANNOTATION: &str = "hepto-node/ingress-revision";
+/// Set by the leader on the same Nodes: the host names of all Ingresses, separated by commas.
+pub const HOSTS_ANNOTATION: &str = "hepto-node/ingress-hosts";
 
 /// The TCP port of the check route's backend on an ingress node.
 pub const RESPONDER_PORT: u16 = 7955;

@@ -195,7 +195,7 @@ async fn pods_get_every_public_address_and_external_dns_one_nodes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn master_reports_certificates_until_ingress_is_disabled() {
+async fn hosts_and_certificates_are_reported_until_ingress_is_disabled() {
     let (cluster, [mars, _ceres, pluto]) = start();
     opt_in(&[&pluto]).await;
     enable(&cluster, "").await.unwrap();
@@ -207,7 +207,9 @@ async fn master_reports_certificates_until_ingress_is_disabled() {
         mars.kube.report().certificates[0].state,
         CertificateState::Missing
     );
+    assert_eq!(pluto.kube.report().site_hosts.unwrap(), ["a.org"]);
     disable(&cluster).await.unwrap();
     pass(10).await;
     assert_eq!(mars.kube.report().certificates, []);
+    assert_eq!(pluto.kube.report().site_hosts, Some(Vec::new()));
 }

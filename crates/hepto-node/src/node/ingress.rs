@@ -51,6 +51,8 @@ pub struct IngressService {
     store: Store,
     /// `None` unless this is an ingress node that has the cluster's setup.
     own: Option<OwnNode>,
+    /// The host names of the cluster's sites; empty if they are unknown.
+    hosts: Vec<String>,
     started: Instant,
 }
 
@@ -67,6 +69,7 @@ impl IngressService {
             checks: Tasks::default(),
             store: Store::open(&config.node_directory()),
             own: None,
+            hosts: Vec::new(),
             started: Instant::now(),
         };
         let cached = service.store.read_setup().filter(|_| service.is_enabled);
@@ -94,6 +97,11 @@ impl IngressService {
                 }
             }
         }
+    }
+
+    /// Takes the host names of the cluster's sites from Kubernetes.
+    pub fn set_hosts(&mut self, hosts: Vec<String>) {
+        self.hosts = hosts;
     }
 
     /// Exchanges messages, collects results and starts what is due. Call it every second.
@@ -130,7 +138,7 @@ impl IngressService {
                 ..
             } = *environment;
             let inputs = self.members.inputs(uplink, port);
-            outgoing.extend(own.poll(&inputs, overlay[0], &mut self.store));
+            outgoing.extend(own.poll(&inputs, overlay[0], &self.hosts, &mut self.store));
             if own.has_started_to_fail() {
                 // A router that has restarted has lost its mappings.
                 port.retry_now();

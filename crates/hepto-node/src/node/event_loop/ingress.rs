@@ -24,7 +24,11 @@ impl EventLoop<'_> {
         };
         kube.set_ingress_status(config.ingress.enabled.then(|| self.node_status()));
         if config.ingress.enabled {
-            self.ingress.set_setup(kube.report().ingress);
+            let report = kube.report();
+            self.ingress.set_setup(report.ingress);
+            if let Some(hosts) = report.site_hosts {
+                self.ingress.set_hosts(hosts);
+            }
         }
     }
 

@@ -19,6 +19,7 @@ use crate::status::IngressStatus;
 enum Output {
     Check(CheckResult),
     Provider(bool),
+    Sites(bool),
     Lookup(Vec<Lookup>),
     Update(Result<Option<Ipv4Addr>, Failure>),
 }
@@ -58,11 +59,13 @@ impl OwnNode {
         self.ingress.on_message(from, message, now);
     }
 
-    /// Returns the messages to send. The controller is checked on the overlay address `local`.
+    /// Returns the messages to send. The controller and the sites' `hosts` are checked on the
+    /// overlay address `local`.
     pub fn poll(
         &mut self,
         inputs: &Inputs,
         local: IpAddr,
+        hosts: &[String],
         store: &mut Store,
     ) -> Vec<(String, Message)> {
         let now = store.now();
@@ -73,12 +76,17 @@ impl OwnNode {
         // Before an update starts, so that a crash cannot hide it from the rate limit.
         store.save_state(self.ingress.state());
         self.log_changes(now);
-        let start = |action| self.start(action, local);
+        let start = |action| self.start(action, local, hosts);
         actions.into_iter().filter_map(start).collect()
     }
 
     /// Starts a thread for the action, or returns its message.
-    fn start(&mut self, action: Action, local: IpAddr) -> Option<(String, Message)> {
+    fn start(
+        &mut self,
+        action: Action,
+        local: IpAddr,
+        hosts: &[String],
+    ) -> Option<(String, Message)> {
         let (setup, provider, netns) = (
             self.setup.clone(),
             self.provider.clone(),
@@ -95,6 +103,10 @@ impl OwnNode {
             Action::CheckProvider => Box::new(move || {
                 Output::Provider(provider.is_some_and(|it| task::check_provider(&it, &netns)))
             }),
+            Action::CheckSites => {
+                let hosts = hosts.to_vec();
+                Box::new(move || Output::Sites(task::serves_a_site(local, &hosts, &netns)))
+            }
             Action::Lookup => Box::new(move || {
                 let names = setup.settings.names.iter();
                 Output::Lookup(
@@ -129,6 +141,7 @@ impl OwnNode {
                 ingress.on_check(address, result)
             }
             (_, Some(Output::Provider(is_reachable))) => ingress.on_provider_check(is_reachable),
+            (_, Some(Output::Sites(serves_a_site))) => ingress.on_site_check(serves_a_site),
             (_, Some(Output::Lookup(lookups))) => ingress.on_lookup(lookups, now),
             (Action::Lookup, _) => ingress.on_lookup(Vec::new(), now),
             (
