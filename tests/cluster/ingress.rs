@@ -36,7 +36,7 @@ const ROWS_ENV: &str = "HEPTO_INGRESS_ROWS";
 /// All scenarios, in an order in which each leaves the DNS record where the next needs it. The
 /// streams run from `streams` to `streams-end`, through mars to its own replica.
 const ROWS: &str = "streams,causes,pod-offline,partition,streams-end,master-offline,renewal,\
-                    address-change,standby-master-offline,agent-offline";
+                    address-change,prefix-change,standby-master-offline,agent-offline";
 
 /// Runs the scenarios on three homes. Every node is an ingress node, but pluto is behind CGNAT.
 pub fn check_three_homes(report: &mut Report) {
@@ -59,9 +59,19 @@ pub fn check_three_homes(report: &mut Report) {
     };
     wait_for_opt_in(site.master(), "mars pluto");
     site.publish(report);
+    report.check(
+        "only the master runs cert-manager and the Helm jobs",
+        || site.check_privileged_pods(),
+    );
+    let is_automatic = homes.use_slaac(&site.cluster.nodes[VENUS]);
+    is_automatic.expect("venus has an automatic IPv6 address");
     report.check("a running node opts in, and needs approval", || {
         ingress(&site.cluster.nodes[VENUS], &["opt-in"])?;
         site.wait_for_status_row("venus", &["awaiting approval"])?;
+        let unconfirmed = ingress(site.master(), &["enable"])
+            .err()
+            .unwrap_or_default();
+        ensure(unconfirmed.contains("E-INGRESS-OPTION"), unconfirmed)?;
         let before = labeled_nodes(site.master(), APPROVED_LABEL)?;
         ensure(before == "mars pluto", before)?;
         site.enable()?;
@@ -119,6 +129,10 @@ fn check_outage(row: &str, site: &Site, homes: &Homes, report: &mut Report) {
         "address-change" => report.check(
             "the public IPv4 address in the DNS record changes: back within 150 s",
             || outages::address_change(site, homes),
+        ),
+        "prefix-change" => report.check(
+            "the IPv6 prefix in the DNS record changes: back within 150 s",
+            || outages::prefix_change(site, homes),
         ),
         "partition" => report.check("the homes are partitioned: the name does not flap", || {
             outages::partition(site, homes)

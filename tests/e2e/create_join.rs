@@ -10,11 +10,10 @@ use std::thread;
 use std::time::Duration;
 
 use hepto_lab::Home;
-use hepto_tests::{LAN, Lab, isolated_for, stand_in, until};
+use hepto_tests::{LAN, Lab, advertise_prefix, isolated_for, stand_in, until};
 use ipnet::IpNet;
 
 use crate::dns::{bind_mount_file, serve_dns};
-use crate::renumber::announce;
 use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
 
 /// The lab router's IPv4 and IPv6 addresses. It is also the resolver.
@@ -287,7 +286,7 @@ fn create_without_ipv4_uses_router_advertisements() {
             let guard = AdvertisementGuard(running.clone());
             scope.spawn(|| {
                 while running.load(Ordering::Relaxed) {
-                    announce(&machine.lab, "2001:db8:77::", 3600);
+                    advertise_prefix(machine.lab.internet.space(), "2001:db8:77::", 3600);
                     thread::sleep(Duration::from_millis(500));
                 }
             });

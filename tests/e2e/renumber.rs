@@ -2,17 +2,14 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Lab, Node, isolated_for, within};
-use rustix::net::{AddressFamily, SendFlags, SocketType, ipproto, sendto, socket, sockopt};
+use hepto_tests::{Lab, Node, advertise_prefix, isolated_for, within};
 
 use crate::{TIMEOUT, new_lab, seconds};
-
-const BRIDGE: &str = "lab0";
 
 #[test]
 fn tcp_stream_survives_prefix_changes() {
@@ -57,7 +54,7 @@ fn tcp_stream_survives_prefix_changes() {
         // The ISP assigns a new prefix, and the old one is no longer routed.
         ip(&lab, "-6 address add 2001:db8:b::1/64 dev lab0 nodad");
         ip(&lab, "-6 address del 2001:db8:a::1/64 dev lab0");
-        announce(&lab, "2001:db8:a::", 0);
+        advertise_prefix(lab.internet.space(), "2001:db8:a::", 0);
         let second = wait_for_address(&lab, &nodes[1], "2001:db8:b::");
         assert_eq!(
             first.segments()[4..],
@@ -138,7 +135,7 @@ fn use_slaac(node: &Node) {
 /// Advertises `prefix` until the node's only address is in it, and returns that address.
 fn wait_for_address(lab: &Lab, node: &Node, prefix: &str) -> Ipv6Addr {
     within(TIMEOUT, &format!("an address in {prefix}"), || {
-        announce(lab, prefix, 3600);
+        advertise_prefix(lab.internet.space(), prefix, 3600);
         let addresses = node.status()?["network"]["addresses"].clone();
         match addresses.as_array().map(Vec::as_slice) {
             Some([one]) => {
@@ -153,26 +150,6 @@ fn wait_for_address(lab: &Lab, node: &Node, prefix: &str) -> Ipv6Addr {
         }
     })
     .0
-}
-
-/// Sends a router advertisement (RFC 4861 §4.2) for a /64, with `lifetime` in seconds.
-pub(crate) fn announce(lab: &Lab, prefix: &str, lifetime: u32) {
-    let prefix: Ipv6Addr = prefix.parse().expect("an address");
-    let mut message = vec![134, 0, 0, 0, 64, 0, 7, 8];
-    message.extend([0; 8]);
-    message.extend([3, 4, 64, 0b1100_0000]);
-    message.extend(lifetime.to_be_bytes());
-    message.extend(lifetime.to_be_bytes());
-    message.extend([0; 4]);
-    message.extend(prefix.octets());
-    let send = || {
-        let raw = socket(AddressFamily::INET6, SocketType::RAW, Some(ipproto::ICMPV6))?;
-        sockopt::set_ipv6_multicast_hops(&raw, 255)?;
-        let index = rustix::net::netdevice::name_to_index(&raw, BRIDGE)?;
-        let all = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, index);
-        sendto(&raw, &message, SendFlags::empty(), &all)
-    };
-    on_router(lab, send).expect("an advertisement");
 }
 
 fn on_router<T: Send>(lab: &Lab, work: impl FnOnce() -> T + Send) -> T {

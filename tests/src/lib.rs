@@ -9,6 +9,7 @@
 //! This crate drives a node as an operator does: through its config file, command line, signals and
 //! network, never through its Rust types. Start reading at `node.rs`.
 
+mod advertisement;
 mod capture;
 mod certificate;
 mod dns_server;
@@ -38,6 +39,7 @@ mod transactions;
 mod volume;
 mod wait;
 
+pub use advertisement::advertise_prefix;
 pub use capture::{Capture, Datagram};
 pub use certificate::write_certificate;
 pub use dns_server::serve_dns;

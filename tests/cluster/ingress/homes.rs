@@ -3,10 +3,12 @@
 
 use std::cell::Cell;
 use std::net::IpAddr;
+use std::time::Duration;
 
-use hepto_tests::{Families, Lab, Lan, Machine, Miniupnpd};
+use hepto_tests::{Families, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix};
 
 use super::process::{nft, shell};
+use crate::cluster::{retry, run_cli};
 
 /// The carrier's NAT of the third home, which has a random source port per connection.
 const CGNAT_RULES: &str = "
@@ -29,6 +31,12 @@ table ip previous {
         iifname wan0 fib daddr type != local drop
     }
 }";
+
+/// The second home's IPv6 prefix, before and after [`Homes::change_prefix`].
+const PREFIXES: [&str; 2] = ["2001:db8:2::", "2001:db8:2:1::"];
+/// In seconds. It outlasts the test, so advertisements need no repetition.
+const PREFIX_LIFETIME: u32 = 7200;
+const ADVERTISEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Homes {
     pub lans: [Lan; 3],
@@ -78,6 +86,52 @@ impl Homes {
         self.hosts[home].set(host);
         nft(self.lans[home].router(), DROP_PREVIOUS_ADDRESSES);
         set_wan_address(&self.lans[home], &format!("11.0.{}", home + 1), host);
+    }
+
+    /// Makes the running node of the second home take its IPv6 address from advertisements.
+    pub fn use_slaac(&self, node: &Node) -> Result<(), String> {
+        let text = std::fs::read_to_string(&node.config).expect("read the config");
+        let lines = text.lines().map(|line| match line.split(' ').next() {
+            Some("addresses") => {
+                let ipv4 = line.split('"').find(|it| it.starts_with("192."));
+                format!("addresses = [\"auto\", {:?}]", ipv4.expect("an address"))
+            }
+            Some("gateways") => "gateways = [\"192.168.1.254\"]".to_owned(),
+            _ => line.to_owned(),
+        });
+        let text = lines.collect::<Vec<_>>().join("\n");
+        std::fs::write(&node.config, text).expect("write the config");
+        run_cli(node, &["reload"])?;
+        self.advertise(node, PREFIXES[0])
+    }
+
+    /// Replaces the IPv6 prefix of the second home, as its provider would.
+    pub fn change_prefix(&self, lab: &Lab, node: &Node) -> Result<(), String> {
+        let ([old, new], router) = (PREFIXES, self.lans[1].router());
+        shell(
+            lab.internet.space(),
+            &format!("ip route delete {old}/64; ip route add {new}/64 via 2001:db8:ff2::2"),
+        );
+        shell(
+            router,
+            &format!(
+                "ip address add {new}ffff/64 dev lab0 nodad
+                 ip address delete {old}ffff/64 dev lab0"
+            ),
+        );
+        advertise_prefix(router, old, 0);
+        self.advertise(node, new)
+    }
+
+    /// Advertises a prefix until the node has an address in it.
+    fn advertise(&self, node: &Node, prefix: &str) -> Result<(), String> {
+        let has_address = || {
+            advertise_prefix(self.lans[1].router(), prefix, PREFIX_LIFETIME);
+            let addresses = node.status()?["network"]["addresses"].to_string();
+            let is_found = addresses.contains(prefix.trim_end_matches(':'));
+            is_found.then_some(()).ok_or(addresses)
+        };
+        retry(ADVERTISEMENT_TIMEOUT, has_address).map(drop)
     }
 }
 

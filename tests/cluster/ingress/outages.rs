@@ -55,6 +55,15 @@ pub fn address_change(site: &Site, homes: &Homes) -> Result<String, String> {
     Ok(format!("{result}; the record is {:?}", site.published()))
 }
 
+pub fn prefix_change(site: &Site, homes: &Homes) -> Result<String, String> {
+    activate(site, homes, VENUS)?;
+    let watch = site.visitor.watch(URL);
+    homes.change_prefix(&site.cluster.lab, &site.cluster.nodes[VENUS])?;
+    let result = measure_downtime(site, &watch)?;
+    Ok(format!("{result}; the record is {:?}", site.published()))
+}
+
+/// Separates all homes while the record points to the only ingress node with a replica.
 pub fn partition(site: &Site, homes: &Homes) -> Result<String, String> {
     activate(site, homes, MARS)?;
     let outage = Outage::partition(&site.cluster.lab);
@@ -62,11 +71,10 @@ pub fn partition(site: &Site, homes: &Homes) -> Result<String, String> {
     let (start, summary) = (watch.start, watch.observe(PARTITION_PERIOD));
     drop((watch, outage));
     site.wait_until_healthy(2)?;
-    // A standby cannot tell a partition from an outage, so one takeover is not a flap.
     let changes = count_changes(site, start);
     let period = PARTITION_PERIOD.as_secs();
     ensure(
-        changes <= 1,
+        changes == 0 && within_limit(summary.last_failure, MAX_DISRUPTION).is_ok(),
         format!("{changes} DNS changes in {period} s and the recovery; {summary}"),
     )
 }

@@ -1,7 +1,7 @@
 //! Runs commands and daemons in the lab's namespaces.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -15,6 +15,30 @@ pub fn output(space: &Namespaces, command: &mut Command, input: &str) -> Result<
     stdin.write_all(input.as_bytes()).ok();
     drop(stdin);
     wait(child)
+}
+
+/// Runs a shell script on a terminal. Waits for each prompt, and types its reply. Returns all that
+/// the terminal showed.
+pub fn on_terminal(
+    space: &Namespaces,
+    script: &str,
+    dialog: &[(&str, &str)],
+) -> Result<String, String> {
+    let mut command = Command::new("script");
+    command.args(["--quiet", "--return", "--command", script, "/dev/null"]);
+    let mut child = spawn_piped(space, command.env("SHELL", "/bin/sh"))?;
+    let mut keyboard = child.stdin.take().expect("stdin is a pipe");
+    let screen = child.stdout.as_mut().expect("stdout is a pipe");
+    let (mut shown, mut byte) = (String::new(), [0]);
+    for (prompt, reply) in dialog {
+        while !shown.ends_with(prompt) {
+            let read = screen.read_exact(&mut byte);
+            read.map_err(|_| format!("no prompt {prompt:?} in:\n{shown}"))?;
+            shown.push(byte[0].into());
+        }
+        writeln!(keyboard, "{reply}").map_err(|error| error.to_string())?;
+    }
+    wait(child).map(|rest| shown + &rest)
 }
 
 /// Spawns a command with pipes for stdin, stdout and stderr.

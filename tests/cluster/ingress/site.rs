@@ -120,9 +120,24 @@ impl Site {
         let mut options = self.services.acme_flags();
         options.push(format!("--token-file={}", token.display()));
         let mut arguments = vec!["enable", NAME, "--email=admin@example.org"];
-        arguments.push("--provider=desec");
+        arguments.extend(["--provider=desec", "--yes"]);
         arguments.extend(options.iter().map(String::as_str));
         ingress(self.master(), &arguments)
+    }
+
+    /// Checks where the pods run that can read all Secrets, other than Traefik's.
+    pub fn check_privileged_pods(&self) -> Result<String, String> {
+        let mut nodes = Vec::new();
+        for label in [
+            "app.kubernetes.io/instance=hepto-cert-manager",
+            "helmcharts.helm.cattle.io/chart in (hepto-traefik, hepto-cert-manager)",
+        ] {
+            let path = "-ojsonpath={.items[*].spec.nodeName}";
+            let names = (self.master()).kubectl(&["get", "pods", "-A", "-l", label, path])?;
+            nodes.extend(names.split_whitespace().map(str::to_owned));
+        }
+        let is_on_master = nodes.iter().all(|it| it == self.master().name());
+        ensure(nodes.len() >= 5 && is_on_master, nodes.join(" "))
     }
 
     fn check_client_addresses(&self) -> Result<String, String> {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use hepto_tests::{Lab, Machine, Namespaces, Node};
 
 use super::homes::Homes;
-use super::process::output;
+use super::process::{on_terminal, output};
 use super::services::{DNS_TOKEN, Services};
 use super::site::{ensure, seconds_since, wait_for_opt_in};
 use super::visitor::{Family, Visitor};
@@ -59,10 +59,10 @@ pub fn check(report: &mut Report) {
     let [grumpy, sleepy, happy] = homes.machines(lab);
     let visitor = Visitor::new(lab);
     let shell = Shell::new(lab);
-    let on_master = |block: &str, input: &str| shell.run(grumpy.home.space(), block, input);
+    let on_master = |block: &str| shell.run(grumpy.home.space(), block);
     let start = Instant::now();
 
-    let printed = shell.run(visitor.space(), &keys, "");
+    let printed = shell.run(visitor.space(), &keys);
     let recipient = printed.split('"').find(|part| part.starts_with("age1"));
     let create = create.replace("RECIPIENT", recipient.expect("a public key"));
     let create = create.replace("create acides", &format!("create {}", lab.cluster));
@@ -71,7 +71,7 @@ pub fn check(report: &mut Report) {
     let ready = run_cli(&nodes[0], &["wait", "--for=ready", "--timeout=10m"]);
     ready.expect("the master is ready");
 
-    let invitations = on_master(&invite, "");
+    let invitations = on_master(&invite);
     let lines = invitations.lines();
     let mut tokens = lines.filter_map(|line| line.strip_prefix("hepto-node join "));
     for (machine, name, join) in [
@@ -86,8 +86,11 @@ pub fn check(report: &mut Report) {
     prepared.expect("the admission policy is enforced");
     wait_for_opt_in(&nodes[0], "grumpy sleepy");
     let enable = format!("{enable} {}", services.acme_flags().join(" "));
-    on_master(&enable, &format!("{DNS_TOKEN}\n"));
-    on_master(&deploy.replace("/usr/share/doc/hepto-node", REPOSITORY), "");
+    let dialog = [("(it is not shown): ", DNS_TOKEN), ("[y/N] ", "y")];
+    let shown = on_terminal(grumpy.home.space(), &shell.script(&enable), &dialog);
+    let shown = shown.unwrap_or_else(|error| panic!("{enable}\n{error}"));
+    assert!(!shown.contains(DNS_TOKEN), "{shown}");
+    on_master(&deploy.replace("/usr/share/doc/hepto-node", REPOSITORY));
     let challenge = retry(SITE_TIMEOUT, || {
         let arguments = ["-L", "--no-fail", "-o/dev/null", "-w%{http_code}", URL];
         let status = visitor.get_with(Family::Ipv4, &arguments)?;
@@ -99,7 +102,7 @@ pub fn check(report: &mut Report) {
         &seconds_since(start),
     );
 
-    let password = on_master(&password, "");
+    let password = on_master(&password);
     cluster.nodes = nodes;
     check_site(&cluster, &visitor, &password, report);
     cluster.stop(report);
@@ -209,14 +212,18 @@ impl<'a> Shell<'a> {
         Shell(lab)
     }
 
+    fn script(&self, block: &str) -> String {
+        let directory = self.0.directory.display();
+        format!("cd {directory}; PATH={directory}/bin:$PATH\n{block}")
+    }
+
     /// Returns the block's stdout.
     ///
     /// # Panics
     /// If a command fails, because the tutorial cannot continue.
-    fn run(&self, space: &Namespaces, block: &str, input: &str) -> String {
-        let directory = self.0.directory.display();
-        let script = format!("cd {directory}; PATH={directory}/bin:$PATH\n{block}");
-        let result = output(space, Command::new("sh").args(["-euc", &script]), input);
+    fn run(&self, space: &Namespaces, block: &str) -> String {
+        let script = self.script(block);
+        let result = output(space, Command::new("sh").args(["-euc", &script]), "");
         result.unwrap_or_else(|error| panic!("{block}\n{error}"))
     }
 
@@ -229,7 +236,7 @@ impl<'a> Shell<'a> {
             node.spec.storage.display(),
             this_k3s().display()
         );
-        self.run(machine.home.space(), &block, "");
+        self.run(machine.home.space(), &block);
         install_images(&node);
         machine.start(name)
     }
