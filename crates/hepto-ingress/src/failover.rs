@@ -142,7 +142,8 @@ impl Failover {
             self.end_hold_down();
         }
         let checks = (self.monitor).start_round(&addresses, context.members, may_take_over, now);
-        let is_certain = context.peers.has_active() || record.is_some_and(Record::is_empty);
+        let is_certain = context.peers.active().any(|it| !is_working(it, offer))
+            || record.is_some_and(Record::is_empty);
         let delay = if is_certain {
             SHORT_TAKEOVER_DELAY
         } else {
@@ -188,7 +189,7 @@ impl Failover {
         if (self.state.record.as_ref()).is_some_and(|it| self.is_announced(it)) {
             self.end_hold_down();
         }
-        if peer.is_serving && (peer.has_ipv4 || !offer.is_ipv4_verified) {
+        if is_working(peer, offer) {
             self.monitor.reset(now);
         }
     }
@@ -309,6 +310,11 @@ impl Failover {
     pub fn state(&self) -> &State {
         &self.state
     }
+}
+
+/// Whether an active peer serves visitors well enough that the node with this offer should wait.
+fn is_working(peer: &Announcement, offer: &Offer) -> bool {
+    peer.is_serving && (peer.has_ipv4 || !offer.is_ipv4_verified)
 }
 
 /// Whether the record leads to the node with this offer. IPv4 decides where it is known, because

@@ -4,6 +4,7 @@
 use std::io::{ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use ureq::Agent;
@@ -33,21 +34,39 @@ pub fn check(address: IpAddr, path: &str, is_own: impl Fn(&str) -> bool) -> Chec
     }
 }
 
-/// Returns false only if the controller at `address` responds with a server error for each of
-/// `hosts`. Any doubt, such as a slow site, must not prevent a takeover.
-pub fn serves_a_site(address: IpAddr, hosts: &[String]) -> bool {
+/// Returns false if there are `hosts`, and the controller at `address` responds with a server error
+/// for each. Returns `None` if one gets no response and no other works.
+pub fn serves_a_site(address: IpAddr, hosts: &[String]) -> Option<bool> {
     let url = format!("https://{}/", SocketAddr::new(address, 443));
-    hosts.is_empty() || !all_sites_fail(&url, hosts, SITES_TIMEOUT)
+    request_sites(&url, hosts, SITES_TIMEOUT)
 }
 
-fn all_sites_fail(url: &str, hosts: &[String], timeout: Duration) -> bool {
+fn request_sites(url: &str, hosts: &[String], timeout: Duration) -> Option<bool> {
     let deadline = Instant::now() + timeout;
-    let fails = |host: &String| {
+    // Concurrently, so that a site that hangs does not hide one that works.
+    let results = thread::scope(|scope| {
+        let start = |host| {
+            let work = move || request_site(url, host, deadline);
+            thread::Builder::new().spawn_scoped(scope, work).ok()
+        };
+        let threads: Vec<_> = hosts.iter().map(String::as_str).map(start).collect();
+        Vec::from_iter(threads.into_iter().map(|it| it?.join().ok()?))
+    });
+    if results.is_empty() || results.contains(&Some(true)) {
+        return Some(true);
+    }
+    (!results.contains(&None)).then_some(false)
+}
+
+fn request_site(url: &str, host: &str, deadline: Instant) -> Option<bool> {
+    for _ in 0..SITE_ATTEMPTS {
         let agent = agent(deadline.saturating_duration_since(Instant::now()));
-        let response = agent.get(url).header("Host", host).call();
-        response.is_ok_and(|it| it.status().is_server_error())
-    };
-    (0..SITE_ATTEMPTS).all(|_| hosts.iter().all(fails))
+        let response = agent.get(url).header("Host", host).call().ok()?;
+        if !response.status().is_server_error() {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 fn request(
@@ -111,7 +130,6 @@ fn agent(timeout: Duration) -> Agent {
 mod tests {
     use std::io::{self, BufRead, BufReader, Write};
     use std::net::TcpListener;
-    use std::thread;
 
     use rustls::pki_types::PrivatePkcs8KeyDer;
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -194,7 +212,8 @@ mod tests {
                 let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
                 let status = head.iter().find_map(|it| it.strip_prefix("host: "));
                 let status = status.unwrap();
-                write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").unwrap();
+                // The client may disconnect after an invalid status.
+                write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: 0\r\n\r\n").ok();
             }
         });
         url
@@ -204,23 +223,25 @@ mod tests {
     fn sites_fail_only_if_each_has_a_server_error() {
         let url = serve_sites();
         for (hosts, expected) in [
-            (["502", "503"], true),
-            (["500", "504"], true),
-            (["502", "200"], false),
-            (["401", "502"], false),
-            (["502", "404"], false),
+            (["502", "503"], Some(false)),
+            (["500", "504"], Some(false)),
+            (["502", "200"], Some(true)),
+            (["401", "502"], Some(true)),
+            (["502", "404"], Some(true)),
+            (["invalid", "200"], Some(true)),
+            (["invalid", "502"], None),
         ] {
-            let fail = all_sites_fail(&url, &hosts.map(String::from), LONG);
-            assert_eq!(fail, expected, "{hosts:?}");
+            let result = request_sites(&url, &hosts.map(String::from), LONG);
+            assert_eq!(result, expected, "{hosts:?}");
         }
+        assert_eq!(request_sites(&url, &[], LONG), Some(true));
     }
 
     #[test]
-    fn slow_or_unknown_sites_do_not_prevent_a_takeover() {
+    fn slow_site_has_no_result() {
         let url = format!("http://{}/", serve(false, ""));
         let timeout = Duration::from_secs(1);
-        assert!(!all_sites_fail(&url, &["slow".into()], timeout));
-        assert!(serves_a_site([127, 0, 0, 1].into(), &[]));
+        assert_eq!(request_sites(&url, &["slow".into()], timeout), None);
     }
 
     #[test]

@@ -253,7 +253,7 @@ impl Ingress {
         self.failover.on_provider_check(is_reachable);
     }
 
-    /// Takes the result of [`Action::CheckSites`].
+    /// Takes the result of [`Action::CheckSites`]. Without one, the previous result stays.
     pub fn on_site_check(&mut self, serves_a_site: bool) {
         self.failover.on_site_check(serves_a_site);
     }

@@ -56,8 +56,8 @@ impl Peers {
         self.received.iter().filter(is_better).count() as u64
     }
 
-    pub fn has_active(&self) -> bool {
-        self.announcements().any(|it| it.is_active)
+    pub fn active(&self) -> impl Iterator<Item = &Announcement> {
+        self.announcements().filter(|it| it.is_active)
     }
 
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {

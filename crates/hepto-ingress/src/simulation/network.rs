@@ -41,6 +41,8 @@ pub struct Internet {
     pub cuts: BTreeSet<(usize, usize)>,
     /// The cuts affect only the mesh.
     pub passes_http: bool,
+    /// Connections fail at once, instead of timing out.
+    pub rejects: bool,
     /// The homes with a replica of the site; `None` if the nodes know of no site.
     pub replicas: Option<Vec<usize>>,
 }

@@ -55,6 +55,7 @@ fn partition_of_two_homes_moves_the_name_once() {
 fn name_stays_with_the_only_home_that_serves_the_site() {
     simulate("A B c", |world| {
         world.internet.replicas = Some(vec![0, 2]);
+        world.internet.rejects = world.random(2) == 0;
         isolate_all(world);
         assert_eq!((world.run(HOUR), world.moves()), (0, "".into()));
         assert!(world.codes(1).contains(&Code::W_INGRESS_DNS));

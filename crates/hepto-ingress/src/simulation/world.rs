@@ -217,14 +217,8 @@ impl World {
     /// Returns the result and the time that the check takes.
     fn check(&self, node: usize, address: IpAddr) -> (CheckResult, u64) {
         let result = self.internet.request(Some(self.home(node)), address);
-        (
-            result,
-            if matches!(result, CheckResult::Closed(_)) {
-                6
-            } else {
-                1
-            },
-        )
+        let times_out = matches!(result, CheckResult::Closed(_)) && !self.internet.rejects;
+        (result, if times_out { 6 } else { 1 })
     }
 
     fn perform(&mut self, node: usize, action: Action) {

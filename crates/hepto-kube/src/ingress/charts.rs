@@ -46,11 +46,14 @@ pub fn traefik_selector() -> Value {
     json!({ "app.kubernetes.io/name": "traefik", "app.kubernetes.io/instance": TRAEFIK })
 }
 
-/// An ACME challenge needs an API server anyway. On a master, it depends on no other home.
+/// cert-manager cannot work without an API server. On a master, it depends on no other home.
 pub fn prefer_masters() -> Value {
-    let expression = json!({ "key": CONTROL_PLANE_LABEL, "operator": "Exists" });
-    let term = json!({ "weight": 100, "preference": { "matchExpressions": [expression] } });
+    let term = json!({ "weight": 100, "preference": has_label(CONTROL_PLANE_LABEL) });
     json!({ "nodeAffinity": { "preferredDuringSchedulingIgnoredDuringExecution": [term] } })
+}
+
+fn has_label(label: &str) -> Value {
+    json!({ "matchExpressions": [{ "key": label, "operator": "Exists" }] })
 }
 
 fn helm_chart(settings: &Settings, repo: &str, chart: (&str, &str), values: &Value) -> Value {
@@ -129,11 +132,13 @@ fn traefik_values() -> Value {
 }
 
 fn cert_manager_values() -> Value {
-    // cert-manager can read all Secrets, and cannot work without a master.
-    let on_masters = json!({
-        "nodeSelector": { CONTROL_PLANE_LABEL: "true" },
-        "tolerations": master_tolerations(),
-    });
+    // cert-manager can read all Secrets. So can an ingress node, where it runs if the masters are
+    // drained.
+    let mut affinity = prefer_masters();
+    let terms = [CONTROL_PLANE_LABEL, APPROVED_LABEL].map(has_label);
+    affinity["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+        json!({ "nodeSelectorTerms": terms });
+    let placement = json!({ "affinity": affinity, "tolerations": master_tolerations() });
     json!({
         "fullnameOverride": CERT_MANAGER,
         // Deleting the CRDs would delete the users' Certificates.
@@ -146,10 +151,10 @@ fn cert_manager_values() -> Value {
             "defaultIssuerKind": "ClusterIssuer",
             "defaultIssuerGroup": "cert-manager.io",
         },
-        "nodeSelector": on_masters["nodeSelector"],
-        "tolerations": on_masters["tolerations"],
-        "webhook": on_masters,
-        "cainjector": on_masters,
+        "affinity": placement["affinity"],
+        "tolerations": placement["tolerations"],
+        "webhook": placement,
+        "cainjector": placement,
         // Creating the ClusterIssuer is the same check, without another image to pull.
         "startupapicheck": { "enabled": false },
     })

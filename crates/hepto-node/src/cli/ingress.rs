@@ -55,7 +55,7 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
         admin.approval_change(names.as_deref()).await
     })?;
     if !confirm_approval(&approvals.added(), args.yes || names.is_some())? {
-        eprintln!("nothing was changed; to choose the agents, use --nodes");
+        eprintln!("nothing was changed; to approve only some, list all trusted agents in --nodes");
         return Ok(ExitCode::FAILURE);
     }
     let mut check_id = [0; 16];

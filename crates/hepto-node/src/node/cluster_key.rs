@@ -6,7 +6,6 @@ use std::path::Path;
 
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_k3s::ha;
 use hepto_k3s::paths::{DATA_DIR, host_path};
 use zeroize::Zeroizing;
 
@@ -18,11 +17,11 @@ const KEY_PREFIX: &str = "::server:";
 /// # Errors
 /// `E-RELOAD-KEY` if they differ.
 pub(super) fn check_before_reload(config: &Config) -> Result<(), Diagnostic> {
-    let directory = config.node_directory();
+    let is_only_master = config.cluster.masters.iter().count() == 1;
     match config.k3s.as_ref().map(|k3s| &k3s.secret) {
         // With several masters, `k3s token rotate` updates the file on only one of them.
-        Some(ClusterSecret::Master(key)) if !ha::has_etcd(&directory) => {
-            check(&directory, key.expose())
+        Some(ClusterSecret::Master(key)) if is_only_master => {
+            check(&config.node_directory(), key.expose())
         }
         _ => Ok(()),
     }

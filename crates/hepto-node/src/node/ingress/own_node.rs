@@ -19,7 +19,7 @@ use crate::status::IngressStatus;
 enum Output {
     Check(CheckResult),
     Provider(bool),
-    Sites(bool),
+    Sites(Option<bool>),
     Lookup(Vec<Lookup>),
     Update(Result<Option<Ipv4Addr>, Failure>),
 }
@@ -141,7 +141,7 @@ impl OwnNode {
                 ingress.on_check(address, result)
             }
             (_, Some(Output::Provider(is_reachable))) => ingress.on_provider_check(is_reachable),
-            (_, Some(Output::Sites(serves_a_site))) => ingress.on_site_check(serves_a_site),
+            (_, Some(Output::Sites(Some(is_served)))) => ingress.on_site_check(is_served),
             (_, Some(Output::Lookup(lookups))) => ingress.on_lookup(lookups, now),
             (Action::Lookup, _) => ingress.on_lookup(Vec::new(), now),
             (

@@ -57,8 +57,9 @@ pub(super) fn check_local(address: IpAddr, check_id: &str, netns: &Netns) -> Che
 }
 
 /// Requests the sites from this node's controller on an overlay address.
-pub(super) fn serves_a_site(address: IpAddr, hosts: &[String], netns: &Netns) -> bool {
-    netns.enter().is_err() || http::serves_a_site(address, hosts)
+pub(super) fn serves_a_site(address: IpAddr, hosts: &[String], netns: &Netns) -> Option<bool> {
+    netns.enter().ok()?;
+    http::serves_a_site(address, hosts)
 }
 
 /// Resolves the provider with the host's resolver, which does not depend on the cluster, and then
