@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hepto_tests::{Families, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix};
+use hepto_tests::{Families, LAN, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix};
 
 use super::process::{nft, shell};
 use crate::cluster::{retry, run_cli};
@@ -117,6 +117,14 @@ impl Homes {
             &format!(
                 "ip address add {new}ffff/64 dev lab0 nodad
                  ip address delete {old}ffff/64 dev lab0"
+            ),
+        );
+        // The node's checks of other homes leave from its machine.
+        shell(
+            node.home().space(),
+            &format!(
+                "ip address add {new}2/64 dev {LAN} nodad
+                 ip address delete {old}2/64 dev {LAN}"
             ),
         );
         advertise_prefix(router, old, 0);
