@@ -6,6 +6,7 @@ mod byte_reader;
 pub mod host_name;
 pub mod mountinfo;
 pub mod process;
+pub mod shared_dir;
 mod spelling;
 mod table;
 mod timestamp;

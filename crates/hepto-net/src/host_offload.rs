@@ -16,6 +16,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use hepto_base::shared_dir;
 use hepto_diagnostic::{diagnostic, log};
 use nix::fcntl::{Flock, FlockArg};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, netdevice, socket_with};
@@ -244,7 +245,7 @@ fn new_lock_path(name: &str, index: u32) -> PathBuf {
 fn open_locked(path: &Path, mode: FlockArg, create: bool) -> io::Result<Flock<File>> {
     for _ in 0..LOCK_ATTEMPTS {
         if create {
-            fs::create_dir_all(LOCK_DIR)?;
+            shared_dir::create(Path::new(LOCK_DIR), 0o755)?;
         }
         let opened = File::options()
             .read(true)

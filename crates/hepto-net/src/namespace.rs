@@ -5,6 +5,8 @@
 //! alias of its `lo`) before it is pinned (bind-mounted), so that a crash never leaves a pinned
 //! namespace without an owner.
 
+mod directory;
+
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -13,18 +15,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
+use hepto_base::shared_dir;
 use hepto_diagnostic::{Text, text};
 use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::{FsType, fstatfs};
 
+use self::directory::NETNS_DIR;
 use crate::error::Error;
 use crate::netlink;
-
-/// The directory of named namespaces, shared with `ip netns`.
-const NETNS_DIR: &str = "/run/netns";
 
 /// The namespace of the calling thread.
 const THREAD_NETNS: &str = "/proc/thread-self/ns/net";
@@ -108,7 +108,7 @@ pub(crate) struct Opened {
 /// Adopts the namespace `name` if it has the marker, or creates it if it does not exist. Fails if
 /// anything else has the name.
 pub(crate) fn open(name: &str, marker: &str) -> Result<Opened, Error> {
-    let _lock = prepare_directory()?;
+    let _lock = directory::prepare()?;
     match inspect(name, marker)? {
         Existing::Ours(netns) => Ok(Opened {
             netns,
@@ -287,56 +287,12 @@ fn pin(netns: &Netns, path: &Path) -> Result<(), Error> {
     })
 }
 
-/// Makes the directory a shared bind mount of itself, as iproute2 does. Otherwise a later `ip netns
-/// add` would do it and shadow a copy of our mount, and the namespace would outlive the unmount.
-/// The returned lock excludes other creators, including iproute2.
-fn prepare_directory() -> Result<Flock<File>, Error> {
-    let failed = |error: io::Error| Error::namespace(format!("preparing {NETNS_DIR}"), error);
-    let lock = loop {
-        fs::create_dir_all(NETNS_DIR).map_err(failed)?;
-        match lock_directory() {
-            // The last node to stop has just removed the directory.
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            other => break other.map_err(failed)?,
-        }
-    };
-    let share = || {
-        mount(
-            None::<&str>,
-            NETNS_DIR,
-            None::<&str>,
-            MsFlags::MS_SHARED | MsFlags::MS_REC,
-            None::<&str>,
-        )
-    };
-    match share() {
-        // Not a mount point yet.
-        Err(Errno::EINVAL) => {
-            mount(
-                Some(NETNS_DIR),
-                NETNS_DIR,
-                None::<&str>,
-                MsFlags::MS_BIND | MsFlags::MS_REC,
-                None::<&str>,
-            )
-            .and_then(|()| share())
-            .map_err(|error| failed(error.into()))?;
-        }
-        other => other.map_err(|error| failed(error.into()))?,
-    }
-    Ok(lock)
-}
-
-fn lock_directory() -> io::Result<Flock<File>> {
-    Flock::lock(File::open(NETNS_DIR)?, FlockArg::LockExclusive).map_err(|(_, error)| error.into())
-}
-
 /// Removes the name and every mount on it, and restores the directory if no other namespace is
 /// left. The namespace itself lives until its last file descriptor and process are gone.
 pub(crate) fn unpin(name: &str) -> Vec<Error> {
     let mut errors = Vec::new();
     let path = path(name);
-    let lock = match lock_directory() {
+    let lock = match shared_dir::lock(Path::new(NETNS_DIR)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == ErrorKind::NotFound => return errors,
         Err(error) => return vec![Error::namespace(format!("locking {NETNS_DIR}"), error)],
@@ -364,15 +320,46 @@ pub(crate) fn unpin(name: &str) -> Vec<Error> {
         )),
     }
     drop(lock);
-    remove_directory();
+    directory::remove_if_empty();
     errors
 }
 
-/// Undoes [`prepare_directory`] if no namespace is left. Both calls are safe to try: they fail with
-/// "busy" or "not empty" if someone else still uses the directory.
-fn remove_directory() {
-    let empty = fs::read_dir(NETNS_DIR).is_ok_and(|mut entries| entries.next().is_none());
-    if empty && umount2(NETNS_DIR, MntFlags::empty()).is_ok() {
-        let _ = fs::remove_dir(NETNS_DIR);
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Gives the calling thread, and the threads that it starts, an empty `/run`.
+    fn isolate_run() {
+        let none = None::<&str>;
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        mount(none, "/", none, MsFlags::MS_PRIVATE | MsFlags::MS_REC, none).unwrap();
+        mount(Some("tmpfs"), "/run", Some("tmpfs"), MsFlags::empty(), none).unwrap();
+    }
+
+    fn pin_and_unpin(netns: &Netns, name: &str) {
+        let lock = directory::prepare().unwrap();
+        pin(netns, &path(name)).unwrap();
+        drop(lock);
+        let mounts = fs::read_to_string("/proc/thread-self/mountinfo").unwrap();
+        let after_tmpfs = mounts.rsplit(" /run ").next().unwrap();
+        assert!(after_tmpfs.contains(" /run/netns "), "{mounts}");
+        let errors = unpin(name);
+        assert!(errors.is_empty(), "{errors:?}");
+    }
+
+    #[test]
+    fn as_root_nodes_pin_and_unpin_concurrently() {
+        let test = thread::spawn(|| {
+            isolate_run();
+            let netns = &create("test").unwrap();
+            thread::scope(|scope| {
+                for name in ["one", "two", "three"] {
+                    scope.spawn(move || (0..2000).for_each(|_| pin_and_unpin(netns, name)));
+                }
+            });
+            pin_and_unpin(netns, "last");
+            assert!(!Path::new(NETNS_DIR).exists());
+        });
+        test.join().unwrap();
     }
 }

@@ -6,13 +6,12 @@ mod lock;
 mod owner;
 pub mod probation;
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use hepto_base::atomic_file;
+use hepto_base::{atomic_file, shared_dir};
 use hepto_config::Config;
 use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_mesh::core::Notice;
@@ -215,7 +214,7 @@ pub fn create_node_directory(config: &Config) -> Result<PathBuf, Diagnostic> {
 }
 
 fn create_directory(path: &Path) -> std::io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    shared_dir::create(path, 0o700)
 }
 
 /// Locks a node while its leftovers are removed. Returns `None` if its storage is gone, in which

@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use hepto_base::mountinfo::{self, Mount};
-
+use hepto_base::shared_dir;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
@@ -23,9 +23,6 @@ use super::Error;
 const CONTROLLERS: [&str; 6] = ["cpuset", "cpu", "io", "memory", "hugetlb", "pids"];
 /// The cgroup mount point in the sandbox.
 const ROOT: &str = "/sys/fs/cgroup";
-
-/// An attempt only fails if another node stops at the same moment.
-const MAX_ATTEMPTS: u32 = 100;
 
 /// One hierarchy of the host, and the node's cgroup in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,31 +150,20 @@ fn mounts_controllers(mount: &Mount<'_>, controllers: &str) -> bool {
 
 /// Creates the node's cgroup in every hierarchy.
 pub fn create(hierarchies: &[Hierarchy]) -> Result<(), Error> {
-    for hierarchy in hierarchies {
-        let mut attempts = 1;
-        // Another node that stops may remove the empty `hepto` cgroup between two steps.
-        while let Err((path, error)) = create_one(hierarchy) {
-            if error.kind() != ErrorKind::NotFound || attempts == MAX_ATTEMPTS {
-                return Err(Error::cgroup("create", &path, error));
-            }
-            attempts += 1;
-        }
-    }
-    Ok(())
+    hierarchies.iter().try_for_each(create_one)
 }
 
-fn create_one(hierarchy: &Hierarchy) -> Result<(), (PathBuf, io::Error)> {
-    let cpuset = hierarchy.name.split(',').any(|name| name == "cpuset");
-    let path = hierarchy.path();
-    for (parent, directory) in path.iter().zip(&path[1..]) {
-        let created = ensure_cgroup(directory).and_then(|()| {
-            if cpuset {
-                inherit_cpuset(parent, directory)
-            } else {
-                Ok(())
-            }
-        });
-        created.map_err(|error| (directory.to_path_buf(), error))?;
+fn create_one(hierarchy: &Hierarchy) -> Result<(), Error> {
+    let failed = |path, error| Error::cgroup("create", path, error);
+    // A node that stops removes the `hepto` cgroup if it is empty. So create ours first, which
+    // keeps `hepto` in place, and only then configure both.
+    shared_dir::create(&hierarchy.directory, 0o755)
+        .map_err(|error| failed(&hierarchy.directory, error))?;
+    if hierarchy.name.split(',').any(|name| name == "cpuset") {
+        let path = hierarchy.path();
+        for (parent, directory) in path.iter().zip(&path[1..]) {
+            inherit_cpuset(parent, directory).map_err(|error| failed(directory, error))?;
+        }
     }
     Ok(())
 }
@@ -456,5 +442,44 @@ mod tests {
             found[0].directory,
             Path::new("/sys/fs/cgroup/memory/inner/hepto/a.b")
         );
+    }
+
+    /// Returns the host's hierarchies, with a base that no other test uses.
+    fn private_hierarchies(node: &str) -> Vec<Hierarchy> {
+        let mut hierarchies = discover(node, false).unwrap();
+        for hierarchy in &mut hierarchies {
+            let private = hierarchy.base.join(format!("test-{}", std::process::id()));
+            hierarchy.directory = private.join("hepto").join(node);
+        }
+        hierarchies
+    }
+
+    fn create_and_remove(hierarchy: &Hierarchy) -> Result<(), String> {
+        let created = create(std::slice::from_ref(hierarchy));
+        let empty = ["cpuset.cpus", "cpuset.mems"].into_iter().find(|file| {
+            let content = fs::read_to_string(hierarchy.directory.join(file));
+            hierarchy.version1.is_some() && content.is_ok_and(|it| it.trim().is_empty())
+        });
+        remove(&hierarchy.directory).map_err(|error| error.to_string())?;
+        created.map_err(|error| error.to_string())?;
+        empty.map_or(Ok(()), |file| Err(format!("{file} is empty")))
+    }
+
+    #[test]
+    fn as_root_nodes_create_and_remove_cgroups_concurrently() {
+        // One hierarchy is enough, and a v1 cpuset takes the most steps.
+        let hierarchy = |node| {
+            let all = private_hierarchies(node).into_iter();
+            all.max_by_key(|it| it.name == "cpuset").unwrap()
+        };
+        let results = std::thread::scope(|scope| {
+            let threads = ["a.one", "a.two"].map(hierarchy).map(|hierarchy| {
+                scope.spawn(move || (0..2000).try_for_each(|_| create_and_remove(&hierarchy)))
+            });
+            threads.map(|thread| thread.join().unwrap())
+        });
+        let node = hierarchy("a.one").directory;
+        fs::remove_dir(node.ancestors().nth(2).unwrap()).unwrap();
+        assert_eq!(results, [Ok(()), Ok(())]);
     }
 }

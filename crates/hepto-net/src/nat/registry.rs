@@ -4,21 +4,17 @@
 //! do. Each sysctl that a node has enabled has a claim, named after its [`ForwardingSysctl`].
 
 use std::fmt;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, ErrorKind};
+use std::fs::{self, File};
+use std::io::ErrorKind;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{Flock, FlockArg};
+use hepto_base::shared_dir;
 
 use super::LINK_PREFIX;
 use crate::error::Error;
 
 const DIRECTORY: &str = "/run/hepto.nat";
-
-/// An attempt fails only if the last node removes the directory at that moment.
-const LOCK_ATTEMPTS: u32 = 100;
 
 /// A forwarding sysctl that is shared with the rest of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,19 +57,14 @@ pub(super) struct Record {
 
 /// The exclusive lock on the directory. Dropping it removes the directory if it is empty.
 pub(super) struct Registry {
-    _lock: Flock<File>,
+    _lock: File,
 }
 
 impl Registry {
     pub fn lock() -> Result<Registry, Error> {
-        let mut result = try_lock();
-        for _ in 1..LOCK_ATTEMPTS {
-            match &result {
-                Err(error) if error.kind() == ErrorKind::NotFound => result = try_lock(),
-                _ => break,
-            }
-        }
-        result.map_err(|error| Error::nat(format!("locking {DIRECTORY}"), error))
+        shared_dir::create_and_lock(Path::new(DIRECTORY), 0o700)
+            .map(|lock| Registry { _lock: lock })
+            .map_err(|error| Error::nat(format!("locking {DIRECTORY}"), error))
     }
 
     pub fn write(&self, link: &str, record: &Record) -> Result<(), Error> {
@@ -126,19 +117,6 @@ impl Drop for Registry {
         // Fails while any node has a record.
         let _ = fs::remove_dir(DIRECTORY);
     }
-}
-
-fn try_lock() -> io::Result<Registry> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(DIRECTORY)?;
-    let lock = Flock::lock(File::open(DIRECTORY)?, FlockArg::LockExclusive)
-        .map_err(|(_, errno)| io::Error::from(errno))?;
-    if lock.metadata()?.ino() != fs::metadata(DIRECTORY)?.ino() {
-        return Err(ErrorKind::NotFound.into());
-    }
-    Ok(Registry { _lock: lock })
 }
 
 /// The record of the node with this link.
