@@ -6,6 +6,7 @@ mod homes;
 pub mod ingress_certificates;
 mod ingress_cluster;
 mod ingress_node;
+mod ingress_solvers;
 mod path_labels;
 pub mod pause_label;
 mod removed_nodes;
@@ -24,6 +25,7 @@ pub async fn run(context: &Context) {
         reconciler::run::<coredns::CoreDns>(context),
         reconciler::run::<service_lb::ServiceLbCleanup>(context),
         reconciler::run::<ingress_cluster::IngressCluster>(context),
+        reconciler::run::<ingress_solvers::IngressSolvers>(context),
         // On every master.
         reconciler::run::<ingress_certificates::IngressCertificates>(context),
         reconciler::run::<removed_nodes::ReplacedNodes>(context),

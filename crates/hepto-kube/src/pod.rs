@@ -20,15 +20,19 @@ pub fn on_node(node: &str) -> String {
     format!("spec.nodeName={node}")
 }
 
-/// Returns the parameters that evict only the pod with this UID. A request may be sent twice, and a
+/// Returns the parameters that delete only the pod with this UID. A request may be sent twice, and a
 /// StatefulSet reuses names. The response is 409 if another pod has the name.
-pub fn evict_params(uid: Option<String>) -> EvictParams {
-    let preconditions = Preconditions {
+pub fn delete_params(uid: Option<String>) -> DeleteParams {
+    DeleteParams::default().preconditions(Preconditions {
         uid,
         resource_version: None,
-    };
+    })
+}
+
+/// Like [`delete_params`], for an eviction.
+pub fn evict_params(uid: Option<String>) -> EvictParams {
     EvictParams {
-        delete_options: Some(DeleteParams::default().preconditions(preconditions)),
+        delete_options: Some(delete_params(uid)),
         ..EvictParams::default()
     }
 }

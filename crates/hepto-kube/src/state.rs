@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::ingress_objects::certificate::HostCertificate;
-use crate::ingress_objects::node_status::NodeStatus;
+use crate::ingress_objects::node_status::{NodeStatus, revision};
 use crate::ingress_objects::setup::Delivery;
 use crate::node::NodeExt;
 use crate::storage_objects::Offer;
@@ -99,6 +99,11 @@ impl State {
 
     pub fn is_ingress_node(&self) -> bool {
         matches!(self.ingress_status, Some(Some(_)))
+    }
+
+    /// Returns whether the leader has delivered the ingress setup to any cached Node.
+    pub fn is_ingress_set_up(&self) -> bool {
+        self.cached_nodes().iter().any(|it| revision(it).is_some())
     }
 
     pub fn other_masters(&self) -> impl Iterator<Item = &Master> {

@@ -8,7 +8,6 @@ use super::ingress_node::parse_setup;
 use crate::context::Context;
 use crate::ingress::certificates;
 use crate::ingress::manifests::SECRET;
-use crate::ingress_objects::node_status::revision;
 use crate::reconciler::{Reconciler, Requeue};
 use crate::state::State;
 use crate::{Error, Role};
@@ -26,9 +25,7 @@ impl Reconciler for IngressCertificates {
     type Error = Error;
 
     fn is_active(state: &State) -> bool {
-        state.target.role == Role::Master
-            && state.is_operational()
-            && state.cached_nodes().iter().any(|it| revision(it).is_some())
+        state.target.role == Role::Master && state.is_operational() && state.is_ingress_set_up()
     }
 
     fn input(_: &State) {}

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{self as core, NodeSelectorRequirement, PodSpec, Taint};
-use kube::api::{ApiResource, DeleteParams, DynamicObject, GroupVersionKind};
-use kube::api::{ListParams, Preconditions};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, Client, ResourceExt};
 
 use crate::Error;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::pod::has_finished;
+use crate::pod::{delete_params, has_finished};
 use crate::storage_objects::Pod;
 
 /// These taints reflect a node's current conditions, which the caller checks by itself.
@@ -129,10 +128,7 @@ fn tolerates(spec: &PodSpec, taint: &Taint) -> bool {
 }
 
 pub async fn delete(client: Client, namespace: String, pod: Pod, force: bool) -> Result<(), Error> {
-    let mut params = DeleteParams::default().preconditions(Preconditions {
-        uid: Some(pod.uid),
-        resource_version: None,
-    });
+    let mut params = delete_params(Some(pod.uid));
     params.grace_period_seconds = force.then_some(0);
     let api = Api::<core::Pod>::namespaced(client, &namespace);
     tolerate(&[NOT_FOUND, CONFLICT], api.delete(&pod.name, &params).await).map(drop)

@@ -1,6 +1,7 @@
 //! The delivery of the ingress setup, and the objects that the leader keeps for ingress nodes.
 
 mod approval;
+mod solvers;
 
 use serde_json::{Value, json};
 
