@@ -6,6 +6,7 @@ mod charts;
 mod dns;
 pub mod homes;
 mod https;
+mod masters;
 mod outages;
 mod process;
 mod removal;
@@ -40,24 +41,8 @@ const ROWS: &str = "streams,causes,pod-offline,partition,streams-end,master-offl
 
 /// Runs the scenarios on three homes. Every node is an ingress node, but pluto is behind CGNAT.
 pub fn check_three_homes(report: &mut Report) {
-    let mut cluster = Cluster::new(&[]);
-    let services = Services::start(&cluster.lab);
-    let homes = Homes::new(&cluster.lab);
-    // This also makes mars the first active node.
-    causes::break_router(&homes);
-    let [mars, venus, pluto] = homes.machines(&cluster.lab);
-    cluster.nodes = start_nodes(&[
-        (&mars, "mars", &["--ingress"]),
-        (&venus, "venus", &[]),
-        (&pluto, "pluto", &["--ingress"]),
-    ]);
-    let mut site = Site {
-        visitor: Visitor::new(&cluster.lab),
-        replicas: &["mars", "pluto"],
-        cluster,
-        services,
-    };
-    wait_for_opt_in(site.master(), "mars pluto");
+    // The broken router also makes mars the first active node.
+    let (mut site, homes) = start_three_homes(["mars", "pluto"], causes::break_router);
     site.publish(report);
     report.check(
         "only the master runs cert-manager and the Helm jobs",
@@ -96,6 +81,52 @@ pub fn check_three_homes(report: &mut Report) {
         streams.finish(report);
     }
     site.cluster.stop(report);
+}
+
+/// Runs the outages again after the cluster has grown to three masters, which keep their quorum
+/// when one home is offline and lose it in a partition.
+pub fn check_three_masters(report: &mut Report) {
+    let (mut site, homes) = start_three_homes(["mars", "venus"], |_| {});
+    site.publish(report);
+    report.check("both agents become masters: no request fails", || {
+        masters::promote_agents(&site, &homes)
+    });
+    for row in ["pod-offline", "partition", "master-offline"] {
+        check_outage(row, &site, &homes, report);
+    }
+    report.check(
+        "a certificate is issued although the home of its solver pod goes offline",
+        || masters::lose_solver_home(&site, &homes),
+    );
+    let recovered = site.wait_until_healthy(2);
+    recovered.expect("the first master is back");
+    site.cluster.stop(report);
+}
+
+/// Starts a node in each home, of which two opt in. `prepare` runs before the first node starts.
+fn start_three_homes(mut ingress_nodes: [&str; 2], prepare: fn(&Homes)) -> (Site, Homes) {
+    let mut cluster = Cluster::new(&[]);
+    let services = Services::start(&cluster.lab);
+    let homes = Homes::new(&cluster.lab);
+    prepare(&homes);
+    let [mars, venus, pluto] = homes.machines(&cluster.lab);
+    let nodes = [(&mars, "mars"), (&venus, "venus"), (&pluto, "pluto")];
+    cluster.nodes = start_nodes(&nodes.map(|(machine, name)| {
+        let options: &[&str] = match ingress_nodes.contains(&name) {
+            true => &["--ingress"],
+            false => &[],
+        };
+        (machine, name, options)
+    }));
+    let site = Site {
+        visitor: Visitor::new(&cluster.lab),
+        replicas: &["mars", "pluto"],
+        cluster,
+        services,
+    };
+    ingress_nodes.sort_unstable();
+    wait_for_opt_in(site.master(), &ingress_nodes.join(" "));
+    (site, homes)
 }
 
 fn rows() -> Box<dyn Iterator<Item = String>> {

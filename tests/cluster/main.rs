@@ -356,6 +356,15 @@ fn ingress_in_three_homes() {
 }
 
 #[test]
+fn ingress_with_three_masters() {
+    isolated_for(3 * TEST_TIMEOUT, || {
+        let mut report = Report::new("A website with three masters");
+        ingress::check_three_masters(&mut report);
+        report.finish();
+    });
+}
+
+#[test]
 fn ingress_on_a_one_address_server() {
     isolated_for(TEST_TIMEOUT, || {
         let mut report = Report::new("A website behind a one-address server");

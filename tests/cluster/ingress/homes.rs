@@ -8,7 +8,7 @@ use std::time::Duration;
 use hepto_tests::{Families, LAN, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix};
 
 use super::process::{nft, shell};
-use crate::cluster::{retry, run_cli};
+use crate::cluster::{retry, run_cli, set_config};
 
 /// The carrier's NAT of the third home, which has a random source port per connection.
 const CGNAT_RULES: &str = "
@@ -91,16 +91,15 @@ impl Homes {
     /// Makes the running node of the second home take its IPv6 address from advertisements.
     pub fn use_slaac(&self, node: &Node) -> Result<(), String> {
         let text = std::fs::read_to_string(&node.config).expect("read the config");
-        let lines = text.lines().map(|line| match line.split(' ').next() {
-            Some("addresses") => {
-                let ipv4 = line.split('"').find(|it| it.starts_with("192."));
-                format!("addresses = [\"auto\", {:?}]", ipv4.expect("an address"))
-            }
-            Some("gateways") => "gateways = [\"192.168.1.254\"]".to_owned(),
-            _ => line.to_owned(),
-        });
-        let text = lines.collect::<Vec<_>>().join("\n");
-        std::fs::write(&node.config, text).expect("write the config");
+        let is_own_ipv4 = |it: &&str| it.starts_with("192.") && it.ends_with("/24");
+        let ipv4 = text.split('"').find(is_own_ipv4).expect("an address");
+        set_config(
+            node,
+            "network",
+            "addresses",
+            &format!("{:?}", ["auto", ipv4]),
+        )?;
+        set_config(node, "network", "gateways", r#"["192.168.1.254"]"#)?;
         run_cli(node, &["reload"])?;
         self.advertise(node, PREFIXES[0])
     }

@@ -136,7 +136,7 @@ fn is_active(site: &Site, homes: &Homes, home: usize) -> bool {
 }
 
 /// Waits until all is healthy and visitors reach `home`. Causes a failover if necessary.
-fn activate(site: &Site, homes: &Homes, home: usize) -> Result<(), String> {
+pub fn activate(site: &Site, homes: &Homes, home: usize) -> Result<(), String> {
     let address = homes.public_ipv4(home).to_string();
     let is_visited = || {
         let arguments = ["-o/dev/null", "-w%{remote_ip}", URL];

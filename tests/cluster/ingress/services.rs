@@ -31,7 +31,7 @@ const ADDRESSES: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0x20, 0, 0, 0, 0, 2)),
 ];
 const PROVIDER: &str = "update.dedyn.io";
-const ACME: &str = "acme.test";
+pub const ACME: &str = "acme.test";
 const HOSTS: [&str; 4] = [PROVIDER, ACME, "traefik.github.io", "charts.jetstack.io"];
 /// Repository and source of each required image.
 const IMAGES: [(&str, &str); 7] = [
