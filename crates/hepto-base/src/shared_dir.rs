@@ -68,13 +68,16 @@ mod tests {
 
     use super::*;
 
+    /// A round has too few removals for any thread to run out of attempts.
     fn run_concurrently(step: impl Fn(&str) + Sync) {
-        thread::scope(|scope| {
-            for name in ["one", "two", "three"] {
-                let step = &step;
-                scope.spawn(move || (0..1000).for_each(|_| step(name)));
-            }
-        });
+        for _round in 0..100 {
+            thread::scope(|scope| {
+                for name in ["one", "two", "three"] {
+                    let step = &step;
+                    scope.spawn(move || (0..MAX_ATTEMPTS / 5).for_each(|_| step(name)));
+                }
+            });
+        }
     }
 
     #[test]

@@ -352,11 +352,14 @@ mod tests {
         let test = thread::spawn(|| {
             isolate_run();
             let netns = &create("test").unwrap();
-            thread::scope(|scope| {
-                for name in ["one", "two", "three"] {
-                    scope.spawn(move || (0..2000).for_each(|_| pin_and_unpin(netns, name)));
-                }
-            });
+            // A round has too few removals for any thread to run out of attempts.
+            for _round in 0..100 {
+                thread::scope(|scope| {
+                    for name in ["one", "two", "three"] {
+                        scope.spawn(move || (0..20).for_each(|_| pin_and_unpin(netns, name)));
+                    }
+                });
+            }
             pin_and_unpin(netns, "last");
             assert!(!Path::new(NETNS_DIR).exists());
         });

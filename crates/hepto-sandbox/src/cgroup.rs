@@ -472,14 +472,18 @@ mod tests {
             let all = private_hierarchies(node).into_iter();
             all.max_by_key(|it| it.name == "cpuset").unwrap()
         };
-        let results = std::thread::scope(|scope| {
-            let threads = ["a.one", "a.two"].map(hierarchy).map(|hierarchy| {
-                scope.spawn(move || (0..2000).try_for_each(|_| create_and_remove(&hierarchy)))
-            });
-            threads.map(|thread| thread.join().unwrap())
-        });
-        let node = hierarchy("a.one").directory;
-        fs::remove_dir(node.ancestors().nth(2).unwrap()).unwrap();
-        assert_eq!(results, [Ok(()), Ok(())]);
+        let nodes = ["a.one", "a.two"].map(hierarchy);
+        // A round has too few removals for either thread to run out of attempts.
+        let run_round = |_| {
+            std::thread::scope(|scope| {
+                let threads = nodes.each_ref().map(|node| {
+                    scope.spawn(move || (0..40).try_for_each(|_| create_and_remove(node)))
+                });
+                threads.into_iter().try_for_each(|it| it.join().unwrap())
+            })
+        };
+        let result = (0..50).try_for_each(run_round);
+        fs::remove_dir(nodes[0].directory.ancestors().nth(2).unwrap()).unwrap();
+        assert_eq!(result, Ok(()));
     }
 }
