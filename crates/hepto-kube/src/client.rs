@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
-use kube::api::{Patch, PatchParams};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::{Api, Client};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -87,6 +87,15 @@ pub async fn minor_version(client: &Client) -> Result<Option<u32>, Error> {
         .strip_prefix("v1.")
         .and_then(|it| it.split_once('.'));
     Ok(minor.and_then(|(minor, _)| minor.parse().ok()))
+}
+
+/// Returns the parameters that delete only the object with this UID. A request may be sent twice,
+/// and names are reused, as by a StatefulSet. The response is 409 if another object has the name.
+pub fn delete_params(uid: Option<String>) -> DeleteParams {
+    DeleteParams::default().preconditions(Preconditions {
+        uid,
+        resource_version: None,
+    })
 }
 
 /// Applies a JSON merge patch. With `metadata.resourceVersion`, it fails if the object has changed.

@@ -2,7 +2,9 @@
 
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, EvictParams, Preconditions};
+use kube::api::EvictParams;
+
+use crate::client::delete_params;
 
 /// Returns `namespace/name`.
 pub fn qualified_name(pod: &Pod) -> String {
@@ -18,15 +20,6 @@ pub fn has_finished(pod: &Pod) -> bool {
 /// Returns the field selector for the pods of a node. It is the only one that a kubelet may use.
 pub fn on_node(node: &str) -> String {
     format!("spec.nodeName={node}")
-}
-
-/// Returns the parameters that delete only the pod with this UID. A request may be sent twice, and a
-/// StatefulSet reuses names. The response is 409 if another pod has the name.
-pub fn delete_params(uid: Option<String>) -> DeleteParams {
-    DeleteParams::default().preconditions(Preconditions {
-        uid,
-        resource_version: None,
-    })
 }
 
 /// Like [`delete_params`], for an eviction.

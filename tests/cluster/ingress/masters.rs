@@ -1,4 +1,4 @@
-//! A cluster that already publishes a site grows to three masters, and then loses them in turn.
+//! The scenarios for three masters: the promotion of two agents, and the loss of a solver pod's home.
 
 use std::fs;
 use std::time::Instant;

@@ -13,10 +13,11 @@ use kube::api::ListParams;
 use kube::{Api, Resource, ResourceExt};
 
 use crate::Error;
+use crate::client::delete_params;
 use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::pod::{delete_params, has_finished};
+use crate::pod::has_finished;
 use crate::reconciler::{Reconciler, Requeue};
 use crate::state::State;
 

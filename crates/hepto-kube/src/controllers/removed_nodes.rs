@@ -11,9 +11,9 @@ use std::time::Duration;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use k8s_openapi::api::core::v1::Node;
 use kube::Resource;
-use kube::api::{DeleteParams, Preconditions};
 use tokio::time::Instant;
 
+use crate::client::delete_params;
 use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
@@ -148,10 +148,7 @@ fn named(nodes: &[Arc<Node>], names: &BTreeSet<String>) -> Nodes {
 
 /// Deletes this object, but never a later one with the same name.
 async fn delete(context: &Context, node: &Node) -> Result<(), Error> {
-    let params = DeleteParams::default().preconditions(Preconditions {
-        uid: node.metadata.uid.clone(),
-        resource_version: None,
-    });
+    let params = delete_params(node.metadata.uid.clone());
     let deleted = context.nodes().delete(node.name(), &params).await;
     if tolerate(&[NOT_FOUND, CONFLICT], deleted)?.is_some() {
         let note = "deleted the Node object of a former member";

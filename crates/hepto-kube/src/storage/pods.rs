@@ -7,9 +7,10 @@ use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, Client, ResourceExt};
 
 use crate::Error;
+use crate::client::delete_params;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::pod::{delete_params, has_finished};
+use crate::pod::has_finished;
 use crate::storage_objects::Pod;
 
 /// These taints reflect a node's current conditions, which the caller checks by itself.
