@@ -25,7 +25,7 @@ pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_ke
 pub use restore::{RestoreError, RestoreProgress, RestoreReport, RestoreRequest, restore};
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
-    CatalogEntry, CheckpointReport, Health, Limit, MaintenanceReport, ReadSession, RepositoryInfo,
-    SnapshotKind, Store, StoreError, StoreProgress, StoreUsage, VolumeMetadata, WriteSession,
-    decode_catalog,
+    CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,
+    MaintenanceReport, ReadSession, RepositoryInfo, SnapshotKind, Store, StoreError, StoreProgress,
+    StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession, decode_catalog, ordered_times,
 };

@@ -22,6 +22,7 @@ mod session;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
+mod timeline;
 mod trash;
 mod verify;
 mod writer;
@@ -30,7 +31,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::catalog::{CatalogEntry, SnapshotKind, decode_catalog};
+pub use self::catalog::{CatalogEntry, SnapshotKind, TRIGGERED_SUFFIX, decode_catalog};
 pub use self::checkpoint::{CheckpointReport, StoreProgress};
 use self::disk::Lock;
 use self::error::Result;
@@ -41,6 +42,7 @@ use self::layout::{FORMAT, Layout};
 pub use self::maintenance::MaintenanceReport;
 pub use self::session::{ReadSession, WriteSession};
 use self::space::{Purpose, Space};
+pub use self::timeline::{CLOCK_TOLERANCE, MAX_CLOCK_LEAD, ordered_times};
 use self::writer::Unlocked;
 use crate::cipher::Cipher;
 use crate::error::Error;
@@ -231,6 +233,11 @@ impl Store {
         let _maintenance = layout.lock_reader()?;
         disk::remove(&layout.files.path(FileType::Snapshot, snapshot))?;
         Health::update(&layout, |health| health.requested = true)
+    }
+
+    /// Keeps a snapshot through the next few maintenances, since a person may restore more files from it.
+    pub fn pin(&self, volume: &str, snapshot: Id) -> Result<(), StoreError> {
+        Health::update(&self.layout(volume)?, |health| health.pin(snapshot))
     }
 
     /// In a worker: verifies the uploads of the last sessions and adds the snapshot `entry.snapshot` to the catalog.

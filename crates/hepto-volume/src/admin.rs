@@ -203,6 +203,7 @@ impl<T: Transport> Admin<T> {
         for (node, result) in nodes.into_iter().zip(results) {
             peers.update(node, sent, result);
         }
+        peers.correct_times(now().wall);
         peers
     }
 

@@ -8,9 +8,11 @@
 //! Start reading in `model/assignment.rs`, then in `core/`, which makes every decision without I/O.
 
 pub mod admin;
+pub mod clock;
 pub mod controller;
 pub mod core;
 mod guard;
+pub mod history;
 mod host;
 mod identity;
 mod keys;

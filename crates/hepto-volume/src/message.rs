@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hepto_backup::Password;
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Assignment, Epoch, Report, Snapshot, VolumeId};
@@ -31,6 +32,17 @@ pub struct SyncRequest {
     pub grants: Vec<Lease>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
+    /// The transport sets it.
+    pub time: Option<MasterTime>,
+}
+
+/// The cluster time according to a master.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct MasterTime {
+    /// When the request was sent.
+    pub wall: Timestamp,
+    /// The clocks of most nodes confirm it.
+    pub is_agreed: bool,
 }
 
 /// An assignment with its keys.
@@ -69,6 +81,8 @@ pub struct Lease {
 pub struct SyncResponse {
     /// The time of this response, for a later grant.
     pub token: Token,
+    /// By the node's own clock. Older releases do not send it.
+    pub time: Option<Timestamp>,
     /// Of the current report.
     pub digest: u64,
     /// `None` if the master already has it.

@@ -31,7 +31,6 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use hepto_base::Timestamp;
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_kube::{Enter, Kube};
@@ -102,7 +101,7 @@ impl Volumes {
     pub fn status(&self) -> Status {
         let cluster = self.controller.as_ref().and_then(Controller::status);
         let name = &self.shared.settings.name;
-        cluster.unwrap_or_else(|| status::local(name, &self.report(), Timestamp::now()))
+        cluster.unwrap_or_else(|| status::local(name, &self.report(), crate::clock::now()))
     }
 
     /// Returns what this node reports to the masters.
@@ -112,7 +111,8 @@ impl Volumes {
 
     /// Returns this node's own problems. [`Volumes::status`] has those of the volumes.
     pub fn problems(&self) -> Vec<Diagnostic> {
-        self.shared.view().problems.clone()
+        let clocks = crate::clock::problems(&self.shared.settings.name);
+        [self.shared.view().problems.clone(), clocks].concat()
     }
 
     /// Whether a thread has panicked, so that the node must restart.

@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use hepto_base::Timestamp;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::model::Now;
 
-/// Returns the current time.
+/// Returns the boot time and the cluster time.
 pub fn now() -> Now {
     let boot = Duration::try_from(clock_gettime(ClockId::Boottime));
     Now {
         boot: boot.expect("CLOCK_BOOTTIME is not negative"),
-        wall: Timestamp::now(),
+        wall: crate::clock::now(),
     }
 }
 

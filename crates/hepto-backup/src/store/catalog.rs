@@ -14,12 +14,15 @@ use crate::id::{FileType, Id};
 use crate::repository::to_json;
 
 const FILE: &str = "catalog.jsonl";
+/// Ends the capture ID of a triggered backup: a regular one that was neither scheduled nor requested. Backup nodes of
+/// every release store that ID, whereas older ones would drop a new field.
+pub const TRIGGERED_SUFFIX: &str = "triggered";
 
 /// Why a snapshot was taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum SnapshotKind {
-    /// A scheduled or requested backup.
+    /// A scheduled, requested or triggered backup.
     Regular,
     /// The state of a volume before an in-place restore. It is kept for 30 days.
     Safety,
@@ -43,9 +46,9 @@ impl SnapshotKind {
 pub struct CatalogEntry {
     /// The name of the snapshot file.
     pub snapshot: Id,
-    /// The time of arrival by the backup node's clock, in seconds since the Unix epoch.
+    /// The time of arrival according to the backup node, in seconds since the Unix epoch.
     pub time: u64,
-    /// When the primary captured the data, by its own clock, in seconds since the Unix epoch. Retention ignores it.
+    /// When the primary captured the data, by its own clock, in seconds since the Unix epoch.
     pub captured: u64,
     /// The primary's epoch.
     pub epoch: u64,
@@ -59,6 +62,9 @@ pub struct CatalogEntry {
     pub consistent: bool,
     /// The total size of its files in bytes, according to the primary.
     pub size: u64,
+    /// The same without the holes of sparse files. Older releases do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_size: Option<u64>,
     /// The number of its files, according to the primary.
     pub files: u64,
     /// Verification found that some of its data is lost. The store sets this, and clears it after a repair.

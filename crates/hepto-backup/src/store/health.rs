@@ -10,6 +10,9 @@ use crate::repository::to_json;
 
 const FILE: &str = "health.json";
 const MAINTENANCE_INTERVAL_SECONDS: u64 = 24 * 3600;
+/// How many maintenances a snapshot outlasts after a restore has used it. Counting them needs no clock.
+const PINNED_MAINTENANCES: u8 = 3;
+const MAX_PINNED: usize = 8;
 
 /// The state of a repository's maintenance. Times are seconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +36,9 @@ pub struct Health {
     pub damaged_files: u64,
     /// The repository has at least this many packs and index files, unless some are lost.
     pub expected_files: u64,
+    /// The snapshots that restores have used, oldest use first, each with the number of maintenances that still keep it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub pinned: Vec<(Id, u8)>,
 }
 
 impl Health {
@@ -51,6 +57,21 @@ impl Health {
             time.is_none_or(|time| time.abs_diff(now) >= intervals * MAINTENANCE_INTERVAL_SECONDS)
         };
         is_older(self.maintained, 2) && is_older(self.scrubbed, 1)
+    }
+
+    pub(super) fn pin(&mut self, snapshot: Id) {
+        self.pinned.retain(|(id, _)| *id != snapshot);
+        self.pinned.push((snapshot, PINNED_MAINTENANCES));
+        self.pinned
+            .drain(..self.pinned.len().saturating_sub(MAX_PINNED));
+    }
+
+    /// Counts a maintenance against each pin.
+    pub(super) fn age_pins(&mut self) {
+        self.pinned.retain_mut(|(_, remaining)| {
+            *remaining = remaining.saturating_sub(1);
+            *remaining > 0
+        });
     }
 
     /// A missing or invalid file only causes an early maintenance.

@@ -83,6 +83,8 @@ fn run_steps(
         health.cursor = verified.cursor;
     })?;
 
+    let mut pinned = pinned.to_vec();
+    pinned.extend(Health::load(layout)?.pinned.iter().map(|(id, _)| *id));
     let retained = retain(&entries);
     let mut expired: Vec<Id> = (entries.iter().enumerate())
         .filter(|(position, entry)| {
@@ -118,6 +120,7 @@ fn run_steps(
         health.expected_files = files;
         health.maintained = Some(now);
         health.requested = false;
+        health.age_pins();
     })?;
     Ok(MaintenanceReport {
         verified_bytes: verified.bytes,

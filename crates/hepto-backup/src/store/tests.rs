@@ -94,6 +94,7 @@ pub(crate) fn entry(snapshot: Id, time: u64, kind: SnapshotKind) -> CatalogEntry
         kind,
         consistent: true,
         size: 0,
+        data_size: None,
         files: 0,
         damaged: false,
     }

@@ -136,6 +136,7 @@ impl Node {
         }
         SyncResponse {
             token: self.token(now),
+            time: Some(now.wall),
             digest: self.digest,
             report: (request.known != Some(self.digest)).then(|| self.last_report.clone()),
         }

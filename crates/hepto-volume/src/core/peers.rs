@@ -1,8 +1,11 @@
 //! What a master has received from the nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hepto_base::Timestamp;
+
+use crate::history;
 use crate::message::{CallError, Response, Token};
 use crate::model::{Assignment, LocalState, Report, Snapshot, VolumeFacts, VolumeId, VolumeReport};
 
@@ -14,6 +17,8 @@ pub struct Peer {
     pub digest: Option<u64>,
     /// From the last response.
     pub token: Option<Token>,
+    /// The node's own clock in the last response. Older releases do not send it.
+    pub time: Option<Timestamp>,
     /// When the last request that has completed was sent.
     pub polled_at: Option<Duration>,
     /// The last response, or else the first request.
@@ -41,6 +46,7 @@ impl Peers {
         if let Ok(Response::Report(response)) = result {
             (peer.token, peer.digest) = (Some(response.token), Some(response.digest));
             (peer.last_contact, peer.failing_since) = (Some(sent), None);
+            peer.time = response.time;
             peer.report = response.report.or(peer.report.take());
             let track = |old: &BTreeMap<VolumeId, Duration>, holds: fn(&VolumeFacts) -> bool| {
                 let volumes = peer.report.iter().flat_map(|it| &it.volumes);
@@ -56,6 +62,34 @@ impl Peers {
             peer.last_contact.get_or_insert(sent);
             peer.failing_since.get_or_insert(sent);
         }
+    }
+
+    /// Corrects the times of the reported snapshots. Call it after [`Peers::update`].
+    pub fn correct_times(&mut self, now: Timestamp) {
+        let mut volumes = BTreeMap::<VolumeId, Vec<Vec<&mut Snapshot>>>::new();
+        let reports = self.0.values_mut().filter_map(|peer| peer.report.as_mut());
+        for (id, report) in reports.flat_map(|report| &mut report.volumes) {
+            let lists = volumes.entry(*id).or_default();
+            let stored = report.facts.repository.iter_mut();
+            lists.extend(stored.map(|repository| repository.newest.iter_mut().rev().collect()));
+            lists.extend(report.facts.sent.values_mut().map(|sent| vec![sent]));
+        }
+        for lists in volumes.into_values() {
+            history::correct_times(lists, now);
+        }
+    }
+
+    /// Returns whether most clocks of a volume's nodes confirm that `time` has passed, as far as
+    /// they are known after polling them all.
+    pub fn has_passed(&self, assignment: &Assignment, time: Timestamp) -> bool {
+        let nodes: BTreeSet<_> = assignment.participants().collect();
+        let reachable = nodes.iter().filter(|node| self.is_reachable(node));
+        let clocks = reachable.filter_map(|node| self.0.get(*node)?.time);
+        let (later, earlier): (Vec<_>, Vec<_>) = clocks.partition(|clock| *clock >= time);
+        nodes
+            .iter()
+            .all(|node| self.is_polled_since(node, Duration::ZERO))
+            && (earlier.is_empty() || later.len() > earlier.len())
     }
 
     pub fn report(&self, node: &str) -> Option<&Report> {

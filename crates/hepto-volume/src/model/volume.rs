@@ -169,7 +169,7 @@ pub struct Snapshot {
     pub id: String,
     /// Equal for the snapshots that were taken at the same instant.
     pub capture: String,
-    /// Arrival, by the backup node's clock.
+    /// Arrival, in cluster time. In one node's list it never contradicts the order of arrival.
     pub time: Timestamp,
     /// The epoch in which the data was written.
     pub epoch: Epoch,
@@ -181,11 +181,20 @@ pub struct Snapshot {
     pub is_consistent: bool,
     /// Bytes in its files.
     pub size: u64,
+    /// The same without the holes of sparse files. Older releases do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_size: Option<u64>,
     /// Entries other than directories.
     pub files: u64,
 }
 
 impl Snapshot {
+    /// Returns whether it is a regular backup that was neither scheduled nor requested, such as the
+    /// one after a restore.
+    pub fn is_triggered(&self) -> bool {
+        self.capture.ends_with(hepto_backup::TRIGGERED_SUFFIX)
+    }
+
     /// Sort key: oldest first. The epoch comes first, because clocks differ.
     pub fn age_key(&self) -> (Epoch, Timestamp) {
         (self.epoch, self.time)

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::repositories;
 use super::shared::Shared;
 use super::state::Subject;
+use crate::clock;
 use crate::message::{Lease, Request, Response, SyncRequest};
 use crate::system::now;
 use crate::wire::client::call_blocking;
@@ -30,6 +31,9 @@ pub fn handle(shared: &Shared, peer: &str, request: Request) -> Response {
 }
 
 fn sync(shared: &Shared, request: SyncRequest) -> Response {
+    if let Some(time) = request.time {
+        clock::follow(time);
+    }
     let known = request.known;
     let deliveries = request.deliveries.iter();
     let delivered: Vec<_> = deliveries.map(|it| it.assignment.id()).collect();
@@ -53,7 +57,10 @@ fn sync(shared: &Shared, request: SyncRequest) -> Response {
         known,
         ..SyncRequest::default()
     };
-    Response::Report(state.node.sync(request, now()))
+    let mut response = state.node.sync(request, now());
+    // The cluster time must not confirm itself.
+    response.time = Some(clock::local().wall);
+    Response::Report(response)
 }
 
 /// Requests leases from a backup node.

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use hepto_config::VOLUME_PORT;
 use hepto_mesh::name::NodeName;
 
+use crate::clock;
 use crate::message::{CallError, Request, Response, Transport};
 use crate::wire::remote::Route;
 use crate::wire::{self, client};
@@ -55,7 +56,16 @@ impl Directory {
 impl Transport for Directory {
     async fn call(&self, node: &str, request: &Request) -> Result<Response, CallError> {
         let route = self.route(node).map_err(CallError::Failed)?;
-        let response = client::call(route.address, request).await;
+        let (mut request, sent) = (request.clone(), clock::local().boot);
+        if let Request::Sync(poll) = &mut request {
+            poll.time = Some(clock::master_time());
+        }
+        let response = client::call(route.address, &request).await;
+        if let Ok(Response::Report(report)) = &response
+            && let Some(time) = report.time
+        {
+            clock::record(node, time, sent);
+        }
         response.map_err(|error| match error {
             wire::Error::Refused => CallError::Refused,
             error => CallError::Failed(error.to_string()),

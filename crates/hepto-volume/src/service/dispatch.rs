@@ -11,9 +11,10 @@ use super::jobs::{self, Output};
 use super::settings::copy_path;
 use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};
+use crate::clock;
 use crate::core::node::{Capture, Job, Outcome};
 use crate::guard;
-use crate::model::{Now, SnapshotKind};
+use crate::model::{Now, Snapshot, SnapshotKind};
 use crate::system::now;
 use crate::worker::backup::BackupOutput;
 
@@ -100,6 +101,13 @@ impl Dispatcher {
         state: &mut State,
         now: Now,
     ) -> Option<Duration> {
+        let local = Now {
+            boot: now.boot,
+            ..clock::local()
+        };
+        state
+            .schedule
+            .observe(&shared.settings.name, state.node.assignments(), local);
         let mut due: Vec<Work> = state.node.jobs(now).into_iter().map(Work::Job).collect();
         let mut captures = state.node.captures();
         captures.retain(|_| state.sandbox.is_some());
@@ -283,12 +291,15 @@ fn record_backup(
                 frozen_ms,
                 "backed up volumes"
             );
+            let is_triggered = snapshots.iter().any(Snapshot::is_triggered);
             for ((volume, _), snapshot) in capture.volumes.iter().zip(snapshots) {
                 let facts = state.facts(*volume);
                 facts.errors.remove(node);
                 facts.sent.insert(node.clone(), snapshot);
             }
-            state.schedule.succeeded(capture, started);
+            state
+                .schedule
+                .succeeded(capture, started.boot, is_triggered, clock::local());
             state.is_unsaved = true;
             let problem = live_reason.map(|reason| {
                 let reason = match reason {

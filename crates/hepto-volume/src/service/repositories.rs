@@ -8,9 +8,10 @@ use hepto_diagnostic::diagnostic;
 
 use super::shared::{Shared, lock};
 use super::state::Subject;
+use crate::clock::correct_catalog;
 use crate::core::node::Job;
 use crate::identity::create_private_directory;
-use crate::model::{Assignment, Repository, Snapshot, SnapshotKind, Source, VolumeId};
+use crate::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, Source, VolumeId};
 use crate::system::now;
 
 /// The number of regular snapshots in a report.
@@ -70,6 +71,14 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
         // The epoch is recorded even if the metadata could not be.
         result = created.and(store.fence(&id, assignment.version.epoch).map(drop));
     }
+    if let Some(task) = &assignment.restore
+        && task.from == shared.settings.name
+        && task.destination != Destination::Staging
+        && let Ok(snapshot) = task.snapshot.parse()
+        && let Err(error) = store.pin(&id, snapshot)
+    {
+        tracing::info!(%error, "cannot pin the snapshot of a restore");
+    }
     drop(writing);
     let name = assignment.volume.name();
     let problem = |error: &StoreError| diagnostic!(W_BACKUP_STORE::update, volume = name, error);
@@ -124,7 +133,7 @@ pub fn refresh(shared: &Shared, volume: VolumeId) {
     let (store, id) = (shared.settings.store.open(), volume.to_string());
     let contents = store
         .info(&id)
-        .and_then(|info| Ok((info, store.catalog(&id)?)));
+        .and_then(|info| Ok((info, correct_catalog(store.catalog(&id)?))));
     let used = store.usage().map(|usage| usage.used);
     let (mut repository, mut damage) = (None, None);
     if let Ok((info, catalog)) = contents {
@@ -157,7 +166,7 @@ pub fn refresh(shared: &Shared, volume: VolumeId) {
 /// Returns the snapshots that can be restored.
 pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>, String> {
     match shared.settings.store.open().catalog(&volume.to_string()) {
-        Ok(catalog) => Ok(catalog
+        Ok(catalog) => Ok(correct_catalog(catalog)
             .iter()
             .filter(|it| !it.damaged)
             .map(snapshot)
@@ -178,6 +187,7 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         kind: entry.kind,
         is_consistent: entry.consistent,
         size: entry.size,
+        data_size: entry.data_size,
         files: entry.files,
     }
 }

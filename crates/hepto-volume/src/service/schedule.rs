@@ -1,4 +1,10 @@
 //! Decides when each regular backup is due. It does no I/O and reads no clock.
+//!
+//! A backup is **triggered** if it starts during an operation that stops or restores the
+//! application, or less than an interval after one or after the last backup that was not triggered.
+//! It may hold the very damage that a person is repairing, so a restore does not use it by default.
+//!
+//! Wall times are by this machine's own clock, since the cluster time is unknown after a restart.
 
 use std::time::Duration;
 
@@ -6,7 +12,7 @@ use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::core::node::Capture;
-use crate::model::{Epoch, Now, VolumeId};
+use crate::model::{Assignment, Destination, Epoch, Lifecycle, Now, Phase, SnapshotKind, VolumeId};
 
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
@@ -14,7 +20,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Schedule(Vec<Entry>);
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct Entry {
     application: String,
     to: String,
@@ -27,9 +33,46 @@ struct Entry {
     /// The failures since then, and the boot time of the last one.
     #[serde(skip)]
     failures: (u32, Duration),
+    /// Unlike the fields above, it outlasts a change of the volumes or their epochs.
+    #[serde(default)]
+    period: Option<Period>,
+}
+
+/// The interval in which backups are triggered.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+struct Period {
+    /// For use after a restart.
+    start: Timestamp,
+    /// An operation is in progress. The period starts again when it ends.
+    is_interrupted: bool,
+    /// The period's age at a boot time.
+    #[serde(skip)]
+    age: (Duration, Duration),
+}
+
+impl Period {
+    fn new(start: Timestamp, is_interrupted: bool, now: Now) -> Period {
+        let age = (Duration::from_secs(start.until(now.wall)), now.boot);
+        Period {
+            start,
+            is_interrupted,
+            age,
+        }
+    }
+}
+
+fn is_interrupted(assignment: &Assignment) -> bool {
+    let (backup, restore) = (assignment.backup.as_ref(), assignment.restore.as_ref());
+    assignment.version.phase != Phase::Active
+        || backup.is_some_and(|task| task.kind == SnapshotKind::Safety)
+        || restore.is_some_and(|task| task.destination == Destination::InPlace)
 }
 
 impl Entry {
+    fn is_interrupted(&self) -> bool {
+        self.period.is_some_and(|period| period.is_interrupted)
+    }
+
     fn is_for(&self, capture: &Capture) -> bool {
         self.to == capture.to && self.volumes == capture.volumes
     }
@@ -41,7 +84,64 @@ impl Schedule {
         for entry in &mut self.0 {
             let past = entry.succeeded.filter(|time| *time <= now.wall);
             entry.age = past.map(|time| (Duration::from_secs(time.until(now.wall)), now.boot));
+            let start = entry.period.map(|period| period.start).or(entry.succeeded);
+            entry.period = start.map(|start| Period::new(start, entry.is_interrupted(), now));
         }
+    }
+
+    /// Tracks the operations on the volumes of which `node` is the primary. Call it before a
+    /// capture starts.
+    pub fn observe<'a>(
+        &mut self,
+        node: &str,
+        assignments: impl Iterator<Item = &'a Assignment>,
+        now: Now,
+    ) {
+        let mut interrupted = Vec::new();
+        for assignment in assignments {
+            if assignment.primary != node || assignment.lifecycle != Lifecycle::Bound {
+                continue;
+            }
+            let application = assignment.volume.application();
+            let is_new_primary = assignment.origin.is_some() && !assignment.has_backup;
+            if is_new_primary && self.period(&application, "").is_none() {
+                for to in &assignment.backup_nodes {
+                    let capture = Capture {
+                        application: application.clone(),
+                        to: to.clone(),
+                        volumes: vec![(assignment.id(), assignment.version.epoch)],
+                    };
+                    self.entry(&capture).period = Some(Period::new(now.wall, false, now));
+                }
+            }
+            interrupted.extend(is_interrupted(assignment).then_some(application));
+        }
+        for entry in &mut self.0 {
+            let is_interrupted = interrupted.contains(&entry.application);
+            if is_interrupted != entry.is_interrupted() {
+                entry.period = Some(Period::new(now.wall, is_interrupted, now));
+            }
+        }
+    }
+
+    /// Returns whether a capture that nobody has requested is triggered if it starts at `boot`.
+    pub fn is_triggered(&self, capture: &Capture, interval: Duration, boot: Duration) -> bool {
+        self.period(&capture.application, &capture.to)
+            .is_some_and(|period| {
+                let (age, at) = period.age;
+                period.is_interrupted || age + boot.saturating_sub(at) < interval
+            })
+    }
+
+    /// A new backup node continues the period of another.
+    fn period(&self, application: &str, to: &str) -> Option<Period> {
+        let entries = self
+            .0
+            .iter()
+            .filter(|entry| entry.application == application);
+        entries
+            .min_by_key(|entry| (entry.to != to, entry.period.is_none()))?
+            .period
     }
 
     /// Returns the boot time at which a capture is due. A new or changed one is due at once.
@@ -60,11 +160,23 @@ impl Schedule {
         regular.unwrap_or_default().max(retry)
     }
 
-    /// Records a capture that started at `started`.
-    pub fn succeeded(&mut self, capture: &Capture, started: Now) {
+    /// Records a capture that started at the boot time `boot`.
+    pub fn succeeded(&mut self, capture: &Capture, boot: Duration, is_triggered: bool, now: Now) {
+        let wall = Timestamp(
+            now.wall
+                .0
+                .saturating_sub(now.boot.saturating_sub(boot).as_secs()),
+        );
         let entry = self.entry(capture);
-        entry.succeeded = Some(started.wall);
-        entry.age = Some((Duration::ZERO, started.boot));
+        if !is_triggered {
+            entry.period = Some(Period::new(
+                wall,
+                entry.is_interrupted(),
+                Now { boot, wall },
+            ));
+        }
+        entry.succeeded = Some(wall);
+        entry.age = Some((Duration::ZERO, boot));
         entry.failures = (0, Duration::ZERO);
     }
 
@@ -90,15 +202,15 @@ impl Schedule {
         let index = self.0.iter().position(|entry| entry.is_for(capture));
         let index = index.unwrap_or_else(|| {
             let (application, to) = (&capture.application, &capture.to);
+            let period = self.period(application, to);
             self.0
                 .retain(|it| (&it.application, &it.to) != (application, to));
             self.0.push(Entry {
                 application: application.clone(),
                 to: to.clone(),
                 volumes: capture.volumes.clone(),
-                succeeded: None,
-                age: None,
-                failures: (0, Duration::ZERO),
+                period,
+                ..Entry::default()
             });
             self.0.len() - 1
         });
@@ -109,6 +221,7 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::{BackupTask, Source, TaskId, Volume};
 
     const INTERVAL: Duration = Duration::from_secs(900);
 
@@ -138,7 +251,7 @@ mod tests {
         assert_eq!(delays, [1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
         let short = Duration::from_secs(5);
         assert_eq!(schedule.due(&capture(1), short), short);
-        schedule.succeeded(&capture(1), at(50, 0));
+        back_up(&mut schedule, &capture(1), 50);
         assert_eq!(schedule.due(&capture(1), INTERVAL).as_secs(), 950);
         assert_eq!(schedule.due(&capture(2), INTERVAL), Duration::ZERO);
     }
@@ -146,12 +259,96 @@ mod tests {
     #[test]
     fn schedule_survives_a_reboot_and_a_wrong_clock() {
         let mut schedule = Schedule::default();
-        schedule.succeeded(&capture(1), at(7000, 10_000));
+        schedule.succeeded(
+            &capture(1),
+            Duration::from_secs(7000),
+            false,
+            at(7020, 10_020),
+        );
         let json = serde_json::to_string(&schedule).unwrap();
         for (wall, due) in [(10_600, 310), (20_000, 10), (5, 0)] {
             let mut schedule: Schedule = serde_json::from_str(&json).unwrap();
             schedule.resume(at(10, wall));
             assert_eq!(schedule.due(&capture(1), INTERVAL).as_secs(), due);
+        }
+    }
+
+    /// Returns whether the backup is triggered.
+    fn back_up(schedule: &mut Schedule, capture: &Capture, seconds: u64) -> bool {
+        let now = at(seconds, seconds);
+        let is_triggered = schedule.is_triggered(capture, INTERVAL, now.boot);
+        schedule.succeeded(capture, now.boot, is_triggered, now);
+        is_triggered
+    }
+
+    fn observe(schedule: &mut Schedule, seconds: u64, edit: fn(&mut Assignment)) {
+        let source = Source::Claim {
+            namespace: "blog".into(),
+            name: "data".into(),
+            capacity: String::new(),
+            class: String::new(),
+        };
+        let (id, path) = (VolumeId::of_claim("uid"), "/data".into());
+        let mut assignment = Assignment::new(Volume { id, path, source }, "sleepy");
+        assignment.backup_nodes.push("happy".into());
+        edit(&mut assignment);
+        schedule.observe("sleepy", [&assignment].into_iter(), at(seconds, seconds));
+    }
+
+    fn restart(schedule: &Schedule, now: Now) -> Schedule {
+        let json = serde_json::to_string(schedule).unwrap();
+        let mut schedule: Schedule = serde_json::from_str(&json).unwrap();
+        schedule.resume(now);
+        schedule
+    }
+
+    #[test]
+    fn frequent_changes_do_not_starve_scheduled_backups() {
+        let mut schedule = Schedule::default();
+        let marks = [0, 1, 2, 3, 4].map(|step| back_up(&mut schedule, &capture(step), 300 * step));
+        assert_eq!(marks, [false, true, true, false, true]);
+    }
+
+    #[test]
+    fn backup_that_falls_due_during_a_restore_is_triggered() {
+        let stop: fn(&mut Assignment) = |volume| volume.version.phase = Phase::Stopped;
+        let save: fn(&mut Assignment) = |volume| {
+            let (id, nodes, kind) = (TaskId(1), Vec::new(), SnapshotKind::Safety);
+            volume.backup = Some(BackupTask { id, nodes, kind });
+        };
+        for interrupt in [stop, save] {
+            let mut schedule = Schedule::default();
+            back_up(&mut schedule, &capture(1), 0);
+            observe(&mut schedule, 890, interrupt);
+            assert!(back_up(&mut schedule, &capture(1), 3000));
+            let mut schedule = restart(&schedule, at(5000, 5000));
+            observe(&mut schedule, 5000, |_| ());
+            schedule.failed(&capture(2), at(5000, 5000));
+            assert!(back_up(&mut schedule, &capture(2), 5001));
+            assert_eq!(schedule.due(&capture(2), INTERVAL).as_secs(), 5901);
+            assert!(!back_up(&mut schedule, &capture(2), 5901));
+        }
+    }
+
+    #[test]
+    fn first_backup_of_a_new_primary_or_to_a_new_node_is_triggered() {
+        let mut schedule = Schedule::default();
+        for (seconds, is_triggered) in [(0, true), (900, false)] {
+            observe(&mut schedule, seconds, |volume| {
+                volume.origin = Some(TaskId(1))
+            });
+            assert_eq!(back_up(&mut schedule, &capture(2), seconds), is_triggered);
+        }
+        let to = "grumpy".into();
+        assert!(back_up(&mut schedule, &Capture { to, ..capture(2) }, 910));
+    }
+
+    #[test]
+    fn backup_after_an_upgrade_or_restart_is_triggered_unless_overdue() {
+        let released = r#"[{"application":"blog","to":"happy","volumes":[],"succeeded":10000}]"#;
+        for (wall, is_triggered) in [(10_600, true), (5, true), (20_000, false)] {
+            let mut schedule = restart(&serde_json::from_str(released).unwrap(), at(10, wall));
+            assert_eq!(back_up(&mut schedule, &capture(1), 10), is_triggered);
         }
     }
 }

@@ -250,6 +250,7 @@ impl Upload<'_> {
             kind: self.append.kind,
             consistent: commit.is_consistent,
             size: commit.size,
+            data_size: commit.data_size,
             files: commit.files,
             damaged: false,
         };
@@ -268,7 +269,7 @@ impl Upload<'_> {
 
     /// Returns one time for all volumes of a capture, so that retention keeps the same captures.
     fn arrival(&self, capture: &str) -> Timestamp {
-        let now = Timestamp::now();
+        let now = crate::clock::now();
         let arrivals = &mut self.permit.shared.state().arrivals;
         arrivals.retain(|(.., time)| *time <= now && time.until(now) < SAME_ARRIVAL_SECONDS);
         let mut known = arrivals.iter();

@@ -103,6 +103,7 @@ impl World {
             kind,
             is_consistent: true,
             size: data.writes.len() as u64,
+            data_size: None,
             files: 1,
         };
         let id = snapshot.id.clone();

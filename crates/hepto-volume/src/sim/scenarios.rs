@@ -346,9 +346,11 @@ fn history_of_a_deleted_claim_is_restorable_until_every_clock_has_passed_30_days
     world.machines[0].clock_offset += 31 * DAY;
     world.run(MINUTE);
     let entry = &world.api.data.record.volumes[&id];
-    assert_eq!(entry.assignment.lifecycle, Lifecycle::Expired);
+    assert!(matches!(entry.assignment.lifecycle, Lifecycle::Deleted(_)));
     assert!(!world.machines[PLUTO].disks[&id].repository.is_empty());
-    world.machines[PLUTO].clock_offset += 31 * DAY;
+    for machine in &mut world.machines[1..] {
+        machine.clock_offset += 31 * DAY;
+    }
     assert!(world.run_until(10 * MINUTE, |it| {
         !it.api.data.record.volumes.contains_key(&id)
     }));

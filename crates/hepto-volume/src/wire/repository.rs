@@ -62,6 +62,9 @@ pub struct Commit {
     pub captured: Timestamp,
     /// Bytes in its files.
     pub size: u64,
+    /// The same without the holes of sparse files. Older releases do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_size: Option<u64>,
     /// Entries other than directories.
     pub files: u64,
 }

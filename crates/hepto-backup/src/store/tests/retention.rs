@@ -141,3 +141,46 @@ fn damaged_and_live_snapshots_do_not_displace_the_last_good_one() {
         assert!(history.has(START + 1));
     }
 }
+
+#[test]
+fn triggered_backups_displace_no_other() {
+    let mut history = History::default();
+    history.run(START, 3);
+    let planned = history.times(SnapshotKind::Regular);
+    for hour in 0..100 {
+        let entry = history.add(START + 3 * DAY + hour * HOUR, SnapshotKind::Regular);
+        entry.capture_id += TRIGGERED_SUFFIX;
+        history.prune();
+    }
+    assert!(planned.iter().all(|&time| history.has(time)));
+    assert!(history.has(START + 3 * DAY + 99 * HOUR));
+    history.run(START + 8 * DAY, 30);
+    assert_eq!(history.0.len(), 28 + 48 + 3);
+}
+
+#[test]
+fn clock_that_keeps_jumping_costs_no_day() {
+    for wrong_time in [0, START + 1825 * DAY] {
+        let mut history = History::default();
+        history.run(START, 30);
+        for time in (START + 30 * DAY..START + 31 * DAY).step_by(HOUR as usize) {
+            history.add(time, SnapshotKind::Regular);
+            history.add(time + INTERVAL, SnapshotKind::Regular).time = wrong_time;
+            history.prune();
+        }
+        assert!(
+            (2..30).all(|day| history.has(START + day * DAY)),
+            "{wrong_time}"
+        );
+    }
+}
+
+#[test]
+fn restored_snapshot_outlasts_three_maintenances() {
+    let fixture = Fixture::new();
+    let backups: Vec<_> = (0..6).map(|round| fixture.back_up(START + round)).collect();
+    fixture.store.pin(VOLUME, backups[1].0).unwrap();
+    let expired =
+        [0, 2 * START, START, START].map(|now| fixture.maintain(now).unwrap().expired_snapshots);
+    assert_eq!(expired, [0, 0, 0, 1]);
+}

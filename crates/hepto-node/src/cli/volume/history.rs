@@ -3,11 +3,14 @@
 use hepto_base::Timestamp;
 use hepto_base::table;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_volume::model::SnapshotKind;
+use hepto_volume::clock;
+use hepto_volume::history::{Alternatives, Point, Selection, Selector};
+use hepto_volume::model::{Snapshot, SnapshotKind};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::status::format::{bytes, rfc3339};
+use super::time::When;
+use crate::status::format::{bytes, duration, rfc3339};
 
 /// The length of a snapshot ID in tables, as in restic.
 const SHORT_ID_LEN: usize = 8;
@@ -19,11 +22,13 @@ pub struct HistoryEntry {
     pub snapshot: String,
     /// The backup node that stores it.
     pub node: String,
-    /// The time of arrival by the backup node's clock, in RFC 3339 format.
+    /// The time of arrival in RFC 3339 format, corrected if the backup node's clock was wrong.
     pub time: String,
     /// Why it was created.
     #[schemars(with = "SnapshotKindSchema")]
     pub kind: SnapshotKind,
+    /// Whether it was neither scheduled nor requested, so that a restore skips it by default.
+    pub triggered: bool,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: bool,
     /// The node that created it.
@@ -41,7 +46,7 @@ pub struct HistoryEntry {
 #[schemars(rename = "SnapshotKind", rename_all = "lowercase")]
 #[allow(dead_code, reason = "it only describes the JSON of `SnapshotKind`")]
 enum SnapshotKindSchema {
-    /// A scheduled or requested backup.
+    /// A scheduled, requested or triggered backup.
     Regular,
     /// The state just before a restore in place.
     Safety,
@@ -50,16 +55,33 @@ enum SnapshotKindSchema {
 }
 
 impl HistoryEntry {
+    /// Converts a snapshot that `node` stores.
+    pub fn new(node: String, snapshot: Snapshot) -> HistoryEntry {
+        HistoryEntry {
+            triggered: snapshot.is_triggered(),
+            snapshot: snapshot.id,
+            node,
+            time: rfc3339(snapshot.time.0),
+            kind: snapshot.kind,
+            consistent: snapshot.is_consistent,
+            primary: snapshot.primary,
+            epoch: snapshot.epoch,
+            size: snapshot.size,
+            files: snapshot.files,
+        }
+    }
+
     /// The ID as tables show it.
     pub fn short_id(&self) -> &str {
         self.snapshot.get(..SHORT_ID_LEN).unwrap_or(&self.snapshot)
     }
 
-    /// The kind, and a note if it is not crash-consistent.
+    /// The kind, and notes if it is triggered or not crash-consistent.
     pub fn kind_text(&self) -> String {
         let kind = self.kind.name();
         let note = if self.consistent { "" } else { ", live copy" };
-        format!("{kind}{note}")
+        let cause = if self.triggered { ", triggered" } else { "" };
+        format!("{kind}{cause}{note}")
     }
 }
 
@@ -86,6 +108,105 @@ pub fn text(entries: &[HistoryEntry]) -> String {
         "KIND",
     ];
     table(&headers, entries.iter().map(row))
+}
+
+/// Converts `--at` and `--snapshot`. Query the nodes first, so that the cluster time is known.
+#[allow(dead_code)]
+pub fn selector(at: Option<&When>, snapshot: Option<&str>) -> Selector {
+    let now = clock::now();
+    match (snapshot, at.map(|at| at.resolve(now))) {
+        (Some(id), _) => Selector::Id(id.to_owned()),
+        (None, Some(time)) if time <= now => Selector::At(time),
+        (None, Some(time)) => {
+            eprintln!(
+                "warning: --at {} is in the future, so it has no effect. It is now {}; \
+                 times are in UTC unless they end with an offset such as +01:00",
+                rfc3339(time.0),
+                rfc3339(now.0)
+            );
+            Selector::Newest
+        }
+        (None, None) => Selector::Newest,
+    }
+}
+
+/// Describes the selected backups and their neighbours, without a final newline.
+#[allow(dead_code)]
+pub fn describe(selection: &Selection) -> String {
+    describe_at(selection, clock::now())
+}
+
+fn describe_at(selection: &Selection, now: Timestamp) -> String {
+    let mut lines = Vec::new();
+    for (point, alternatives) in selection.points.iter().zip(&selection.alternatives) {
+        let volume = &alternatives.volume;
+        match point {
+            Some(point) => lines.extend(describe_volume(point, alternatives, now)),
+            None => lines.push(format!(
+                "{volume} has no backup from that time, and is left as it is."
+            )),
+        }
+    }
+    let mut snapshots: Vec<_> = selection
+        .points
+        .iter()
+        .flatten()
+        .map(|point| &point.1)
+        .collect();
+    snapshots.sort_by_key(|snapshot| snapshot.time);
+    if let [oldest, .., newest] = snapshots[..] {
+        lines.push(
+            if snapshots
+                .iter()
+                .all(|other| other.capture == oldest.capture)
+            {
+                "These snapshots are from one instant.".to_owned()
+            } else {
+                let difference = duration(oldest.time.until(newest.time).max(1));
+                format!(
+                    "These snapshots are not from one instant: they differ in age by {difference}."
+                )
+            },
+        );
+    }
+    lines.join("\n")
+}
+
+fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -> Vec<String> {
+    let summary = |(node, snapshot): &Point| {
+        let entry = HistoryEntry::new(node.clone(), snapshot.clone());
+        let (id, kind) = (entry.short_id(), entry.kind_text());
+        let age = duration(snapshot.time.until(now));
+        format!("{id} of {} ({age} ago; {kind}) on {node}", entry.time)
+    };
+    let neighbour = |point: Option<&Point>| point.map_or_else(|| "none".to_owned(), summary);
+    let mut lines = vec![
+        format!("{}: snapshot {}", alternatives.volume, summary(point)),
+        format!("  older: {}", neighbour(alternatives.older.as_ref())),
+        format!("  newer: {}", neighbour(alternatives.newer.as_ref())),
+    ];
+    if let Some(newest) = alternatives.skipped.first() {
+        let count = alternatives.skipped.len();
+        lines.push(format!(
+            "  skipped: {count} that a restore or another change triggered; --snapshot selects one"
+        ));
+        if alternatives.newer.as_ref() != Some(newest) {
+            lines.push(format!("  newest skipped: {}", summary(newest)));
+        }
+    }
+    if let Some(before) = &alternatives.before_restore {
+        lines.push(format!(
+            "  before the previous restore: {}",
+            summary(before)
+        ));
+    }
+    if !point.1.is_consistent {
+        lines.push(
+            "  This is a live copy: pods were writing, so a database in it may be unusable."
+                .to_owned(),
+        );
+    }
+    lines
 }
 
 /// Selects the snapshot whose ID starts with `id`.
@@ -131,6 +252,7 @@ mod tests {
             node: "happy".into(),
             time: rfc3339(time),
             kind,
+            triggered: false,
             consistent: time != 1000,
             primary: "sleepy".into(),
             epoch: 1,
@@ -172,5 +294,44 @@ mod tests {
     #[test]
     fn table_shows_kind_and_consistency() {
         insta::assert_snapshot!(text(&entries()));
+    }
+
+    #[test]
+    fn description_has_neighbours_skipped_backups_and_differences() {
+        let point = |(capture, time): (&str, u64)| {
+            let snapshot = Snapshot {
+                id: capture[..2].repeat(32),
+                capture: capture.into(),
+                time: Timestamp(time),
+                epoch: 1,
+                primary: "sleepy".into(),
+                kind: SnapshotKind::Regular,
+                is_consistent: capture != "b1",
+                size: 0,
+                data_size: None,
+                files: 0,
+            };
+            ("happy".to_owned(), snapshot)
+        };
+        let data = [
+            ("a4triggered", 1200),
+            ("a3triggered", 960),
+            ("a2", 900),
+            ("a1", 0),
+        ];
+        let volumes = [
+            ("blog/data".into(), data.map(point).into()),
+            ("blog/db".into(), vec![point(("b1", 600))]),
+            ("blog/new".into(), Vec::new()),
+        ];
+        let selection = hepto_volume::history::select(&volumes, &Selector::Newest).unwrap();
+        insta::assert_snapshot!(describe_at(&selection, Timestamp(1500)));
+    }
+
+    #[test]
+    fn future_time_does_not_select_a_triggered_backup() {
+        let select = |text: &str| selector(Some(&text.parse().unwrap()), None);
+        assert_eq!(select("2999-01-01"), Selector::Newest);
+        assert_eq!(select("1970-01-02"), Selector::At(Timestamp(86_400)));
     }
 }

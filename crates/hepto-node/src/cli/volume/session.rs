@@ -11,7 +11,6 @@ use hepto_kube::storage::Storage;
 use hepto_mesh::name::NodeName;
 use hepto_sandbox as sandbox;
 use hepto_volume::admin::{Admin, State, Ticket};
-use hepto_volume::model::Snapshot;
 use hepto_volume::service::Directory;
 use tokio::runtime::Runtime;
 
@@ -20,7 +19,6 @@ use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
 use crate::control::{Request, Response};
 use crate::state::RunRecord;
-use crate::status::format::rfc3339;
 use crate::status::{Status, VolumesStatus};
 use crate::target::{self, Target};
 
@@ -124,7 +122,11 @@ impl Session {
         for node in &history.unreachable {
             eprintln!("warning: {node} does not respond, so its snapshots are missing");
         }
-        Ok(history.snapshots.into_iter().map(history_entry).collect())
+        Ok(history
+            .snapshots
+            .into_iter()
+            .map(|(node, snapshot)| HistoryEntry::new(node, snapshot))
+            .collect())
     }
 
     /// Shows an operation's progress until it ends or the user presses Ctrl-C.
@@ -163,19 +165,5 @@ impl Session {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-    }
-}
-
-fn history_entry((node, snapshot): (String, Snapshot)) -> HistoryEntry {
-    HistoryEntry {
-        snapshot: snapshot.id,
-        node,
-        time: rfc3339(snapshot.time.0),
-        kind: snapshot.kind,
-        consistent: snapshot.is_consistent,
-        primary: snapshot.primary,
-        epoch: snapshot.epoch,
-        size: snapshot.size,
-        files: snapshot.files,
     }
 }

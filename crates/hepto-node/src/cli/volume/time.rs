@@ -1,10 +1,13 @@
 //! The TIME argument of `volume restore --at`.
 
+use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 use hepto_base::Timestamp;
 
 const DAY: u64 = 24 * 3600;
+/// No time zone is further from UTC.
+const MAX_OFFSET: i64 = 14 * 3600;
 
 /// The text is not a point in time.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -13,6 +16,27 @@ const DAY: u64 = 24 * 3600;
      it is in UTC unless it ends with an offset such as +01:00"
 )]
 pub struct ParseTimeError;
+
+/// A valid time, which may be relative. This machine's clock may be wrong, so it is resolved later.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct When(String);
+
+impl FromStr for When {
+    type Err = ParseTimeError;
+
+    fn from_str(text: &str) -> Result<When, ParseTimeError> {
+        // Any current time will do to check the syntax.
+        parse_at(text.trim(), 100 * 365 * DAY).ok_or(ParseTimeError)?;
+        Ok(When(text.trim().to_owned()))
+    }
+}
+
+impl When {
+    /// Returns the time, or the Unix epoch if it is earlier.
+    pub fn resolve(&self, now: Timestamp) -> Timestamp {
+        Timestamp(parse_at(&self.0, now.0).unwrap_or(0))
+    }
+}
 
 /// Parses a time relative to the current one.
 pub fn parse(text: &str) -> Result<Timestamp, ParseTimeError> {
@@ -27,7 +51,9 @@ fn parse_at(text: &str, now: u64) -> Option<u64> {
     }
     // Only now, because a duration's "M" is months and its "m" minutes.
     let text = &*text.to_lowercase();
-    let today = now - now % DAY;
+    let (text, offset) = split_offset(text)?;
+    // Around midnight, "today" in the given time zone is not today in UTC.
+    let today = now.checked_add_signed(offset)? / DAY * DAY;
     let (day, clock) = if let Some(clock) = text.strip_prefix("yesterday") {
         (today.checked_sub(DAY)?, clock)
     } else if let Some(clock) = text.strip_prefix("today") {
@@ -42,28 +68,45 @@ fn parse_at(text: &str, now: u64) -> Option<u64> {
     } else {
         (today, text)
     };
-    day.checked_add_signed(seconds_after_midnight_utc(clock.trim())?)
+    let after_midnight = if clock.is_empty() { 0 } else { seconds(clock)? };
+    day.checked_add_signed(after_midnight - offset)
 }
 
-/// Parses `HH:MM[:SS]` with an optional `z` or offset. An empty text is midnight.
-fn seconds_after_midnight_utc(text: &str) -> Option<i64> {
-    if text.is_empty() {
-        return Some(0);
+/// Splits off `z`, `utc`, `±HH`, `±HHMM` or `±HH:MM`, as seconds ahead of UTC.
+fn split_offset(text: &str) -> Option<(&str, i64)> {
+    if let Some(rest) = text.strip_suffix('z').or(text.strip_suffix("utc")) {
+        return Some((rest.trim_end(), 0));
     }
-    if let Some((clock, offset)) = text.split_once('+') {
-        return Some(seconds(clock)? - seconds(offset)?);
-    }
-    if let Some((clock, offset)) = text.split_once('-') {
-        return Some(seconds(clock)? + seconds(offset)?);
-    }
-    seconds(text.strip_suffix('z').unwrap_or(text))
+    // The hyphens of a date precede any space or colon.
+    let split = text.rsplit_once(['+', '-']);
+    let Some((rest, offset)) = split.filter(|(rest, _)| rest.contains([' ', ':'])) else {
+        return Some((text, 0));
+    };
+    let offset = match offset.split_at_checked(2) {
+        _ if offset.contains(':') => seconds(offset)?,
+        Some((hours, minutes)) if minutes.len() == 2 => seconds(&format!("{hours}:{minutes}"))?,
+        _ => seconds(&format!("{offset}:00"))?,
+    };
+    let sign = if text[rest.len()..].starts_with('-') {
+        -1
+    } else {
+        1
+    };
+    (offset <= MAX_OFFSET).then_some((rest.trim_end(), sign * offset))
 }
 
+/// Parses `HH:MM[:SS[.FRACTION]]`.
 fn seconds(clock: &str) -> Option<i64> {
+    let clock = match clock.split_once('.') {
+        Some((whole, fraction)) if whole.matches(':').count() == 2 => {
+            fraction.parse::<u64>().ok().and(Some(whole))?
+        }
+        _ => clock,
+    };
     let fields = clock
         .trim()
         .split(':')
-        .map(|field| field.parse::<u8>().ok());
+        .map(|field| field.parse::<u8>().ok().filter(|_| !field.starts_with('+')));
     let (hours, minutes, seconds) = match fields.collect::<Option<Vec<_>>>()?[..] {
         [hours, minutes] => (hours, minutes, 0),
         [hours, minutes, seconds] => (hours, minutes, seconds),
@@ -92,6 +135,12 @@ mod tests {
             ("Yesterday 18:00", "2027-01-14T18:00:00Z"),
             ("today 6:15", "2027-01-15T06:15:00Z"),
             ("06:15", "2027-01-15T06:15:00Z"),
+            ("yesterday 18:00 -10:00", "2027-01-14T04:00:00Z"),
+            ("21:00 -10:00", "2027-01-15T07:00:00Z"),
+            ("2026-12-25 +01:00", "2026-12-24T23:00:00Z"),
+            ("2026-12-25 -05", "2026-12-25T05:00:00Z"),
+            ("2026-12-25 18:00:07 +0530", "2026-12-25T12:30:07Z"),
+            ("2026-12-25 18:00:07.123 UTC", "2026-12-25T18:00:07Z"),
             ("2h ago", "2027-01-15T06:00:00Z"),
             ("3 days ago", "2027-01-12T08:00:00Z"),
         ] {
@@ -111,9 +160,16 @@ mod tests {
             "2026-12-25 18h",
             "hier à 18:00",
             "2h",
+            "+01:00",
+            "18:00 CET",
+            "18:00.5",
+            "17:00-18:00",
+            "2026-12-25-10:00",
+            "2026-12-25+01:00",
+            "6:00 pm",
             "900 years ago",
         ] {
-            assert_eq!(parse(text), Err(ParseTimeError), "{text}");
+            assert_eq!(text.parse::<When>(), Err(ParseTimeError), "{text}");
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Connects the volume service to Kubernetes and to the status report.
 
-use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::storage::Offer;
 
@@ -34,7 +33,7 @@ impl EventLoop<'_> {
         Some(VolumesStatus::new(
             &volumes.status(),
             store,
-            Timestamp::now(),
+            hepto_volume::clock::now(),
         ))
     }
 

@@ -74,6 +74,7 @@ impl Controller {
         if let Some(sent) = schedule.in_flight.take() {
             schedule.completed_at = Some(now.boot);
             self.peers.update(node, sent, result);
+            self.peers.correct_times(now.wall);
         }
     }
 

@@ -186,15 +186,20 @@ fn add_volumes(context: &mut Context) {
     }
 }
 
-fn update_lifecycle(assignment: &mut Assignment, World { view, now, .. }: World) {
+fn update_lifecycle(assignment: &mut Assignment, World { view, peers, now }: World) {
+    // This master's clock alone must not shorten the retention.
+    let has_passed = |time| time <= now.wall && peers.has_passed(assignment, time);
+    let last_backup = peers
+        .newest(assignment.id())
+        .map_or(now.wall, |newest| newest.time);
     let is_node_gone = matches!(&assignment.volume.source,
         Source::Directory { node } if !view.cluster.nodes.contains_key(node));
     assignment.lifecycle = match assignment.lifecycle {
         purged if assignment.is_purged() => purged,
         _ if view.exists(assignment.id()) => Lifecycle::Bound,
         Lifecycle::Bound if is_node_gone => Lifecycle::Orphaned,
-        Lifecycle::Bound => Lifecycle::Deleted(now.wall),
-        _ if assignment.expiry().is_some_and(|it| it <= now.wall) => Lifecycle::Expired,
+        Lifecycle::Bound => Lifecycle::Deleted(now.wall.max(last_backup)),
+        _ if assignment.expiry().is_some_and(has_passed) => Lifecycle::Expired,
         unchanged => unchanged,
     };
 }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use hepto_backup::TRIGGERED_SUFFIX;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_sandbox::disk::WORK_DIR;
 
@@ -11,6 +12,7 @@ use crate::core::node::{Capture, CopyId, Gate};
 use crate::guard::{self, hide};
 use crate::model::{Destination, Progress, RestoreTask, SnapshotKind, Volume, VolumeId};
 use crate::service::settings::{NO_SANDBOX, Paths, copy_path};
+use crate::service::state::Work;
 use crate::system::{now, random};
 use crate::wire::repository::Append;
 use crate::worker::Task;
@@ -66,7 +68,7 @@ impl Context<'_> {
             route: shared.directory.route(to)?,
             sandbox,
             hostname: shared.settings.name.clone(),
-            capture_id: format!("{:016x}{:016x}", random(), random()),
+            capture_id: self.capture_id(),
             staging,
             limits: shared.settings.limits,
             volumes,
@@ -77,6 +79,29 @@ impl Context<'_> {
         });
         self.set_first_backup_progress(capture, None);
         result.map(Output::Backup)
+    }
+
+    /// Returns a random ID for this job's capture, marked if the backup is triggered.
+    fn capture_id(&self) -> String {
+        let state = self.0.shared.state();
+        let job = state
+            .running
+            .iter()
+            .find(|job| job.cancel.is_same(self.0.cancel));
+        let is_triggered = job.is_some_and(|job| {
+            state
+                .node
+                .captures()
+                .into_iter()
+                .any(|(capture, interval)| {
+                    state
+                        .schedule
+                        .is_triggered(&capture, interval, job.started.boot)
+                        && job.work == Work::Scheduled(capture)
+                })
+        });
+        let suffix = if is_triggered { TRIGGERED_SUFFIX } else { "" };
+        format!("{:016x}{:016x}{suffix}", random(), random())
     }
 
     /// Later backups have no progress in the report, since every change of it costs traffic.

@@ -89,6 +89,7 @@ fn garbage_never_reaches_the_history() {
     assert_eq!(session.list(FileType::Index).unwrap(), []);
     session.create(FileType::Snapshot, &id, garbage).unwrap();
     let result = session.commit(Commit {
+        data_size: None,
         snapshot: id,
         capture: "1".into(),
         is_consistent: true,
