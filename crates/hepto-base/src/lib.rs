@@ -11,6 +11,7 @@ mod spelling;
 mod table;
 mod timestamp;
 mod token_bucket;
+pub mod units;
 
 pub use byte_reader::ByteReader;
 pub use spelling::nearest;

@@ -19,7 +19,6 @@ mod load;
 mod masters;
 mod mention;
 pub mod paths;
-mod quantity;
 mod renew;
 pub mod secret;
 mod shared_settings;
@@ -33,6 +32,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use hepto_age::Recipient;
+use hepto_base::units;
 use hepto_k3s::acquire;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::key::{AgentKey, ClusterKey, OverlayKey};
@@ -379,8 +379,15 @@ pub struct Backup {
 impl Backup {
     /// Parses a value of `backup.space` into bytes. Sizes below 1M other than 0 are rejected,
     /// because they almost always lack their unit.
-    pub fn parse_space(text: &str) -> Option<u64> {
-        quantity::parse(text, quantity::BINARY).filter(|bytes| *bytes == 0 || *bytes >= 1 << 20)
+    ///
+    /// # Errors
+    /// The text is not such a size.
+    pub fn parse_space(text: &str) -> Result<u64, units::ParseError> {
+        let bytes = units::parse_size(text)?;
+        if (1..1 << 20).contains(&bytes) {
+            return Err(units::ParseError::Size);
+        }
+        Ok(bytes)
     }
 }
 

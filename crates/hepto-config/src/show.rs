@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
+use hepto_base::units;
 use hepto_k3s::acquire::{Archive, Source};
 use hepto_mesh::identity::format_fingerprint;
 use schemars::JsonSchema;
@@ -11,7 +12,7 @@ use serde::Serialize;
 use super::ddns::ShownDdns;
 use super::file::AUTO;
 use super::paths::BACKUP_DIRECTORY;
-use super::{Anchor, Bursts, Config, FirewallMode, Gateway, OpenPort, Protocol, quantity};
+use super::{Anchor, Bursts, Config, FirewallMode, Gateway, OpenPort, Protocol};
 
 /// Output of `config show`. The sections form an equivalent config file.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -227,7 +228,7 @@ impl EffectiveConfig {
                         super::Relay::Off => RelayView::Bool(false),
                         super::Relay::On => RelayView::Bool(true),
                         super::Relay::Limited(rate) => {
-                            RelayView::Text(quantity::format(rate, quantity::DECIMAL))
+                            RelayView::Text(units::format_bit_rate(rate))
                         }
                     },
                 },
@@ -351,7 +352,7 @@ fn backup(config: &Config) -> Backup {
     let backup = &config.backup;
     let is_default = backup.directory == config.node_directory().join(BACKUP_DIRECTORY);
     Backup {
-        space: quantity::format(backup.space, quantity::BINARY),
+        space: units::format_size(backup.space),
         directory: (!is_default).then(|| backup.directory.clone()),
         include: backup.include.clone(),
     }
@@ -396,8 +397,8 @@ fn k3s(k3s: Option<&super::K3s>) -> K3s {
 }
 
 fn limits(limits: &super::Limits) -> Limits {
-    let rate = |bits: u64| quantity::format(bits, quantity::DECIMAL);
-    let size = |bytes: u64| quantity::format(bytes, quantity::BINARY);
+    let rate = units::format_bit_rate;
+    let size = units::format_size;
     let limited = limits.up.is_some() || limits.down.is_some();
     Limits {
         memory: limits.memory.map(size),

@@ -7,6 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Checker;
 use super::node::{is_system_directory, overlap, resolve};
+use super::units::explain;
 use crate::file::{BackupSection, Text};
 use crate::paths::BACKUP_DIRECTORY;
 use crate::secret::quote;
@@ -53,10 +54,13 @@ pub(super) fn backup(
 fn space(text: &Text, checker: &mut Checker<'_>) -> Option<u64> {
     let value = text.get_ref();
     let space = Backup::parse_space(value);
-    if space.is_none() {
-        checker.report_at(text.span(), diagnostic!(E_BACKUP_SPACE, value));
+    if let Err(error) = space {
+        checker.report_at(
+            text.span(),
+            explain(error, diagnostic!(E_BACKUP_SPACE, value)),
+        );
     }
-    space
+    space.ok()
 }
 
 fn directory(text: Option<&Text>, node: &Node, checker: &mut Checker<'_>) -> Option<PathBuf> {

@@ -3,10 +3,12 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use hepto_base::units;
 use hepto_diagnostic::diagnostic;
 use hepto_k3s::acquire::{Archive, EMBEDDED, Source};
 use hepto_k3s::{Role, argument};
 
+use super::units::explain;
 use super::{Checker, k3s_source};
 use crate::file::{K3sSection, Text};
 
@@ -125,10 +127,10 @@ fn flag_span(flag: Option<&str>, texts: &[Text]) -> Range<usize> {
 
 fn drain(text: &Text, checker: &mut Checker<'_>) -> Option<Duration> {
     let written = text.get_ref();
-    let diagnostic = match humantime::parse_duration(written) {
+    let diagnostic = match units::parse_duration(written) {
         Ok(drain) if drain <= MAX_DRAIN => return Some(drain),
         Ok(_) => diagnostic!(E_K3S_DRAIN::too_long, value = written),
-        Err(_) => diagnostic!(E_K3S_DRAIN::malformed, value = written),
+        Err(error) => explain(error, diagnostic!(E_K3S_DRAIN::malformed, value = written)),
     };
     checker.report_at(text.span(), diagnostic);
     None
@@ -137,11 +139,12 @@ fn drain(text: &Text, checker: &mut Checker<'_>) -> Option<Duration> {
 fn upgrade_timeout(text: &Text, checker: &mut Checker<'_>) -> Option<Duration> {
     let written = text.get_ref();
     let bounds = MIN_UPGRADE_TIMEOUT..=MAX_UPGRADE_TIMEOUT;
-    let time = humantime::parse_duration(written).ok();
-    if let Some(timeout) = time.filter(|timeout| bounds.contains(timeout)) {
-        return Some(timeout);
-    }
-    let diagnostic = diagnostic!(E_K3S_UPGRADE_TIMEOUT, value = written);
+    let invalid = diagnostic!(E_K3S_UPGRADE_TIMEOUT, value = written);
+    let diagnostic = match units::parse_duration(written) {
+        Ok(timeout) if bounds.contains(&timeout) => return Some(timeout),
+        Ok(_) => invalid,
+        Err(error) => explain(error, invalid),
+    };
     checker.report_at(text.span(), diagnostic);
     None
 }

@@ -1,12 +1,13 @@
 //! `[limits]`: the resources that the host's owner grants. Limits too low for k3s to work are
 //! rejected.
 
+use hepto_base::units;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Checker;
+use super::units::explain;
 use crate::Limits;
 use crate::file::{BandwidthValue, LimitsSection, Spanned, Text};
-use crate::quantity::{self, BINARY, DECIMAL};
 
 /// The k3s documentation requires 512 MB for an agent. A server with its datastore needs about
 /// twice that before any pod runs.
@@ -87,16 +88,19 @@ fn parse_memory(text: &Text, is_master: bool, checker: &mut Checker<'_>) -> Opti
         false => MIN_MEMORY,
     };
     let written = text.get_ref();
-    let diagnostic = match quantity::parse(written, BINARY) {
-        Some(bytes) if bytes >= min => return Some(bytes),
-        Some(_) => {
-            let min = quantity::format(min, BINARY);
+    let diagnostic = match units::parse_size(written) {
+        Ok(bytes) if bytes >= min => return Some(bytes),
+        Ok(_) => {
+            let min = units::format_size(min);
             match is_master {
                 true => diagnostic!(E_LIMITS_MEMORY::too_low_for_master, size = written, min),
                 false => diagnostic!(E_LIMITS_MEMORY::too_low, size = written, min),
             }
         }
-        None => diagnostic!(E_LIMITS_MEMORY::malformed, value = written),
+        Err(error) => explain(
+            error,
+            diagnostic!(E_LIMITS_MEMORY::malformed, value = written),
+        ),
     };
     checker.report_at(text.span(), diagnostic);
     None
@@ -105,14 +109,17 @@ fn parse_memory(text: &Text, is_master: bool, checker: &mut Checker<'_>) -> Opti
 fn parse_disk(text: &Text, checker: &mut Checker<'_>) -> Option<u64> {
     const MIB: u64 = 1 << 20;
     let written = text.get_ref();
-    let diagnostic = match quantity::parse(written, BINARY) {
-        Some(bytes) if (MIN_DISK..=MAX_DISK).contains(&bytes) => return Some(bytes / MIB * MIB),
-        Some(bytes) if bytes < MIN_DISK => {
-            let min = quantity::format(MIN_DISK, BINARY);
+    let diagnostic = match units::parse_size(written) {
+        Ok(bytes) if (MIN_DISK..=MAX_DISK).contains(&bytes) => return Some(bytes / MIB * MIB),
+        Ok(bytes) if bytes < MIN_DISK => {
+            let min = units::format_size(MIN_DISK);
             diagnostic!(E_LIMITS_DISK::too_low, size = written, min)
         }
-        Some(_) => diagnostic!(E_LIMITS_DISK::too_high, size = written),
-        None => diagnostic!(E_LIMITS_DISK::malformed, value = written),
+        Ok(_) => diagnostic!(E_LIMITS_DISK::too_high, size = written),
+        Err(error) => explain(
+            error,
+            diagnostic!(E_LIMITS_DISK::malformed, value = written),
+        ),
     };
     checker.report_at(text.span(), diagnostic);
     None
@@ -177,10 +184,13 @@ fn parse_bandwidth(value: &Spanned<BandwidthValue>, checker: &mut Checker<'_>) -
 }
 
 fn parse_rate(text: &str) -> Result<u64, Diagnostic> {
-    match quantity::parse(text, DECIMAL) {
-        Some(rate) if (MIN_RATE..=MAX_RATE).contains(&rate) => Ok(rate),
-        Some(rate) if rate < MIN_RATE => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_low, rate = text)),
-        Some(_) => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_high, rate = text)),
-        None => Err(diagnostic!(E_LIMITS_BANDWIDTH::malformed, value = text)),
+    match units::parse_bit_rate(text) {
+        Ok(rate) if (MIN_RATE..=MAX_RATE).contains(&rate) => Ok(rate),
+        Ok(rate) if rate < MIN_RATE => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_low, rate = text)),
+        Ok(_) => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_high, rate = text)),
+        Err(error) => Err(explain(
+            error,
+            diagnostic!(E_LIMITS_BANDWIDTH::malformed, value = text),
+        )),
     }
 }

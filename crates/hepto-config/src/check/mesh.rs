@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 
+use hepto_base::units;
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_mesh::address::{Addressing, PrefixError, Prefixes};
 use ipnet::{IpNet, Ipv4Net};
@@ -10,10 +11,10 @@ use ipnet::{IpNet, Ipv4Net};
 use super::addressing::{addressing, default_ipv4, suggested_cidrs};
 use super::cluster::Identity;
 use super::network::is_reachable;
+use super::units::explain;
 use super::{Checker, SpannedDiagnostic, reject_inside_overlay};
 use crate::DEFAULT_PORT;
 use crate::file::{AUTO, ClusterSection, MeshSection, NetworkSection, RelayValue, Spanned, Text};
-use crate::quantity::{self, DECIMAL};
 use crate::{GOSSIP_PORT, Mesh, Relay};
 
 /// The IPv4 defaults of k3s.
@@ -378,10 +379,10 @@ fn relay(value: &Spanned<RelayValue>, checker: &mut Checker<'_>) -> Option<Relay
         RelayValue::Text(text) if text == AUTO => return Some(Relay::Auto),
         RelayValue::Text(text) => text,
     };
-    let diagnostic = match quantity::parse(text, DECIMAL) {
-        Some(rate) if rate >= MIN_RELAY_RATE => return Some(Relay::Limited(rate)),
-        Some(_) => diagnostic!(E_MESH_RELAY::too_low, rate = text),
-        None => diagnostic!(E_MESH_RELAY::malformed, value = text),
+    let diagnostic = match units::parse_bit_rate(text) {
+        Ok(rate) if rate >= MIN_RELAY_RATE => return Some(Relay::Limited(rate)),
+        Ok(_) => diagnostic!(E_MESH_RELAY::too_low, rate = text),
+        Err(error) => explain(error, diagnostic!(E_MESH_RELAY::malformed, value = text)),
     };
     checker.report_at(value.span(), diagnostic);
     None

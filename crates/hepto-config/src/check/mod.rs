@@ -17,6 +17,7 @@ mod node;
 mod resolver;
 mod shared_settings;
 mod snapshot;
+mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -4,9 +4,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use hepto_age::Recipient;
+use hepto_base::units;
 use hepto_diagnostic::diagnostic;
 
 use super::Checker;
+use super::units::explain;
 use crate::Snapshot;
 use crate::file::{SnapshotSection, Spanned, Text};
 
@@ -38,8 +40,12 @@ pub(super) fn snapshot(file: &SnapshotSection, checker: &mut Checker<'_>) -> Opt
         DEFAULT_AGENTS,
         checker,
     );
-    let space = size(file.space.as_ref(), "space", 0, DEFAULT_SPACE, checker);
-    let rate = size(file.rate.as_ref(), "rate", 1 << 10, DEFAULT_RATE, checker);
+    let space = file.space.as_ref().map_or(Some(DEFAULT_SPACE), |text| {
+        quantity(text, "space", units::parse_size, 0, checker)
+    });
+    let rate = file.rate.as_ref().map_or(Some(DEFAULT_RATE), |text| {
+        quantity(text, "rate", units::parse_byte_rate, 1 << 10, checker)
+    });
     Some(Snapshot {
         every: every?,
         recipient: recipient?,
@@ -55,10 +61,13 @@ fn interval(text: &Text, checker: &mut Checker<'_>) -> Option<Option<Duration>> 
     if written == "never" {
         return Some(None);
     }
-    let diagnostic = match humantime::parse_duration(written) {
+    let diagnostic = match units::parse_duration(written) {
         Ok(every) if every >= MIN_INTERVAL => return Some(Some(every)),
         Ok(_) => diagnostic!(E_SNAPSHOT_EVERY::too_short, interval = written),
-        Err(_) => diagnostic!(E_SNAPSHOT_EVERY::malformed, value = written),
+        Err(error) => explain(
+            error,
+            diagnostic!(E_SNAPSHOT_EVERY::malformed, value = written),
+        ),
     };
     checker.report_at(text.span(), diagnostic);
     None
@@ -104,31 +113,20 @@ fn count(
     None
 }
 
-/// Parses a size in bytes, such as `512K`, `20M` or `1G`.
-fn size(
-    text: Option<&Text>,
+fn quantity(
+    text: &Text,
     key: &str,
+    parse: fn(&str) -> Result<u64, units::ParseError>,
     min: u64,
-    default: u64,
     checker: &mut Checker<'_>,
 ) -> Option<u64> {
-    let Some(text) = text else {
-        return Some(default);
+    let value = text.get_ref();
+    let invalid = diagnostic!(E_SNAPSHOT_SIZE, key, value);
+    let diagnostic = match parse(value) {
+        Ok(bytes) if bytes >= min => return Some(bytes),
+        Ok(_) => invalid,
+        Err(error) => explain(error, invalid),
     };
-    let written = text.get_ref();
-    let units = [("K", 10), ("M", 20), ("G", 30), ("", 0)];
-    let bytes = units.iter().find_map(|(unit, shift)| {
-        let number: u64 = written.strip_suffix(unit)?.parse().ok()?;
-        number.checked_mul(1 << shift)
-    });
-    match bytes {
-        Some(bytes) if bytes >= min => Some(bytes),
-        _ => {
-            checker.report_at(
-                text.span(),
-                diagnostic!(E_SNAPSHOT_SIZE, key, value = written),
-            );
-            None
-        }
-    }
+    checker.report_at(text.span(), diagnostic);
+    None
 }

@@ -22,6 +22,7 @@ mod ingress;
 mod k3s;
 mod network;
 mod node;
+mod units;
 
 const KEY: &str = "abcdefghijklmnopqrstuvwxyz012345";
 const OTHER_KEY: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345";

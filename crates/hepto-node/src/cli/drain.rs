@@ -4,6 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s as k3s;
@@ -24,7 +25,7 @@ pub struct DrainArgs {
     #[command(flatten)]
     pub target: Target,
     /// Maximum time to wait for the evictions, such as 90s, 5m or 1h
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_duration)]
     pub timeout: Duration,
     /// Do not prompt if this node holds volumes or backups
     #[arg(long)]

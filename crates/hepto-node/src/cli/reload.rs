@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use clap::Args;
 use hepto_base::process::Process;
+use hepto_base::units::parse_duration;
 use hepto_diagnostic::{Code, Diagnostic, Severity, Text, diagnostic, text};
 
 use super::Target;
@@ -36,7 +37,7 @@ pub struct ReloadArgs {
     #[arg(long)]
     pub wait: bool,
     /// Maximum time to wait, such as 90s, 5m or 1h [default: 1m, extended during a k3s upgrade]
-    #[arg(long, value_name = "TIME", requires = "wait", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "wait", value_parser = parse_duration)]
     pub timeout: Option<Duration>,
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
+use hepto_base::units::parse_duration;
 use hepto_config::secret::SystemRandom;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::name::NodeName;
@@ -28,7 +29,7 @@ pub struct RotateArgs {
 const MAX_GRACE: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 fn parse_grace(text: &str) -> anyhow::Result<Duration> {
-    let time = humantime::parse_duration(text)?;
+    let time = parse_duration(text)?;
     ensure!(
         time >= Duration::from_secs(3600),
         "the other nodes need at least an hour, since one may be restarting right now"

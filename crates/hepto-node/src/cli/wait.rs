@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use clap::{Args, ValueEnum};
+use hepto_base::units::parse_duration;
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text, diagnostic, text};
 
 use super::Target;
@@ -36,7 +37,7 @@ pub struct WaitArgs {
     #[arg(long = "for", value_enum, value_name = "GOAL", default_value = "ready")]
     pub goal: Goal,
     /// Maximum time to wait, such as 90s, 5m or 1h
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_duration)]
     pub timeout: Duration,
 }
 

@@ -4,10 +4,11 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
 
+use hepto_base::units;
 use hepto_config::Mode;
 use hepto_net::Interface;
 
-use super::options::{Address, Options, ParseAddressError, ParseSpaceError, parse_backup_space};
+use super::options::{Address, Options, ParseAddressError, parse_backup_space};
 use super::plan::Plan;
 use super::uplink::{FamilyConfig, NatReason, Uplink};
 
@@ -217,7 +218,7 @@ enum InputError {
     #[error("write yes or no")]
     YesOrNo,
     #[error(transparent)]
-    Space(#[from] ParseSpaceError),
+    Space(#[from] units::ParseError),
 }
 
 fn parse_offer(size: &str) -> Result<Options, InputError> {
@@ -337,7 +338,7 @@ mod tests {
         for (typed, reason) in [
             ("9\n\n", "no line 9".to_owned()),
             ("8\nmaybe\n\n", InputError::YesOrNo.to_string()),
-            ("7\n200\n\n", ParseSpaceError.to_string()),
+            ("7\n200\n\n", units::ParseError::Size.to_string()),
             ("2\nfe80::1\n\n", InputError::WrongFamily.to_string()),
             ("2\nnowhere\n\n", ParseAddressError.to_string()),
             ("4\nsrv\n\n", InputError::RelativePath.to_string()),

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use hepto_base::units;
 use hepto_config::{Backup, Mode};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -82,23 +83,13 @@ pub struct Options {
     pub ingress: Option<bool>,
 }
 
-/// The text is not a valid value of `backup.space`.
-#[derive(Debug, thiserror::Error)]
-#[error("write a whole number with the unit M, G or T, such as 200G, or 0 to offer no space")]
-pub struct ParseSpaceError;
-
 /// Normalizes a size that the owner typed, such as `200 GB`, into a value of `backup.space`.
 ///
 /// # Errors
 /// It is not a size.
-pub fn parse_backup_space(text: &str) -> Result<String, ParseSpaceError> {
-    let text = text.replace(' ', "").to_uppercase();
-    // "Go" is the French symbol for gigabytes.
-    let mut suffixes = ["IB", "B", "I", "O"].into_iter();
-    let size = suffixes.find_map(|suffix| text.strip_suffix(suffix));
-    let size = size.unwrap_or(&text);
-    let parsed = Backup::parse_space(size).map(|_| size.to_owned());
-    parsed.ok_or(ParseSpaceError)
+pub fn parse_backup_space(text: &str) -> Result<String, units::ParseError> {
+    // Unlike the config, this option allows spaces anywhere.
+    Backup::parse_space(&text.replace(' ', "")).map(units::format_size)
 }
 
 impl Options {

@@ -61,7 +61,7 @@ fn missing_directory_does_not_stop_a_node_that_has_run() {
 fn invalid_settings() {
     let outputs = [
         "space = \"200\"",
-        "space = \"200 GB\"",
+        "space = \"1,500G\"",
         "directory = \"usb\"",
         "directory = \"/var\"",
         "directory = \"DIR/k3s\"",

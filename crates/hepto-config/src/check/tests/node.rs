@@ -108,7 +108,7 @@ fn limits() {
     let with = |line: &'static str| output_after(&[("[k3s]", &format!("[limits]\n{line}\n[k3s]"))]);
     let output: Vec<String> = [
         "memory = \"512M\"",
-        "memory = \"4GB\"",
+        "memory = \"50%\"",
         "memory = 4",
         "cpu = 0.1",
         "cpu = 150000",
@@ -116,10 +116,10 @@ fn limits() {
         "pids = 100",
         "pids = 9999999",
         "disk = \"1G\"",
-        "disk = \"50GB\"",
+        "disk = \"half\"",
         "disk = \"9000T\"",
         "bandwidth = \"500K\"",
-        "bandwidth = \"20Mbit\"",
+        "bandwidth = \"20 MB\"",
         "bandwidth = { up = \"1K\", down = \"99G\" }",
         "bandwidth = { sideways = \"20M\" }",
         "bandwith = \"20M\"",
@@ -162,7 +162,7 @@ fn snapshot() {
         "recipient = \"AGE-SECRET-KEY-1FEZKUM7VT0H3N7P4HU904YTM92H88F3ZS5YGXLAADULHJSAWHJMQH7QDNY\"",
         "keep = -1",
         "agents = 51",
-        "space = \"1T\"",
+        "space = \"1X\"",
         "rate = \"12\"",
     ];
     let texts = edits.map(|line| format!("[snapshot]\n{line}\n[mesh]"));

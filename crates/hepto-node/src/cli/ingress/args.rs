@@ -94,7 +94,7 @@ pub struct EnableArgs {
     #[arg(long)]
     pub yes: bool,
     /// Maximum time to wait for the installation, such as 90s or 1h
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = hepto_base::units::parse_duration)]
     pub timeout: Duration,
     #[command(flatten)]
     pub common: CommonArgs,
@@ -104,7 +104,7 @@ pub struct EnableArgs {
 #[derive(Debug, Args)]
 pub struct DisableArgs {
     /// Maximum time to wait for the removal, such as 90s or 1h
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = hepto_base::units::parse_duration)]
     pub timeout: Duration,
     #[command(flatten)]
     pub common: CommonArgs,
