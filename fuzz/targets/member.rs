@@ -245,7 +245,12 @@ impl Harness {
     fn drain_outputs(&mut self) {
         while let Some(output) = self.node.poll_output() {
             match output {
-                Output::Transmit { to, bytes, .. } => self.on_transmit(to, &bytes),
+                Output::Transmit { to, bytes, .. }
+                | Output::SaveAndTransmit {
+                    to,
+                    on_success: bytes,
+                    ..
+                } => self.on_transmit(to, &bytes),
                 Output::Effect(Effect::Peer(PeerChange::Set(peer))) => {
                     self.peers.retain(|key| *key != peer.public_key);
                     self.peers.push(peer.public_key);

@@ -3,6 +3,7 @@
 mod errors;
 mod networks;
 mod reach;
+mod refusals;
 mod rerun;
 
 use std::time::Duration;

@@ -232,13 +232,19 @@ impl Driver {
     fn handle_output(&mut self, output: Output) {
         match output {
             Output::Save => self.request_save(),
-            Output::SaveNow => self.save(),
-            Output::Transmit { to, from, bytes } => {
-                // A route or the uplink may be down for a while; the core retries.
-                if let Err(error) = (self.send)(&bytes, to, from) {
-                    tracing::debug!("{} bytes for {to} were not sent: {error}", bytes.len());
+            Output::SaveAndTransmit {
+                to,
+                from,
+                on_success,
+                on_failure,
+            } => {
+                self.save();
+                match self.disk {
+                    None => self.transmit(&on_success, to, from),
+                    Some(_) => self.transmit(&on_failure, to, from),
                 }
             }
+            Output::Transmit { to, from, bytes } => self.transmit(&bytes, to, from),
             Output::DialBack { to, from, bytes } => {
                 if let Err(error) = dial(&bytes, to, from) {
                     tracing::debug!("a dial-back to {to} was not sent: {error}");
@@ -264,6 +270,13 @@ impl Driver {
                     is_replacement: self.core.rotated_key().is_some(),
                 });
             }
+        }
+    }
+
+    fn transmit(&mut self, bytes: &[u8], to: SocketAddr, from: Option<IpAddr>) {
+        // A route or the uplink may be down for a while; the core retries.
+        if let Err(error) = (self.send)(bytes, to, from) {
+            tracing::debug!("{} bytes for {to} were not sent: {error}", bytes.len());
         }
     }
 

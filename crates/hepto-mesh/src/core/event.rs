@@ -171,8 +171,17 @@ pub enum Output {
     /// Write [`super::Core::saved`] to disk and sync it. A later [`Output::Transmit`] may depend on
     /// it. A full disk is logged and is not fatal.
     Save,
-    /// Like [`Output::Save`], but the write must finish before the next [`Output::Transmit`].
-    SaveNow,
+    /// Like [`Output::Save`] without delay, then send a datagram that depends on the result.
+    SaveAndTransmit {
+        /// Destination.
+        to: SocketAddr,
+        /// Source address, if it must be a specific one.
+        from: Option<IpAddr>,
+        /// UDP payload if the state is on disk.
+        on_success: Vec<u8>,
+        /// UDP payload if the write failed.
+        on_failure: Vec<u8>,
+    },
     /// Send a datagram, from a given local address if there is one.
     Transmit {
         /// Destination.

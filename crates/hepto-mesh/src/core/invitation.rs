@@ -72,20 +72,33 @@ impl Core {
             }
             Verdict::Replayed | Verdict::Limited => return self.count_dropped(verdict),
         };
-        let message = Message {
-            counter,
-            token,
-            body,
+        let has_keys = matches!(body, Body::Welcome { .. });
+        let mut seal = |body| {
+            let mut nonce = [0; 24];
+            self.rng.fill_bytes(&mut nonce);
+            envelope.seal(
+                &Message {
+                    counter,
+                    token,
+                    body,
+                },
+                nonce,
+            )
         };
-        let mut nonce = [0; 24];
-        self.rng.fill_bytes(&mut nonce);
-        let bytes = envelope.seal(&message, nonce);
-        self.counters.sent += 1;
-        self.outputs.push_back(Output::Transmit {
-            to: from,
-            from: to,
-            bytes,
+        let (to, from, bytes) = (from, to, seal(body));
+        // Unless the claim is on disk, a restart makes the invitation usable again. This includes
+        // retries, and claims that a peer has relayed.
+        self.outputs.push_back(if has_keys {
+            Output::SaveAndTransmit {
+                to,
+                from,
+                on_success: bytes,
+                on_failure: seal(Body::Refusal(Reason::NotSaved)),
+            }
+        } else {
+            Output::Transmit { to, from, bytes }
         });
+        self.counters.sent += 1;
     }
 
     /// Finds the invitation with this wire ID.
@@ -128,20 +141,22 @@ impl Core {
             return Err(Some(Reason::Revoked));
         }
         // A second claim would contest the first, so it is not admitted at all.
-        if self
+        let is_open = self
             .store
             .trust()
             .open_invitations()
-            .any(|open| open == invited)
-        {
+            .any(|open| open == invited);
+        if is_open {
             self.store.offer_statement(guest, false);
             self.merge_statements();
-            // Persist before sending the keys, or a crash would make the invitation usable again.
-            self.outputs.push_back(Output::SaveNow);
         }
+        let trust = self.store.trust();
         match &claim.name {
-            Some(name) if self.store.trust().accepts(name, &claim.subject) => Ok(()),
-            _ => Err(Some(Reason::Used)),
+            Some(name) if trust.accepts(name, &claim.subject) => Ok(()),
+            _ if trust.is_claimed_by_other(invited, &claim.subject) => Err(Some(Reason::Used)),
+            // The log did not admit the claim.
+            _ if is_open => Err(None),
+            _ => Err(Some(Reason::Cancelled)),
         }
     }
 }

@@ -346,6 +346,14 @@ impl Trust {
         self.legacy.values().map(Statement::content).filter(is_open)
     }
 
+    /// Whether a machine other than `identity` has redeemed the invitation.
+    pub fn is_claimed_by_other(&self, invitation: &Content, identity: &Key) -> bool {
+        self.log.of_kind(Accept).any(|claim| {
+            let redeemed = self.log.invitation_of(&invitation.subject, &claim.content);
+            claim.content.subject != *identity && redeemed.is_some()
+        })
+    }
+
     /// The rotation that made the current overlay key.
     pub fn rotation(&self) -> Option<&Content> {
         let rotation = self.log.get(Rotate, self.view.rotation.as_ref()?)?;

@@ -50,6 +50,12 @@ pub enum RedeemError {
     /// Another machine has joined with it.
     #[error("another machine has used the invitation")]
     Used,
+    /// A later decision about the name overrides it.
+    #[error("the invitation was cancelled")]
+    Cancelled,
+    /// No member that responded could persist the claim.
+    #[error("no member can record the use of the invitation")]
+    NotSaved,
     /// The identity of this machine is revoked.
     #[error("the identity of this machine is revoked")]
     Revoked,
@@ -82,6 +88,7 @@ pub fn redeem(
     let mut guest = Guest::new(request, first, rng);
     let mut contacts = Contacts::new(request.members);
     let deadline = Instant::now() + timeout;
+    let mut has_save_failed = false;
     while Instant::now() < deadline && !request.members.is_empty() {
         contacts.send_to_all(&guest.request(None, rng));
         let mut round_end = deadline.min(Instant::now() + RETRY_INTERVAL);
@@ -100,6 +107,11 @@ pub fn redeem(
                     keys = Some(received);
                     round_end = Instant::now() + SLOW_MEMBER_GRACE;
                 }
+                // Not final: another member may have a working disk.
+                Response::Refusal(RedeemError::NotSaved) => has_save_failed = true,
+                // Members of earlier releases report a cancelled invitation as used.
+                Response::Refusal(RedeemError::Used)
+                    if matches!(refusal, Some(RedeemError::Cancelled)) => {}
                 Response::Refusal(error) => refusal = Some(error),
             }
         }
@@ -111,6 +123,9 @@ pub fn redeem(
         if let Some(refusal) = refusal {
             return Err(refusal);
         }
+    }
+    if has_save_failed {
+        return Err(RedeemError::NotSaved);
     }
     Err(RedeemError::Unreachable(contacts.into_outcomes()))
 }
@@ -184,6 +199,8 @@ impl<'a> Guest<'a> {
                     .map_or(Response::Refusal(RedeemError::Forged), Response::Keys)
             }
             Body::Refusal(Reason::Expired) => Response::Refusal(RedeemError::Expired),
+            Body::Refusal(Reason::Cancelled) => Response::Refusal(RedeemError::Cancelled),
+            Body::Refusal(Reason::NotSaved) => Response::Refusal(RedeemError::NotSaved),
             Body::Refusal(Reason::Used) => Response::Refusal(RedeemError::Used),
             Body::Refusal(Reason::Revoked) => Response::Refusal(RedeemError::Revoked),
         })

@@ -10,7 +10,7 @@
 //!   token.
 //! - 3 WELCOME: the member's ephemeral X25519 key (32), and the invitation, encrypted with the
 //!   shared secret.
-//! - 4 REFUSAL: the reason (1).
+//! - 4 REFUSAL: the reason (1). A guest ignores a reason that it does not know.
 
 use blake2::{Blake2s256, Digest};
 use chacha20poly1305::aead::{Aead, Payload};
@@ -49,6 +49,10 @@ pub enum Reason {
     Used = 2,
     /// The guest's identity is revoked.
     Revoked = 3,
+    /// A later decision about the name overrides the invitation.
+    Cancelled = 4,
+    /// The member cannot persist the claim. The guest may retry.
+    NotSaved = 5,
 }
 
 /// The type-specific part of a message.
@@ -111,6 +115,8 @@ impl<'a> Message<'a> {
                 1 => Reason::Expired,
                 2 => Reason::Used,
                 3 => Reason::Revoked,
+                4 => Reason::Cancelled,
+                5 => Reason::NotSaved,
                 _ => return None,
             }),
             _ => return None,

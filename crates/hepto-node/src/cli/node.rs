@@ -94,6 +94,14 @@ fn with_volume_warning(mut decision: Decision, args: &NodeArgs) -> Decision {
     decision
 }
 
+/// A decision about a name overrides its open invitation, whose token the old machine may hold.
+fn invitation_warning(membership: &MembershipState, name: &NodeName) -> Option<String> {
+    let mut invited = membership.list.invited.iter();
+    invited.any(|node| node.name == name.as_str()).then(|| {
+        format!("\nThis cancels the open invitation for {name}. For a new join token, run afterwards: hepto-node invite {name}")
+    })
+}
+
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut client = target::connect(&target::resolve(&args.target)?)?;
     let list = operator::query_membership(&mut client)?.list;
@@ -211,6 +219,7 @@ fn revoke(
     consequences.push_str(
         "Whoever has the machine still has the overlay key. Next, check hepto-node node list for nodes that you do not know, then: hepto-node keys rotate",
     );
+    consequences.extend(invitation_warning(membership, name));
     Ok(Decision {
         consequences,
         name: name.to_string(),
@@ -264,6 +273,7 @@ fn accept(
             "\nIt has a retired overlay key, and its hepto-node is too old to receive the current one: update it, or run hepto-node keys rotate afterwards.",
         );
     }
+    consequences.extend(invitation_warning(membership, name));
     Ok(Decision {
         consequences,
         name: name.to_string(),
@@ -288,6 +298,7 @@ fn forget(
             "\n{name} is running: it is disconnected now, and is a new node when it next starts. To remove it, run hepto-node uninstall on its machine."
         ));
     }
+    consequences.extend(invitation_warning(membership, name));
     Ok(Decision {
         consequences,
         name: name.to_string(),

@@ -82,6 +82,9 @@ pub struct Applicant {
     pub address: IpAddr,
     /// Seconds since its last request.
     pub ago_s: u64,
+    /// Whether this is a revoked machine that still tries to connect.
+    #[serde(default)]
+    pub revoked: bool,
 }
 
 impl NodeList {
@@ -154,7 +157,11 @@ impl NodeList {
             revoked: revoked.collect(),
             invited: invited.collect(),
             conflicts: report.conflicts.iter().map(Conflict::diagnostic).collect(),
-            applicants: report.applicants.iter().map(Applicant::from).collect(),
+            applicants: report
+                .applicants
+                .iter()
+                .map(|applicant| Applicant::of(applicant, report))
+                .collect(),
         }
     }
 
@@ -169,6 +176,7 @@ impl NodeList {
         let revoked = self
             .revoked
             .iter()
+            .filter(|node| !self.is_still_connecting(node))
             .map(|node| row(&node.name, &node.identity, "revoked".into()));
         let now = Timestamp::now();
         let invited = self.invited.iter().map(|node| {
@@ -177,7 +185,12 @@ impl NodeList {
         });
         let applicants = self.applicants.iter().map(|node| {
             let (address, ago) = (node.address, duration(node.ago_s));
-            let state = format!("requested to join from {address}, {ago} ago");
+            let request = if node.revoked {
+                "revoked, tried to connect"
+            } else {
+                "requested to join"
+            };
+            let state = format!("{request} from {address}, {ago} ago");
             row(&node.name, &node.identity, state)
         });
         let rows = members.chain(revoked).chain(invited).chain(applicants);
@@ -191,6 +204,12 @@ impl NodeList {
             self.cluster,
             self.conflicts_text()
         )
+    }
+
+    fn is_still_connecting(&self, node: &RevokedNode) -> bool {
+        self.applicants.iter().any(|applicant| {
+            applicant.revoked && applicant.name == node.name && applicant.identity == node.identity
+        })
     }
 
     /// Each conflict with its fix, after an empty line.
@@ -226,13 +245,17 @@ fn row(name: &str, identity: &str, state: String) -> [String; 3] {
     [name.to_owned(), identity.to_owned(), state]
 }
 
-impl From<&core::Applicant> for Applicant {
-    fn from(applicant: &core::Applicant) -> Self {
+impl Applicant {
+    fn of(applicant: &core::Applicant, report: &Report) -> Self {
+        let mut revocations = report.facts.log().revocations.iter();
         Applicant {
             name: applicant.name.to_string(),
             identity: fingerprint(&applicant.identity),
             address: applicant.from,
             ago_s: applicant.ago.as_secs(),
+            revoked: revocations.any(|revocation| {
+                revocation.is_in_force && revocation.identity == applicant.identity
+            }),
         }
     }
 }
@@ -298,8 +321,21 @@ mod tests {
                 identity: "o5xw63lponqxa3djmnqw4y3foj2gc3tu".into(),
                 address: "203.0.113.7".parse().expect("an address"),
                 ago_s: 12,
+                revoked: true,
             }],
         }
+    }
+
+    #[test]
+    fn new_machine_under_a_revoked_name_is_an_applicant() {
+        let mut list = sample();
+        list.applicants[0].identity = "another".into();
+        list.applicants[0].revoked = false;
+        let text = list.text();
+        assert!(
+            text.contains("revoked\n") && text.contains("requested to join"),
+            "{text}"
+        );
     }
 
     #[test]

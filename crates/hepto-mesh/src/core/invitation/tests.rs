@@ -24,6 +24,7 @@ struct Fixture {
     now: Instant,
     /// The request counter.
     counter: u64,
+    is_disk_full: bool,
 }
 
 impl Fixture {
@@ -60,6 +61,7 @@ impl Fixture {
             rng,
             now,
             counter: 0,
+            is_disk_full: false,
         };
         let until = NOW + 3600;
         fixture.sign_and_apply(|fixture, facts, sequence| {
@@ -74,6 +76,16 @@ impl Fixture {
             .expect("an invitation")
         });
         fixture
+    }
+
+    /// Invites mars again, and returns the new secret.
+    fn invite(&mut self) -> Secret {
+        let secret = Secret::generate(&mut self.rng);
+        self.sign_and_apply(|fixture, facts, sequence| {
+            decision::invite(facts, sequence, &mars(), &secret, &fixture.keys, NOW + 60)
+                .expect("an invitation")
+        });
+        secret
     }
 
     /// Signs statements as the master and applies them.
@@ -119,6 +131,8 @@ impl Fixture {
             let mut responses = std::iter::from_fn(|| self.core.poll_output());
             let datagram = responses.find_map(|output| match output {
                 Output::Transmit { to, bytes, .. } if to == from => Some(bytes),
+                Output::SaveAndTransmit { on_failure, .. } if self.is_disk_full => Some(on_failure),
+                Output::SaveAndTransmit { on_success, .. } => Some(on_success),
                 _ => None,
             })?;
             assert!(datagram.len() < request.len());
@@ -169,7 +183,7 @@ fn only_the_first_machine_can_redeem_and_may_retry() {
     ));
     assert!(matches!(
         fixture.redeem(&secret, &first, NOW),
-        Some(Response::Refusal(RedeemError::Used))
+        Some(Response::Refusal(RedeemError::Cancelled))
     ));
 }
 
@@ -229,11 +243,7 @@ fn invitation_does_not_lift_a_revocation_and_is_not_spent_by_the_attempt() {
     fixture.sign_and_apply(|_, facts, sequence| {
         decision::revoke(facts, sequence, &mars()).expect("it is accepted")
     });
-    let secret = Secret::generate(&mut fixture.rng);
-    fixture.sign_and_apply(|fixture, facts, sequence| {
-        decision::invite(facts, sequence, &mars(), &secret, &fixture.keys, NOW + 60)
-            .expect("an invitation")
-    });
+    let secret = fixture.invite();
     let refused = fixture.redeem(&secret, &stolen, NOW);
     assert!(
         matches!(refused, Some(Response::Refusal(RedeemError::Revoked))),
@@ -242,5 +252,59 @@ fn invitation_does_not_lift_a_revocation_and_is_not_spent_by_the_attempt() {
     assert!(matches!(
         fixture.redeem(&secret, &fresh, NOW),
         Some(Response::Keys(_))
+    ));
+}
+
+#[test]
+fn retries_get_no_keys_until_the_claim_is_saved() {
+    let mut fixture = Fixture::new();
+    let (secret, machine) = (fixture.secret.clone(), testing::identity(11));
+    fixture.is_disk_full = true;
+    for _ in 0..2 {
+        let response = fixture.redeem(&secret, &machine, NOW);
+        assert!(matches!(
+            response,
+            Some(Response::Refusal(RedeemError::NotSaved))
+        ));
+    }
+    fixture.is_disk_full = false;
+    let response = fixture.redeem(&secret, &machine, NOW);
+    assert!(matches!(response, Some(Response::Keys(_))));
+}
+
+#[test]
+fn removing_a_node_cancels_the_invitation_of_its_replacement() {
+    for remove in [decision::revoke, decision::forget] {
+        let mut fixture = Fixture::new();
+        let [old, replacement] = [11, 12].map(testing::identity);
+        fixture.redeem(&fixture.secret.clone(), &old, NOW);
+        let secret = fixture.invite();
+        fixture.sign_and_apply(|_, facts, sequence| {
+            remove(facts, sequence, &mars()).expect("a member")
+        });
+        let response = fixture.redeem(&secret, &replacement, NOW);
+        assert!(matches!(
+            response,
+            Some(Response::Refusal(RedeemError::Cancelled))
+        ));
+        let secret = fixture.invite();
+        let response = fixture.redeem(&secret, &replacement, NOW);
+        assert!(matches!(response, Some(Response::Keys(_))));
+    }
+}
+
+#[test]
+fn stolen_token_is_reported_as_used_after_the_thief_is_revoked() {
+    let mut fixture = Fixture::new();
+    let [thief, invited] = [11, 12].map(testing::identity);
+    let secret = fixture.secret.clone();
+    fixture.redeem(&secret, &thief, NOW);
+    fixture.sign_and_apply(|_, facts, sequence| {
+        decision::revoke(facts, sequence, &mars()).expect("a member")
+    });
+    let response = fixture.redeem(&secret, &invited, NOW);
+    assert!(matches!(
+        response,
+        Some(Response::Refusal(RedeemError::Used))
     ));
 }

@@ -11,7 +11,8 @@ impl World {
         while let Some(output) = self.nodes[node].core.as_mut().and_then(Core::poll_output) {
             let (now, it) = (self.now, &mut self.nodes[node]);
             match output {
-                Output::Save | Output::SaveNow => {
+                Output::SaveAndTransmit { .. } => unreachable!("no guest sends requests here"),
+                Output::Save => {
                     it.disk = it
                         .core
                         .as_ref()

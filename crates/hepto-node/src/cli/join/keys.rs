@@ -179,7 +179,10 @@ async fn request(
         Err(error) => error,
     };
     let may_be_same_token = (new.progress.redeemed.as_ref()).is_some_and(|it| it.token.is_none());
-    let is_refused = !matches!(error, RedeemError::Expired | RedeemError::Unreachable(_));
+    let is_refused = !matches!(
+        error,
+        RedeemError::Expired | RedeemError::NotSaved | RedeemError::Unreachable(_)
+    );
     let diagnostic = diagnose(&error, &contacts);
     let lacks_agent_key = new.settings.is_k3s_enabled() && new.files.k3s.is_none();
     if may_be_same_token && !is_refused && !lacks_agent_key && new.files.has_all_keys() {
@@ -215,6 +218,8 @@ fn diagnose(error: &RedeemError, contacts: &Contacts) -> Diagnostic {
     match error {
         RedeemError::Unreachable(outcomes) => contacts.unreachable(outcomes),
         RedeemError::Expired => diagnostic!(E_JOIN_OVER),
+        RedeemError::Cancelled => diagnostic!(E_JOIN_CANCELLED),
+        RedeemError::NotSaved => diagnostic!(E_JOIN_NOT_SAVED),
         RedeemError::Used => diagnostic!(E_JOIN_USED),
         RedeemError::Revoked => diagnostic!(E_JOIN_REVOKED),
         RedeemError::Forged => diagnostic!(E_JOIN_FORGED),

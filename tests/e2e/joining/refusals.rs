@@ -1,0 +1,65 @@
+//! A member refuses a valid token, and `join` reports why.
+
+use std::fs;
+
+use hepto_tests::{Families, Lan, isolated_for, within};
+
+use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use crate::membership::admin;
+use crate::seconds;
+
+#[test]
+fn keys_are_withheld_until_the_member_can_save_the_claim() {
+    isolated_for(TEST_TIMEOUT, || {
+        let lab = &lab_with_internet();
+        let mars = Master::with_port_forward(lab);
+        let lan = Lan::new(lab, 2, "192.168.2");
+        let machine = lan.machine(lab, 2, Families::Ipv4);
+        let token = mars.invite("venus");
+        // A directory in place of the temporary file fails every write of the peer store.
+        let obstacle = mars.node.spec.storage.join("mars/mesh/book.new");
+        within(seconds(30), "no write is in progress", || {
+            fs::create_dir(&obstacle)
+        });
+        machine.join(&token, &[]).assert(1, &["E-JOIN-NOT-SAVED"]);
+        let key = machine.file(&format!("{}.overlay.key", lab.cluster));
+        assert!(!key.exists());
+
+        fs::remove_dir(obstacle).expect("the directory");
+        machine.join(&token, &[]).assert(0, &[]);
+        assert!(key.exists());
+        wait_for_peer(&machine.start("venus"), "mars");
+    });
+}
+
+#[test]
+fn revocation_cancels_the_invitation_of_a_replacement() {
+    isolated_for(TEST_TIMEOUT, || {
+        let lab = &lab_with_internet();
+        let mars = Master::with_port_forward(lab);
+        let lan = Lan::new(lab, 2, "192.168.2");
+        let [old, new] = [2, 3].map(|host| lan.machine(lab, host, Families::Ipv4));
+        old.join(&mars.invite("sleepy"), &[]).assert(0, &[]);
+        let token = mars.invite("sleepy");
+        let (success, text) = admin(&mars.node, &["node", "revoke", "sleepy", "--yes"]);
+        assert!(
+            success && text.contains("hepto-node invite sleepy"),
+            "{text}"
+        );
+
+        let _revoked = old.start("sleepy");
+        within(
+            seconds(60),
+            "the old machine is listed once, as revoked",
+            || {
+                let (_, list) = admin(&mars.node, &["node", "list"]);
+                let is_listed = list.contains("revoked, tried to connect");
+                (is_listed && list.matches("sleepy").count() == 1)
+                    .then_some(())
+                    .ok_or(list)
+            },
+        );
+        new.join(&token, &[]).assert(1, &["E-JOIN-CANCELLED"]);
+        mars.add(&new, "sleepy", &[]);
+    });
+}
