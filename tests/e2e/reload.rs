@@ -519,3 +519,24 @@ fn command_after_reload_waits_for_the_new_binary() {
         assert!(node.wait_for_exit(TIMEOUT).success());
     });
 }
+
+#[test]
+fn changed_network_mode_needs_a_restart() {
+    isolated(|| {
+        let (lab, mut nodes, _) = pair();
+        let venus = &mut nodes[1];
+        let mut spec = venus.spec.clone();
+        spec.nat = true;
+        let in_nat_mode = lab.node_at(venus.home(), spec, lab.directory.join("nat.toml"));
+        fs::copy(&in_nat_mode.config, &venus.config).expect("the config");
+        assert_rejected(venus, &["E-RELOAD-RESTART", "network.mode"]);
+
+        assert!(venus.stop(TIMEOUT).success(), "{}", venus.log());
+        venus.start();
+        until(TIMEOUT, "the node runs in NAT mode", || {
+            venus
+                .status()
+                .is_ok_and(|status| status["network"]["mode"] == "nat")
+        });
+    });
+}

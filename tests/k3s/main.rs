@@ -12,6 +12,7 @@ mod certificates;
 mod cluster;
 mod contract;
 mod crash;
+mod damaged_files;
 mod diagnose;
 mod disk;
 mod dns;

@@ -30,6 +30,7 @@ mod path_overrides;
 pub mod paths;
 pub mod ready;
 mod refused_flags;
+mod repair;
 mod role;
 pub mod server_settings;
 mod settings;

@@ -6,7 +6,7 @@
 //! [`core`] makes its decisions.
 
 mod anchor_addresses;
-mod cluster_key;
+pub mod cluster_key;
 mod core;
 mod ddns;
 pub mod egress;

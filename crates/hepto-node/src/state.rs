@@ -19,7 +19,7 @@ use nix::fcntl::Flock;
 use rustix::io::{FdFlags, fcntl_setfd};
 use serde::{Deserialize, Serialize};
 
-pub use immutable::{Change, Immutable, MASTERS_KEY, changes, immutable};
+pub use immutable::{Change, Immutable, MASTERS_KEY, MODE_KEY, changes, immutable};
 pub use lock::take as lock;
 pub use owner::{check_or_save_fingerprint, fingerprint_file, identity_error, replace_fingerprint};
 

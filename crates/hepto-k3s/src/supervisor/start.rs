@@ -10,12 +10,12 @@ use tokio::time::timeout;
 use crate::acquire::{BinaryInfo, History, PROGRAM};
 use crate::host_arguments::Host;
 use crate::lifecycle::{Event, Lifecycle};
-use crate::paths::{CONFIG_DIR, host_path};
+use crate::paths::{CONFIG_DIR, DATA_DIR, host_path};
 use crate::upgrade::{Attempt, Plan, Stage, progress_file};
 use crate::version::KubernetesVersion;
 use crate::{
     Error, Join, LOG_PATH, PROGRAM_ID, Role, Supervisor, argument, cluster_reset, config_files,
-    containerd, ha, log_error, no_proxy,
+    containerd, ha, log_error, no_proxy, repair,
 };
 
 /// The requests of a drain may outlast its timeout by this much, if no API server responds.
@@ -93,6 +93,7 @@ impl Supervisor {
         History::update(&self.settings.directory, |history| {
             history.last_started = last_started
         })?;
+        repair::run(&host_path(&self.settings.directory, DATA_DIR))?;
         match self.role == self.settings.arguments.role {
             true => self.write_start_files(self.kubernetes, lifecycle.join()),
             // A leaving master keeps the settings with which it was started.

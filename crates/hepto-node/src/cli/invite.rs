@@ -10,6 +10,7 @@ use anyhow::{Context, bail, ensure};
 use clap::Args;
 use hepto_base::Timestamp;
 use hepto_base::table;
+use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret::{self, SystemRandom};
 use hepto_config::{ClusterSecret, Config};
@@ -24,6 +25,7 @@ use super::membership::{print_signing_request, report_enforcement};
 use super::{Target, keys, print};
 use crate::control::{MembershipState, Request, Response};
 use crate::join_token::{Format, InheritedSettings, JoinToken};
+use crate::node::cluster_key;
 use crate::operator;
 use crate::state::{self, RunRecord};
 use crate::status::format::duration;
@@ -89,6 +91,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     let (config, settings) = running_config(&node)?;
+    cluster_key::check(&config)?;
     if !args.rejoin {
         expect_free(&membership, &name)?;
     }
@@ -150,7 +153,7 @@ fn expiry(now: Timestamp, validity: Duration) -> Result<u64, Diagnostic> {
 }
 
 fn at_least_a_minute(text: &str) -> anyhow::Result<Duration> {
-    let time = humantime::parse_duration(text)?;
+    let time = parse_duration(text)?;
     ensure!(
         time >= Duration::from_secs(60),
         "an invitation holds for a minute at least"

@@ -1,8 +1,7 @@
-//! Refuses a reload that would restart the only master's k3s with a key that cannot decrypt its
-//! datastore.
+//! Detects that the only master's cluster key was replaced, and cannot decrypt its datastore.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -12,50 +11,61 @@ use zeroize::Zeroizing;
 /// Precedes the key in k3s's token file.
 const KEY_PREFIX: &str = "::server:";
 
-/// Compares the configured key with the one that k3s has recorded.
+/// Checks the configured key before it is given to k3s, or an agent key is derived from it.
 ///
 /// # Errors
-/// `E-RELOAD-KEY` if they differ.
-pub(super) fn check_before_reload(config: &Config) -> Result<(), Diagnostic> {
-    let is_only_master = config.cluster.masters.iter().count() == 1;
-    match config.k3s.as_ref().map(|k3s| &k3s.secret) {
-        // With several masters, `k3s token rotate` updates the file on only one of them.
-        Some(ClusterSecret::Master(key)) if is_only_master => {
-            check(&config.node_directory(), key.expose())
-        }
-        _ => Ok(()),
+/// `E-K3S-KEY` if k3s has recorded another key.
+pub fn check(config: &Config) -> Result<(), Diagnostic> {
+    match conflicting_token_file(config) {
+        Some(path) => Err(diagnostic!(E_K3S_KEY, path = path.display())),
+        None => Ok(()),
     }
 }
 
-fn check(directory: &Path, key: &str) -> Result<(), Diagnostic> {
-    // k3s writes it after a successful start, and when its token is rotated.
-    let path = host_path(directory, &format!("{DATA_DIR}/server/token"));
-    let token = Zeroizing::new(fs::read_to_string(&path).unwrap_or_default());
-    match token.trim().split_once(KEY_PREFIX) {
-        Some((_, recorded)) if recorded != key => {
-            Err(diagnostic!(E_RELOAD_KEY, path = path.display()))
-        }
-        _ => Ok(()),
+/// Like [`check`], with the code `E-RELOAD-KEY`.
+pub(super) fn check_before_reload(config: &Config) -> Result<(), Diagnostic> {
+    match conflicting_token_file(config) {
+        Some(path) => Err(diagnostic!(E_RELOAD_KEY, path = path.display())),
+        None => Ok(()),
     }
+}
+
+fn conflicting_token_file(config: &Config) -> Option<PathBuf> {
+    let ClusterSecret::Master(key) = &config.k3s.as_ref()?.secret else {
+        return None;
+    };
+    // With several masters, `k3s token rotate` updates the file on only one of them.
+    let is_only_master = config.cluster.masters.iter().count() == 1;
+    let server = host_path(&config.node_directory(), DATA_DIR).join("server");
+    (is_only_master && needs_other_key(&server, key.expose())).then(|| server.join("token"))
+}
+
+fn needs_other_key(server: &Path, key: &str) -> bool {
+    // k3s writes it after a successful start, and when its token is rotated.
+    let token = Zeroizing::new(fs::read_to_string(server.join("token")).unwrap_or_default());
+    // Without its newline, the file was truncated by a power failure.
+    let parts = token
+        .strip_suffix('\n')
+        .and_then(|line| line.split_once(KEY_PREFIX));
+    server.join("db").exists() && parts.is_some_and(|(_, recorded)| recorded != key)
 }
 
 #[cfg(test)]
 mod tests {
-    use hepto_diagnostic::Code;
-
     use super::*;
 
     #[test]
-    fn only_a_key_that_differs_from_the_recorded_one_is_refused() {
-        let directory = tempfile::tempdir().unwrap();
-        let directory = directory.path();
-        assert_eq!(check(directory, "first"), Ok(()));
-        let server = directory.join("rancher/server");
-        fs::create_dir_all(&server).unwrap();
+    fn only_a_complete_token_of_an_existing_datastore_is_compared() {
+        let server = tempfile::tempdir().unwrap();
+        let server = server.path();
         fs::write(server.join("token"), "K10abcdef::server:first\n").unwrap();
-        assert_eq!(check(directory, "first"), Ok(()));
-        let error = check(directory, "second").unwrap_err();
-        assert_eq!(error.code(), Code::E_RELOAD_KEY);
-        assert!(!error.to_string().contains("server:first"));
+        assert!(!needs_other_key(server, "second"));
+        fs::create_dir(server.join("db")).unwrap();
+        assert!(needs_other_key(server, "second"));
+        assert!(!needs_other_key(server, "first"));
+        for damaged in ["", "K10abcdef::server:fir", "K10abcdef::server:fir\0\0\0"] {
+            fs::write(server.join("token"), damaged).unwrap();
+            assert!(!needs_other_key(server, "first"));
+        }
     }
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use hepto_config::Config;
+use hepto_config::{Config, Mode};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_sandbox as sandbox;
 use rustix::io::{FdFlags, fcntl_setfd};
@@ -23,7 +23,9 @@ use tokio::time::timeout;
 
 use super::service::handled_signals;
 use super::{cluster_key, new_masters, server_settings};
-use crate::state::{Change, RunRecord, State, changes, immutable};
+use crate::state::{
+    Change, Immutable, MODE_KEY, RunRecord, State, changes, config_copy, immutable,
+};
 
 /// Timeout for the successor's config check. A loaded machine reads a binary slowly.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -184,8 +186,7 @@ pub(super) fn execute(program: &Path, arguments: &[OsString]) -> io::Result<Infa
 /// with the masters. `E-RELOAD-KEY` if the cluster key was replaced. `E-SANDBOX-VERSION` if the
 /// node's init has another protocol version.
 pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Diagnostic> {
-    let runs_with = RunRecord::read(run_directory).unwrap_or_default().immutable;
-    let changes = changes(&runs_with, &immutable(config));
+    let changes = changes(&running_settings(run_directory), &immutable(config));
     if !changes.is_empty() {
         return Err(changes_error(&changes).with_exit(Exit::BadConfig));
     }
@@ -195,6 +196,18 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Di
         .map_err(|error| error.with_exit(Exit::BadConfig))?;
     sandbox::check_protocol_version(run_directory)?;
     Ok(format!("{GREETING}{}", env!("CARGO_PKG_VERSION")))
+}
+
+fn running_settings(run_directory: &Path) -> Immutable {
+    let mut settings = RunRecord::read(run_directory).unwrap_or_default().immutable;
+    // Earlier releases do not record the mode.
+    if !settings.contains_key(MODE_KEY)
+        && let Ok(config) = hepto_config::read_table(&config_copy(run_directory))
+        && let Some(network) = config.get("network")
+    {
+        settings.insert(MODE_KEY.to_owned(), Mode::of(network).name().to_owned());
+    }
+    settings
 }
 
 /// The error for changes that a reload cannot apply.
@@ -269,6 +282,15 @@ mod tests {
             strip_deleted_suffix(Path::new("/usr/bin/hepto-node")),
             Path::new("/usr/bin/hepto-node")
         );
+    }
+
+    #[test]
+    fn mode_of_an_earlier_release_is_read_from_its_config_copy() {
+        let directory = tempfile::tempdir().unwrap();
+        for (line, mode) in [("", "ipvlan"), ("mode = 'nat'", "nat")] {
+            fs::write(config_copy(directory.path()), format!("[network]\n{line}")).unwrap();
+            assert_eq!(running_settings(directory.path())[MODE_KEY], mode);
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ use self::disk::Disk;
 pub use self::driver::Step;
 pub use self::settings::acquire_request;
 use self::settings::{k3s_secret, k3s_settings, role, sandbox_settings};
-use super::{log_leftovers, new_masters, pause};
+use super::{cluster_key, log_leftovers, new_masters, pause};
 
 /// Grace period for stopping a sandbox that this process never adopted.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -214,6 +214,7 @@ impl Workload {
             return Ok(());
         };
         new_masters::check_datastore(config)?;
+        cluster_key::check(config)?;
         self.disk.check_ready()?;
         // The store is mounted from the start, so a later k3s binary needs no new sandbox.
         Store::of(&config.node.storage).create_dir()?;

@@ -14,6 +14,8 @@ pub type Immutable = BTreeMap<String, String>;
 
 /// Config key of the list of masters.
 pub const MASTERS_KEY: &str = "cluster.master";
+/// Config key of the kind of uplink.
+pub const MODE_KEY: &str = "network.mode";
 
 /// An immutable setting whose value in the config file has changed.
 #[derive(Debug, PartialEq, Eq)]
@@ -27,11 +29,11 @@ pub struct Change {
 }
 
 impl Change {
-    /// Whether a restart can apply it, because it affects only this node's sandbox. The node's data
-    /// or the whole cluster depends on the other settings.
+    /// Whether a restart can apply it, because it affects only this node's sandbox or uplink. The
+    /// node's data or the whole cluster depends on the other settings.
     pub fn needs_only_a_restart(&self) -> bool {
         let setting = self.setting.as_str();
-        matches!(setting, "k3s.enabled" | "node.data") || setting.ends_with("_key_file")
+        matches!(setting, "k3s.enabled" | MODE_KEY | "node.data") || setting.ends_with("_key_file")
     }
 }
 
@@ -60,6 +62,7 @@ pub fn immutable(config: &Config) -> Immutable {
             "mesh.addressing",
             cluster.prefixes.addressing().name().to_owned(),
         ),
+        (MODE_KEY, config.network.mode.name().to_owned()),
         ("node.name", config.node.name.to_string()),
         ("node.storage", canonical(&config.node.storage)),
         ("k3s.enabled", config.k3s.is_some().to_string()),
