@@ -18,6 +18,14 @@ DEMO_ARGS ?=
 VM ?=
 TEST ?=
 
+# A command prefix with which root builds as the user who runs make: that user has the Rust toolchain, and owns target/.
+ifneq ($(shell id -u),0)
+AS_CALLER := setpriv --reuid=$(shell id -u) --regid=$(shell id -g) --init-groups env "HOME=$(HOME)"
+endif
+
+# Each Rust release adds lints, so warnings are errors only with the version that rust-toolchain.toml pins.
+DENY_WARNINGS = $(shell grep -qF "\"$$(rustc --version | cut -d ' ' -f 2)\"" rust-toolchain.toml && echo -D warnings)
+
 # Pinned tools are installed here on first use. scripts/lint/requirements.txt pins the Python linters.
 TOOLS := target/tools
 ACTIONLINT_VERSION := 1.7.12
@@ -32,16 +40,12 @@ LINT_VENV := $(TOOLS)/lint-venv
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
-demo: build ## Three homes on this machine, joined by real nodes (root); DEMO_ARGS="--break --nodes 5"
-	@target/debug/hepto-node demo $(DEMO_ARGS)
+demo: build ## Three homes on this machine, joined by real nodes (uses sudo); DEMO_ARGS="--break --nodes 5"
+	@scripts/as-root.sh target/debug/hepto-node demo $(DEMO_ARGS)
 
-# The tests run the binaries, including the k3s stand-in. They are built together, because a separate build would enable fewer
-# features of the dependencies and compile them twice.
-test: lint-format lint-scripts ## Format, lints, unit, simulation and end-to-end tests (root)
-	@[ "$$(id -u)" = 0 ] || { echo "make test needs root: its tests build network namespaces; try: sudo -E make test" >&2; exit 1; }
-	@$(MAKE) --no-print-directory test-scripts
-	$(CARGO) build --workspace --bins --tests --locked
-	@scripts/test.py
+# The build comes after sudo, so that no password prompt follows it.
+test: lint-format lint-scripts test-scripts ## Format, lints, unit, simulation and end-to-end tests (uses sudo)
+	@scripts/as-root.sh scripts/test.py $(AS_CALLER)
 
 # Unit tests that create namespaces, mounts or TUN devices, or need files that root owns.
 ROOT_UNIT_TESTS := driver::tests:: peer_store_file::tests:: tun_writer::tests:: mountpoint::tests:: freezer::tests:: \
@@ -54,9 +58,8 @@ test-slow: toolchain ## The tests that wait for real timers, and faults at every
 	$(CARGO) build --workspace --bins --tests --locked
 	$(CARGO) test --workspace --locked --test tunnel --test e2e --test k3s -- --ignored --test-threads=4
 
-test-scripts: ## Test the install and download scripts, with stubs (root; seconds)
-	@scripts/toolchain.sh curl:curl >/dev/null
-	python3 -m unittest discover --start-directory tests/scripts
+test-scripts: toolchain ## Test the setup, install and download scripts, with stubs (uses sudo; seconds)
+	scripts/as-root.sh python3 -B -m unittest discover --start-directory tests/scripts
 
 sim: toolchain ## Simulate clusters from random seeds until one fails; TIME=10m limits the time after 2 minutes for volumes, SEED=… repeats a seed
 	HEPTO_SIM_TIME=2m HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --lib -- sim::chaos:: --nocapture
@@ -90,8 +93,10 @@ test-released: toolchain ## Test an earlier release and this build in one mesh: 
 	$(CARGO) build --workspace --bins --test mixed --locked
 	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture
 
-build: toolchain ## The debug build
-	$(CARGO) build --workspace --locked --bins
+# --examples builds nothing more, but enables the features of the dev-dependencies, so that make test reuses this build.
+build: ## The debug build
+	@BUILD_ONLY=1 scripts/toolchain.sh nft:nftables >/dev/null
+	$(CARGO) build --workspace --locked --bins --examples
 
 # One static binary for any Linux of this architecture.
 static: ## The release binary, statically linked, in target/hepto-node; EMBED_K3S=PATH puts a k3s inside
@@ -117,16 +122,13 @@ dist-check: ## Install, upgrade and remove the packages of make dist in isolatio
 lint lint-fuzz doc: export TARGET_CC := true
 lint lint-fuzz doc: export TARGET_AR := true
 lint: lint-format lint-scripts ## Format, script linters, clippy with warnings denied, and import layers
-	$(CARGO) clippy --workspace --all-targets --locked --target "$$(scripts/toolchain.sh)" -- -D warnings
-	$(CARGO) clippy --workspace --test cluster --test mixed --test scale --locked --target "$$(scripts/toolchain.sh)" -- -D warnings
+	$(CARGO) clippy --workspace --all-targets --locked --target "$$(scripts/toolchain.sh)" -- $(DENY_WARNINGS)
+	$(CARGO) clippy --workspace --test cluster --test mixed --test scale --locked --target "$$(scripts/toolchain.sh)" -- $(DENY_WARNINGS)
 
 lint-scripts: $(LINT_VENV)/installed ## Run ruff, mypy and ShellCheck on scripts that are not in scripts/lint/exempt.txt
-	@scripts/toolchain.sh shellcheck:shellcheck >/dev/null
 	PATH="$(CURDIR)/$(LINT_VENV)/bin:$$PATH" scripts/lint_scripts.py
 
-# Debian ships ensurepip, which venv needs, in a separate package.
-$(LINT_VENV)/installed: scripts/lint/requirements.txt
-	@python3 -c 'import ensurepip' 2>/dev/null || scripts/toolchain.sh ensurepip:python3-venv >/dev/null
+$(LINT_VENV)/installed: scripts/lint/requirements.txt | toolchain
 	python3 -m venv --clear $(LINT_VENV)
 	$(LINT_VENV)/bin/pip install --quiet --no-deps --no-compile --only-binary :all: --requirement $<
 	@touch $@
@@ -155,7 +157,7 @@ lint-format: toolchain
 messages: toolchain ## Regenerate docs/reference/messages.md from the message catalog
 	HEPTO_WRITE_MESSAGES=1 $(CARGO) test --workspace --locked --test catalog
 
-ansible: build ## The Ansible collection, with a real ansible-core: the guide's inventory, refusals, packages, ansible-lint
+ansible: toolchain build ## The Ansible collection, with a real ansible-core: the guide's inventory, refusals, packages, ansible-lint
 	@tests/ansible/run.sh
 
 vm: toolchain ## Debian 11 to 13 in virtual machines: ipvlan, systemd, older kernels, 64-bit ARM (root); VM=… TEST=… choose
@@ -179,7 +181,7 @@ $(CARGO_DENY): | toolchain
 toolchain:
 	@scripts/toolchain.sh >/dev/null
 
-picture: build ## Regenerate docs/demo.svg (root)
+picture: toolchain build ## Regenerate docs/demo.svg (root)
 	@scripts/picture.py docs/demo.svg "make demo" target/debug/hepto-node demo
 
 page: toolchain ## Check the status page in a browser, and regenerate docs/page.png

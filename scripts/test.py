@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
-"""Runs all tests, which are built already, and clippy beside them while they wait.
+"""Builds and runs all tests, and clippy beside them while they wait.
 
+It runs as root. Its arguments, if any, are a command prefix that runs cargo as another user.
 Each test program runs as cargo would run it. What it says is printed whole once it has ended.
 """
 
@@ -13,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
+AS_BUILDER = sys.argv[1:]
 
 # They take minutes, so they start first.
 LONG = ["e2e", "k3s"]
@@ -40,7 +42,7 @@ running: list[subprocess.Popen[str]] = []
 
 def programs() -> list[tuple[str, str, Path]]:
     """Name, file and folder of every test program."""
-    command = ["cargo", "test", "--workspace", "--locked", "--no-run", "--message-format", "json"]
+    command = [*AS_BUILDER, "cargo", "test", "--workspace", "--locked", "--no-run", "--message-format", "json"]
     said = subprocess.run(command, cwd=ROOT, check=True, text=True, stdout=subprocess.PIPE).stdout
     built = [json.loads(line) for line in said.splitlines()]
     found = [
@@ -83,6 +85,12 @@ def main() -> int:
     """Runs everything, two test programs at a time: more would keep the processor from one another, and time out."""
     # The tests mostly wait, for a cable to be pulled and a k3s to be ready: two a core keep the cores busy.
     os.environ.setdefault("RUST_TEST_THREADS", str(2 * (os.cpu_count() or 1)))
+    # Otherwise insta runs cargo, which root may not have.
+    os.environ["INSTA_WORKSPACE_ROOT"] = str(ROOT)
+    # The tests run the binaries, including the k3s stand-in.
+    build = [*AS_BUILDER, "cargo", "build", "--workspace", "--bins", "--tests", "--locked"]
+    if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
+        return 1
     found = programs()
     for end in (signal.SIGINT, signal.SIGTERM):
         signal.signal(end, lambda number, _: sys.exit(128 + number))
@@ -94,7 +102,7 @@ def main() -> int:
     with ThreadPoolExecutor(2) as tests, ThreadPoolExecutor() as beside:
         try:
             jobs = [
-                beside.submit(run, "Lints", ["make", "--no-print-directory", "lint"], ROOT, True),
+                beside.submit(run, "Lints", [*AS_BUILDER, "make", "--no-print-directory", "lint"], ROOT, True),
                 *(
                     beside.submit(run, f"{folder.name}, {name}, long waits", [program, *WAITS], folder)
                     for name, program, folder in found

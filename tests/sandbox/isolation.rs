@@ -46,7 +46,10 @@ fn own_identity() -> Result<()> {
             "the machine ID is not persisted"
         );
         ensure!(
-            fs::read_to_string("/etc/machine-id")?.trim() != id,
+            fs::read_to_string("/etc/machine-id")
+                .unwrap_or_default()
+                .trim()
+                != id,
             "the machine ID is the host's"
         );
 

@@ -14,3 +14,4 @@ mod how_to;
 mod join_token;
 mod k3s_mirror;
 mod page;
+mod readme;
