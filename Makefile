@@ -87,11 +87,13 @@ test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus
 test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); needs HEPTO_K3S, HEPTO_K3S_IMAGES and HEPTO_CHARTS
 	@scripts/cluster.sh ingress
 
+# The volume tests are filtered out for a release that has no volumes.
 test-released: toolchain ## Test an earlier release and this build in one mesh: HEPTO_RELEASED=/path/to/hepto-node make test-released (root)
 	@[ -f "$(HEPTO_RELEASED)" ] && [ -x "$(HEPTO_RELEASED)" ] || { echo "HEPTO_RELEASED is not an executable; try: HEPTO_RELEASED=/path/to/hepto-node make test-released" >&2; exit 1; }
 	@[ "$$(id -u)" = 0 ] || { echo "it builds network namespaces and needs root; try: sudo -E make test-released" >&2; exit 1; }
 	$(CARGO) build --workspace --bins --test mixed --locked
-	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture
+	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture \
+		$$("$$(realpath "$(HEPTO_RELEASED)")" volume --help >/dev/null 2>&1 || echo --skip volumes::)
 
 # --examples builds nothing more, but enables the features of the dev-dependencies, so that make test reuses this build.
 build: ## The debug build
