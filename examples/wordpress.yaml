@@ -26,6 +26,16 @@ spec:
   selector: {app: wordpress}
   ports: [{port: 80}]
 ---
+# PHP's defaults reject uploads above 2 MB. After a change, restart the Deployment.
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: php, namespace: site}
+data:
+  uploads.ini: |
+    upload_max_filesize = 256M
+    ; The whole request: the file and the other form fields.
+    post_max_size = 260M
+---
 # One pod keeps both volumes on one node: queries never cross the Internet, and each backup has the
 # files and the database of the same instant.
 apiVersion: apps/v1
@@ -79,6 +89,8 @@ spec:
           volumeMounts:
             - {name: files, mountPath: /var/www/html}
             - {name: installer, mountPath: /installer, readOnly: true}
+            # subPath keeps the files of the image, which load PHP's extensions.
+            - {name: php, mountPath: /usr/local/etc/php/conf.d/uploads.ini, subPath: uploads.ini}
         - name: mariadb
           image: mariadb:11.8
           # Only this pod can connect, so the database password is not a secret.
@@ -99,3 +111,4 @@ spec:
         - {name: files, persistentVolumeClaim: {claimName: files}}
         - {name: database, persistentVolumeClaim: {claimName: database}}
         - {name: installer, emptyDir: {}}
+        - {name: php, configMap: {name: php}}

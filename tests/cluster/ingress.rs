@@ -6,6 +6,7 @@ mod charts;
 mod dns;
 pub mod homes;
 mod https;
+pub mod maintenance;
 mod masters;
 mod outages;
 mod process;

@@ -374,6 +374,15 @@ fn ingress_on_a_one_address_server() {
 }
 
 #[test]
+fn ingress_maintenance() {
+    isolated_for(2 * TEST_TIMEOUT, || {
+        let mut report = Report::new("Failed upgrades and certificate changes");
+        ingress::maintenance::check(&mut report);
+        report.finish();
+    });
+}
+
+#[test]
 fn ingress_tutorial() {
     isolated_for(TEST_TIMEOUT, || {
         let mut report = Report::new("The website tutorial");

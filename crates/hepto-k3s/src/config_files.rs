@@ -1,5 +1,7 @@
 //! k3s's input files in the node's `/etc/rancher/k3s`: config, tokens and resolv.conf.
 
+mod pod_dns;
+
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read};
 use std::net::IpAddr;
@@ -177,7 +179,7 @@ pub fn prepare(settings: &mut Settings, has_etcd: bool) -> Result<bool, Error> {
     }
     settings.held = held_server_settings(settings, &etc).filter(|_| has_etcd);
     ensure_password(&settings.directory)?;
-    etc.write(RESOLV_CONF, settings.resolv_conf.as_bytes())?;
+    write_resolv_conf(&resolv_conf(&settings.directory), &settings.resolv_conf)?;
     Ok(etc.read(SETTINGS_DIGEST_FILE) != Some(settings_digest(settings)))
 }
 
@@ -227,8 +229,9 @@ pub fn resolv_conf(directory: &Path) -> PathBuf {
     host_path(directory, CONFIG_DIR).join(RESOLV_CONF)
 }
 
-/// Replaces the pods' resolv.conf while k3s is running.
+/// Writes the pods' resolv.conf, given the node's. Running pods keep their copies.
 pub fn write_resolv_conf(path: &Path, text: &str) -> Result<(), Error> {
+    let text = pod_dns::without_search_domains(text);
     atomic_file::write(path, 0o600, text.as_bytes())
         .map_err(|source| Error::file("write", path, source))
 }

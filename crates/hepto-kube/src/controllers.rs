@@ -4,7 +4,9 @@ mod backup_offer;
 mod coredns;
 mod homes;
 pub mod ingress_certificates;
+mod ingress_charts;
 mod ingress_cluster;
+mod ingress_issuance;
 mod ingress_node;
 mod ingress_solvers;
 mod path_labels;
@@ -25,6 +27,8 @@ pub async fn run(context: &Context) {
         reconciler::run::<coredns::CoreDns>(context),
         reconciler::run::<service_lb::ServiceLbCleanup>(context),
         reconciler::run::<ingress_cluster::IngressCluster>(context),
+        reconciler::run::<ingress_charts::IngressCharts>(context),
+        reconciler::run::<ingress_issuance::IngressIssuance>(context),
         reconciler::run::<ingress_solvers::IngressSolvers>(context),
         // On every master.
         reconciler::run::<ingress_certificates::IngressCertificates>(context),

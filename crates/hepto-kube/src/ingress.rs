@@ -10,14 +10,22 @@ mod approval;
 pub(crate) mod certificates;
 mod charts;
 mod detect;
+pub(crate) mod failure_policy;
+pub(crate) mod helm;
 mod install;
+pub(crate) mod installed;
+pub(crate) mod issuance;
 pub(crate) mod manifests;
 pub(crate) mod responder;
 
 pub use self::admin::{Admin, Overview};
 pub use self::approval::ApprovalChange;
 pub use self::install::Pending;
-pub use crate::ingress_objects::certificate::{CertificateState, HostCertificate};
+pub use self::installed::InstalledChart;
+pub use crate::ingress_objects::certificate::{
+    CertificateState, Failure, HostCertificate, Issuance,
+};
+pub use crate::ingress_objects::chart::Chart;
 pub use crate::ingress_objects::names::{APPROVED_LABEL, ISSUER, NODE_LABEL, RESPONDER_PORT};
 pub use crate::ingress_objects::node_status::{
     ACTIVE, FamilyStatus, IngressNode, NodeStatus, Problem, REACHABLE, UNCHECKED,

@@ -29,6 +29,7 @@ mod input;
 mod lease;
 mod monitor;
 mod node;
+pub mod pins;
 mod pod;
 mod reconciler;
 mod report;

@@ -48,7 +48,7 @@ pub struct Report {
     pub site_hosts: Option<Vec<String>>,
     /// The hosts of all Ingresses, on a master of a cluster with an ingress node.
     pub certificates: Vec<HostCertificate>,
-    /// One for each controller that keeps failing.
+    /// One for each controller that keeps failing, and for each outdated or failed ingress chart.
     pub problems: Vec<Diagnostic>,
 }
 
@@ -60,8 +60,11 @@ impl Report {
         let paused = others.filter_map(|it| Some((it.name().into(), paused_since(it)?)));
         let persistent = state.failures.values().filter(|it| it.is_persistent);
         let mut problems: Vec<Diagnostic> = persistent.map(|it| it.error.clone()).collect();
-        // The two controllers that delete Nodes share a message.
+        // Some controllers share a message.
         problems.dedup();
+        if IngressCertificates::is_active(state) {
+            problems.extend_from_slice(&state.chart_problems);
+        }
         Report {
             registration: registration(state),
             zones: zones.collect(),

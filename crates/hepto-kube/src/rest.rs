@@ -4,6 +4,7 @@
 
 use http::header::CONTENT_TYPE;
 use http::{Method, Request};
+use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -13,6 +14,8 @@ use crate::error::NOT_FOUND;
 
 /// Marks the objects that [`Object::manifest`] describes.
 const MANAGED_BY_LABEL: &str = "app.kubernetes.io/managed-by";
+/// Leaves room for a prefix in an Event, whose note is limited to 1 kB.
+const MAX_MESSAGE_CHARS: usize = 600;
 
 /// A type of object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,6 +34,7 @@ const fn kind(api_version: &'static str, name: &'static str, plural: &'static st
 }
 
 pub const NAMESPACE: Kind = kind("v1", "Namespace", "namespaces");
+pub const POD: Kind = kind("v1", "Pod", "pods");
 pub const SECRET: Kind = kind("v1", "Secret", "secrets");
 pub const SERVICE: Kind = kind("v1", "Service", "services");
 pub const DAEMON_SET: Kind = kind("apps/v1", "DaemonSet", "daemonsets");
@@ -44,11 +48,26 @@ pub const ROLE_BINDING: Kind = kind(RBAC, "RoleBinding", "rolebindings");
 pub const HELM_CHART: Kind = kind(HELM, "HelmChart", "helmcharts");
 pub const HELM_CHART_CONFIG: Kind = kind(HELM, "HelmChartConfig", "helmchartconfigs");
 pub const CLUSTER_ISSUER: Kind = kind("cert-manager.io/v1", "ClusterIssuer", "clusterissuers");
+pub const CERTIFICATE: Kind = kind("cert-manager.io/v1", "Certificate", "certificates");
+pub const ORDER: Kind = kind(ACME, "Order", "orders");
+pub const CHALLENGE: Kind = kind(ACME, "Challenge", "challenges");
+pub const ADMISSION_POLICY: Kind = kind(
+    ADMISSION,
+    "MutatingAdmissionPolicy",
+    "mutatingadmissionpolicies",
+);
+pub const ADMISSION_BINDING: Kind = kind(
+    ADMISSION,
+    "MutatingAdmissionPolicyBinding",
+    "mutatingadmissionpolicybindings",
+);
 pub const CRD: Kind = kind(
     "apiextensions.k8s.io/v1",
     "CustomResourceDefinition",
     "customresourcedefinitions",
 );
+const ACME: &str = "acme.cert-manager.io/v1";
+const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 const RBAC: &str = "rbac.authorization.k8s.io/v1";
 const HELM: &str = "helm.cattle.io/v1";
 
@@ -64,11 +83,20 @@ impl Kind {
 
     /// Lists the objects in all namespaces. Returns `None` if the API server lacks the type.
     pub async fn list(self, client: &Client) -> Result<Option<Vec<Value>>, Error> {
-        let list = found(send(client, Method::GET, &self.path(""), None).await)?;
-        Ok(list.map(|mut list| match list["items"].take() {
-            Value::Array(items) => items,
-            _ => Vec::new(),
-        }))
+        list(client, &self.path("")).await
+    }
+
+    /// Lists the objects with all of these labels. An empty namespace means all namespaces.
+    pub async fn select(
+        self,
+        client: &Client,
+        namespace: &str,
+        labels: &[(&str, &str)],
+    ) -> Result<Vec<Value>, Error> {
+        let terms = labels.iter().map(|(key, value)| format!("{key}={value}"));
+        let selector = terms.collect::<Vec<_>>().join(",");
+        let path = format!("{}?labelSelector={selector}", self.path(namespace));
+        Ok(list(client, &path).await?.unwrap_or_default())
     }
 
     fn path(self, namespace: &str) -> String {
@@ -156,9 +184,31 @@ impl<'a> Object<'a> {
 
     /// Deletes the object, but not a later one of the same name.
     pub async fn delete(self, client: &Client, current: &Value) -> Result<(), Error> {
-        let options = json!({ "preconditions": { "uid": current["metadata"]["uid"] } });
+        let options = json!({
+            "preconditions": { "uid": current["metadata"]["uid"] },
+            // By default, the pods of a Job would stay.
+            "propagationPolicy": "Background",
+        });
         let body = ("application/json", &options);
         found(send(client, Method::DELETE, &self.path(), Some(body)).await).map(drop)
+    }
+
+    /// Returns the end of a pod's log.
+    pub async fn log(self, client: &Client) -> Result<String, Error> {
+        let path = format!("{}/log?tailLines=50", self.path());
+        send_text(client, Method::GET, &path, None).await
+    }
+
+    /// Identifies the object in an Event.
+    pub fn reference(self, current: &Value) -> ObjectReference {
+        ObjectReference {
+            api_version: Some(self.kind.api_version.into()),
+            kind: Some(self.kind.name.into()),
+            namespace: Some(self.namespace.into()),
+            name: Some(self.name.into()),
+            uid: current["metadata"]["uid"].as_str().map(Into::into),
+            ..ObjectReference::default()
+        }
     }
 
     fn path(self) -> String {
@@ -190,9 +240,29 @@ pub fn text(field: &Value) -> &str {
     field.as_str().unwrap_or_default()
 }
 
+/// Returns the value of a label, or an empty string.
+pub fn label<'a>(object: &'a Value, key: &str) -> &'a str {
+    text(&object["metadata"]["labels"][key])
+}
+
+/// Shortens another program's message to one printable line.
+pub fn one_line(message: &str) -> String {
+    let line = message.split_whitespace().collect::<Vec<_>>().join(" ");
+    let printable = line.chars().filter(|character| !character.is_control());
+    printable.take(MAX_MESSAGE_CHARS).collect()
+}
+
 /// Returns the items of an array field, or none.
 pub fn items(field: &Value) -> &[Value] {
     field.as_array().map_or(&[], Vec::as_slice)
+}
+
+async fn list(client: &Client, path: &str) -> Result<Option<Vec<Value>>, Error> {
+    let list = found(send(client, Method::GET, path, None).await)?;
+    Ok(list.map(|mut list| match list["items"].take() {
+        Value::Array(items) => items,
+        _ => Vec::new(),
+    }))
 }
 
 fn found(result: Result<Value, Error>) -> Result<Option<Value>, Error> {
@@ -209,6 +279,17 @@ async fn send(
     path: &str,
     body: Option<(&str, &Value)>,
 ) -> Result<Value, Error> {
+    // `Client::request` would log a body that it cannot parse, which may be a Secret.
+    let response = send_text(client, method, path, body).await?;
+    serde_json::from_str(&response).map_err(|error| Error::Protocol(error.to_string()))
+}
+
+async fn send_text(
+    client: &Client,
+    method: Method,
+    path: &str,
+    body: Option<(&str, &Value)>,
+) -> Result<String, Error> {
     let request = Request::builder().method(method).uri(path);
     let request = match body {
         Some((content_type, body)) => request
@@ -217,7 +298,5 @@ async fn send(
         None => request.body(Vec::new()),
     };
     let request = request.map_err(|error| Error::Protocol(error.to_string()))?;
-    // `Client::request` would log a body that it cannot parse, which may be a Secret.
-    let response = client.request_text(request).await?;
-    serde_json::from_str(&response).map_err(|error| Error::Protocol(error.to_string()))
+    Ok(client.request_text(request).await?)
 }

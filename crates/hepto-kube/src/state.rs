@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::ingress_objects::certificate::HostCertificate;
-use crate::ingress_objects::node_status::{NodeStatus, revision};
+use crate::ingress_objects::node_status::{IngressNode, NodeStatus, revision};
 use crate::ingress_objects::setup::Delivery;
 use crate::node::NodeExt;
 use crate::storage_objects::Offer;
@@ -37,6 +37,8 @@ pub struct State {
     pub has_ingress_grants: bool,
     /// The result of the last poll.
     pub certificates: Vec<HostCertificate>,
+    /// The outdated and failed charts at that poll.
+    pub chart_problems: Vec<Diagnostic>,
     pub view: MeshView,
     /// The API server that passed the last health check.
     pub endpoint: Option<SocketAddr>,
@@ -106,6 +108,12 @@ impl State {
         self.cached_nodes().iter().any(|it| revision(it).is_some())
     }
 
+    /// Returns the nodes that have opted in to ingress.
+    pub fn ingress_nodes(&self) -> Vec<IngressNode> {
+        let nodes = self.cached_nodes().iter();
+        nodes.filter_map(|node| IngressNode::of(node)).collect()
+    }
+
     pub fn other_masters(&self) -> impl Iterator<Item = &Master> {
         let masters = self.view.masters.iter();
         masters.filter(|master| master.name != self.target.node)
@@ -147,6 +155,7 @@ impl SharedState {
             ingress_setup: Delivery::Unknown,
             has_ingress_grants: false,
             certificates: Vec::new(),
+            chart_problems: Vec::new(),
             view,
             endpoint: None,
             demoted: BTreeMap::new(),

@@ -40,7 +40,7 @@ pub fn read() -> BTreeMap<String, Vec<u8>> {
         }
         assert!(
             !versions.is_empty(),
-            "{CHARTS_ENV} has no {name}-VERSION.tgz; download the version that hepto-node pins with \
+            "{CHARTS_ENV} has no {name}-VERSION.tgz; download the version in versions.env with \
              `helm pull {name} --repo {repository} --version VERSION`"
         );
         let entries = Map::from_iter([(name.to_owned(), versions.into())]);

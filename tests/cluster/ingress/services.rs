@@ -32,6 +32,8 @@ const ADDRESSES: [IpAddr; 2] = [
 ];
 const PROVIDER: &str = "update.dedyn.io";
 pub const ACME: &str = "acme.test";
+const ACME_PORT: u16 = 14000;
+const STAGING_PORT: u16 = 14001;
 const HOSTS: [&str; 4] = [PROVIDER, ACME, "traefik.github.io", "charts.jetstack.io"];
 /// Repository and source of each required image.
 const IMAGES: [(&str, &str); 7] = [
@@ -43,11 +45,13 @@ const IMAGES: [(&str, &str); 7] = [
     ("quay.io/jetstack/cert-manager-cainjector", FROM_CHART),
     ("quay.io/jetstack/cert-manager-acmesolver", FROM_CHART),
 ];
-const FROM_CHART: &str = "tagged with the chart's appVersion; create an archive with docker save";
+const FROM_CHART: &str = "tagged as in versions.env; create an archive with docker save";
 
 pub struct Services {
     pub dns: Arc<Dns>,
     pebble: Daemon,
+    /// A second Pebble, whose root nobody trusts.
+    _staging: Daemon,
     /// The CA of the servers' own certificates, in PEM.
     authority: String,
     authority_file: PathBuf,
@@ -89,19 +93,23 @@ impl Services {
             https::serve(listener, &identity, handler.clone());
         }
 
-        let config = json!({ "pebble": {
-            "listenAddress": ":14000", "managementListenAddress": "127.0.0.1:15000",
-            "certificate": write("server.crt", &identity.certificate),
-            "privateKey": write("server.key", &identity.key),
-            "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": 90 * 86_400,
-        }});
-        let mut command = Command::new("pebble");
-        command.args(["-dnsserver", &format!("{}:53", DNS_ROOTS[0]), "-config"]);
-        // No random delays or rejections, and every order is validated again.
-        command.env("PEBBLE_VA_NOSLEEP", "1");
-        command.envs([("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")]);
-        let file = directory.join("pebble.json");
-        let pebble = Daemon::start(&space, &mut command, &file, &config.to_string());
+        let certificate = write("server.crt", &identity.certificate);
+        let key = write("server.key", &identity.key);
+        let [pebble, staging] =
+            [(ACME_PORT, "127.0.0.1:15000"), (STAGING_PORT, "")].map(|(port, management)| {
+                let config = json!({ "pebble": {
+                    "listenAddress": format!(":{port}"), "managementListenAddress": management,
+                    "certificate": certificate, "privateKey": key,
+                    "httpPort": 80, "tlsPort": 443, "certificateValidityPeriod": 90 * 86_400,
+                }});
+                let mut command = Command::new("pebble");
+                command.args(["-dnsserver", &format!("{}:53", DNS_ROOTS[0]), "-config"]);
+                // No random delays or rejections, and every order is validated again.
+                command.env("PEBBLE_VA_NOSLEEP", "1");
+                command.envs([("PEBBLE_WFE_NONCEREJECT", "0"), ("PEBBLE_AUTHZREUSE", "0")]);
+                let file = directory.join(format!("pebble-{port}.json"));
+                Daemon::start(&space, &mut command, &file, &config.to_string())
+            });
 
         let authority_file = write("authority.crt", &identity.authority);
         let (root, _) = retry_or_panic("Pebble has a root certificate", || {
@@ -118,6 +126,7 @@ impl Services {
         Services {
             dns,
             pebble,
+            _staging: staging,
             authority: identity.authority,
             authority_file,
         }
@@ -143,8 +152,17 @@ impl Services {
 
     /// The options of `ingress enable` that select Pebble.
     pub fn acme_flags(&self) -> Vec<String> {
+        self.flags_for(ACME_PORT)
+    }
+
+    /// The options that select an ACME server whose certificates are not trusted.
+    pub fn staging_flags(&self) -> Vec<String> {
+        self.flags_for(STAGING_PORT)
+    }
+
+    fn flags_for(&self, port: u16) -> Vec<String> {
         vec![
-            format!("--acme-server=https://{ACME}:14000/dir"),
+            format!("--acme-server=https://{ACME}:{port}/dir"),
             format!("--acme-ca-file={}", self.authority_file.display()),
         ]
     }

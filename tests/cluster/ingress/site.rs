@@ -77,23 +77,13 @@ impl Site {
     /// # Panics
     /// If a step fails, because no further check could run.
     pub fn publish(&self, report: &mut Report) {
-        let (master, dns) = (self.master(), &self.services.dns);
-        retry_or_panic("all nodes are Ready", || self.are_nodes_ready());
-        let prepared = self.services.prepare_cluster(master);
-        prepared.expect("the admission policy is enforced");
-        dns.set(HOST, "CNAME", &[&format!("{NAME}.")]);
-
+        self.prepare();
         let start = Instant::now();
         self.enable().unwrap_or_else(|error| panic!("{error}"));
         report.record("`ingress enable`", &seconds_since(start));
 
         let start = Instant::now();
-        for node in self.replicas {
-            let manifest = include_str!("replica.yaml").replace("NODE_NAME", node);
-            apply_manifest(master, "replica.yaml", &manifest).expect("apply a replica");
-        }
-        let manifest = include_str!("site.yaml").replace("NODE_NAME", self.replicas[0]);
-        apply_manifest(master, "site.yaml", &manifest).expect("apply the site");
+        self.deploy();
         retry_or_panic("the site has a certificate", || {
             let page = self.visitor.get(Family::Ipv4, URL);
             page.and_then(|_| self.is_served())
@@ -114,10 +104,34 @@ impl Site {
         });
     }
 
+    /// Makes the cluster ready for `ingress enable`.
+    pub fn prepare(&self) {
+        let (master, dns) = (self.master(), &self.services.dns);
+        retry_or_panic("all nodes are Ready", || self.are_nodes_ready());
+        let prepared = self.services.prepare_cluster(master);
+        prepared.expect("the admission policy is enforced");
+        dns.set(HOST, "CNAME", &[&format!("{NAME}.")]);
+    }
+
+    /// Applies the site's manifests.
+    pub fn deploy(&self) {
+        let master = self.master();
+        for node in self.replicas {
+            let manifest = include_str!("replica.yaml").replace("NODE_NAME", node);
+            apply_manifest(master, "replica.yaml", &manifest).expect("apply a replica");
+        }
+        let manifest = include_str!("site.yaml").replace("NODE_NAME", self.replicas[0]);
+        apply_manifest(master, "site.yaml", &manifest).expect("apply the site");
+    }
+
     /// Runs `ingress enable` with the lab's DNS provider and CA.
     pub fn enable(&self) -> Result<String, String> {
+        self.enable_with(self.services.acme_flags())
+    }
+
+    /// Runs `ingress enable` with the lab's DNS provider and these options.
+    pub fn enable_with(&self, mut options: Vec<String>) -> Result<String, String> {
         let token = self.cluster.lab.secret("dns.token", DNS_TOKEN);
-        let mut options = self.services.acme_flags();
         options.push(format!("--token-file={}", token.display()));
         let mut arguments = vec!["enable", NAME, "--email=admin@example.org"];
         arguments.extend(["--provider=desec", "--yes"]);

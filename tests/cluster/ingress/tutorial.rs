@@ -121,6 +121,7 @@ fn check_site(cluster: &Cluster, visitor: &Visitor, password: &str, report: &mut
         install(visitor, password)?;
         wait_for_home_page(visitor)
     });
+    report.check("PHP accepts a 20 MB upload", || upload(cluster, visitor));
     report.check("both volumes are backed up to the two other homes", || {
         let others = backup_nodes(master)?;
         for volume in VOLUMES {
@@ -153,6 +154,31 @@ fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
     curl.args(["--user", &format!("admin:{password}"), "--data", &form]);
     curl.arg(format!("{URL}wp-admin/install.php?step=2"));
     output(visitor.space(), &mut curl, "")
+}
+
+/// Uploads a file to a script that prints its size. WordPress takes its limit from PHP.
+fn upload(cluster: &Cluster, visitor: &Visitor) -> Result<String, String> {
+    const SIZE: usize = 20 << 20;
+    let script = r#"echo '<?php echo $_FILES["file"]["size"];' >/var/www/html/size.php"#;
+    let exec = [
+        "-nsite",
+        "exec",
+        "deployment/wordpress",
+        "-cwordpress",
+        "--",
+    ];
+    cluster
+        .master()
+        .kubectl(&[&exec[..], &["sh", "-c", script]].concat())?;
+    let mut curl = Visitor::curl();
+    curl.args(["--ipv4", "--max-time", &TIMEOUT.as_secs().to_string()]);
+    curl.args([
+        "--form",
+        "file=@-;filename=photo.jpg",
+        &format!("{URL}size.php"),
+    ]);
+    let size = output(visitor.space(), &mut curl, &"x".repeat(SIZE))?;
+    ensure(size == SIZE.to_string(), format!("{size} bytes"))
 }
 
 /// Waits until both address families serve the title, which comes from the database.

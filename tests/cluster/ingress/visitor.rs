@@ -77,11 +77,16 @@ impl Visitor {
 
     /// Fetches the test site every second over each family, until the result is dropped.
     pub fn watch(&self, url: &'static str) -> Watch {
+        self.watch_families(&Family::BOTH, url)
+    }
+
+    /// Like [`Visitor::watch`], over these families.
+    pub fn watch_families(&self, families: &'static [Family], url: &'static str) -> Watch {
         let samples = Arc::default();
         let (visitor, weak) = (self.clone(), Arc::downgrade(&samples));
         thread::spawn(move || {
             while weak.strong_count() > 0 {
-                for family in Family::BOTH {
+                for &family in families {
                     let (visitor, weak) = (visitor.clone(), weak.clone());
                     thread::spawn(move || visitor.sample(family, url, &weak));
                 }

@@ -147,6 +147,17 @@ fn files_are_root_only_and_config_has_no_secret() {
 }
 
 #[test]
+fn pods_get_no_search_domain_of_the_host() {
+    let temp = tempfile::tempdir().unwrap();
+    let mut settings = settings(Role::Agent, temp.path());
+    let kept = "options timeout:1\nnameserver 192.0.2.1\n";
+    settings.resolv_conf = format!("search home.test lan\n{kept}domain\thome.test\n");
+    prepare(&mut settings, false).unwrap();
+    let written = std::fs::read_to_string(resolv_conf(temp.path())).unwrap();
+    assert_eq!(written, kept);
+}
+
+#[test]
 fn settings_change_is_detected() {
     let temp = tempfile::tempdir().unwrap();
     let agent = || settings(Role::Agent, temp.path());

@@ -88,10 +88,10 @@ impl Reconciler for IngressCluster {
     }
 
     fn input(state: &State) -> Input {
-        let nodes = || state.cached_nodes().iter();
-        let marks = nodes().filter_map(|it| Some((it.name().into(), Marks::of(it)?)));
+        let nodes = state.cached_nodes().iter();
+        let marks = nodes.filter_map(|it| Some((it.name().into(), Marks::of(it)?)));
         Input {
-            nodes: nodes().filter_map(|it| IngressNode::of(it)).collect(),
+            nodes: state.ingress_nodes(),
             marks: marks.collect(),
             hosts: site_hosts::encode(state.certificates.iter().map(|it| it.host.as_str())),
         }

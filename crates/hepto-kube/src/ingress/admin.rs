@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::approval::{ApprovalChange, approved_agents};
+use super::helm::FailedRelease;
 use super::install::{self, Pending, api_error};
+use super::installed::{self, InstalledChart};
 use super::manifests::SECRET;
 use super::{certificates, detect};
 use crate::client::{self, Https, Route};
@@ -39,6 +41,8 @@ pub struct Overview {
     pub settings: Option<Settings>,
     /// What keeps the installed components from working.
     pub pending: Option<Pending>,
+    /// The charts that have a running pod.
+    pub charts: Vec<InstalledChart>,
     /// The nodes whose owners have opted in.
     pub nodes: Vec<IngressNode>,
     /// The agents that are approved, whether or not they have opted in.
@@ -143,7 +147,11 @@ impl Admin {
             let settings = Setup::from_secret(&secret).ok_or_else(malformed)?.settings;
             let pending = install::pending(client, &settings).await;
             overview.pending = pending.map_err(api_error)?;
-            let hosts = certificates::list(client, &settings, SystemTime::now()).await;
+            overview.charts = installed::list(client, &settings)
+                .await
+                .map_err(api_error)?;
+            let hosts =
+                certificates::list(client, &settings, &overview.nodes, SystemTime::now()).await;
             overview.hosts = hosts.map_err(api_error)?;
             overview.approved_agents = approved_agents(&nodes, &settings.approved_nodes);
             overview.settings = Some(settings);
@@ -172,12 +180,26 @@ impl Admin {
         on_wait: &mut dyn FnMut(&Pending),
     ) -> Result<(), Diagnostic> {
         let start = Instant::now();
+        let mut retried = Vec::new();
         loop {
             let pending = match self.converge().await {
                 Ok((setup, _)) if !is_same(setup.as_ref(), wanted) => {
                     return Err(diagnostic!(E_INGRESS_COMMAND::concurrent));
                 }
                 Ok((_, None)) => return Ok(()),
+                // The first failure may be that of earlier settings.
+                Ok((_, Some(Pending::ReleaseFailed(chart, error)))) => {
+                    let name = chart.release();
+                    if retried.contains(&chart) {
+                        return Err(diagnostic!(E_INGRESS_COMMAND::helm, name, error));
+                    }
+                    retried.push(chart);
+                    let release = FailedRelease::find(&self.client, chart).await;
+                    if let Some(release) = release.map_err(api_error)? {
+                        release.retry(&self.client).await.map_err(api_error)?;
+                    }
+                    Pending::Chart(name)
+                }
                 Ok((_, Some(pending))) => pending,
                 Err(error) if is_transient(&error) => Pending::Api(error.to_string()),
                 Err(error) => return Err(api_error(error)),

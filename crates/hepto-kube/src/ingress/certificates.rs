@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use k8s_openapi::ByteString;
 use kube::Client;
-use serde::Deserialize;
 use serde_json::Value;
 
+use super::issuance::{self, Managed};
 use crate::Error;
-use crate::ingress_objects::certificate::{CertificateState, HostCertificate, inspect};
+use crate::ingress_objects::certificate::{CertificateState, HostCertificate, inspect, secret_pem};
 use crate::ingress_objects::names::TRAEFIK;
+use crate::ingress_objects::node_status::IngressNode;
 use crate::ingress_objects::setup::Settings;
 use crate::rest::{self, items, text};
 
@@ -22,9 +22,11 @@ const SOLVER_LABEL: &str = "acme.cert-manager.io/http01-solver";
 pub async fn list(
     client: &Client,
     settings: &Settings,
+    nodes: &[IngressNode],
     now: SystemTime,
 ) -> Result<Vec<HostCertificate>, Error> {
     let ingresses = rest::INGRESS.list(client).await?.unwrap_or_default();
+    let managed = issuance::list(client, settings, nodes).await?;
     let mut hosts = BTreeMap::<String, HostCertificate>::new();
     for ingress in &ingresses {
         if !ingress["metadata"]["labels"][SOLVER_LABEL].is_null() {
@@ -32,7 +34,7 @@ pub async fn list(
         }
         let rules = items(&ingress["spec"]["rules"]).iter();
         for host in rules.filter_map(|rule| rule["host"].as_str()) {
-            let new = inspect_host(client, settings, ingress, host, now).await?;
+            let new = inspect_host(client, settings, &managed, ingress, host, now).await?;
             if hosts.get(host).is_none_or(|old| new.state < old.state) {
                 hosts.insert(host.into(), new);
             }
@@ -44,6 +46,7 @@ pub async fn list(
 async fn inspect_host(
     client: &Client,
     settings: &Settings,
+    managed: &[Managed],
     ingress: &Value,
     host: &str,
     now: SystemTime,
@@ -60,17 +63,21 @@ async fn inspect_host(
         Some(name) if !is_object_name(name) => (CertificateState::Missing, None),
         Some(name) => match rest::SECRET.object(namespace, name).get(client).await? {
             None => (CertificateState::Missing, None),
-            Some(secret) => {
-                let pem = ByteString::deserialize(&secret["data"]["tls.crt"]);
-                inspect(&pem.unwrap_or_default().0, host, now)
-            }
+            Some(secret) => inspect(&secret_pem(&secret), host, now),
         },
     };
+    let managed = managed.iter().find(|Managed { certificate, .. }| {
+        certificate["metadata"]["namespace"] == namespace
+            && certificate["spec"]["secretName"].as_str() == secret_name(spec, host)
+    });
     Ok(HostCertificate {
         host: host.into(),
         ingress: format!("{namespace}/{}", text(&metadata["name"])),
         state,
         not_after,
+        issuance: managed
+            .map(|managed| managed.issuance.clone())
+            .unwrap_or_default(),
     })
 }
 

@@ -4,15 +4,13 @@
 
 use serde_json::{Value, json};
 
+use super::failure_policy::ABORT;
+use crate::ingress_objects::chart::{Chart, is_older};
 use crate::ingress_objects::names::{
     APPROVED_LABEL, CERT_MANAGER, CONTROL_PLANE_LABEL, ISSUER, NAMESPACE, TRAEFIK,
 };
 use crate::ingress_objects::setup::Settings;
 
-/// The version of Traefik's Helm chart, which installs Traefik 3.7.1.
-const TRAEFIK_CHART_VERSION: &str = "40.1.0";
-/// The version of cert-manager and of its Helm chart.
-const CERT_MANAGER_VERSION: &str = "v1.21.1";
 const TRAEFIK_REPO: &str = "https://traefik.github.io/charts";
 const CERT_MANAGER_REPO: &str = "https://charts.jetstack.io";
 
@@ -32,13 +30,27 @@ const ATTEMPTS: u32 = 20;
 const READ_TIMEOUT: &str = "1h";
 
 pub fn traefik(settings: &Settings) -> Value {
-    let chart = ("traefik", TRAEFIK_CHART_VERSION);
-    helm_chart(settings, TRAEFIK_REPO, chart, &traefik_values())
+    let chart = Chart::Traefik;
+    let version = chart.version(settings);
+    let mut values = traefik_values();
+    if version == chart.default_version() {
+        values["image"]["tag"] = chart.default_image_tag().into();
+    }
+    // These charts take the file's text.
+    if is_older(version, "41.0.0-0") {
+        let content = &mut values["providers"]["file"]["content"];
+        *content = content.to_string().into();
+    }
+    helm_chart(settings, TRAEFIK_REPO, chart, &values)
 }
 
 pub fn cert_manager(settings: &Settings) -> Value {
-    let chart = ("cert-manager", CERT_MANAGER_VERSION);
-    helm_chart(settings, CERT_MANAGER_REPO, chart, &cert_manager_values())
+    helm_chart(
+        settings,
+        CERT_MANAGER_REPO,
+        Chart::CertManager,
+        &cert_manager_values(),
+    )
 }
 
 /// Returns the labels of Traefik's pods.
@@ -56,11 +68,12 @@ fn has_label(label: &str) -> Value {
     json!({ "matchExpressions": [{ "key": label, "operator": "Exists" }] })
 }
 
-fn helm_chart(settings: &Settings, repo: &str, chart: (&str, &str), values: &Value) -> Value {
+fn helm_chart(settings: &Settings, repo: &str, chart: Chart, values: &Value) -> Value {
     let mut spec = json!({
         "repo": settings.chart_repo.as_deref().unwrap_or(repo),
-        "chart": chart.0,
-        "version": chart.1,
+        "chart": chart.name(),
+        "version": chart.version(settings),
+        "failurePolicy": ABORT,
         "targetNamespace": NAMESPACE,
         // Runs the Helm job on a master. It has a cluster administrator's credentials.
         "bootstrap": true,
@@ -105,7 +118,7 @@ fn traefik_values() -> Value {
             "kubernetesIngress": {
                 "publishedService": { "pathOverride": format!("{NAMESPACE}/{TRAEFIK}") },
             },
-            "file": { "enabled": true, "watch": false, "content": middlewares.to_string() },
+            "file": { "enabled": true, "watch": false, "content": middlewares },
         },
         // Host ports are DNAT without SNAT, so Traefik sees the visitors' addresses.
         "ports": {

@@ -10,14 +10,18 @@ use kube::api::ListParams;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
-use super::manifests::{self, CERT_MANAGER_CHART, CLUSTER_ISSUER, REMOVABLE, TRAEFIK_CHART};
+use super::failure_policy;
+use super::helm::{self, FailedRelease};
+use super::installed::chart_version;
+use super::manifests::{self, CLUSTER_ISSUER, REMOVABLE};
 use crate::Error;
 use crate::client::SYSTEM_NAMESPACE;
 use crate::error::NOT_FOUND;
+use crate::ingress_objects::chart::Chart;
 use crate::ingress_objects::names::{CERT_MANAGER, NAMESPACE, TRAEFIK};
 use crate::ingress_objects::node_status::IngressNode;
 use crate::ingress_objects::setup::Settings;
-use crate::rest::{self, Object, is_managed, is_terminating, items, text};
+use crate::rest::{self, Object, is_managed, is_terminating, text};
 
 /// The first step of an installation or removal that has not finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +34,11 @@ pub enum Pending {
     Removal(String),
     /// Helm is installing the HelmChart of this name.
     Chart(&'static str),
-    /// Some of Traefik's pods are not ready.
+    /// The Helm job has failed with this error before it changed anything. Kubernetes restarts it.
+    JobFailed(Chart, String),
+    /// Helm has failed with this error while it applied the chart.
+    ReleaseFailed(Chart, String),
+    /// Some of Traefik's pods are not ready, or not upgraded.
     Traefik {
         /// The number of ready pods.
         ready: u64,
@@ -51,6 +59,9 @@ impl fmt::Display for Pending {
             Pending::Missing(object) => write!(f, "the creation of {object}"),
             Pending::Removal(object) => write!(f, "the removal of {object}"),
             Pending::Chart(name) => write!(f, "Helm to install {name}"),
+            Pending::JobFailed(chart, error) | Pending::ReleaseFailed(chart, error) => {
+                write!(f, "Helm to install {}: {error}", chart.release())
+            }
             Pending::Traefik { ready, wanted } => {
                 write!(f, "Traefik, which is ready on {ready} of {wanted} nodes")
             }
@@ -62,6 +73,15 @@ impl fmt::Display for Pending {
 }
 
 impl Pending {
+    /// Returns the warning for `ingress status`.
+    pub fn diagnostic(&self) -> Diagnostic {
+        if let Pending::JobFailed(chart, error) | Pending::ReleaseFailed(chart, error) = self {
+            return diagnostic!(W_INGRESS_HELM::error, name = chart.release(), error);
+        }
+        let (pending, arguments) = (self, self.kubectl_arguments());
+        diagnostic!(W_INGRESS_INCOMPLETE::pending, pending, arguments)
+    }
+
     /// Returns the arguments of a kubectl command that shows the cause.
     pub fn kubectl_arguments(&self) -> String {
         match self {
@@ -70,6 +90,9 @@ impl Pending {
                 "-n kube-system get helmcharts,jobs".into()
             }
             Pending::Chart(name) => format!("-n kube-system logs job/helm-install-{name}"),
+            Pending::JobFailed(chart, _) | Pending::ReleaseFailed(chart, _) => {
+                Pending::Chart(chart.release()).kubectl_arguments()
+            }
             Pending::Traefik { .. } => format!("-n {NAMESPACE} describe pods"),
             Pending::CertManager => "get pods -A -l app.kubernetes.io/component=webhook".into(),
             Pending::Account(_) => format!("describe clusterissuer {}", CLUSTER_ISSUER.name),
@@ -101,6 +124,13 @@ pub async fn install(client: &Client, settings: &Settings) -> Result<Option<Pend
         }
         Some(_) => {}
         None => drop(namespace.apply(client, json!({})).await?),
+    }
+    // Before the charts, whose upgrade may fail.
+    if settings.manages_traefik() {
+        failure_policy::apply_admission_policy(client).await?;
+    }
+    for chart in Chart::managed(settings) {
+        failure_policy::correct(client, chart).await?;
     }
     for (object, fields) in manifests::desired(settings) {
         // A changed spec would disturb the Helm job that uninstalls the chart.
@@ -186,16 +216,19 @@ fn required_objects(settings: &Settings) -> Vec<Object<'static>> {
 
 async fn pending_traefik(client: &Client, settings: &Settings) -> Result<Option<Pending>, Error> {
     let daemon_set = rest::DAEMON_SET.object(NAMESPACE, TRAEFIK);
-    let is_installing = is_installing(client, TRAEFIK_CHART).await?;
-    let Some(daemon_set) = daemon_set.get(client).await?.filter(|_| !is_installing) else {
-        return Ok(Some(Pending::Chart(TRAEFIK)));
-    };
-    // An offline home must not block the command.
-    let is_wanted = |it: &IngressNode| it.is_ready && it.is_approved(&settings.approved_nodes);
+    let daemon_set = daemon_set.get(client).await?.unwrap_or_default();
+    if let Some(pending) = pending_chart(client, Chart::Traefik, &daemon_set).await? {
+        return Ok(Some(pending));
+    }
     let nodes = list_nodes(client).await?;
     let opted_in = nodes.iter().filter_map(IngressNode::of);
-    let wanted = opted_in.filter(is_wanted).count() as u64;
-    let ready = daemon_set["status"]["numberReady"].as_u64().unwrap_or(0);
+    let approved = opted_in.filter(|node| node.is_approved(&settings.approved_nodes));
+    // An offline home must not block the command, although it may block the rollout.
+    let (online, offline): (Vec<_>, Vec<_>) = approved.partition(|node| node.is_ready);
+    let (wanted, mut ready) = (online.len() as u64, count(&daemon_set, "numberReady"));
+    if offline.is_empty() {
+        ready = ready.min(count(&daemon_set, "updatedNumberScheduled"));
+    }
     Ok((ready < wanted).then_some(Pending::Traefik { ready, wanted }))
 }
 
@@ -206,35 +239,51 @@ async fn pending_cert_manager(
     if !settings.manages_cert_manager() {
         return Ok(None);
     }
-    if is_installing(client, CERT_MANAGER_CHART).await? {
-        return Ok(Some(Pending::Chart(CERT_MANAGER)));
-    }
     for suffix in ["", "-webhook"] {
         let name = format!("{CERT_MANAGER}{suffix}");
         let deployment = rest::DEPLOYMENT.object(NAMESPACE, &name);
-        match deployment.get(client).await? {
-            None => return Ok(Some(Pending::Chart(CERT_MANAGER))),
-            Some(it) if it["status"]["availableReplicas"].as_u64().unwrap_or(0) == 0 => {
-                return Ok(Some(Pending::CertManager));
-            }
-            Some(_) => {}
+        let deployment = deployment.get(client).await?.unwrap_or_default();
+        if let Some(pending) = pending_chart(client, Chart::CertManager, &deployment).await? {
+            return Ok(Some(pending));
+        }
+        let has_old_pods = count(&deployment, "replicas") > count(&deployment, "updatedReplicas");
+        if has_old_pods || count(&deployment, "availableReplicas") == 0 {
+            return Ok(Some(Pending::CertManager));
         }
     }
     Ok(None)
 }
 
-/// Returns whether the chart's Helm job exists and has not succeeded.
-async fn is_installing(client: &Client, chart: Object<'_>) -> Result<bool, Error> {
-    let name = format!("helm-install-{}", chart.name);
-    let job = rest::JOB.object(SYSTEM_NAMESPACE, &name);
-    let job = job.get(client).await?;
-    Ok(job.is_some_and(|it| it["status"]["succeeded"].as_u64().unwrap_or(0) == 0))
+/// Checks that Helm has applied the HelmChart's version to `workload`, which is null if missing.
+async fn pending_chart(
+    client: &Client,
+    chart: Chart,
+    workload: &Value,
+) -> Result<Option<Pending>, Error> {
+    if let Some(release) = FailedRelease::find(client, chart).await? {
+        return Ok(Some(Pending::ReleaseFailed(chart, release.error())));
+    }
+    let installing = Pending::Chart(chart.release());
+    if helm::is_installing(client, chart).await? {
+        let error = helm::logged_error(client, chart).await;
+        return Ok(Some(
+            error.map_or(installing, |error| Pending::JobFailed(chart, error)),
+        ));
+    }
+    // The Job may still be that of the previous version.
+    let object = rest::HELM_CHART.object(SYSTEM_NAMESPACE, chart.release());
+    let wanted = object.get(client).await?.unwrap_or_default();
+    let is_current = chart_version(chart, workload) == Some(text(&wanted["spec"]["version"]))
+        && workload["status"]["observedGeneration"] == workload["metadata"]["generation"];
+    Ok((!is_current).then_some(installing))
+}
+
+fn count(workload: &Value, field: &str) -> u64 {
+    workload["status"][field].as_u64().unwrap_or(0)
 }
 
 fn pending_account(issuer: &Value) -> Option<Pending> {
-    let generation = &issuer["metadata"]["generation"];
-    let mut conditions = items(&issuer["status"]["conditions"]).iter();
-    match conditions.find(|it| it["type"] == "Ready" && it["observedGeneration"] == *generation) {
+    match manifests::account_condition(issuer) {
         Some(ready) if ready["status"] == "True" => None,
         Some(ready) => Some(Pending::Account(text(&ready["message"]).into())),
         None => Some(Pending::Account(String::new())),

@@ -4,6 +4,7 @@ use k8s_openapi::ByteString;
 use serde_json::{Value, json};
 
 use super::charts;
+use super::failure_policy::{ADMISSION_BINDING, ADMISSION_POLICY};
 use crate::client::SYSTEM_NAMESPACE;
 use crate::ingress_objects::names::{
     CERT_MANAGER, CHECK, HAIRPIN, ISSUER, NAMESPACE, RESPONDER_PORT, SETUP, TRAEFIK,
@@ -28,7 +29,7 @@ pub const CHECK_INGRESS: Object = rest::INGRESS.object(NAMESPACE, CHECK);
 pub const CLUSTER_ISSUER: Object = rest::CLUSTER_ISSUER.object("", ISSUER);
 
 /// Everything that `ingress disable` deletes after the Secret, in that order.
-pub const REMOVABLE: [Object; 10] = [
+pub const REMOVABLE: [Object; 12] = [
     ROLE_BINDING,
     ROLE,
     CLUSTER_ISSUER,
@@ -39,6 +40,8 @@ pub const REMOVABLE: [Object; 10] = [
     PUBLISHED_SERVICE,
     TRAEFIK_CHART,
     CERT_MANAGER_CHART,
+    ADMISSION_BINDING,
+    ADMISSION_POLICY,
 ];
 
 /// Returns the objects for `settings` with their fields, except those that need cert-manager or
@@ -78,6 +81,13 @@ pub fn cluster_issuer(settings: &Settings) -> Value {
         acme["caBundle"] = json!(ByteString(ca.as_str().into()));
     }
     json!({ "spec": { "acme": acme } })
+}
+
+/// Returns the ClusterIssuer's `Ready` condition, once cert-manager has seen its current spec.
+pub fn account_condition(issuer: &Value) -> Option<&Value> {
+    let generation = &issuer["metadata"]["generation"];
+    let mut conditions = rest::items(&issuer["status"]["conditions"]).iter();
+    conditions.find(|ready| ready["type"] == "Ready" && ready["observedGeneration"] == *generation)
 }
 
 fn traefik_service() -> Value {

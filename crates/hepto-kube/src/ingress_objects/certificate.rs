@@ -2,12 +2,15 @@
 
 use std::time::{Duration, SystemTime};
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
+use k8s_openapi::ByteString;
 use k8s_openapi::jiff::Timestamp;
 use rustls::client::verify_server_name;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use serde::Deserialize;
+use serde_json::Value;
 
 use crate::x509;
 
@@ -28,6 +31,40 @@ pub struct HostCertificate {
     pub state: CertificateState,
     /// The end of the certificate's validity.
     pub not_after: Option<SystemTime>,
+    /// Empty unless it comes from hepto-node's ClusterIssuer.
+    pub issuance: Issuance,
+}
+
+/// Why a certificate is to be requested again.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Issuance {
+    /// The cluster has changed its ACME server since the certificate was issued.
+    pub is_from_previous_server: bool,
+    /// Set if the last attempt has failed, and no other is in progress.
+    pub failure: Option<Failure>,
+}
+
+/// A failed attempt to obtain a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Failure {
+    /// The message of the ACME server or of cert-manager.
+    pub error: String,
+    /// `None` while no ingress node is reachable, or the ACME account is not ready.
+    pub next_attempt: Option<SystemTime>,
+}
+
+impl Failure {
+    fn fix(&self) -> Text {
+        let error = &self.error;
+        let Some(Ok(time)) = self.next_attempt.map(Timestamp::try_from) else {
+            return text!(ingress_attempt_blocked, error);
+        };
+        text!(
+            ingress_attempt_scheduled,
+            time = format!("{time:.0}"),
+            error
+        )
+    }
 }
 
 /// Ordered from best to worst.
@@ -37,6 +74,8 @@ pub enum CertificateState {
     Valid,
     /// Its renewal is overdue.
     Expiring,
+    /// It comes from Let's Encrypt's staging server, which no browser trusts.
+    Untrusted,
     /// Its validity has ended.
     Expired,
     /// The Secret has no certificate for this host.
@@ -55,6 +94,7 @@ impl CertificateState {
         match self {
             CertificateState::Valid => "valid",
             CertificateState::Expiring => "expiring",
+            CertificateState::Untrusted => "untrusted",
             CertificateState::Expired => "expired",
             CertificateState::Invalid => "invalid",
             CertificateState::Missing => "missing",
@@ -67,13 +107,27 @@ impl CertificateState {
 impl HostCertificate {
     /// Returns the warning for this state, if any.
     pub fn diagnostic(&self) -> Option<Diagnostic> {
+        let warning = self.state_diagnostic()?;
+        Some(match &self.issuance.failure {
+            Some(failure) => warning.with_fix(failure.fix()),
+            None => warning,
+        })
+    }
+
+    fn state_diagnostic(&self) -> Option<Diagnostic> {
         let (host, ingress) = (&self.host, &self.ingress);
         let (namespace, _) = ingress.split_once('/').unwrap_or_default();
         let not_after = self.not_after.and_then(|it| Timestamp::try_from(it).ok());
         let mut date = not_after.map(|it| it.to_string()).unwrap_or_default();
         date.truncate("2027-12-25".len());
         Some(match self.state {
+            CertificateState::Valid | CertificateState::Untrusted
+                if self.issuance.is_from_previous_server =>
+            {
+                diagnostic!(W_INGRESS_CERTIFICATE::previous_server, host, namespace)
+            }
             CertificateState::Valid | CertificateState::Unknown => return None,
+            CertificateState::Untrusted => diagnostic!(W_INGRESS_CERTIFICATE::untrusted, host),
             CertificateState::Expiring => {
                 diagnostic!(W_INGRESS_CERTIFICATE::expiring, host, date, namespace)
             }
@@ -108,10 +162,24 @@ pub(crate) fn inspect(
     let threshold = EXPIRY_WARNING.min(lifetime.unwrap_or_default() / LIFETIME_DIVISOR);
     let state = match validity.end.duration_since(now) {
         Err(_) => CertificateState::Expired,
+        Ok(_) if is_staging(pem) => CertificateState::Untrusted,
         Ok(remaining) if remaining < threshold => CertificateState::Expiring,
         Ok(_) => CertificateState::Valid,
     };
     (state, Some(validity.end))
+}
+
+/// Returns the certificate chain in a TLS Secret.
+pub(crate) fn secret_pem(secret: &Value) -> Vec<u8> {
+    let pem = ByteString::deserialize(&secret["data"]["tls.crt"]);
+    pem.unwrap_or_default().0
+}
+
+/// Let's Encrypt marks the names of its staging issuers. No host name has parentheses.
+pub(crate) fn is_staging(pem: &[u8]) -> bool {
+    const MARK: &[u8] = b"(STAGING)";
+    let der = CertificateDer::from_pem_slice(pem);
+    der.is_ok_and(|der| der.windows(MARK.len()).any(|bytes| bytes == MARK))
 }
 
 fn covers(der: &CertificateDer<'_>, host: &str) -> bool {

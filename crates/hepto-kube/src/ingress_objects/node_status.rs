@@ -87,9 +87,19 @@ impl From<&Diagnostic> for Problem {
 impl NodeStatus {
     /// Returns the public addresses that are not known to fail.
     pub fn usable_addresses(&self) -> Vec<IpAddr> {
+        self.usable_families()
+            .filter_map(|family| family.address)
+            .collect()
+    }
+
+    /// Returns whether some address family is not known to fail.
+    pub(crate) fn may_be_reachable(&self) -> bool {
+        self.usable_families().next().is_some()
+    }
+
+    fn usable_families(&self) -> impl Iterator<Item = &FamilyStatus> {
         let families = [&self.ipv4, &self.ipv6].into_iter();
-        let usable = families.filter(|it| [REACHABLE, UNCHECKED].contains(&it.state.as_str()));
-        usable.filter_map(|it| it.address).collect()
+        families.filter(|family| [REACHABLE, UNCHECKED].contains(&family.state.as_str()))
     }
 }
 

@@ -51,6 +51,9 @@ pub struct Settings {
     pub chart_repo: Option<String>,
     /// The CA bundle of that repository (PEM).
     pub chart_ca: Option<String>,
+    /// The versions that an administrator has chosen instead of the defaults, by chart name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub chart_versions: BTreeMap<String, String>,
     /// The class of the check route, if the cluster has its own ingress controller.
     pub ingress_class: Option<String>,
     /// The object that shows that the cluster has its own ingress controller. If there is one,

@@ -13,6 +13,7 @@ use super::mock::{Cluster, Fault};
 use crate::client::{self, Route};
 use crate::ingress::{Admin, CertificateState, Dns, Pending, Settings, Setup, Token};
 use crate::ingress_objects::certificate::tests::certificate;
+use crate::rest::text;
 
 pub const TIMEOUT: Duration = Duration::from_secs(600);
 const TRAEFIK: &str = "helmcharts/hepto-traefik";
@@ -28,9 +29,9 @@ pub fn admin(cluster: &Cluster, master: &str) -> Admin {
 pub fn run_controllers(cluster: &Cluster) {
     let cluster = cluster.clone();
     tokio::spawn(async move {
-        let running = json!({
+        let mut running = json!({
             "metadata": { "namespace": "hepto-ingress" },
-            "status": { "numberReady": 9, "availableReplicas": 1 },
+            "status": { "numberReady": 9, "updatedNumberScheduled": 9, "availableReplicas": 1 },
         });
         loop {
             pass(10).await;
@@ -43,13 +44,13 @@ pub fn run_controllers(cluster: &Cluster) {
                 (CERT_MANAGER, "deployments/hepto-cert-manager"),
                 (CERT_MANAGER, "deployments/hepto-cert-manager-webhook"),
             ] {
-                match (
-                    cluster.get(chart).is_null(),
-                    cluster.get(workload).is_null(),
-                ) {
-                    (false, true) => cluster.put(workload, running.clone()),
-                    (true, false) => drop(cluster.lock().store.delete(workload, &Value::Null)),
-                    _ => {}
+                let spec = &cluster.get(chart)["spec"];
+                let label = format!("{}-{}", text(&spec["chart"]), text(&spec["version"]));
+                running["metadata"]["labels"] = json!({ "helm.sh/chart": label });
+                if spec.is_null() {
+                    drop(cluster.lock().store.delete(workload, &Value::Null));
+                } else if cluster.get(workload)["metadata"]["labels"]["helm.sh/chart"] != label {
+                    cluster.put(workload, running.clone());
                 }
             }
         }

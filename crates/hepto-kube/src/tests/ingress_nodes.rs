@@ -1,6 +1,8 @@
 //! The delivery of the ingress setup, and the objects that the leader keeps for ingress nodes.
 
 mod approval;
+mod charts;
+mod issuance;
 mod solvers;
 
 use serde_json::{Value, json};
@@ -20,6 +22,14 @@ fn start() -> (Cluster, [TestNode; 3]) {
     run_controllers(&cluster);
     let nodes = ["mars", "ceres", "pluto"].map(|name| TestNode::start(&cluster, name, "mars"));
     nodes.iter().for_each(|it| it.kube.set_ingress_status(None));
+    (cluster, nodes)
+}
+
+async fn start_with_ingress() -> (Cluster, [TestNode; 3]) {
+    let (cluster, nodes) = start();
+    opt_in(&[&nodes[0]]).await;
+    enable(&cluster, "token").await.unwrap();
+    pass(10).await;
     (cluster, nodes)
 }
 

@@ -172,7 +172,15 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
             store.watch(watcher, since);
             return watch_response(receiver);
         }
-        ("GET", [_]) => Ok(store.list(&selector)),
+        ("GET", [_]) => {
+            let mut list = store.list(&selector);
+            let terms = parameter("labelSelector").unwrap_or_default().split(',');
+            for (key, value) in terms.filter_map(|term| term.split_once('=')) {
+                let items = list["items"].as_array_mut().unwrap();
+                items.retain(|item| item["metadata"]["labels"][key] == value);
+            }
+            Ok(list)
+        }
         ("GET", _) => store.objects.get(&key).cloned().ok_or(404),
         ("POST", [_, _, "eviction"]) => {
             let preconditions = &body["deleteOptions"]["preconditions"];

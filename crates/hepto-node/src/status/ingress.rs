@@ -56,7 +56,7 @@ pub struct HostCertificateStatus {
     pub host: String,
     /// The Ingress, as `namespace/name`.
     pub ingress: String,
-    /// `valid`, `expiring`, `expired`, `invalid`, `missing`, `not-requested` or `unknown`.
+    /// `valid`, `expiring`, `untrusted`, `expired`, `invalid`, `missing`, `not-requested` or `unknown`.
     pub state: String,
     /// The expiry in seconds since the Unix epoch; `null` without a certificate.
     pub not_after: Option<u64>,

@@ -2,18 +2,9 @@
 
 use serde_json::json;
 
-use super::super::fixture::{TestNode, pass};
-use super::super::ingress_commands::enable;
+use super::super::fixture::pass;
 use super::super::mock::Cluster;
-use super::{opt_in, set_ready, start};
-
-async fn start_with_ingress() -> (Cluster, [TestNode; 3]) {
-    let (cluster, nodes) = start();
-    opt_in(&[&nodes[0]]).await;
-    enable(&cluster, "token").await.unwrap();
-    pass(10).await;
-    (cluster, nodes)
-}
+use super::{set_ready, start, start_with_ingress};
 
 fn put_pod(cluster: &Cluster, name: &str, owner: &str, node: &str, phase: &str) {
     let owner = json!({ "apiVersion": "v1", "kind": owner, "name": name, "uid": name });

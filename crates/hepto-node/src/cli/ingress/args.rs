@@ -83,6 +83,12 @@ pub struct EnableArgs {
     /// The CA bundle for that repository (PEM)
     #[arg(long, value_name = "FILE", requires = "chart_repo")]
     pub chart_ca_file: Option<PathBuf>,
+    /// The version of Traefik's Helm chart; `default` follows hepto-node's releases
+    #[arg(long, value_name = "VERSION")]
+    pub traefik_chart: Option<String>,
+    /// The version of cert-manager's Helm chart; `default` follows hepto-node's releases
+    #[arg(long, value_name = "VERSION")]
+    pub cert_manager_chart: Option<String>,
     /// Which of the cluster's own ingress controllers serves visitors
     #[arg(long, value_name = "CLASS")]
     pub ingress_class: Option<String>,

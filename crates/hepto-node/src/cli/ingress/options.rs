@@ -7,7 +7,7 @@ use std::path::Path;
 use hepto_config::text_file;
 use hepto_ddns::{Provider, check_url, is_valid_name, is_valid_token};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::ingress::{Dns, Setup, Token};
+use hepto_kube::ingress::{Chart, Dns, Setup, Token};
 use rustix::termios::{self, LocalModes, OptionalActions};
 use zeroize::Zeroizing;
 
@@ -26,6 +26,8 @@ pub struct Options {
     token: Option<Token>,
     acme_server: Option<Server>,
     chart_repo: Option<Server>,
+    /// The charts whose option was given. `None` selects the default version.
+    chart_versions: Vec<(Chart, Option<String>)>,
     ingress_class: Option<String>,
 }
 
@@ -64,6 +66,7 @@ impl Options {
             token: None,
             acme_server: acme.transpose()?,
             chart_repo: repo.transpose()?,
+            chart_versions: chart_versions(args)?,
             ingress_class: args.ingress_class.clone(),
         };
         if let Some(path) = &args.token_file {
@@ -100,6 +103,12 @@ impl Options {
         if let Some(Server { url, ca }) = self.chart_repo.clone() {
             (settings.chart_repo, settings.chart_ca) = (url, ca);
         }
+        for (chart, version) in self.chart_versions.clone() {
+            match version {
+                Some(version) => settings.chart_versions.insert(chart.name().into(), version),
+                None => settings.chart_versions.remove(chart.name()),
+            };
+        }
         settings.acme.email = self.email.clone().or(settings.acme.email.take());
         settings.ingress_class = self.ingress_class.clone().or(settings.ingress_class.take());
         match &settings.dns {
@@ -109,6 +118,19 @@ impl Options {
         }
         Ok(setup)
     }
+}
+
+fn chart_versions(args: &EnableArgs) -> Result<Vec<(Chart, Option<String>)>, Diagnostic> {
+    let mut versions = Vec::new();
+    for (chart, version) in [
+        (Chart::Traefik, &args.traefik_chart),
+        (Chart::CertManager, &args.cert_manager_chart),
+    ] {
+        if let Some(version) = version {
+            versions.push((chart, chart.parse_version(version)?));
+        }
+    }
+    Ok(versions)
 }
 
 fn check_names(dns: &Dns, names: &[String]) -> Result<(), Diagnostic> {
@@ -287,6 +309,16 @@ mod tests {
         assert_eq!((settings.acme.server, settings.acme.ca), (None, None));
         assert_eq!(settings.chart_repo, None);
         assert_eq!(settings.names, first.settings.names);
+    }
+
+    #[test]
+    fn chart_version_stays_until_it_is_reset() {
+        let line = "--traefik-chart 50.1.0 --cert-manager-chart 1.30.0";
+        let first = enable(&Setup::default(), line).expect("valid versions");
+        assert_eq!(first.settings.chart_versions["traefik"], "50.1.0");
+        let reset = enable(&first, "--traefik-chart default").expect("the default");
+        let remaining = [("cert-manager".into(), "v1.30.0".into())];
+        assert_eq!(reset.settings.chart_versions, remaining.into());
     }
 
     #[test]

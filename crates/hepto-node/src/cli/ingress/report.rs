@@ -6,7 +6,10 @@ use std::net::IpAddr;
 
 use hepto_base::{Timestamp, table};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, text};
-use hepto_kube::ingress::{FamilyStatus, ISSUER, IngressNode, Overview, Settings, UNCHECKED};
+use hepto_kube::ingress::{
+    Chart, FamilyStatus, HostCertificate, ISSUER, IngressNode, InstalledChart, Overview, Pending,
+    Settings, UNCHECKED,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -26,6 +29,8 @@ pub struct IngressReport {
     existing_controller: Option<String>,
     /// The object that shows that the cluster has its own cert-manager, which is kept.
     existing_cert_manager: Option<String>,
+    /// The Helm charts of hepto-node that have a running pod.
+    charts: Vec<ChartVersions>,
     /// The dynamic DNS provider, or null if the nodes do not update DNS.
     provider: Option<String>,
     /// The names that should point to an ingress node.
@@ -38,6 +43,18 @@ pub struct IngressReport {
     sites: Vec<Site>,
     /// The problems that concern no single node.
     problems: Vec<Diagnostic>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct ChartVersions {
+    /// `traefik` or `cert-manager`.
+    name: &'static str,
+    /// The chart version of its oldest running pod.
+    version: String,
+    /// The tag of that pod's image.
+    image_tag: Option<String>,
+    /// The chart version that this hepto-node installs by default.
+    default_version: &'static str,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -84,10 +101,14 @@ struct Site {
     host: Name,
     /// The Ingress, as `NAMESPACE/NAME`.
     ingress: String,
-    /// `valid`, `expiring`, `expired`, `invalid`, `missing`, `not-requested` or `unknown`.
+    /// `valid`, `expiring`, `untrusted`, `expired`, `invalid`, `missing`, `not-requested` or `unknown`.
     certificate: &'static str,
     /// When the certificate expires (RFC 3339).
     expires: Option<String>,
+    /// Why the last attempt to obtain a certificate failed. Null while another is in progress.
+    last_error: Option<String>,
+    /// When the next attempt is due (RFC 3339). Null while it waits for a reachable ingress node.
+    next_attempt: Option<String>,
 }
 
 impl IngressReport {
@@ -106,12 +127,8 @@ impl IngressReport {
         let (approved, unapproved): (Vec<_>, Vec<_>) =
             overview.nodes.iter().cloned().partition(is_approved);
         let name = |name: &String| Name::new(name, records, &approved);
-        let sites = overview.hosts.iter().map(|it| Site {
-            host: name(&it.host),
-            ingress: it.ingress.clone(),
-            certificate: it.state.name(),
-            expires: it.not_after.map(|time| rfc3339(Timestamp::from(time).0)),
-        });
+        let sites = overview.hosts.iter();
+        let sites = sites.map(|site| Site::new(name(&site.host), site));
         let mut problems = setup_problems(overview, settings);
         let awaits_approval =
             |it: &IngressNode| diagnostic!(W_INGRESS_INCOMPLETE::unapproved, node = &it.name);
@@ -126,6 +143,7 @@ impl IngressReport {
             changed: false,
             existing_controller: settings.existing_controller.clone(),
             existing_cert_manager: settings.existing_cert_manager.clone(),
+            charts: overview.charts.iter().map(ChartVersions::new).collect(),
             provider: settings.dns.as_ref().map(|dns| dns.provider.clone()),
             names: settings.names.iter().map(name).collect(),
             nodes,
@@ -204,8 +222,8 @@ impl IngressReport {
         match (&self.existing_controller, &self.existing_cert_manager) {
             (Some(controller), _) => line("controller", &own(controller)),
             (None, cert_manager) => {
-                line("controller", "Traefik");
-                let ours = || "cert-manager".to_owned();
+                line("controller", &self.with_version("Traefik", Chart::Traefik));
+                let ours = || self.with_version("cert-manager", Chart::CertManager);
                 line(
                     "certificates",
                     &cert_manager.as_ref().map_or_else(ours, own),
@@ -223,6 +241,29 @@ impl IngressReport {
             }
         }
         text
+    }
+
+    fn with_version(&self, title: &str, chart: Chart) -> String {
+        match self.charts.iter().find(|known| known.name == chart.name()) {
+            Some(ChartVersions {
+                version,
+                image_tag: Some(tag),
+                ..
+            }) => format!("{title} {tag} (chart {version})"),
+            Some(ChartVersions { version, .. }) => format!("{title} (chart {version})"),
+            None => title.into(),
+        }
+    }
+}
+
+impl ChartVersions {
+    fn new(installed: &InstalledChart) -> ChartVersions {
+        ChartVersions {
+            name: installed.chart.name(),
+            version: installed.version.clone(),
+            image_tag: installed.image_tag.clone(),
+            default_version: installed.chart.default_version(),
+        }
     }
 }
 
@@ -294,10 +335,26 @@ impl Family {
 }
 
 impl Site {
+    fn new(host: Name, certificate: &HostCertificate) -> Site {
+        let format = |time| rfc3339(Timestamp::from(time).0);
+        let failure = certificate.issuance.failure.as_ref();
+        Site {
+            host,
+            ingress: certificate.ingress.clone(),
+            certificate: certificate.state.name(),
+            expires: certificate.not_after.map(format),
+            last_error: failure.map(|failure| failure.error.clone()),
+            next_attempt: failure.and_then(|failure| failure.next_attempt).map(format),
+        }
+    }
+
     fn row(&self) -> [String; 4] {
         let mut certificate = self.certificate.replace('-', " ");
         if let Some((date, _)) = self.expires.as_ref().and_then(|it| it.split_once('T')) {
             certificate += &format!(" (until {date})");
+        }
+        if let Some(time) = &self.next_attempt {
+            certificate += &format!(", next attempt at {time}");
         }
         let host = &self.host;
         let ingress = self.ingress.clone();
@@ -310,14 +367,13 @@ fn setup_problems(overview: &Overview, settings: &Settings) -> Vec<Diagnostic> {
     if overview.nodes.is_empty() {
         problems.push(diagnostic!(W_INGRESS_INCOMPLETE::no_node));
     }
-    if let Some(pending) = &overview.pending {
-        let arguments = pending.kubectl_arguments();
-        problems.push(diagnostic!(
-            W_INGRESS_INCOMPLETE::pending,
-            pending,
-            arguments
-        ));
-    }
+    problems.extend(overview.pending.iter().map(Pending::diagnostic));
+    problems.extend(
+        overview
+            .charts
+            .iter()
+            .filter_map(InstalledChart::diagnostic),
+    );
     if let (Some(object), None) = (&settings.existing_controller, &settings.ingress_class) {
         problems.push(diagnostic!(W_INGRESS_INCOMPLETE::no_class, object));
     }

@@ -1,6 +1,6 @@
 use std::time::{Duration, UNIX_EPOCH};
 
-use hepto_kube::ingress::{CertificateState, Dns, HostCertificate, NodeStatus, Pending, Problem};
+use hepto_kube::ingress::{CertificateState, Dns, Failure, Issuance, NodeStatus, Problem};
 
 use super::*;
 
@@ -31,6 +31,7 @@ fn host(host: &str, state: CertificateState) -> HostCertificate {
         host: host.into(),
         ingress: "blog/web".into(),
         state,
+        issuance: Issuance::default(),
         not_after: has_date.then(|| UNIX_EPOCH + Duration::from_secs(1_900_000_000)),
     }
 }
@@ -69,6 +70,7 @@ fn overview() -> Overview {
             ..Settings::default()
         }),
         pending: None,
+        charts: Vec::new(),
         nodes,
         approved_agents: vec!["happy".into(), "sleepy".into()],
         hosts: vec![
@@ -134,4 +136,30 @@ fn record_is_not_blamed_while_a_node_does_not_know_its_address() {
     };
     assert!(problem(UNCHECKED).is_none());
     assert!(problem("no-address").is_some());
+}
+
+#[test]
+fn status_shows_versions_errors_and_the_next_attempt() {
+    let mut overview = overview();
+    overview.nodes.truncate(1);
+    overview.charts = vec![InstalledChart {
+        chart: Chart::Traefik,
+        version: "40.1.0".into(),
+        image_tag: Some("v3.7.1".into()),
+    }];
+    overview.pending = Some(Pending::ReleaseFailed(
+        Chart::Traefik,
+        "invalid request".into(),
+    ));
+    overview.hosts[0].state = CertificateState::Untrusted;
+    overview.hosts[1].issuance.is_from_previous_server = true;
+    for (index, next_attempt) in [(2, overview.hosts[0].not_after), (3, None)] {
+        let error = "connection refused".into();
+        overview.hosts[index].issuance.failure = Some(Failure {
+            error,
+            next_attempt,
+        });
+    }
+    let text = IngressReport::new(&overview, &Records::new()).text();
+    insta::assert_snapshot!(text.replace(Chart::Traefik.default_version(), "PIN"));
 }
