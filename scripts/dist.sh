@@ -127,14 +127,9 @@ sbom() {
         >"$out/hepto-node-$version-$arch.cdx.json"
 }
 
-# The k3s that a new cluster is given, and how old it is: Kubernetes mends a minor version for fourteen months.
+# Prints the default k3s version, so that a release does not ship an outdated one unnoticed.
 tell_k3s() {
-    local file=crates/hepto-config/src/default.toml k3s date days
-    k3s=$(sed -n 's/^version = "\(v.*\)"$/\1/p' "$file")
-    date=$(sed -n 's/^# This one is of \(....-..-..\);.*/\1/p' "$file")
-    [ -n "$k3s" ] && [ -n "$date" ] || fail "$file does not name a release of k3s and its date"
-    days=$((($(date +%s) - $(date --date="$date" +%s)) / 86400))
-    say "new clusters are given k3s $k3s, which is $days days old; $file names it, https://github.com/k3s-io/k3s/releases newer ones"
+    say "new clusters get k3s $(sed -n 's/^K3S=//p' versions.env); compare versions.env with https://github.com/k3s-io/k3s/releases"
 }
 
 # The packages for one architecture.

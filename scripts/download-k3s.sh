@@ -3,7 +3,7 @@
 #
 #   scripts/download-k3s.sh DIR     writes DIR/k3s and the air-gap image archive in DIR/images
 #
-#   HEPTO_K3S_VERSION=v1.36.2+k3s1  default: the version in hepto-node's default config
+#   HEPTO_K3S_VERSION=v1.36.5+k3s1  default: the version in versions.env
 #   HEPTO_K3S_MIRROR=URL            default: the k3s project's releases
 set -euo pipefail
 
@@ -13,13 +13,13 @@ die() {
 }
 
 default_version() {
-    find "$(dirname "$0")/../crates" -name default.toml -exec sed -n 's/^version = "\(v.*+k3s.*\)"$/\1/p' {} +
+    sed -n 's/^K3S=//p' "$(dirname "$0")/../versions.env"
 }
 
 out=${1:?usage: scripts/download-k3s.sh DIR}
 version=${HEPTO_K3S_VERSION:-$(default_version)}
 [[ $version =~ ^v[0-9]+\.[0-9]+\.[0-9]+(-rc[0-9]+)?\+k3s[0-9]+$ ]] ||
-    die "'$version' is not a k3s release; set HEPTO_K3S_VERSION, for example to v1.36.2+k3s1"
+    die "'$version' is not a k3s release; set HEPTO_K3S_VERSION, for example to v1.36.5+k3s1"
 url=${HEPTO_K3S_MIRROR:-https://github.com/k3s-io/k3s/releases/download}/${version/+/%2B}
 
 case $(uname -m) in

@@ -83,17 +83,17 @@ fn configuration_reference_lists_every_setting() {
     );
 }
 
-/// `default.toml` is the single source of the default k3s version.
+/// A patch release changes only `versions.env`.
 #[test]
-fn examples_use_the_default_k3s_version() {
+fn examples_use_the_default_minor_version_of_k3s() {
     let line = |text: &str| {
         let lines = text.lines().filter_map(|line| {
             let (_, rest) = line.split_once("version = \"v")?;
-            Some(rest.split('"').next()?.to_owned())
+            Some(rest.split('.').nth(1)?.to_owned())
         });
         lines.collect::<Vec<String>>()
     };
-    let default = line(&read(&root().join("crates/hepto-config/src/default.toml")));
+    let default = line(&hepto_config::DEFAULT);
     assert_eq!(default.len(), 1, "{default:?}");
     let mut seen = 0;
     for page in files(&root().join("docs"), "md") {

@@ -51,6 +51,6 @@ class DownloadTest(unittest.TestCase):
         self.checksums.write_text("")
         self.assert_fails("has no checksum")
 
-    def test_finds_version_in_default_config(self) -> None:
+    def test_finds_default_version(self) -> None:
         # The mirror lacks that version, so a failed download shows that a valid one was found.
         self.assert_fails("cannot download", version="")

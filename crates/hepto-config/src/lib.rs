@@ -29,6 +29,7 @@ pub mod text_file;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use hepto_age::Recipient;
@@ -64,12 +65,12 @@ pub use text::{masters_in, read as read_text, read_table};
 
 /// The output of `config default`: every key with a description. It is a valid config apart from
 /// its placeholders.
-pub const DEFAULT: &str = include_str!("default.toml");
+pub static DEFAULT: LazyLock<String> =
+    LazyLock::new(|| include_str!("default.toml").replace("K3S_VERSION", default_k3s()));
 
-/// The k3s release in [`DEFAULT`], which all examples use. `scripts/dist.sh` reports its age.
+/// The k3s release of a new cluster.
 pub fn default_k3s() -> &'static str {
-    let version = example("k3s.version").and_then(|line| line.split('"').nth(1));
-    version.expect("default.toml sets k3s.version")
+    hepto_kube::pins::get("K3S")
 }
 
 /// The default of `mesh.port`, and the port of an anchor that has no explicit one. For an anchor,

@@ -39,6 +39,11 @@ fn import(text: &str) -> (Option<super::Nodes>, String) {
     (nodes, report.render(false))
 }
 
+/// Keeps snapshots independent of the default k3s version.
+fn without_pin(config: &str) -> String {
+    config.replace(hepto_config::default_k3s(), "K3S_VERSION")
+}
+
 /// Whether the rendered `output` has the message and fix of `expected`.
 fn shows(output: &str, expected: &Diagnostic) -> bool {
     output.contains(&expected.message()) && output.contains(&expected.fix_or_default())
@@ -103,7 +108,10 @@ fn guide_inventory_is_converted() {
         .collect();
     insta::assert_snapshot!(
         "guide",
-        format!("{}\n--------\n{output}", configs.join("\n--------\n"))
+        format!(
+            "{}\n--------\n{output}",
+            without_pin(&configs.join("\n--------\n"))
+        )
     );
     let derived = diagnostic!(W_INV_NAME, cluster = nodes.cluster);
     assert!(shows(&output, &derived), "{output}");
@@ -162,7 +170,7 @@ fn optional_variables_and_alternative_syntax() {
         .replace("[cluster:vars]", "[cluster:vars]\ncluster_name=acides\nmesh_port=51821\ndns=192.168.123.254\nhost_link=True\nk3s_args=['--debug']");
     let (nodes, output) = import(&text);
     let nodes = nodes.unwrap_or_else(|| panic!("{output}"));
-    insta::assert_snapshot!("optional", nodes.nodes[1].config);
+    insta::assert_snapshot!("optional", without_pin(&nodes.nodes[1].config));
     assert_eq!(nodes.cluster, "acides");
     assert_eq!(count(&output, Code::W_INV_NAME), 0, "{output}");
 }
@@ -179,7 +187,7 @@ fn owner_settings_are_imported() {
     let text = GUIDE.replace("[cluster:vars]", "[cluster:vars]\ntune_host=True\nmetrics_listen=127.0.0.1:9586\nlimits_memory=4G\nlimits_cpu=1.5\nlimits_pids=4096\nlimits_disk=50G\nlimits_bandwidth={'up': '20M', 'down': '100M'}\nsnapshot_every=30m\nsnapshot_keep=4\nsnapshot_space=2G\nsnapshot_agents=3\nbackup_space=200G\nbackup_directory=/mnt/usb/backups\nsnapshot_rate=1M");
     let (nodes, output) = import(&text);
     let nodes = nodes.unwrap_or_else(|| panic!("{output}"));
-    insta::assert_snapshot!("owner", nodes.nodes[1].config);
+    insta::assert_snapshot!("owner", without_pin(&nodes.nodes[1].config));
 }
 
 #[test]

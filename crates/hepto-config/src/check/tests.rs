@@ -109,7 +109,10 @@ impl Fixture {
         let report = match self.check() {
             Ok((_, report)) | Err(report) => report,
         };
-        report.render(false).replace(
+        let output = report
+            .render(false)
+            .replace(crate::default_k3s(), "K3S_VERSION");
+        output.replace(
             &self.directory.path().display().to_string(),
             TEMP_DIR_PLACEHOLDER,
         )

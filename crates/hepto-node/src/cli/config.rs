@@ -99,7 +99,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<ExitCode> {
         ConfigCommand::Diff { file, other, json } => diff::diff(&file, other.as_deref(), json),
         ConfigCommand::Fingerprint { file } => diff::fingerprint(file.path()),
         ConfigCommand::Schema => print(&(serde_json::to_string_pretty(&schema::config())? + "\n")),
-        ConfigCommand::Default => print(hepto_config::DEFAULT),
+        ConfigCommand::Default => print(&hepto_config::DEFAULT),
     }
 }
 

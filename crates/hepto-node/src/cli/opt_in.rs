@@ -114,10 +114,10 @@ mod tests {
         assert_eq!(opted_in, format!("{original}\n[ingress]\nenabled = true\n"));
         let opted_out = with_setting(&opted_in, false).unwrap();
         assert_eq!(opted_out, opted_in.replace("true", "false"));
-        let template = with_setting(hepto_config::DEFAULT, true).unwrap();
+        let template = with_setting(&hepto_config::DEFAULT, true).unwrap();
         assert_eq!(
             template.replacen("\nenabled = true", "", 1),
-            hepto_config::DEFAULT
+            *hepto_config::DEFAULT
         );
         assert_eq!(with_setting("[node", true), None);
         assert_eq!(with_setting("ingress = true", true), None);
