@@ -6,7 +6,8 @@ use std::fs;
 use hepto_tests::{Node, isolated_for, until, within};
 use serde::Deserialize;
 
-use crate::homes::{ZONE, wait_for_zone};
+use crate::common::ZONE;
+use crate::homes::wait_for_zone;
 use crate::{TIMEOUT, k3s, masters, stand_in_file, start_count, stop_node, wait_for_state};
 
 /// A line of `stand-in.requests`.

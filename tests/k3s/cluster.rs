@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use hepto_tests::{Lab, Node, NodeSpec, isolated_for, until};
 
+use crate::common::ready_nodes;
 use crate::{
     PROGRAM, TIMEOUT, got_sigterm, inject_faults, k3s_log, start_count, stop_node, wait_for_pid,
     wait_for_state, with_k3s,
@@ -23,17 +24,6 @@ pub(crate) fn cluster() -> (Lab, Vec<Node>) {
     };
     let nodes = (1..).zip(&["mars", "venus", "pluto"]).map(node).collect();
     (lab, nodes)
-}
-
-/// Returns the nodes that `kubectl get nodes` lists as Ready.
-pub(crate) fn ready_nodes(server: &Node) -> Vec<String> {
-    let output = server.cli(&["kubectl", "get", "nodes"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let lines = text.lines().filter(|line| line.contains(" Ready "));
-    lines
-        .filter_map(|line| line.split(' ').next())
-        .map(str::to_owned)
-        .collect()
 }
 
 #[test]

@@ -6,9 +6,9 @@ use std::net::TcpStream;
 use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, until, within};
 use serde_json::Value;
 
+use crate::common::ZONE;
 use crate::{PROGRAM, TIMEOUT, k3s, k3s_log, stop_node, wait_for_state, with_k3s};
 
-pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 /// The address of the status page, in each home.
 const PAGE: &str = "127.0.0.1:9586";
 

@@ -10,6 +10,7 @@ mod backups;
 mod balancer;
 mod certificates;
 mod cluster;
+mod common;
 mod contract;
 mod crash;
 mod damaged_files;
@@ -38,11 +39,12 @@ mod upgrade;
 mod volumes;
 
 use std::fs;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use hepto_tests::{Lab, Node, NodeSpec, replace_file, stand_in, until, within};
+use hepto_tests::{Lab, Node, replace_file, until, within};
 use serde_json::Value;
+
+use crate::common::{k3s, k3s_log, node_path, stand_in_file, with_k3s};
 
 /// The program under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
@@ -54,12 +56,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// gets no response to its cordon.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Configures a node to run the stand-in as k3s.
-fn with_k3s(spec: NodeSpec) -> NodeSpec {
-    let binary = format!("binary = {:?}", stand_in(PROGRAM));
-    spec.without("k3s").with("k3s", &binary)
-}
-
 /// Creates a lab with a single server in home 1, without starting it.
 fn server() -> (Lab, Node) {
     let lab = Lab::new(PROGRAM);
@@ -67,16 +63,6 @@ fn server() -> (Lab, Node) {
     let home = lab.home(1);
     let node = lab.node(&home, spec);
     (lab, node)
-}
-
-/// Returns the host path of an entry in the node's directory.
-fn node_path(node: &Node, name: &str) -> PathBuf {
-    node.spec.storage.join(node.name()).join(name)
-}
-
-/// Returns the path of a stand-in file in k3s's data directory.
-fn stand_in_file(node: &Node, name: &str) -> PathBuf {
-    node_path(node, "rancher").join(format!("stand-in.{name}"))
 }
 
 /// Writes the stand-in's control file, one directive per line. An empty string clears all faults.
@@ -104,16 +90,6 @@ fn read_objects(server: &Node) -> Value {
 fn start_count(node: &Node) -> u64 {
     let text = fs::read_to_string(stand_in_file(node, "starts")).unwrap_or_default();
     text.trim().parse().unwrap_or(0)
-}
-
-/// Reads k3s's log.
-fn k3s_log(node: &Node) -> String {
-    fs::read_to_string(node_path(node, "log").join("k3s.log")).unwrap_or_default()
-}
-
-/// Returns the `k3s` object of `status --json`.
-fn k3s(node: &Node) -> Result<Value, String> {
-    Ok(node.status()?["k3s"].clone())
 }
 
 /// Returns the diagnostic with this code from `status --json`.

@@ -6,7 +6,7 @@ use std::fs;
 use hepto_tests::{Lab, Node, NodeSpec, isolated_for, until, within};
 use serde_json::Value;
 
-use crate::cluster::ready_nodes;
+use crate::common::ready_nodes;
 use crate::{
     PROGRAM, STOP_TIMEOUT, TIMEOUT, diagnostic, got_sigterm, inject_faults, k3s, k3s_log,
     node_path, reload_and_wait, start_count, stop_node, wait_all_exited, wait_for_pid,

@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use hepto_tests::{Node, isolated_for, until};
 use serde_json::json;
 
+use crate::common::{generate_operator_key, ready_nodes};
 use crate::masters::{cluster, cluster_id, wait_for_one_cluster};
-use crate::snapshot::{generate_operator_key, ready_nodes, restore, run_with_config, stderr_of};
+use crate::snapshot::{restore, run_with_config, stderr_of};
 use crate::{
     STOP_TIMEOUT, TIMEOUT, diagnostic, k3s_log, node_path, start_count, stop_node, wait_all_exited,
     wait_for_state,

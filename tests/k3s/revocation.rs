@@ -5,7 +5,8 @@ use std::process::Stdio;
 
 use hepto_tests::{Node, isolated_for, until};
 
-use crate::cluster::{cluster, ready_nodes};
+use crate::cluster::cluster;
+use crate::common::ready_nodes;
 use crate::{
     TIMEOUT, inject_faults, masters, node_path, reload_and_wait, start_count, stop_node,
     wait_for_state,

@@ -2,31 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
 use hepto_tests::{Lab, Node, NodeSpec, isolated, isolated_for, until};
 
+use crate::common::{generate_operator_key, ready_nodes};
 use crate::{
     PROGRAM, TIMEOUT, k3s_log, node_path, server, start_count, stop_node, wait_for_state, with_k3s,
 };
-
-/// Generates an operator key. Returns its path and the recipient line for the master's config.
-pub(crate) fn generate_operator_key(lab: &Lab, name: &str) -> (PathBuf, String) {
-    let path = lab.directory.join(name);
-    let created = Command::new(PROGRAM)
-        .args(["keys", "generate", "operator", "--out"])
-        .arg(&path)
-        .output();
-    let created = created.expect("hepto-node starts");
-    assert!(created.status.success(), "{created:?}");
-    (
-        path,
-        String::from_utf8(created.stdout)
-            .expect("UTF-8")
-            .trim()
-            .to_owned(),
-    )
-}
 
 /// Runs `hepto-node` in the node's home, with its config.
 pub(crate) fn run_with_config(node: &Node, arguments: &[&str]) -> Output {
@@ -185,16 +168,6 @@ fn committed(node: &Node) -> u64 {
     let rows = store.query_row("SELECT count(*) FROM event", [], |row| row.get::<_, i64>(0));
     let rows = rows.expect("it has its table");
     rows.try_into().expect("a count")
-}
-
-pub(crate) fn ready_nodes(server: &Node) -> Vec<String> {
-    let output = server.cli(&["kubectl", "get", "nodes"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let lines = text.lines().filter(|line| line.contains(" Ready "));
-    lines
-        .filter_map(|line| line.split(' ').next())
-        .map(str::to_owned)
-        .collect()
 }
 
 fn identity(node: &Node) -> Vec<u8> {

@@ -1,7 +1,18 @@
 //! Compatibility with an earlier release: in one mesh, and across reloads of one node.
 //! `make test-released` runs these tests with the binary in `HEPTO_RELEASED`.
 
+#[path = "../k3s/backups/application.rs"]
+#[allow(dead_code, reason = "tests/k3s uses the rest")]
+mod application;
+mod cluster;
+#[path = "../k3s/common.rs"]
+mod common;
+#[path = "../k3s/backups/fixture.rs"]
+#[allow(dead_code, reason = "tests/k3s uses the rest")]
+mod fixture;
 mod membership;
+mod snapshots;
+mod volumes;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -17,6 +28,8 @@ use hepto_tests::{
 const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
 /// Timeout for steps that have no specified time limit.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a backup or a volume operation.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Reads the binary of the earlier release.
 fn released_binary() -> Vec<u8> {
@@ -34,9 +47,24 @@ fn current_binary() -> Vec<u8> {
 /// Whether the earlier release enforces revocations and accepts rotated keys. The first release did
 /// neither.
 fn released_enforces() -> bool {
+    released_has_command(&["keys", "rotate"])
+}
+
+fn released_has_command(command: &[&str]) -> bool {
     let mut help = Command::new(std::env::var_os("HEPTO_RELEASED").expect("the earlier release"));
-    let output = help.args(["keys", "rotate", "--help"]).output();
+    let output = help.args(command).arg("--help").output();
     output.expect("spawn").status.success()
+}
+
+/// Installs a stand-in that skips its contract, which describes the current hepto-node. Returns the
+/// line for `[k3s]`.
+fn install_stand_in() -> String {
+    let path = hepto_tests::directory().join("k3s");
+    let mut content = fs::read(stand_in(PROGRAM)).expect("the stand-in");
+    // Bytes after the sections of an ELF file are ignored.
+    content.extend_from_slice(b"\nk3s=v1.33.4+k3s1 undemanding");
+    replace_file(&path, &content);
+    format!("binary = {path:?}")
 }
 
 /// Returns the path at which the node's binary is installed.
@@ -186,13 +214,7 @@ fn node_is_upgraded_and_rolled_back_by_reloads() {
     isolated_for(6 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
         let (old, new) = (released_binary(), current_binary());
-        let k3s = lab.directory.join("k3s");
-        let mut content = fs::read(stand_in(PROGRAM)).expect("the stand-in");
-        // Skip the contract, which describes the current hepto-node. Bytes after the sections of an
-        // ELF file are ignored.
-        content.extend_from_slice(b"\nk3s=v1.33.4+k3s1 undemanding");
-        replace_file(&k3s, &content);
-        let binary = format!("binary = {k3s:?}");
+        let binary = install_stand_in();
         let spec: NodeSpec = lab.spec(1, "mars").without("k3s").with("k3s", &binary);
         let mut nodes = vec![lab.node(&lab.home(1), spec)];
         let other = NodeSpec {

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::OPERATION_TIMEOUT;
 use super::fixture::{Cluster, text};
-use crate::stand_in_file;
+use crate::common::stand_in_file;
 
 /// The namespace of the application.
 pub const BLOG: &str = "blog";

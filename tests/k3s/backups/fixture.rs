@@ -9,10 +9,10 @@ use hepto_tests::{Lab, Node, NodeSpec, RepositoryCopy, stdout, until, within};
 use serde_json::Value;
 
 use super::OPERATION_TIMEOUT;
-use crate::cluster::ready_nodes;
-use crate::homes::ZONE;
-use crate::snapshot::generate_operator_key;
-use crate::{PROGRAM, TIMEOUT, k3s, k3s_log, stand_in_file, with_k3s};
+use crate::common::{
+    ZONE, generate_operator_key, k3s, k3s_log, ready_nodes, stand_in_file, with_k3s,
+};
+use crate::{PROGRAM, TIMEOUT};
 
 /// The master, the usual primary, and another agent.
 pub const NODES: [&str; 3] = ["mars", "venus", "pluto"];
@@ -35,6 +35,14 @@ impl Cluster {
 
     /// Starts nodes with adjusted settings, and waits until all are Ready.
     pub fn start_with(names: &[&str], settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
+        let mut cluster = Cluster::create(names, settings);
+        cluster.nodes.iter_mut().for_each(Node::start);
+        cluster.wait_until_ready();
+        cluster
+    }
+
+    /// Creates nodes with adjusted settings, without starting them.
+    pub fn create(names: &[&str], settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
         let lab = Lab::new(PROGRAM);
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         let node = |(number, name): (u8, &&str)| {
@@ -52,11 +60,8 @@ impl Cluster {
             let spec = spec.with("snapshot", "every = \"never\"");
             lab.node(&lab.home(number), settings(spec))
         };
-        let mut nodes: Vec<Node> = (1..).zip(names).map(node).collect();
-        nodes.iter_mut().for_each(Node::start);
-        let cluster = Cluster { lab, nodes, key };
-        cluster.wait_until_ready();
-        cluster
+        let nodes = (1..).zip(names).map(node).collect();
+        Cluster { lab, nodes, key }
     }
 
     pub fn wait_until_ready(&self) {

@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 use super::application::{DATA, assert_consistent, claim_path};
 use super::fixture::{Cluster, NODES, OFFER, text};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::homes::{ZONE, wait_for_zone};
+use crate::common::ZONE;
+use crate::homes::wait_for_zone;
 use crate::snapshot::run_with_config;
 use crate::{TIMEOUT, k3s_log, reload_and_wait};
 

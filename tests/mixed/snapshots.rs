@@ -1,0 +1,71 @@
+//! A master's snapshots are copied to agents of the other version, and restored from there.
+
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+
+use hepto_tests::{Node, isolated_for, sha256, within};
+use serde_json::json;
+
+use crate::OPERATION_TIMEOUT;
+use crate::cluster::Version::{self, Current, Released};
+use crate::common::node_path;
+use crate::fixture::Cluster;
+
+/// Runs a command that must succeed. Returns its standard output.
+fn run(node: &Node, arguments: &[&str]) -> String {
+    let mut command = node.command(arguments);
+    command.arg("--config").arg(&node.config);
+    let child = node.home().space().spawn(command.stdout(Stdio::piped()));
+    let output = child
+        .expect("spawn")
+        .wait_with_output()
+        .expect("wait for the child");
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    String::from_utf8(output.stdout).expect("UTF-8")
+}
+
+fn check_copy_and_restore(master: Version, agents: Version) {
+    let mut cluster = Cluster::start_mixed([master, agents, agents], |spec| spec);
+    cluster.create_namespace("kept", &json!({}));
+    let original = cluster.with_installed("mars", master, || {
+        run(cluster.master(), &["snapshot", "now"])
+    });
+    let original = Path::new(original.trim());
+    within(OPERATION_TIMEOUT, "both agents have the snapshot", || {
+        let status = cluster.master().status()?["snapshot"].take();
+        (status["on"] == json!(["pluto", "venus"]))
+            .then_some(())
+            .ok_or(status.to_string())
+    });
+    let name = original.file_name().expect("a file name");
+    let copy = node_path(cluster.node("venus"), "snapshots").join(name);
+    assert_eq!(sha256(&copy), sha256(original));
+
+    assert!(cluster.node_mut("mars").stop(OPERATION_TIMEOUT).success());
+    fs::remove_dir_all(node_path(cluster.master(), "")).expect("remove the master's storage");
+    let [copy, key] = [&copy, &cluster.key].map(|path| path.to_str().expect("UTF-8"));
+    run(
+        cluster.master(),
+        &["restore", "--from", copy, "--identity", key],
+    );
+    cluster.restart_as("mars", Current);
+    cluster
+        .get("/api/v1/namespaces/kept")
+        .expect("the namespace is restored");
+    cluster.stop();
+}
+
+#[test]
+fn current_agents_store_the_snapshot_of_a_released_master() {
+    isolated_for(4 * OPERATION_TIMEOUT, || {
+        check_copy_and_restore(Released, Current)
+    });
+}
+
+#[test]
+fn released_agents_store_the_snapshot_of_a_current_master() {
+    isolated_for(4 * OPERATION_TIMEOUT, || {
+        check_copy_and_restore(Current, Released)
+    });
+}
