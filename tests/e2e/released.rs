@@ -1,5 +1,7 @@
 //! Storage written by earlier releases still loads: nodes keep their identities and addresses.
 
+mod network_state;
+
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;

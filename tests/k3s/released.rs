@@ -20,7 +20,10 @@ fn disk_image_of_a_release_keeps_its_volumes() {
             wait_for_state(&node, "ready");
             let note = node.exec(&["cat", "/var/lib/rancher/k3s/storage/pvc-1/note"]);
             assert_eq!(note.as_deref(), Ok("kept\n"));
+            // The next release's node has the same config file, and another identity.
+            let identity_record = node.config.with_extension("toml.identity");
             stop_node(node);
+            std::fs::remove_file(identity_record).unwrap();
         }
     });
 }

@@ -1,5 +1,7 @@
 //! `volume restore`: one path, in place, and into a new claim.
 
+mod released;
+
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

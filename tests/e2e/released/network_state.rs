@@ -1,0 +1,138 @@
+//! A node continues from the dynamic DNS, ingress and NAT state of an earlier release. No DNS
+//! provider exists here, so whatever a node reports comes from its files.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use hepto_tests::{
+    Addressing, Home, Inventory, LAN, Node, NodeSpec, Provider, isolated, releases_with, stdout,
+    until, within,
+};
+use serde_json::{Value, json};
+
+use crate::ddns::node_behind_nat;
+use crate::{TIMEOUT, new_lab};
+
+/// The settings with which `ddns.json` was written.
+const DDNS: &str = r#"name = "mars.provider.example"
+provider = "ovh"
+url = "https://update.provider.example/nic/update"
+username = "mars"
+families = ["ipv4"]"#;
+const PUBLISHED_ADDRESS: &str = "203.0.113.1";
+
+/// Starts the node with these files of a release, and returns a section of its first status.
+fn first_status(node: &mut Node, release: &Path, files: &[&str], section: &str) -> Value {
+    node.claim();
+    for name in files {
+        let target = node.spec.storage.join(node.name()).join(name);
+        fs::copy(release.join("stored").join(name), target).expect("copy the fixture");
+    }
+    node.start();
+    let (status, _) = within(TIMEOUT, "the node responds", || {
+        let status = node.status()?;
+        let found = status.get(section).filter(|value| !value.is_null());
+        found.cloned().ok_or(status.to_string())
+    });
+    assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+    status
+}
+
+#[test]
+fn last_dns_update_is_remembered() {
+    isolated(|| {
+        let lab = new_lab();
+        let settings = format!(
+            "{DDNS}\ntoken_file = {:?}",
+            lab.secret("ddns.token", "a-test-token")
+        );
+        let (_router, mut mars) =
+            node_behind_nat(&lab, 1, "mars", |spec| spec.with("ddns", &settings));
+        for release in releases_with("stored/ddns.json") {
+            let status = first_status(&mut mars, &release, &["ddns.json"], "ddns");
+            assert_eq!(status["addresses"], json!([PUBLISHED_ADDRESS]), "{status}");
+            assert!(status["update_age_s"].is_u64(), "{status}");
+        }
+    });
+}
+
+#[test]
+fn active_ingress_node_stays_active() {
+    isolated(|| {
+        let lab = new_lab();
+        let (_router, mut mars) = node_behind_nat(&lab, 1, "mars", |spec| spec);
+        let config = fs::read_to_string(&mars.config).unwrap();
+        fs::write(&mars.config, config + "[ingress]\nenabled = true\n").unwrap();
+        for release in releases_with("stored/ingress.json") {
+            let status = first_status(
+                &mut mars,
+                &release,
+                &["ingress.json", "ingress-setup.json"],
+                "ingress",
+            );
+            assert_eq!(status["dns"], "active", "{status}");
+            assert_eq!(status["names"][0]["name"], "mars.provider.example");
+        }
+    });
+}
+
+fn shell(home: &Home, script: &str) -> String {
+    let output = home
+        .space()
+        .run(|| stdout(Command::new("sh").args(["-ec", script])));
+    output.expect("enter the home").expect(script)
+}
+
+/// Recreates the registry and the rules of a NAT node. The fixture's interface had the index 2.
+fn load_nat_state(home: &Home, fixture: &Path) {
+    let script = format!(
+        r#"nft -f {fixture:?}/rules.nft
+        index=$(ip -o link show {LAN} | cut -d: -f1)
+        mkdir -m 700 /run/hepto.nat
+        cd {fixture:?}/registry
+        for name in *; do
+            sed "s/ipv4-2/ipv4-$index/" $name >/run/hepto.nat/$(echo $name | sed "s/ipv4-2/ipv4-$index/")
+        done"#
+    );
+    shell(home, &script);
+}
+
+#[test]
+fn nat_state_is_adopted_and_removed() {
+    isolated(|| {
+        let lab = new_lab();
+        let provider = Provider::new(&lab);
+        let server = provider.rent(10, Addressing::SharedSubnet);
+        let home = &server.home;
+        let spec = NodeSpec {
+            cluster: "labo".to_owned(),
+            ..server.spec(&lab, "grumpy")
+        };
+        let mut node = lab.node(home, spec);
+        let forwarding = format!(
+            "/proc/sys/net/ipv4/conf/{LAN}/forwarding /proc/sys/net/ipv6/conf/all/forwarding"
+        );
+        // A new namespace inherits this from the machine.
+        shell(home, "echo 0 >/proc/sys/net/ipv4/ip_forward");
+        let before = Inventory::of(home);
+        for release in releases_with("nat") {
+            load_nat_state(home, &release.join("nat"));
+            shell(home, &format!("echo 1 | tee {forwarding}"));
+            shell(home, "echo 0 >/proc/sys/net/ipv6/conf/default/forwarding");
+            node.start();
+            until(TIMEOUT, "the node is ready", || {
+                node.status().is_ok_and(|status| status["ready"] == true)
+            });
+            // The release also forwarded a port that this config does not open.
+            let rules = shell(home, "nft list ruleset");
+            assert!(
+                rules.contains("dport 51820") && !rules.contains("dport 80 "),
+                "{rules}"
+            );
+            assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+            assert_eq!(shell(home, &format!("cat {forwarding}")), "0\n0\n");
+            assert_eq!(Inventory::of(home).added_since(&before), [""; 0]);
+        }
+    });
+}

@@ -1,0 +1,120 @@
+//! A cluster continues from the repositories, node state and record of an earlier release.
+
+use std::fs;
+use std::path::Path;
+
+use hepto_tests::{Node, isolated_for, read_list, releases_with, unpack_storage, within};
+use serde_json::{Value, json};
+
+use super::assert_files;
+use crate::backups::application::DATA;
+use crate::backups::fixture::{Cluster, text};
+use crate::backups::{OPERATION_TIMEOUT, TEST_TIMEOUT};
+use crate::common::node_path;
+
+const BACKUP_NODES: [&str; 2] = ["mars", "venus"];
+
+fn read_array(fixture: &Path, name: &str) -> Vec<Value> {
+    serde_json::from_str(&read_list(fixture, name).concat()).expect("a JSON array")
+}
+
+/// Writes objects to a stopped stand-in's datastore. The API would assign new UIDs, from which the
+/// IDs of volumes derive.
+fn import_objects(master: &Node, objects: &[Value]) {
+    let entry = |object: &Value| {
+        let metadata = &object["metadata"];
+        let namespace = metadata["namespace"].as_str().unwrap_or_default();
+        let key = [text(object, "kind"), namespace, text(metadata, "name")].join("/");
+        let mut object = object.clone();
+        object["metadata"]["resourceVersion"] = "1".into();
+        (key, json!([1, object]))
+    };
+    let registry: Value = objects.iter().map(entry).collect();
+    let store = rusqlite::Connection::open(node_path(master, "rancher/server/db/state.db"));
+    let statement = "REPLACE INTO registry (id, objects) VALUES (1, ?1)";
+    store
+        .and_then(|store| store.execute(statement, [registry.to_string()]))
+        .expect("write the datastore");
+}
+
+/// Restarts the cluster with the fixture's state in place of its own.
+fn load(cluster: &mut Cluster, fixture: &Path) {
+    for node in cluster.nodes.iter_mut().rev() {
+        assert!(node.stop(OPERATION_TIMEOUT).success(), "{}", node.log());
+        let directories =
+            ["volumes", "backups", "rancher/storage"].map(|name| node_path(node, name));
+        for directory in directories.iter().filter(|path| path.exists()) {
+            fs::remove_dir_all(directory).expect("remove the state");
+        }
+        unpack_storage(fixture, node.name(), &node.spec.storage);
+    }
+    import_objects(cluster.master(), &read_array(fixture, "objects.json"));
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+}
+
+/// Returns the entries of a history without what depends on today's date: the times, which are
+/// corrected if they are in the future, and the snapshots of a former backup node, which expire.
+fn summarize(history: &[Value]) -> Vec<Value> {
+    let keys = [
+        "snapshot",
+        "node",
+        "kind",
+        "epoch",
+        "primary",
+        "consistent",
+        "size",
+        "files",
+    ];
+    let kept = history
+        .iter()
+        .filter(|entry| BACKUP_NODES.contains(&text(entry, "node")));
+    kept.map(|entry| Value::from_iter(keys.map(|key| (key, entry[key].clone()))))
+        .collect()
+}
+
+fn check_snapshots(cluster: &Cluster, fixture: &Path) {
+    let expected = summarize(&read_array(fixture, "history.json"));
+    within(OPERATION_TIMEOUT, "the history is complete", || {
+        let found = summarize(&cluster.master().volume_history(DATA)?);
+        let missing = expected.iter().find(|entry| !found.contains(entry));
+        missing.map_or(Ok(()), |entry| Err(format!("{entry} is not in {found:?}")))
+    });
+    let files = fs::read_to_string(fixture.join("files.txt")).expect("the list of files");
+    for kind in ["regular", "safety", "diverged"] {
+        let oldest = expected.iter().rfind(|entry| entry["kind"] == kind);
+        let snapshot = text(oldest.expect(kind), "snapshot");
+        cluster.run(&format!(
+            "restore {DATA} --snapshot {snapshot} --into {kind}"
+        ));
+        let directory = cluster.directory(&format!("blog/{kind}"));
+        assert_files(&directory, &files);
+        assert_eq!(
+            fs::read_to_string(directory.join("note")).expect("the note"),
+            kind
+        );
+    }
+}
+
+#[test]
+fn backups_of_a_release_are_restored_and_continued() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut cluster = Cluster::start();
+        for release in releases_with("volumes") {
+            let fixture = release.join("volumes");
+            load(&mut cluster, &fixture);
+            cluster.wait_for_backups(DATA, &BACKUP_NODES);
+            cluster.run_with_retries("backup blog");
+            let volume = cluster.wait_for_volume(DATA, "is protected", |volume| {
+                volume["state"] == "protected"
+            });
+            assert_eq!(volume["primary"], "pluto");
+            assert_eq!(volume["diverged"], json!(["venus"]));
+            check_snapshots(&cluster, &fixture);
+            for node in BACKUP_NODES {
+                assert_eq!(cluster.copy_repository(DATA, node).check(), Ok(()));
+            }
+        }
+        cluster.stop();
+    });
+}
