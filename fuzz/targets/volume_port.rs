@@ -56,7 +56,7 @@ fn handle(request: Request) {
     match request {
         Request::Sync(request) => drop(node.sync(request, NOW)),
         Request::Renew(leases) => assert!(node.renew("happy", leases, NOW).is_empty()),
-        Request::History(_) => {}
+        Request::History(_) | Request::CheckRestore(_) => {}
     }
     drop((node.gates(NOW), node.jobs(NOW), node.captures()));
     drop(node.renewal_requests(NOW));

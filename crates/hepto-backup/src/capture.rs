@@ -25,7 +25,6 @@ mod writer;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
-pub use entry::MAX_DEPTH;
 pub use file_cache::is_file_cache;
 pub use request::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
@@ -130,7 +129,7 @@ impl Group<'_> {
         self.volumes
             .iter_mut()
             .try_for_each(|volume| volume.scan(&detection, &mut visitor))?;
-        self.progress.set_remaining(visitor.backlog.bytes);
+        self.progress.set_remaining(visitor.backlog.allocated_bytes);
         Ok(visitor.backlog)
     }
 

@@ -4,6 +4,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::io::Errno;
+
+use crate::depth::MAX_DEPTH;
 use crate::id::FileType;
 
 /// The result of this crate's operations.
@@ -54,8 +57,11 @@ pub enum Error {
     #[error("the directory {} is missing or was replaced", .0.display())]
     DirectoryMissing(PathBuf),
     /// Directories are nested more deeply than a snapshot allows.
-    #[error("{} is nested too deeply", .0.display())]
+    #[error("directories are nested more than {MAX_DEPTH} deep in {:.300}…", .0.to_string_lossy())]
     TooDeep(PathBuf),
+    /// With this entry, the listing of its directory exceeds the limit of the repository format.
+    #[error("{} is too large to back up, or its directory has too many files", .0.display())]
+    TooLarge(PathBuf),
     /// Some process of a cgroup did not stop or exit in time, usually because it waits for a disk.
     #[error("cannot {action} the cgroup {} within {timeout:?}", path.display())]
     CgroupTimeout {
@@ -69,6 +75,30 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a local file or disk is at fault, so that a retry fails too until a person acts.
+    pub fn is_permanent(&self) -> bool {
+        const PERMANENT: [Errno; 11] = [
+            Errno::ACCESS,
+            Errno::BADMSG,
+            Errno::FBIG,
+            Errno::ILSEQ,
+            Errno::IO,
+            Errno::LOOP,
+            Errno::NAMETOOLONG,
+            Errno::NOTDIR,
+            Errno::PERM,
+            Errno::ROFS,
+            Errno::UCLEAN,
+        ];
+        match self {
+            Self::Io { source, .. } => {
+                Errno::from_io_error(source).is_some_and(|errno| PERMANENT.contains(&errno))
+            }
+            Self::TooDeep(_) | Self::TooLarge(_) | Self::Repository(_) => true,
+            _ => false,
+        }
+    }
+
     /// Returns a `map_err` argument that makes an [`Error::Io`].
     pub fn io<E: Into<io::Error>>(action: &'static str, path: &Path) -> impl FnOnce(E) -> Self {
         move |source| Self::Io {

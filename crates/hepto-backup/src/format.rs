@@ -15,7 +15,7 @@ mod tests;
 mod tree;
 
 pub use encoding::{Blob, BlobKind, decode_file};
-pub(crate) use encoding::{BlobDecoder, encode_file, read_file};
+pub(crate) use encoding::{BlobDecoder, MAX_DATA_BYTES, MAX_TREE_BYTES, encode_file, read_file};
 pub use index::{IndexFile, IndexPack, decode_index};
 pub(crate) use name::escape_name;
 pub use pack::decode_pack_header;
@@ -23,5 +23,5 @@ pub(crate) use pack::{PackBuilder, verify_pack};
 pub(crate) use reader::{Location, Reader, read_range};
 pub use snapshot::decode_snapshot;
 pub(crate) use snapshot::read_snapshot;
-pub(crate) use tree::{MAX_TREE_DEPTH, find_node};
+pub(crate) use tree::{LinkKey, MAX_TREE_DEPTH, find_node};
 pub use tree::{Node, NodeKind, Xattr, decode_tree};

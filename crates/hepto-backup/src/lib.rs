@@ -2,6 +2,7 @@
 
 mod capture;
 mod cipher;
+mod depth;
 mod error;
 pub mod format;
 mod freezer;
@@ -10,19 +11,24 @@ mod key;
 mod password;
 mod repository;
 mod restore;
+mod sparse;
 mod storage;
 mod store;
 
 pub use capture::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
-    MAX_DEPTH, NoFreeze, Snapshot, Source, capture, is_file_cache,
+    NoFreeze, Snapshot, Source, capture, is_file_cache,
 };
+pub use depth::{MAX_DEPTH, with_depth_resources};
 pub use error::{Error, Result};
 pub use freezer::{Cgroup, freeze_all, mapped_inodes, thaw_all};
 pub use id::{FileType, Id};
 pub use password::Password;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
-pub use restore::{RestoreError, RestoreProgress, RestoreReport, RestoreRequest, restore};
+pub use restore::{
+    Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, check_restore,
+    check_snapshot, remove_tree, restore,
+};
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
     CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,

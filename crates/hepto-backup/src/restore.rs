@@ -9,15 +9,20 @@ mod content;
 mod download;
 mod entry;
 mod error;
+mod extent;
 mod mounts;
+mod plan;
+mod probe;
+mod resolve;
+mod space;
 #[cfg(test)]
 mod tests;
 mod walk;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
+use std::path::Path;
 
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
@@ -25,16 +30,23 @@ use rustix::io::Errno;
 use self::baseline::Baseline;
 use self::content::Content;
 pub use self::content::{RestoreProgress, RestoreReport};
-pub use self::error::RestoreError;
-use self::error::{Result, failed};
+use self::entry::Entry;
+pub use self::error::{Lock, RestoreError};
+use self::error::{Result, failed, needed_by};
+use self::plan::{Plan, Planner, Purpose};
+use self::probe::Probe;
+use self::space::Disk;
 use self::walk::Walk;
 use crate::cipher::Cipher;
 use crate::error::Error;
-use crate::format::{BlobKind, MAX_TREE_DEPTH, Node, Reader, find_node, read_snapshot};
+use crate::format::{MAX_TREE_DEPTH, Node, Reader, read_snapshot};
 use crate::id::Id;
 use crate::password::Password;
-use crate::repository::{SNAPSHOT_ROOT, unlock};
+use crate::repository::unlock;
 use crate::storage::Storage;
+
+/// Covers what the estimate of the needed space leaves out, such as directories.
+const SPACE_MARGIN_BYTES: u64 = 64 << 20;
 
 /// What to restore, and where.
 #[derive(Clone, Copy)]
@@ -52,64 +64,63 @@ pub struct RestoreRequest<'a> {
     /// A file outside `target` in which restores of a whole volume record what they wrote. With it, the next restore
     /// skips unchanged data without reading it.
     pub baseline: Option<&'a Path>,
-    /// The restore fails once the target's file system has fewer free bytes than this.
+    /// The restore fails rather than leave fewer free bytes than this. With zero, only a full disk stops it.
     pub reserve: u64,
 }
 
 /// Makes the target equal to the snapshot, deleting what the snapshot lacks, and syncs it to disk.
 ///
 /// It downloads only the chunks that differ, so repeating an interrupted restore resumes it. Nothing is changed
-/// unless all trees are valid, the index lists all data, and nothing is mounted in the part to restore. After any later
+/// unless all trees are valid, the index lists all data, no locked entry differs and the data fits. After any later
 /// error, the target is a mix of old and new data. No other process may write to the target meanwhile.
 pub fn restore(
     request: &RestoreRequest<'_>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport, RestoreError> {
-    let RestoreRequest {
-        storage,
-        snapshot,
-        target,
-        ..
-    } = *request;
-    let cipher = Cipher::new(&unlock(storage, request.password)?);
-    let root_tree = read_snapshot(storage, &cipher, &snapshot).map_err(|error| match error {
-        Error::Storage { source, .. } if source.kind() == ErrorKind::NotFound => {
-            RestoreError::UnknownSnapshot(snapshot)
-        }
-        error => error.into(),
-    })?;
-    let mut reader = Reader::new(storage, &cipher)?;
-    let (tree, chain) = resolve(
-        &mut reader,
-        root_tree,
-        request.path.unwrap_or(Path::new("")),
-    )?;
-    let (files, bytes) = measure(&mut reader, &chain[chain.len() - 1], &mut HashMap::new(), 0)?;
+    let target = request.target;
+    let cipher = Cipher::new(&unlock(request.storage, request.password)?);
+    let (mut reader, chain, report) = open_snapshot(request, &cipher)?;
     progress(RestoreProgress {
         done: 0,
-        total: bytes,
+        total: report.bytes,
     });
 
-    let root = open_target(target)?;
-    let path: PathBuf = chain[1..].iter().map(|node| &node.name).collect();
-    mounts::check(root.as_fd(), target, &path)?;
+    let is_new = match fs::mkdir(target, Mode::RWXU) {
+        Err(Errno::EXIST) => false,
+        result => result.map(|()| true).map_err(failed("create", target))?,
+    };
+    let root = open_directory(target).map_err(failed("open", target))?;
     let root_stat = fs::fstat(&root).map_err(failed("inspect", target))?;
+    if is_new && chain.len() > 1 {
+        attributes::Attributes::of(&chain[0]).apply(root.as_fd(), target)?;
+    }
     let baseline = request
         .baseline
         .map(|path| Baseline::take(path, &root_stat))
         .transpose()?
         .flatten();
-    let report = RestoreReport {
-        files,
-        bytes,
-        ..RestoreReport::default()
+    let purpose = baseline.map_or(Purpose::Restore, |_| Purpose::CatchUp);
+    let plan = plan(request, &mut reader, &chain, purpose)?;
+    let disk = Disk {
+        directory: root.as_fd(),
+        path: target,
+        reserve: request.reserve,
     };
-    let mut walk = Walk::new(
-        Content::new(reader, report, root.as_fd(), request.reserve, progress),
-        root.as_fd(),
-        target,
-        baseline,
-    );
+    let was_read_only = disk.is_read_only()?;
+    // Deleting comes last if there is room: a surplus file may be the only intact copy of data that the repository has lost.
+    let available = disk.available()?;
+    let spare_bytes = available
+        .bytes
+        .saturating_sub(request.reserve.saturating_add(SPACE_MARGIN_BYTES));
+    let deletes_first = plan.has_aliases
+        || plan.added.bytes >= spare_bytes / 2
+        || plan.added.inodes >= available.inodes / 2;
+
+    let content = Content::new(reader, report, disk, progress);
+    let mut walk = Walk::new(content, root.as_fd(), target, baseline, &plan);
+    if deletes_first {
+        walk.remove_surplus()?;
+    }
     match &chain[..] {
         [volume] => walk.directory(
             root.as_fd(),
@@ -118,66 +129,142 @@ pub fn restore(
             baseline.map(|baseline| baseline.tree),
             0,
         )?,
-        chain => walk.path(root.as_fd(), target, chain)?,
+        chain => walk.path(root.as_fd(), target, &chain[1..])?,
     }
     walk.content.flush()?;
+    if !deletes_first {
+        walk.remove_surplus()?;
+    }
     // One call for everything: an fsync for each of 20,000 files would take minutes on a hard disk.
-    fs::syncfs(&root).map_err(failed("sync", target))?;
-    if let (Some(path), [_]) = (request.baseline, &chain[..]) {
+    if !was_read_only {
+        fs::syncfs(&root).map_err(failed("sync", target))?;
+    }
+    if let (Some(path), [volume]) = (request.baseline, &chain[..])
+        && let Some(tree) = volume.subtree()
+    {
         Baseline::save(path, tree, &root_stat)?;
     }
     Ok(walk.content.report)
 }
 
-/// Returns the tree of the volume's root, and the nodes from that root down to `path`.
-fn resolve(reader: &mut Reader<'_>, root_tree: Id, path: &Path) -> Result<(Id, Vec<Node>)> {
-    let (tree, volume) = find_node(&reader.tree(&root_tree)?, SNAPSHOT_ROOT.as_ref())
-        .and_then(|node| Some((node.subtree()?, node.clone())))
-        .ok_or_else(|| Error::Damaged(format!("the snapshot has no directory /{SNAPSHOT_ROOT}")))?;
-    let unknown = || RestoreError::UnknownPath(path.to_owned());
-    let mut chain = vec![volume];
-    for component in path
-        .components()
-        .filter(|component| !matches!(component, Component::RootDir | Component::CurDir))
-    {
-        let parent = chain
-            .last()
-            .and_then(Node::subtree)
-            .filter(|_| chain.len() <= MAX_TREE_DEPTH)
-            .ok_or_else(unknown)?;
-        chain.push(
-            find_node(&reader.tree(&parent)?, component.as_os_str())
-                .ok_or_else(unknown)?
-                .clone(),
-        );
-    }
-    Ok((tree, chain))
+/// Fails as [`restore`] would, as far as that can be known beforehand. It changes nothing, and other processes may be
+/// writing to the target. Returns true only if the restore would change nothing.
+pub fn check_restore(request: &RestoreRequest<'_>) -> Result<bool, RestoreError> {
+    let cipher = Cipher::new(&unlock(request.storage, request.password)?);
+    let (mut reader, chain, _) = open_snapshot(request, &cipher)?;
+    let mut probe = Probe::new(&reader)?;
+    let plan = plan(request, &mut reader, &chain, Purpose::Check(&mut probe))?;
+    probe.verify(&reader)?;
+    Ok(!plan.may_change)
+}
+
+/// Checks only that the snapshot has the path, and that the index lists its data. It ignores the target.
+pub fn check_snapshot(request: &RestoreRequest<'_>) -> Result<(), RestoreError> {
+    let cipher = Cipher::new(&unlock(request.storage, request.password)?);
+    open_snapshot(request, &cipher).map(drop)
+}
+
+/// Deletes a file or a directory of any depth, if it exists. It never enters a mount point, and an error names the file.
+pub fn remove_tree(path: &Path) -> Result<(), RestoreError> {
+    let parent = hepto_base::atomic_file::folder(path);
+    let directory = match fs::open(parent, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) {
+        Err(Errno::NOENT) => return Ok(()),
+        result => result.map_err(failed("open", parent))?,
+    };
+    let entry = Entry {
+        directory: directory.as_fd(),
+        name: path.file_name().unwrap_or_default(),
+        path,
+    };
+    // On a read-only file system, even deleting a missing file fails.
+    entry.stat()?.map_or(Ok(()), |_| entry.remove())
+}
+
+/// Returns the nodes from the volume's root down to the requested path, and the totals of that path.
+fn open_snapshot<'a>(
+    request: &RestoreRequest<'a>,
+    cipher: &'a Cipher,
+) -> Result<(Reader<'a>, Vec<Node>, RestoreReport)> {
+    let RestoreRequest {
+        storage, snapshot, ..
+    } = *request;
+    let root_tree = read_snapshot(storage, cipher, &snapshot).map_err(|error| match error {
+        Error::Storage { source, .. } if source.kind() == ErrorKind::NotFound => {
+            RestoreError::UnknownSnapshot(snapshot)
+        }
+        error => error.into(),
+    })?;
+    let mut reader = Reader::new(storage, cipher)?;
+    let path = request.path.unwrap_or(Path::new("/"));
+    let chain = resolve::resolve(&mut reader, root_tree, path)?;
+    let (files, bytes) = measure(
+        &mut reader,
+        &chain[chain.len() - 1],
+        path,
+        &mut HashMap::new(),
+        0,
+    )?;
+    Ok((
+        reader,
+        chain,
+        RestoreReport {
+            files,
+            bytes,
+            ..RestoreReport::default()
+        },
+    ))
+}
+
+fn plan(
+    request: &RestoreRequest<'_>,
+    reader: &mut Reader<'_>,
+    chain: &[Node],
+    purpose: Purpose<'_>,
+) -> Result<Plan> {
+    let target = request.target;
+    let existing = target
+        .ancestors()
+        .find(|path| path.symlink_metadata().is_ok())
+        .unwrap_or(target);
+    let directory = open_directory(existing).map_err(failed("open", existing))?;
+    let disk = Disk {
+        directory: directory.as_fd(),
+        path: existing,
+        reserve: request.reserve,
+    };
+    let root = (existing == target).then_some(disk.directory);
+    let mount_points = root.map_or(Ok(HashSet::new()), |root| mounts::below(root, target))?;
+    let plan = Planner::new(reader, purpose, mount_points).run(
+        root,
+        target,
+        chain,
+        disk.is_read_only()?,
+    )?;
+    disk.require(plan.added, plan.freed)?;
+    Ok(plan)
 }
 
 /// Returns the files and bytes at and below a node, and checks that nothing is missing.
 fn measure(
     reader: &mut Reader<'_>,
     node: &Node,
+    path: &Path,
     known: &mut HashMap<Id, (u64, u64)>,
     depth: usize,
-) -> Result<(u64, u64), Error> {
+) -> Result<(u64, u64)> {
     let Some(tree) = node.subtree() else {
-        let lengths = node.content().iter().map(|id| {
-            Ok(u64::from(
-                reader.require(BlobKind::Data, id)?.plaintext_length(),
-            ))
-        });
-        return Ok((1, lengths.sum::<Result<u64, Error>>()?));
+        let extents = extent::extents(reader, node).map_err(needed_by(path))?;
+        return Ok((1, extent::data_bytes(&extents)));
     };
     if let Some(totals) = known.get(&tree) {
         return Ok(*totals);
     }
     if depth > MAX_TREE_DEPTH {
-        return Err(Error::TooDeep(node.name.clone().into()));
+        return Err(Error::TooDeep(path.to_owned()).into());
     }
     let mut totals = (0_u64, 0_u64);
-    for child in &reader.tree(&tree)? {
-        let (files, bytes) = measure(reader, child, known, depth + 1)?;
+    for child in &reader.tree(&tree).map_err(needed_by(path))? {
+        let (files, bytes) = measure(reader, child, &path.join(&child.name), known, depth + 1)?;
         totals = (
             totals.0.saturating_add(files),
             totals.1.saturating_add(bytes),
@@ -187,15 +274,7 @@ fn measure(
     Ok(totals)
 }
 
-fn open_target(target: &Path) -> Result<OwnedFd> {
-    match fs::mkdir(target, Mode::RWXU) {
-        Ok(()) | Err(Errno::EXIST) => {}
-        Err(error) => return Err(failed("create", target)(error)),
-    }
-    fs::open(
-        target,
-        OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-        Mode::empty(),
-    )
-    .map_err(failed("open", target))
+fn open_directory(path: &Path) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fs::open(path, flags, Mode::empty())
 }

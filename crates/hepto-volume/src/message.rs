@@ -1,9 +1,11 @@
 //! The control messages on the volume port. Each request gets one response.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use hepto_backup::Password;
 use hepto_base::Timestamp;
+use hepto_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Assignment, Epoch, Report, Snapshot, VolumeId};
@@ -18,6 +20,32 @@ pub enum Request {
     Renew(Vec<Lease>),
     /// From a master. The response is [`Response::History`].
     History(VolumeId),
+    /// From a master to the primary. The response is [`Response::RestoreCheck`], after any number of
+    /// keepalive frames, or [`Response::Error`] if the node cannot check.
+    CheckRestore(RestoreCheck),
+}
+
+/// A restore to check while the pods run. The check changes nothing.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct RestoreCheck {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The backup node to read from.
+    pub from: String,
+    /// The snapshot's id.
+    pub snapshot: String,
+    /// Restores only this path, relative to the volume's root.
+    #[serde(with = "crate::model::any_path")]
+    pub path: Option<PathBuf>,
+    /// Otherwise only the snapshot and the path are checked, and no directory or disk.
+    pub is_in_place: bool,
+}
+
+/// What a restore that has passed its check would do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestorePreview {
+    /// The data was compared, and already equals the snapshot. Large data is not compared.
+    pub is_unchanged: bool,
 }
 
 /// Delivers assignments and leases, and requests a report. The default changes nothing.
@@ -99,6 +127,8 @@ pub enum Response {
     Grants(Vec<Lease>),
     /// All snapshots of the volume on this node, in the order of their arrival.
     History(Vec<Snapshot>),
+    /// What the restore would do, or why it is refused.
+    RestoreCheck(Result<RestorePreview, Diagnostic>),
     /// The request was denied or has failed, for this reason.
     Error(String),
 }

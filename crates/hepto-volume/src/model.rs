@@ -1,7 +1,7 @@
 //! The data that the controller, the nodes and the commands share. All of it is stored or sent as
 //! JSON, so a new field needs a default.
 
-mod any_path;
+pub(crate) mod any_path;
 mod assignment;
 mod record;
 mod report;
@@ -15,7 +15,7 @@ pub use self::record::{
     Cancel, Entry, Finished, Operation, OperationKind, RECORD_FORMAT, Record, RestorePoint, Step,
 };
 pub use self::report::{
-    Facts, LocalState, Progress, Report, Repository, TaskState, VolumeFacts, VolumeReport,
+    Facts, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts, VolumeReport,
 };
 pub use self::volume::{
     Branch, Epoch, Now, Snapshot, SnapshotKind, Source, TaskId, Volume, VolumeId,

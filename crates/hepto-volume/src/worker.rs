@@ -8,12 +8,12 @@ pub mod store;
 mod sys;
 
 use std::ffi::CStr;
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use hepto_backup::{remove_tree, with_depth_resources};
 use hepto_sandbox::NodeCgroups;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 pub use self::sys::Priority;
 use crate::guard;
 use crate::host::Sandbox;
-use crate::model::Progress;
+use crate::model::{JobError, Progress};
 use crate::process::{Channel, Launcher, WORKER_NAME};
 
 /// The time that the guard may take to start.
@@ -29,7 +29,7 @@ pub const GUARD_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Keeps the OOM killer away from the guard and the watchdog, as far as the node is allowed to.
 const PROTECTED_OOM_SCORES: [&str; 2] = ["-900", "0"];
 
-/// Any error of a task. The service only reports its text.
+/// Any error of a task.
 type Failure = Box<dyn std::error::Error>;
 
 /// The first message to a helper process.
@@ -59,6 +59,7 @@ pub struct Settings {
 pub enum Task {
     Backup(backup::Backup),
     Restore(restore::Restore),
+    CheckRestore(restore::Check),
     Store(store::StoreTask),
     /// Deletes files and directories.
     Remove(Vec<PathBuf>),
@@ -69,7 +70,7 @@ pub enum Task {
 pub enum Event {
     Progress(Progress),
     /// The task's output, or its error.
-    Finished(Result<serde_json::Value, String>),
+    Finished(Result<serde_json::Value, JobError>),
 }
 
 struct Context {
@@ -138,9 +139,10 @@ fn work(context: Context, task: &Task) -> io::Result<()> {
     sys::set_priority(context.settings.priority);
     let panics = Channel::to_parent()?;
     std::panic::set_hook(Box::new(move |panic| {
-        let _ = panics.send(&Event::Finished(Err(format!("the worker {panic}"))));
+        let _ = panics.send(&Event::Finished(Err(format!("the worker {panic}").into())));
     }));
-    let result = run_task(&context, task).map_err(|error| error.to_string());
+    let result = with_depth_resources(|| run_task(&context, task).map_err(classify))
+        .unwrap_or_else(|error| Err(format!("cannot start a thread: {error}").into()));
     context.parent.send(&Event::Finished(result))
 }
 
@@ -150,17 +152,20 @@ fn run_task(context: &Context, task: &Task) -> Result<serde_json::Value, Failure
         Task::Backup(backup) => Ok(serde_json::to_value(backup.run(context)?)?),
         Task::Store(task) => task.run(),
         Task::Restore(restore) => Ok(restore.run(context)?.into()),
-        Task::Remove(paths) => Ok(paths.iter().try_for_each(|path| remove(path))?.into()),
+        Task::CheckRestore(check) => Ok(serde_json::to_value(check.run()?)?),
+        Task::Remove(paths) => Ok(paths.iter().try_for_each(|path| remove_tree(path))?.into()),
     }
 }
 
-fn remove(path: &Path) -> Result<(), hepto_backup::Error> {
-    let result = match guard::hide::is_directory(path) {
-        true => fs::remove_dir_all(path),
-        false => fs::remove_file(path),
-    };
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        result => result.map_err(hepto_backup::Error::io("delete", path)),
+fn classify(error: Failure) -> JobError {
+    let is_permanent = error
+        .downcast_ref()
+        .is_some_and(hepto_backup::Error::is_permanent)
+        || error
+            .downcast_ref::<JobError>()
+            .is_some_and(|error| error.is_permanent);
+    JobError {
+        message: error.to_string(),
+        is_permanent,
     }
 }

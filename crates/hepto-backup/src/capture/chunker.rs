@@ -3,20 +3,17 @@
 //! Databases overwrite pages in place, so small fixed chunks keep their increments small. Other files are appended to or replaced, and get
 //! larger chunks, which take less memory and compress better.
 
+use std::collections::HashMap;
 use std::fs::File;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
 use std::path::Path;
-
-use rustix::fs::{SeekFrom, seek};
-use rustix::io::Errno;
 
 use super::entry::{BlobId, FileData, Stat};
 use super::progress::Progress;
 use super::writer::Writer;
 use crate::error::{Error, Result};
-use crate::format::BlobKind;
+use crate::format::{BlobKind, MAX_DATA_BYTES};
 use crate::repository::MAX_CHUNK_BYTES;
+use crate::sparse::{next_data, read_block};
 
 /// The size of one read. Every chunk size divides it.
 const BLOCK_BYTES: u64 = MAX_CHUNK_BYTES;
@@ -25,12 +22,16 @@ const MIN_PAGE_BYTES: u64 = 512;
 const UNPAGED_CHUNK_BYTES: u32 = 256 << 10;
 /// A larger file keeps its chunk size, since changing it would upload the file again.
 const MIN_STABLE_BYTES: u64 = 1 << 20;
+/// The format has no holes, only chunks of zeros. The largest possible ones keep their list short.
+const HOLE_CHUNK_BYTES: u64 = MAX_DATA_BYTES as u64;
+/// A tree cannot list more chunks.
+const MAX_FILE_CHUNKS: usize = 4_000_000;
 
 pub(super) struct Chunker {
     pub writer: Writer,
     buffer: Vec<u8>,
-    /// The length and ID of the last chunk that lay in a hole.
-    zero_chunk: Option<(usize, BlobId)>,
+    /// The IDs of chunks of zeros, by length.
+    zero_chunks: HashMap<usize, BlobId>,
     /// Whether some file's chunk size became stable, which the file cache must record.
     pub has_new_chunk_size: bool,
 }
@@ -40,7 +41,7 @@ impl Chunker {
         Self {
             writer,
             buffer: vec![0; BLOCK_BYTES as usize],
-            zero_chunk: None,
+            zero_chunks: HashMap::new(),
             has_new_chunk_size: false,
         }
     }
@@ -66,14 +67,24 @@ impl Chunker {
         let mut data_at = next_data(file, start).map_err(Error::io("read", path))?;
         let mut chunks = Vec::new();
         let mut offset = 0;
+        let mut unreported = stat.data_bytes();
         while offset < stat.size {
+            if chunks.len() > MAX_FILE_CHUNKS {
+                return Err(Error::TooLarge(path.to_owned()));
+            }
             let wanted = (stat.size - offset).min(BLOCK_BYTES) as usize;
             let chunk_bytes = chunk_bytes_at(offset, data.chunk_bytes);
             if stat.is_sparse() && data_at < start + offset {
                 data_at = next_data(file, start + offset).map_err(Error::io("read", path))?;
             }
             let mut length = wanted;
-            if stat.is_sparse() && data_at >= start + offset + wanted as u64 {
+            let is_hole = |bytes: u64| {
+                stat.is_sparse() && data_at.min(start + stat.size) >= start + offset + bytes
+            };
+            if offset.is_multiple_of(HOLE_CHUNK_BYTES) && is_hole(HOLE_CHUNK_BYTES) {
+                length = HOLE_CHUNK_BYTES as usize;
+                chunks.push(self.store_zeros(length)?);
+            } else if is_hole(wanted as u64) {
                 for chunk_start in (0..wanted).step_by(chunk_bytes) {
                     chunks.push(self.store_zeros(chunk_bytes.min(wanted - chunk_start))?);
                 }
@@ -83,9 +94,10 @@ impl Chunker {
                 for chunk in self.buffer[..length].chunks(chunk_bytes) {
                     chunks.push(self.writer.add(BlobKind::Data, chunk)?);
                 }
+                progress.advance(unreported.min(length as u64));
+                unreported = unreported.saturating_sub(length as u64);
             }
             offset += length as u64;
-            progress.advance(length as u64);
             if length < wanted {
                 break;
             }
@@ -97,12 +109,11 @@ impl Chunker {
     }
 
     fn store_zeros(&mut self, length: usize) -> Result<BlobId> {
-        if let Some((_, id)) = self.zero_chunk.filter(|(known, _)| *known == length) {
-            return Ok(id);
+        if let Some(id) = self.zero_chunks.get(&length) {
+            return Ok(*id);
         }
-        self.buffer[..length].fill(0);
-        let id = self.writer.add(BlobKind::Data, &self.buffer[..length])?;
-        self.zero_chunk = Some((length, id));
+        let id = self.writer.add(BlobKind::Data, &vec![0; length])?;
+        self.zero_chunks.insert(length, id);
         Ok(id)
     }
 }
@@ -121,29 +132,6 @@ fn chunk_bytes_at(offset: u64, first_chunk_bytes: u32) -> usize {
     u64::from(first_chunk_bytes)
         .max(by_offset)
         .min(MAX_CHUNK_BYTES) as usize
-}
-
-/// Returns the first offset from `offset` on that is not in a hole, or the file's length.
-pub(super) fn next_data(file: &File, offset: u64) -> io::Result<u64> {
-    match seek(file, SeekFrom::Data(offset)) {
-        Err(Errno::NXIO) => Ok(file.metadata()?.len()),
-        Err(Errno::INVAL) => Ok(offset),
-        result => Ok(result?),
-    }
-}
-
-/// Fills `buffer`, except at the end of the file.
-pub(super) fn read_block(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-    let mut length = 0;
-    while length < buffer.len() {
-        match file.read_at(&mut buffer[length..], offset + length as u64) {
-            Ok(0) => break,
-            Ok(read) => length += read,
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(length)
 }
 
 #[cfg(test)]

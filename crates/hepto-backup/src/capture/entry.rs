@@ -6,9 +6,6 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, FileType, StatxFlags, StatxTimestamp, makedev, statx};
 
-/// The deepest nesting of directories in a snapshot, counted from the volume's root.
-pub const MAX_DEPTH: usize = 256;
-
 /// The SHA-256 digest of a blob's plaintext.
 pub(super) type BlobId = [u8; 32];
 
@@ -77,6 +74,11 @@ impl Stat {
 
     pub fn kind(&self) -> FileType {
         FileType::from_raw_mode(self.mode)
+    }
+
+    /// The size without holes.
+    pub fn data_bytes(&self) -> u64 {
+        self.size.min(self.allocated_bytes)
     }
 
     pub fn is_sparse(&self) -> bool {

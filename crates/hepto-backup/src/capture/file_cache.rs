@@ -9,7 +9,8 @@ use std::path::Path;
 
 use rustix::fs::FileType;
 
-use super::entry::{Content, Entry, FileData, MAX_DEPTH, Stat, Time, Xattr};
+use super::entry::{Content, Entry, FileData, Stat, Time, Xattr};
+use crate::depth::MAX_DEPTH;
 use crate::repository::{MAX_CHUNK_BYTES, MIN_CHUNK_BYTES};
 
 const MAGIC: &[u8] = b"hepto file cache 1\n";

@@ -139,6 +139,8 @@ pub struct Snapshot {
     pub files: u64,
     /// The sum of the regular files' sizes.
     pub bytes: u64,
+    /// The same without holes, and with hard-linked files counted once: about the space that a restore needs.
+    pub data_bytes: u64,
     /// The size of all files that this capture created in the repository.
     pub uploaded_bytes: u64,
 }

@@ -15,7 +15,8 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{FileType, Mode, OFlags, RawDir, getxattr, listxattr, open, openat, readlinkat};
 use rustix::io::Errno;
 
-use super::entry::{Content, Entry, FileData, MAX_DEPTH, Stat, Time, Xattr};
+use super::entry::{Content, Entry, FileData, Stat, Time, Xattr};
+use crate::depth::MAX_DEPTH;
 use crate::error::Error;
 
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.

@@ -12,14 +12,14 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{SeekFrom, copy_file_range, fstatvfs, ioctl_ficlone, seek};
+use rustix::fs::{copy_file_range, fstatvfs, ioctl_ficlone};
 use rustix::io::Errno;
 
-use super::chunker::{next_data, read_block};
 use super::entry::Stat;
 use super::request::LiveReason;
 use crate::error::Error;
 use crate::id::Id;
+use crate::sparse::{next_extent, read_block};
 
 /// The deadline and the free space are checked after this many bytes.
 const STEP_BYTES: u64 = 8 << 20;
@@ -50,10 +50,11 @@ pub(super) enum Abort {
 impl From<Error> for Abort {
     fn from(error: Error) -> Self {
         match &error {
+            // Sparse files may add up to more than the largest size of the staging file.
             Error::Io { source, .. }
                 if matches!(
                     source.kind(),
-                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded
+                    ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge
                 ) =>
             {
                 Self::Retry(LiveReason::StagingFull)
@@ -248,17 +249,6 @@ fn unlinked_file(directory: &Path) -> io::Result<File> {
         .open(&path)?;
     fs::remove_file(path)?;
     Ok(file)
-}
-
-/// Returns the next range from `offset` on that is not a hole. It is empty at the end of the file.
-fn next_extent(file: &File, offset: u64) -> io::Result<(u64, u64)> {
-    let from = next_data(file, offset)?;
-    match seek(file, SeekFrom::Hole(from)) {
-        Ok(to) => Ok((from, to)),
-        Err(Errno::NXIO) => Ok((from, from)),
-        Err(Errno::INVAL) => Ok((from, u64::MAX)),
-        Err(error) => Err(error.into()),
-    }
 }
 
 /// Stops early if the source was truncated, which the caller detects from its status.

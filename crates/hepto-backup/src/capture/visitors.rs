@@ -23,8 +23,7 @@ const MAX_TICK: Duration = Duration::from_millis(50);
 /// The entries that have to be read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Backlog {
-    pub bytes: u64,
-    /// `bytes` without holes.
+    /// Their size without holes.
     pub allocated_bytes: u64,
     /// The part that can be read before the freeze.
     pub settled_bytes: u64,
@@ -46,7 +45,6 @@ impl Visitor for Measure<'_> {
             0
         };
         let backlog = &mut self.backlog;
-        backlog.bytes = backlog.bytes.saturating_add(bytes);
         backlog.allocated_bytes = backlog
             .allocated_bytes
             .saturating_add(bytes.min(stat.allocated_bytes));

@@ -132,6 +132,7 @@ impl Volume {
         let writer = &mut self.chunker.writer;
         let id = tree::store(
             std::slice::from_ref(&self.listing.root),
+            &|_| self.path.clone(),
             writer,
             &mut self.totals,
         )?;
@@ -146,6 +147,7 @@ impl Volume {
             id,
             files: self.totals.files,
             bytes: self.totals.bytes,
+            data_bytes: self.totals.data_bytes,
             uploaded_bytes: writer.uploaded_bytes,
         })
     }

@@ -12,9 +12,9 @@ use crate::storage::{Storage, content_id};
 /// The nonce and the authentication tag.
 pub(super) const CIPHER_OVERHEAD: u32 = 32;
 /// The largest chunk that restic produces.
-const MAX_DATA_BYTES: u32 = 8 << 20;
+pub(crate) const MAX_DATA_BYTES: u32 = 8 << 20;
 /// Enough for a directory of about 800,000 files.
-const MAX_TREE_BYTES: u32 = 256 << 20;
+pub(crate) const MAX_TREE_BYTES: u32 = 256 << 20;
 const MAX_INDEX_BYTES: u64 = 64 << 20;
 const MAX_SNAPSHOT_BYTES: u64 = 1 << 20;
 /// The first byte of an unpacked file whose remainder is compressed.

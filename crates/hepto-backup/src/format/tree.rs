@@ -1,7 +1,9 @@
 //! Tree blobs, which list a directory.
 
 use std::ffi::{OsStr, OsString};
+use std::hash::{BuildHasher, RandomState};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
@@ -10,8 +12,11 @@ use super::name::unescape_name;
 use crate::error::{Error, Result};
 use crate::id::Id;
 
-/// How deeply trees may be nested. It is above capture's limit, and restore holds a file descriptor for each level.
-pub(crate) const MAX_TREE_DEPTH: usize = 300;
+/// How deeply trees may be nested. Restore holds a file descriptor for each level.
+pub(crate) const MAX_TREE_DEPTH: usize = crate::depth::MAX_DEPTH;
+
+/// Equal for the names of one hard-linked file: its original inode, and a hash of its content.
+pub(crate) type LinkKey = ((u64, u64), u64);
 
 /// Go's `fs.FileMode` bits for setuid, setgid and sticky, and their Linux values.
 const SPECIAL_MODE_BITS: [(u32, u32); 3] =
@@ -66,6 +71,12 @@ pub struct Xattr {
 }
 
 impl Node {
+    /// The content is part of the key because a live copy may see one inode number used for two files.
+    pub(crate) fn link_key(&self) -> Option<LinkKey> {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Some((self.hard_link?, HASHER.hash_one(&self.kind)))
+    }
+
     pub(crate) fn subtree(&self) -> Option<Id> {
         match self.kind {
             NodeKind::Directory(tree) => Some(tree),

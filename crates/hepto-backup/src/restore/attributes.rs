@@ -41,12 +41,38 @@ impl Attributes {
         }
     }
 
+    /// Whether the inode already has these attributes. `fd` may be an `O_PATH` descriptor.
+    pub(super) fn matches(&self, fd: BorrowedFd<'_>, path: &Path) -> Result<bool> {
+        let stat = fs::fstat(fd).map_err(failed("inspect", path))?;
+        if (stat.st_uid, stat.st_gid, stat.st_mode & 0o7777) != (self.uid, self.gid, self.mode)
+            || self.mtime.is_some_and(|time| time != mtime(&stat))
+        {
+            return Ok(false);
+        }
+        let inode = proc_path(fd);
+        let names = xattr_names(&inode).map_err(failed("read the extended attributes of", path))?;
+        let is_set = |xattr: &Xattr| {
+            let mut value = vec![0; xattr.value.len() + 1];
+            fs::getxattr(&inode, &xattr.name, &mut value[..])
+                .is_ok_and(|length| value[..length] == xattr.value)
+        };
+        Ok(names.len() == self.restored_xattrs().count() && self.restored_xattrs().all(is_set))
+    }
+
+    fn restored_xattrs(&self) -> impl Iterator<Item = &Xattr> {
+        self.xattrs
+            .iter()
+            .filter(|xattr| xattr.name.as_bytes() != SELINUX_LABEL)
+    }
+
     /// Changes only what differs, so that a catch-up dirties few inodes. `fd` may be an `O_PATH` descriptor.
     ///
     /// Returns the number of extended attributes that the file system does not accept.
     pub(super) fn apply(&self, fd: BorrowedFd<'_>, path: &Path) -> Result<u64> {
-        // Only this path reaches the inode of an `O_PATH` descriptor. For a symbolic link it is the link itself.
-        let inode = format!("/proc/self/fd/{}", fd.as_raw_fd());
+        if self.matches(fd, path)? {
+            return Ok(0);
+        }
+        let inode = proc_path(fd);
         let stat = fs::fstat(fd).map_err(failed("inspect", path))?;
         // The order matters: chown clears setuid and file capabilities, and an ACL changes the mode.
         let new_owner = (stat.st_uid, stat.st_gid) != (self.uid, self.gid);
@@ -69,37 +95,15 @@ impl Attributes {
             fs::chmod(&inode, Mode::from_raw_mode(self.mode))
                 .map_err(failed("set the mode of", path))?;
         }
-        if let Some((seconds, nanoseconds)) = self.mtime.filter(|time| *time != mtime(&stat)) {
-            let times = Timestamps {
-                last_access: Timespec {
-                    tv_sec: 0,
-                    tv_nsec: UTIME_OMIT,
-                },
-                last_modification: Timespec {
-                    tv_sec: seconds,
-                    tv_nsec: nanoseconds.into(),
-                },
-            };
-            fs::utimensat(CWD, &inode, &times, AtFlags::empty())
-                .map_err(failed("set the time of", path))?;
+        if let Some(time) = self.mtime {
+            set_mtime(fd, path, time)?;
         }
         Ok(skipped)
     }
 
     fn apply_xattrs(&self, inode: &str) -> rustix::io::Result<u64> {
-        let mut names = match fs::listxattr_query(inode) {
-            Err(Errno::NOTSUP) => Vec::new(),
-            length => vec![0_u8; length?],
-        };
-        if !names.is_empty() {
-            let length = fs::listxattr(inode, &mut names[..])?;
-            names.truncate(length);
-        }
         // This also removes the ACL that a new file inherits from its directory.
-        for name in names
-            .split(|&byte| byte == 0)
-            .filter(|name| !name.is_empty() && *name != SELINUX_LABEL)
-        {
+        for name in xattr_names(inode)? {
             if !self
                 .xattrs
                 .iter()
@@ -109,11 +113,7 @@ impl Attributes {
             }
         }
         let mut skipped = 0;
-        for xattr in self
-            .xattrs
-            .iter()
-            .filter(|xattr| xattr.name.as_bytes() != SELINUX_LABEL)
-        {
+        for xattr in self.restored_xattrs() {
             match fs::setxattr(inode, &xattr.name, &xattr.value, XattrFlags::empty()) {
                 Ok(()) => {}
                 // File systems differ in what they accept, and the data matters more. ext4 reports a large value as ENOSPC.
@@ -130,4 +130,52 @@ impl Attributes {
         }
         Ok(skipped)
     }
+}
+
+/// Runs `change` on a directory's entries, and then puts its modification time back, also after an error.
+pub(super) fn preserving_mtime<T>(
+    directory: BorrowedFd<'_>,
+    path: &Path,
+    change: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let before = fs::fstat(directory).map_err(failed("inspect", path))?;
+    let result = change();
+    let reset = set_mtime(directory, path, mtime(&before));
+    result.and_then(|value| reset.map(|()| value))
+}
+
+fn set_mtime(fd: BorrowedFd<'_>, path: &Path, time: (i64, u32)) -> Result<()> {
+    if mtime(&fs::fstat(fd).map_err(failed("inspect", path))?) == time {
+        return Ok(());
+    }
+    let times = Timestamps {
+        last_access: Timespec {
+            tv_sec: 0,
+            tv_nsec: UTIME_OMIT,
+        },
+        last_modification: Timespec {
+            tv_sec: time.0,
+            tv_nsec: time.1.into(),
+        },
+    };
+    fs::utimensat(CWD, proc_path(fd), &times, AtFlags::empty())
+        .map_err(failed("set the time of", path))
+}
+
+/// Only this path reaches the inode of an `O_PATH` descriptor. For a symbolic link it is the link itself.
+fn proc_path(fd: BorrowedFd<'_>) -> String {
+    format!("/proc/self/fd/{}", fd.as_raw_fd())
+}
+
+fn xattr_names(inode: &str) -> rustix::io::Result<Vec<Vec<u8>>> {
+    let mut list = match fs::listxattr_query(inode) {
+        Ok(0) | Err(Errno::NOTSUP) => return Ok(Vec::new()),
+        length => vec![0_u8; length?],
+    };
+    let length = fs::listxattr(inode, &mut list[..])?;
+    let names = list[..length].split(|&byte| byte == 0);
+    Ok(names
+        .filter(|name| !name.is_empty() && *name != SELINUX_LABEL)
+        .map(Vec::from)
+        .collect())
 }

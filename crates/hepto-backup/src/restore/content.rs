@@ -1,24 +1,26 @@
 //! Works out which chunks a file lacks, and queues them for download in bounded batches.
 
+use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::attributes::Attributes;
-use super::download::{self, Chunk, Output};
-use super::error::{RestoreError, Result, failed};
+use super::download::{self, Chunk, Destination, Output};
+use super::error::{Result, failed};
+use super::extent::{self, extents, find_nonzero};
+use super::space::{Disk, Space};
 use crate::cipher::Cipher;
 use crate::format::{BlobKind, Node, Reader};
 use crate::id::Id;
-use crate::storage::{Storage, content_id};
+use crate::storage::Storage;
 
 /// A batch holds its files open, and the default limit is 1,024 descriptors.
 const MAX_BATCH_FILES: usize = 256;
 const MAX_BATCH_CHUNKS: usize = 16_384;
-/// The free space is checked after each batch, so this is how far a restore can overrun the reserve.
+/// The free space is checked before each batch.
 const MAX_BATCH_BYTES: u64 = 256 << 20;
 
 /// How much of a restore is done.
@@ -26,7 +28,7 @@ const MAX_BATCH_BYTES: u64 = 256 << 20;
 pub struct RestoreProgress {
     /// The bytes of file content that are in place, whether written or found unchanged.
     pub done: u64,
-    /// The bytes of file content in the snapshot or path.
+    /// The bytes of file content in the snapshot or path, without holes.
     pub total: u64,
 }
 
@@ -35,7 +37,7 @@ pub struct RestoreProgress {
 pub struct RestoreReport {
     /// The entries other than directories in the snapshot or path.
     pub files: u64,
-    /// Their total size.
+    /// Their total size, without holes.
     pub bytes: u64,
     /// The bytes of file data that were read from the repository.
     pub downloaded_bytes: u64,
@@ -51,13 +53,13 @@ pub(super) struct Content<'a> {
     pub report: RestoreReport,
     storage: &'a dyn Storage,
     cipher: &'a Cipher,
-    /// The target directory.
-    root: BorrowedFd<'a>,
-    reserve: u64,
+    disk: Disk<'a>,
     progress: &'a mut dyn FnMut(RestoreProgress),
     done: u64,
     chunks: Vec<Chunk>,
     queued_bytes: u64,
+    /// The part of `queued_bytes` that lies beyond the earlier ends of the files.
+    growth: Space,
     /// Files that get their attributes once their chunks are written.
     files: Vec<(Arc<Output>, Attributes)>,
     buffer: Vec<u8>,
@@ -67,8 +69,7 @@ impl<'a> Content<'a> {
     pub(super) fn new(
         reader: Reader<'a>,
         report: RestoreReport,
-        root: BorrowedFd<'a>,
-        reserve: u64,
+        disk: Disk<'a>,
         progress: &'a mut dyn FnMut(RestoreProgress),
     ) -> Self {
         let (storage, cipher) = (reader.storage, reader.cipher);
@@ -77,12 +78,12 @@ impl<'a> Content<'a> {
             report,
             storage,
             cipher,
-            root,
-            reserve,
+            disk,
             progress,
             done: 0,
             chunks: Vec::new(),
             queued_bytes: 0,
+            growth: Space::default(),
             files: Vec::new(),
             buffer: Vec::new(),
         }
@@ -97,7 +98,8 @@ impl<'a> Content<'a> {
         node: &Node,
         known: Option<&[Id]>,
     ) -> Result<()> {
-        let size = self.size(node)?;
+        let extents = extents(&mut self.reader, node)?;
+        let size = extent::size(&extents);
         if size != output.old_size {
             output
                 .file
@@ -105,11 +107,15 @@ impl<'a> Content<'a> {
                 .map_err(failed("resize", &output.path))?;
         }
         let output = Arc::new(output);
-        let (mut offset, mut known_offset) = (0, 0);
+        let mut known_offset = 0;
         let mut known_chunks = known.unwrap_or_default().iter().peekable();
-        for id in node.content() {
-            let location = self.reader.require(BlobKind::Data, id)?;
-            let length = u64::from(location.plaintext_length());
+        for extent in extents {
+            let Some((id, location)) = extent.blob else {
+                self.clear(&output, extent.range)
+                    .map_err(failed("write", &output.path))?;
+                continue;
+            };
+            let (offset, length) = (extent.range.start, extent.data_bytes());
             while known_offset < offset
                 && let Some(passed) = known_chunks.next()
             {
@@ -123,27 +129,33 @@ impl<'a> Content<'a> {
             }
             let is_present = offset + length <= output.old_size
                 && if known.is_some() && known_offset == offset {
-                    known_chunks.peek() == Some(&id)
+                    known_chunks.peek() == Some(&&id)
                 } else {
-                    self.compare(&output, offset, length, id)?
+                    self.report.compared_bytes += length;
+                    extent
+                        .is_in(&output.file, &mut self.buffer)
+                        .map_err(failed("read", &output.path))?
                 };
             if is_present {
                 self.advance(length);
             } else {
                 let pack = self.reader.packs[location.pack as usize].id;
                 self.chunks.push(Chunk {
-                    output: output.clone(),
+                    destination: Destination::File(output.clone()),
                     offset,
-                    id: *id,
+                    id,
                     pack,
                     location,
                 });
                 self.queued_bytes += length;
+                if offset >= output.old_size {
+                    // The stored length leaves out zeros, which become holes.
+                    self.growth.add(length.min(location.length.into()), 0);
+                }
                 if self.chunks.len() >= MAX_BATCH_CHUNKS || self.queued_bytes >= MAX_BATCH_BYTES {
                     self.flush()?;
                 }
             }
-            offset += length;
         }
         self.files.push((output, Attributes::of(node)));
         if self.files.len() >= MAX_BATCH_FILES {
@@ -153,9 +165,9 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Counts a file that shares its content with one that is already written.
-    pub(super) fn count_link(&mut self, node: &Node) -> Result<()> {
-        let size = self.size(node)?;
+    /// Counts a file that needs no writing.
+    pub(super) fn count_present(&mut self, node: &Node) -> Result<()> {
+        let size = extent::data_bytes(&extents(&mut self.reader, node)?);
         self.advance(size);
         Ok(())
     }
@@ -173,9 +185,9 @@ impl<'a> Content<'a> {
     /// Completes all queued files.
     pub(super) fn flush(&mut self) -> Result<()> {
         let mut chunks = std::mem::take(&mut self.chunks);
-        if !chunks.is_empty() {
-            self.check_space()?;
-        }
+        // Others write to the disk too.
+        self.disk
+            .require(std::mem::take(&mut self.growth), Space::default())?;
         self.queued_bytes = 0;
         download::run(
             self.storage,
@@ -200,37 +212,14 @@ impl<'a> Content<'a> {
         Ok(())
     }
 
-    /// A small snapshot can expand without bound, by repeating one blob or one tree.
-    pub(super) fn check_space(&self) -> Result<()> {
-        let disk =
-            rustix::fs::fstatvfs(self.root).map_err(failed("inspect", Path::new("the target")))?;
-        if disk.f_bavail.saturating_mul(disk.f_frsize) < self.reserve {
-            Err(RestoreError::NoSpace)
-        } else {
-            Ok(())
+    /// Zeros that are allocated stay so, since a database may have reserved the space.
+    fn clear(&mut self, output: &Output, mut range: Range<u64>) -> std::io::Result<()> {
+        range.end = range.end.min(output.old_size);
+        while let Some(block) = find_nonzero(&output.file, range.clone(), &mut self.buffer)? {
+            range.start = block.end;
+            output.clear(block)?;
         }
-    }
-
-    /// The recorded size may differ if the file was copied while it changed, so the chunks decide.
-    fn size(&mut self, node: &Node) -> Result<u64> {
-        node.content()
-            .iter()
-            .map(|id| {
-                Ok(u64::from(
-                    self.reader.require(BlobKind::Data, id)?.plaintext_length(),
-                ))
-            })
-            .sum()
-    }
-
-    fn compare(&mut self, output: &Output, offset: u64, length: u64, id: &Id) -> Result<bool> {
-        self.buffer.resize(length as usize, 0);
-        output
-            .file
-            .read_exact_at(&mut self.buffer, offset)
-            .map_err(failed("read", &output.path))?;
-        self.report.compared_bytes += length;
-        Ok(content_id(&self.buffer) == *id)
+        Ok(())
     }
 
     /// Reports about once per 16 MiB.

@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::error::{Result, failed};
+use super::error::{Result, failed, needed_by};
 use crate::cipher::Cipher;
 use crate::format::{BlobDecoder, Location, read_range};
 use crate::id::Id;
@@ -31,9 +31,39 @@ pub(super) struct Output {
     pub old_size: u64,
 }
 
+impl Output {
+    /// Makes a range read as zeros, as a hole if the file system can.
+    pub(super) fn clear(&self, range: Range<u64>) -> std::io::Result<()> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let length = range.end - range.start;
+        if range.start >= self.old_size || fallocate(&self.file, flags, range.start, length).is_ok()
+        {
+            return Ok(());
+        }
+        self.file
+            .write_all_at(&vec![0; length as usize], range.start)
+    }
+}
+
+/// What happens to a chunk once it is verified.
+pub(super) enum Destination {
+    File(Arc<Output>),
+    /// The path is for messages.
+    Discard(PathBuf),
+}
+
+impl Destination {
+    fn path(&self) -> &Path {
+        match self {
+            Self::File(output) => &output.path,
+            Self::Discard(path) => path,
+        }
+    }
+}
+
 /// A blob to write at an offset of a file.
 pub(super) struct Chunk {
-    pub output: Arc<Output>,
+    pub destination: Destination,
     pub offset: u64,
     pub id: Id,
     pub pack: Id,
@@ -99,18 +129,21 @@ fn fetch(
         .iter()
         .map(|chunk| chunk.location.end())
         .fold(start, u32::max);
-    let stored = read_range(storage, &chunks[0].pack, start, end - start)?;
+    let stored = read_range(storage, &chunks[0].pack, start, end - start)
+        .map_err(needed_by(chunks[0].destination.path()))?;
     let mut written = 0;
     for copies in chunks.chunk_by(|a, b| (a.location, a.id) == (b.location, b.id)) {
         let Chunk { id, location, .. } = &copies[0];
-        let data = decoder.decode(
-            id,
-            location.uncompressed_length(),
-            &stored[(location.offset - start) as usize..][..location.length as usize],
-        )?;
+        let data = decoder
+            .decode(
+                id,
+                location.uncompressed_length(),
+                &stored[(location.offset - start) as usize..][..location.length as usize],
+            )
+            .map_err(needed_by(copies[0].destination.path()))?;
         let runs = runs(&data);
         for chunk in copies {
-            write(chunk, &data, &runs).map_err(failed("write", &chunk.output.path))?;
+            write(chunk, &data, &runs).map_err(failed("write", chunk.destination.path()))?;
             written += data.len() as u64;
         }
     }
@@ -132,20 +165,15 @@ fn runs(data: &[u8]) -> Vec<(Range<usize>, bool)> {
 
 /// Leaves holes for zeros, so that a sparse file stays sparse.
 fn write(chunk: &Chunk, data: &[u8], runs: &[(Range<usize>, bool)]) -> std::io::Result<()> {
-    let Output { file, old_size, .. } = &*chunk.output;
+    let Destination::File(output) = &chunk.destination else {
+        return Ok(());
+    };
     for (range, is_zero) in runs {
         let offset = chunk.offset + range.start as u64;
-        let punch = || {
-            fallocate(
-                file,
-                FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE,
-                offset,
-                range.len() as u64,
-            )
-            .is_ok()
-        };
-        if !(*is_zero && (offset >= *old_size || punch())) {
-            file.write_all_at(&data[range.clone()], offset)?;
+        if *is_zero {
+            output.clear(offset..offset + range.len() as u64)?;
+        } else {
+            output.file.write_all_at(&data[range.clone()], offset)?;
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::fs::{self, AtFlags, Dir, FileType, Mode, OFlags, Stat};
 use rustix::io::Errno;
 
-use super::error::{RestoreError, Result, failed};
+use super::error::{Lock, RestoreError, Result, failed};
 use crate::id::Id;
 
 /// How many directories a deletion holds open. Deeper ones are first moved up.
@@ -17,6 +17,21 @@ const MAX_REMOVAL_DEPTH: usize = 64;
 
 pub(super) fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
+}
+
+/// The device and inode numbers. Each btrfs subvolume numbers its inodes separately.
+pub(super) type Inode = (u64, u64);
+
+pub(super) fn inode_of(stat: &Stat) -> Inode {
+    (stat.st_dev as _, stat.st_ino as _)
+}
+
+/// Whether it is a device node other than a whiteout.
+pub(super) fn is_device(stat: &Stat) -> bool {
+    matches!(
+        file_type(stat),
+        FileType::BlockDevice | FileType::CharacterDevice
+    ) && stat.st_rdev != 0
 }
 
 /// Lists a directory, without `.` and `..`.
@@ -89,15 +104,34 @@ impl Entry<'_> {
         self.open_directory()
     }
 
-    /// Whether another file system, or a bind mount, is mounted on this name.
-    pub(super) fn is_mount_point(self, stat: &Stat) -> Result<bool> {
-        let statx = fs::statx(
+    pub(super) fn links_to(self, target: &OsStr) -> bool {
+        fs::readlinkat(self.directory, self.name, Vec::new())
+            .is_ok_and(|old| old.as_bytes() == target.as_bytes())
+    }
+
+    /// Returns the inode flag that forbids changes, if one is set.
+    pub(super) fn flag(self) -> Option<Lock> {
+        let flags = self.statx().ok()?.stx_attributes;
+        if flags.contains(fs::StatxAttributes::IMMUTABLE) {
+            return Some(Lock::Immutable);
+        }
+        flags
+            .contains(fs::StatxAttributes::APPEND)
+            .then_some(Lock::AppendOnly)
+    }
+
+    fn statx(self) -> rustix::io::Result<fs::Statx> {
+        fs::statx(
             self.directory,
             self.name,
             AtFlags::SYMLINK_NOFOLLOW,
             fs::StatxFlags::empty(),
-        );
-        if let Ok(statx) = statx
+        )
+    }
+
+    /// Whether another file system, or a bind mount, is mounted on this name.
+    pub(super) fn is_mount_point(self, stat: &Stat) -> Result<bool> {
+        if let Ok(statx) = self.statx()
             && (statx.stx_attributes_mask).contains(fs::StatxAttributes::MOUNT_ROOT)
         {
             return Ok((statx.stx_attributes).contains(fs::StatxAttributes::MOUNT_ROOT));

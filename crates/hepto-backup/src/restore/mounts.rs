@@ -1,34 +1,28 @@
 //! Finds mount points in the target before a restore changes anything.
 
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use super::error::{RestoreError, Result, failed};
+use super::error::{Result, failed};
 
 const MOUNTINFO: &str = "/proc/self/mountinfo";
 
-/// Fails if something is mounted at, below or on the way to `path`, which is relative to the open `target`.
-///
-/// Writing there could destroy data outside the volume, and skipping it would mix two points in time.
-pub(super) fn check(root: BorrowedFd<'_>, target: &Path, path: &Path) -> Result<()> {
+/// Returns the mount points below the open `target`. Before Linux 5.8, statx(2) does not reveal bind mounts.
+pub(super) fn below(root: BorrowedFd<'_>, target: &Path) -> Result<HashSet<PathBuf>> {
     let root = fs::read_link(format!("/proc/self/fd/{}", root.as_raw_fd()))
         .map_err(failed("resolve", target))?;
     let table = fs::read(MOUNTINFO).map_err(failed("read", Path::new(MOUNTINFO)))?;
     let mount_points = table
         .split(|&byte| byte == b'\n')
         .filter_map(|line| line.split(|&byte| byte == b' ').nth(4));
-    for mount_point in mount_points.map(unescape) {
-        if let Ok(relative) = mount_point.strip_prefix(&root)
-            && !relative.as_os_str().is_empty()
-            && (relative.starts_with(path) || path.starts_with(relative))
-        {
-            return Err(RestoreError::Conflict(target.join(relative)));
-        }
-    }
-    Ok(())
+    Ok(mount_points
+        .map(unescape)
+        .filter_map(|point| Some(target.join(point.strip_prefix(&root).ok()?)))
+        .collect())
 }
 
 /// The kernel writes whitespace and backslashes as a backslash and three octal digits.

@@ -2,6 +2,9 @@
 
 mod confinement;
 mod increments;
+mod obstacles;
+mod paths;
+mod sizes;
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
@@ -11,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
-use super::{RestoreError, RestoreProgress, RestoreRequest, restore};
+use super::{Lock, RestoreError, RestoreProgress, RestoreRequest, check_restore, restore};
 use crate::store::tests::{Fixture, START, VOLUME, listing, noise};
 
 /// On a disk, since tmpfs has no user attributes before Linux 6.6.
@@ -21,6 +24,56 @@ fn on_disk() -> Fixture {
 
 fn target(fixture: &Fixture) -> PathBuf {
     fixture.root.path().join("target")
+}
+
+/// Calls `work` with a request to restore in place.
+fn in_place<T>(
+    fixture: &Fixture,
+    snapshot: crate::Id,
+    path: Option<&str>,
+    work: impl FnOnce(&RestoreRequest<'_>) -> T,
+) -> T {
+    work(&RestoreRequest {
+        storage: &fixture.files(),
+        password: &fixture.password,
+        snapshot,
+        target: &fixture.data,
+        path: path.map(Path::new),
+        baseline: None,
+        reserve: 1,
+    })
+}
+
+/// Returns the error with which both the check and the restore refuse, without a change.
+#[track_caller]
+fn refusal(fixture: &Fixture, snapshot: crate::Id, path: Option<&str>) -> RestoreError {
+    let before = listing(&fixture.data);
+    let checked = in_place(fixture, snapshot, path, check_restore).unwrap_err();
+    let restored = in_place(fixture, snapshot, path, |request| {
+        restore(request, &mut drop)
+    });
+    assert_eq!(checked.to_string(), restored.unwrap_err().to_string());
+    assert_eq!(listing(&fixture.data), before);
+    assert!(checked.is_permanent());
+    checked
+}
+
+/// Runs the current test again in a new mount namespace, and calls `test` there.
+fn in_mount_namespace(test: impl FnOnce()) {
+    const CHILD: &str = "HEPTO_TEST_IN_MOUNT_NAMESPACE";
+    if std::env::var_os(CHILD).is_some() {
+        return test();
+    }
+    let mut command = std::process::Command::new("unshare");
+    command
+        .arg("--mount")
+        .arg(std::env::current_exe().unwrap())
+        .args(["--exact", std::thread::current().name().unwrap()]);
+    let output = command.env(CHILD, "1").output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains("1 passed"),
+        "{output:?}"
+    );
 }
 
 fn set_mode(path: &Path, mode: u32) {
@@ -250,7 +303,7 @@ fn more_files_than_one_batch_are_restored_with_steady_progress() {
     };
     assert!(matches!(
         restore(&request, &mut |_| {}),
-        Err(RestoreError::NoSpace)
+        Err(RestoreError::NoSpace { .. })
     ));
 }
 
@@ -271,7 +324,7 @@ fn one_path_is_restored_without_touching_the_rest() {
         assert!(
             matches!(
                 fixture.restore(snapshot, &fixture.data, Some(path), None),
-                Err(RestoreError::UnknownPath(_))
+                Err(RestoreError::UnknownPath { .. })
             ),
             "{path}"
         );

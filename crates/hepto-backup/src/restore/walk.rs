@@ -2,27 +2,21 @@
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
-use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, Stat};
 
+use super::attributes::preserving_mtime;
 use super::baseline::Baseline;
 use super::content::Content;
 use super::download::Output;
-use super::entry::{Entry, file_type, names};
+use super::entry::{Entry, Inode, file_type, inode_of, is_device};
 use super::error::{RestoreError, Result, failed};
+use super::plan::Plan;
 use crate::error::Error;
-use crate::format::{MAX_TREE_DEPTH, Node, NodeKind, find_node};
+use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, find_node};
 use crate::id::Id;
-
-/// How many entries are created between two checks of the free space.
-const SPACE_CHECK_INTERVAL: u64 = 1024;
-
-/// The device and inode numbers. Each btrfs subvolume numbers its inodes separately.
-type Inode = (u64, u64);
 
 /// The state of one restore.
 pub(super) struct Walk<'a> {
@@ -30,12 +24,11 @@ pub(super) struct Walk<'a> {
     root: BorrowedFd<'a>,
     root_path: &'a Path,
     baseline: Option<Baseline>,
-    /// For each hard-linked inode of the snapshot and a hash of its content: its first path and its new inode.
-    links: HashMap<((u64, u64), u64), (PathBuf, Inode)>,
-    hasher: RandomState,
+    /// For each hard-linked file of the snapshot: its first path and its new inode.
+    links: HashMap<LinkKey, (PathBuf, Inode)>,
+    plan: &'a Plan,
     /// Existing inodes with several names that one of those names has already kept.
     reused: HashSet<Inode>,
-    created: u64,
 }
 
 impl<'a> Walk<'a> {
@@ -44,6 +37,7 @@ impl<'a> Walk<'a> {
         root: BorrowedFd<'a>,
         root_path: &'a Path,
         baseline: Option<Baseline>,
+        plan: &'a Plan,
     ) -> Self {
         Self {
             content,
@@ -51,9 +45,8 @@ impl<'a> Walk<'a> {
             root_path,
             baseline,
             links: HashMap::new(),
-            hasher: RandomState::new(),
+            plan,
             reused: HashSet::new(),
-            created: 0,
         }
     }
 
@@ -79,17 +72,6 @@ impl<'a> Walk<'a> {
         });
         let old_nodes = changed.as_ref().unwrap_or(&nodes);
 
-        for name in names(directory, path)? {
-            let name = name?;
-            if find_node(&nodes, &name).is_none() {
-                Entry {
-                    directory,
-                    name: &name,
-                    path: &path.join(&name),
-                }
-                .remove()?;
-            }
-        }
         for child in &nodes {
             let entry = Entry {
                 directory,
@@ -102,45 +84,50 @@ impl<'a> Walk<'a> {
         self.content.set_attributes(directory, node, path)
     }
 
-    /// Restores the last node of `chain` only. The others are its ancestors, starting with the volume's root.
+    /// Restores the last node of `chain`, which starts with an entry of `directory`. Ancestors that exist keep their
+    /// attributes, and those that are missing get the snapshot's.
     pub(super) fn path(
         &mut self,
         directory: BorrowedFd<'_>,
         path: &Path,
         chain: &[Node],
     ) -> Result<()> {
-        let [ancestor, child, ..] = chain else {
+        let [node, below @ ..] = chain else {
             return Ok(());
         };
-        // An ancestor that is in use keeps its attributes.
-        let was_empty = names(directory, path)?.next().is_none();
         let entry = Entry {
             directory,
-            name: &child.name,
-            path: &path.join(&child.name),
+            name: &node.name,
+            path: &path.join(&node.name),
         };
-        if chain.len() == 2 {
-            self.entry(entry, child, None, 0)?;
-        } else {
-            let existing = entry.stat()?;
-            if existing
-                .map(|stat| entry.is_mount_point(&stat))
-                .transpose()?
-                == Some(true)
-            {
-                return Err(RestoreError::Conflict(entry.path.to_owned()));
+        preserving_mtime(directory, path, || {
+            if below.is_empty() {
+                return self.entry(entry, node, None, 0);
             }
-            self.path(
-                open_or_create_directory(entry, existing)?.as_fd(),
-                entry.path,
-                &chain[1..],
-            )?;
+            if entry.stat()?.is_none() {
+                self.content
+                    .set_attributes(entry.create_directory()?.as_fd(), node, entry.path)?;
+            }
+            self.path(entry.open_directory()?.as_fd(), entry.path, below)
+        })
+    }
+
+    /// Deletes the entries that the snapshot lacks, and truncates the files that are longer than the snapshot's.
+    pub(super) fn remove_surplus(&self) -> Result<()> {
+        for (path, size) in &self.plan.surplus {
+            self.with_entry(path, |entry| match (size, entry.stat()?) {
+                (None, _) => preserving_mtime(entry.directory, path, || entry.remove()),
+                (Some(size), Some(stat)) if stat.st_size as u64 > *size => {
+                    // This only frees space early. A file that cannot be written is replaced later.
+                    if let Ok(file) = entry.reopen(OFlags::WRONLY | OFlags::NONBLOCK, &stat) {
+                        fs::ftruncate(file, *size).map_err(failed("resize", path))?;
+                    }
+                    Ok(())
+                }
+                (Some(_), _) => Ok(()),
+            })?;
         }
-        if was_empty {
-            self.content.set_attributes(directory, ancestor, path)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     fn entry(
@@ -151,30 +138,23 @@ impl<'a> Walk<'a> {
         depth: usize,
     ) -> Result<()> {
         let existing = entry.stat()?;
-        match &existing {
-            Some(stat) if entry.is_mount_point(stat)? => {
-                return Err(RestoreError::Conflict(entry.path.to_owned()));
-            }
-            Some(_) => {}
-            None => {
-                self.created += 1;
-                if self.created.is_multiple_of(SPACE_CHECK_INTERVAL) {
-                    self.content.check_space()?;
-                }
-            }
+        let is_kept = self.plan.kept.contains(entry.path);
+        if let Some(stat) = &existing
+            && !is_kept
+            && entry.is_mount_point(stat)?
+        {
+            return Err(RestoreError::Conflict(entry.path.to_owned()));
         }
-        // The content is part of the key because a live copy may see one inode number used for two files.
-        let link = node
-            .hard_link
-            .map(|inode| (inode, self.hasher.hash_one(&node.kind)));
+        let link = node.link_key();
         if let Some((first, inode)) = link.and_then(|link| self.links.get(&link)) {
             if existing.is_none_or(|stat| inode_of(&stat) != *inode) {
                 entry.remove()?;
                 self.link(first, *inode, entry)?;
             }
-            return self.content.count_link(node);
+            return self.content.count_present(node);
         }
         match &node.kind {
+            kind if is_kept && *kind != NodeKind::Other => self.content.count_present(node)?,
             NodeKind::Directory(_) => {
                 let directory = open_or_create_directory(entry, existing)?;
                 return self.directory(
@@ -197,13 +177,11 @@ impl<'a> Walk<'a> {
             NodeKind::Other => {
                 self.content.report.skipped += 1;
                 // One that exists stays, since nothing could bring it back.
-                let is_device = existing.is_some_and(|stat| {
-                    matches!(
-                        file_type(&stat),
-                        FileType::BlockDevice | FileType::CharacterDevice
-                    ) && stat.st_rdev != 0
-                });
-                return if is_device { Ok(()) } else { entry.remove() };
+                return if existing.as_ref().is_none_or(is_device) {
+                    Ok(())
+                } else {
+                    entry.remove()
+                };
             }
         }
         if let Some(link) = link
@@ -266,12 +244,10 @@ impl<'a> Walk<'a> {
         kind: FileType,
         target: Option<&OsStr>,
     ) -> Result<()> {
-        let has_target = |target: &OsStr| {
-            fs::readlinkat(entry.directory, entry.name, Vec::new())
-                .is_ok_and(|old| old.as_bytes() == target.as_bytes())
-        };
         if !existing.is_some_and(|stat| {
-            file_type(&stat) == kind && stat.st_nlink == 1 && target.is_none_or(has_target)
+            file_type(&stat) == kind
+                && stat.st_nlink == 1
+                && target.is_none_or(|target| entry.links_to(target))
         }) {
             entry.remove()?;
             match target {
@@ -294,9 +270,9 @@ impl<'a> Walk<'a> {
             .set_attributes(entry.reopen(OFlags::PATH, &stat)?.as_fd(), node, entry.path)
     }
 
-    /// Creates `entry` as a hard link to `first`, which it reaches from the root one component at a time.
-    fn link(&self, first: &Path, inode: Inode, entry: Entry<'_>) -> Result<()> {
-        let mut components = first.strip_prefix(self.root_path).unwrap_or(first).iter();
+    /// Reaches `path` from the root one component at a time.
+    fn with_entry(&self, path: &Path, work: impl FnOnce(Entry<'_>) -> Result<()>) -> Result<()> {
+        let mut components = path.strip_prefix(self.root_path).unwrap_or(path).iter();
         let name = components.next_back().unwrap_or_default();
         let mut parent: Option<OwnedFd> = None;
         for component in components {
@@ -305,30 +281,37 @@ impl<'a> Walk<'a> {
                 Entry {
                     directory,
                     name: component,
-                    path: first,
+                    path,
                 }
                 .open_directory()?,
             );
         }
         let directory = parent.as_ref().map_or(self.root, AsFd::as_fd);
-        fs::linkat(
+        work(Entry {
             directory,
             name,
-            entry.directory,
-            entry.name,
-            AtFlags::empty(),
-        )
-        .map_err(failed("link", entry.path))?;
+            path,
+        })
+    }
+
+    /// Creates `entry` as a hard link to `first`.
+    fn link(&self, first: &Path, inode: Inode, entry: Entry<'_>) -> Result<()> {
+        self.with_entry(first, |first| {
+            fs::linkat(
+                first.directory,
+                first.name,
+                entry.directory,
+                entry.name,
+                AtFlags::empty(),
+            )
+            .map_err(failed("link", entry.path))
+        })?;
         if entry.stat()?.is_some_and(|stat| inode_of(&stat) == inode) {
             Ok(())
         } else {
             Err(RestoreError::Conflict(first.to_owned()))
         }
     }
-}
-
-fn inode_of(stat: &Stat) -> Inode {
-    (stat.st_dev as _, stat.st_ino as _)
 }
 
 fn open_or_create_directory(entry: Entry<'_>, existing: Option<Stat>) -> Result<OwnedFd> {

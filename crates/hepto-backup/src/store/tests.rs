@@ -274,11 +274,11 @@ impl Fixture {
         Ok((snapshot.id, snapshot.uploaded_bytes))
     }
 
-    fn upload(&self) -> Id {
+    pub(crate) fn upload(&self) -> Id {
         self.upload_to(self.session()).unwrap().0
     }
 
-    fn commit(&self, snapshot: Id, time: u64) -> Result<CatalogEntry> {
+    pub(crate) fn commit(&self, snapshot: Id, time: u64) -> Result<CatalogEntry> {
         self.store.commit(
             VOLUME,
             &self.password,

@@ -10,23 +10,29 @@
 //!
 //! It repeats steps 2 and 4 at [`Node::next_wakeup`], and sends [`Node::renewal_requests`].
 
+mod failures;
 mod job;
 mod lease;
 mod plan;
+mod progress;
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use hepto_backup::Password;
 
+pub use self::failures::REPORTED_FAILURES;
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::message::{Delivery, SyncRequest, SyncResponse, Token};
 use crate::model::{
-    Assignment, Branch, Destination, Facts, LocalState, Now, Phase, Report, SnapshotKind, VolumeId,
-    VolumeReport,
+    Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress, Report,
+    SnapshotKind, VolumeId, VolumeReport,
 };
 
 /// The decisions of one node. It does no I/O and reads no clock.
@@ -45,6 +51,10 @@ pub struct Node {
     /// When this node may next request leases.
     next_renewal: Duration,
     failures: Vec<Failure>,
+    /// Permanent failures of jobs that are no longer wanted.
+    abandoned: Vec<Failure>,
+    /// The running and finished jobs of the current tasks.
+    transfers: Vec<(Job, Progress)>,
     last_report: Report,
     /// Identifies `last_report`. It counts from the session, so that it differs after a restart.
     digest: u64,
@@ -54,7 +64,7 @@ pub struct Node {
 struct Failure {
     job: Job,
     count: u32,
-    error: String,
+    error: JobError,
     retry_at: Duration,
 }
 
@@ -77,6 +87,8 @@ impl Node {
             renewed_at: BTreeMap::new(),
             next_renewal: Duration::ZERO,
             failures: Vec::new(),
+            abandoned: Vec::new(),
+            transfers: Vec::new(),
             last_report: Report::default(),
             digest: session,
         }
@@ -107,6 +119,33 @@ impl Node {
     pub fn password(&self, volume: VolumeId) -> Option<&Password> {
         let stored = self.saved.volumes.get(&volume)?.password.as_ref();
         stored.or(self.passwords.get(&volume))
+    }
+
+    /// Whether this node has adopted or installed a directory for the volume.
+    pub fn has_live_directory(&self, volume: VolumeId) -> bool {
+        self.saved
+            .volumes
+            .get(&volume)
+            .is_some_and(|entry| entry.directory.is_live())
+    }
+
+    /// Returns the newest copy that a move has left behind. All of its data is in a backup.
+    pub fn superseded_copy(&self, volume: VolumeId) -> Option<CopyId> {
+        let mut copies = self.saved.volumes.get(&volume)?.copies.iter();
+        copies
+            .rfind(|(_, copy)| copy.is_superseded)
+            .map(|(id, _)| *id)
+    }
+
+    /// Returns the path that the volume had when a copy was made, if that has changed since.
+    pub fn former_path(&self, volume: VolumeId, copy: CopyId) -> Option<&Path> {
+        self.saved
+            .volumes
+            .get(&volume)?
+            .copies
+            .get(&copy)?
+            .former_path
+            .as_deref()
     }
 
     /// Returns the age file with the password, for a backup node to store in the repository.
@@ -170,6 +209,11 @@ impl Node {
         }
         let entry = self.saved.volumes.entry(id);
         let entry = entry.or_insert_with(|| Entry::new(new.clone()));
+        if old.as_ref().is_some_and(|old| is_repointed(old, new))
+            && let Some(facts) = self.facts.volumes.get_mut(&id)
+        {
+            facts.sent.clear();
+        }
         if is_newer {
             lease::carry_over(entry, old.as_ref(), new, now);
             advance(entry, new.clone(), &self.name, &mut self.saved.last_copy);
@@ -184,6 +228,7 @@ impl Node {
         }
         self.is_unsaved = true;
         self.forget_obsolete_failures(now);
+        self.forget_obsolete_transfers();
     }
 
     /// Decides whether `peer` may access a repository. Check again before a commit.
@@ -264,12 +309,13 @@ impl Node {
 
     fn volume_report(&self, entry: &Entry, now: Now) -> VolumeReport {
         let (assignment, id) = (&entry.assignment, entry.assignment.id());
-        let facts = self.facts.volumes.get(&id).cloned().unwrap_or_default();
+        let mut facts = self.facts.volumes.get(&id).cloned().unwrap_or_default();
+        facts.progress = self.progress(assignment);
         let uses_password =
             entry.stores_password(&self.name) || assignment.restore_on(&self.name).is_some();
         let failures = self.failures.iter();
         let failures = failures.filter(|it| it.job.is_task() && it.job.volumes().contains(&id));
-        let failure = failures.max_by_key(|it| it.count);
+        let failure = failures.max_by_key(|failure| (failure.error.is_permanent, failure.count));
         let diverged = entry.copies.values().filter(|copy| !copy.is_superseded);
         VolumeReport {
             assignment: assignment.clone(),
@@ -277,7 +323,8 @@ impl Node {
             needs_password: uses_password && self.password(id).is_none(),
             is_primary_alive: self.is_primary_alive(assignment, now),
             tasks: entry.tasks.clone(),
-            failure: failure.map(|it| (it.count, it.error.clone())),
+            failure: failure.map(|failure| (failure.count, failure.error.message.clone())),
+            is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent),
             diverged: diverged.map(|copy| copy.epoch).collect(),
             holds_data: entry.has_directories() || facts.repository.is_some(),
             facts,
@@ -285,10 +332,25 @@ impl Node {
     }
 }
 
+/// Whether a person has pointed the PersistentVolume to another directory or node.
+fn is_repointed(old: &Assignment, new: &Assignment) -> bool {
+    let is_elsewhere = new.primary != old.primary && new.origin == old.origin;
+    new.version.generation > old.version.generation
+        && (is_elsewhere || new.volume.path != old.volume.path)
+}
+
 /// Replaces the assignment with a newer one.
 fn advance(entry: &mut Entry, new: Assignment, node: &str, last_copy: &mut CopyId) {
     let old = std::mem::replace(&mut entry.assignment, new);
     let new = &entry.assignment;
+    if is_repointed(&old, new) {
+        // The former directory is that person's now.
+        entry.directory = Directory::None;
+        for copy in entry.copies.values_mut() {
+            copy.former_path
+                .get_or_insert_with(|| old.volume.path.clone());
+        }
+    }
     let is_same_data = new.primary == node && new.origin == old.origin;
     let mut retire = |epoch, final_backup| {
         *last_copy += 1;
@@ -316,7 +378,9 @@ fn advance(entry: &mut Entry, new: Assignment, node: &str, last_copy: &mut CopyI
     ];
     entry.tasks.retain(|(id, _)| tasks.contains(&Some(*id)));
     if let Some(task) = new.restore_on(node)
-        && task.destination == Destination::Staging
+        // A restore in place uses staging if the claim has lost its directory.
+        && !matches!(task.destination, Destination::NewDirectory(_))
+ && new.volume.claim().is_some()
         && entry.staging != Staging::Complete(task.id)
     {
         entry.staging = Staging::Partial;

@@ -124,6 +124,33 @@ pub fn has_processes(pod: &Path) -> bool {
     subtree(pod).iter().any(|it| !processes(it).is_empty())
 }
 
+/// Names a process of a pod, if it has one. The newest is chosen, since the first is `pause`.
+pub fn describe_process(pod: &Path) -> Option<String> {
+    let pid = subtree(pod)
+        .iter()
+        .flat_map(|cgroup| processes(cgroup))
+        .max()?;
+    let read = |file: &str| {
+        let bytes = fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    let (command, environment) = (read("comm"), read("environ"));
+    // The container runtime sets this, by default to the pod's name.
+    let name = environment
+        .split('\0')
+        .find_map(|variable| variable.strip_prefix("HOSTNAME="));
+    let name = name
+        .map(|name| format!("{:.63} ", name.escape_debug().to_string()))
+        .unwrap_or_default();
+    let (command, uid) = (
+        command.trim_end().escape_debug(),
+        cgroup_uid(pod).unwrap_or_default(),
+    );
+    Some(format!(
+        "process {pid} ({command}) of the pod {name}with UID {uid}"
+    ))
+}
+
 /// Freezes or thaws a pod and its containers.
 pub fn set_frozen(pod: &Path, is_frozen: bool) -> io::Result<()> {
     let mut result = Ok(());

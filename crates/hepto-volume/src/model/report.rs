@@ -40,7 +40,7 @@ pub struct VolumeFacts {
     pub is_full: bool,
     /// The repository on this node.
     pub repository: Option<Repository>,
-    /// Of the job that is running.
+    /// Of the current task, over all backup nodes.
     pub progress: Option<Progress>,
 }
 
@@ -93,6 +93,41 @@ pub struct TaskState {
     pub is_done: bool,
 }
 
+/// Why a job has failed. One that is converted from a text is transient.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct JobError {
+    /// Names the file, process, disk or node at fault.
+    pub message: String,
+    /// A retry fails too until a person acts.
+    pub is_permanent: bool,
+}
+
+impl JobError {
+    /// Returns an error that a retry does not avoid.
+    pub fn permanent(message: impl Into<String>) -> JobError {
+        JobError {
+            message: message.into(),
+            is_permanent: true,
+        }
+    }
+}
+
+impl From<String> for JobError {
+    fn from(message: String) -> JobError {
+        JobError {
+            message,
+            is_permanent: false,
+        }
+    }
+}
+
+impl From<&str> for JobError {
+    fn from(message: &str) -> JobError {
+        message.to_owned().into()
+    }
+}
+
 /// One volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeReport {
@@ -108,6 +143,9 @@ pub struct VolumeReport {
     pub tasks: Vec<(TaskId, TaskState)>,
     /// How often a job has failed in a row, and its last error.
     pub failure: Option<(u32, String)>,
+    /// That error persists until a person acts.
+    #[serde(default)]
+    pub is_failure_permanent: bool,
     /// The epochs of the diverged directories on this node.
     pub diverged: BTreeSet<Epoch>,
     /// The node has a directory or a repository of the volume.

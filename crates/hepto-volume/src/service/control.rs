@@ -2,19 +2,27 @@
 
 use std::time::Duration;
 
-use super::repositories;
+use super::cancel::Cancel;
+use super::runner::Runner;
 use super::shared::Shared;
 use super::state::Subject;
+use super::{jobs, repositories};
 use crate::clock;
 use crate::message::{Lease, Request, Response, SyncRequest};
 use crate::system::now;
 use crate::wire::client::call_blocking;
+use crate::worker::Priority;
 
 /// The core sends another request soon, so a slow one is not worth waiting for.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the response to a peer's request.
-pub fn handle(shared: &Shared, peer: &str, request: Request) -> Response {
+/// Returns the response to a peer's request. A long one calls `tick` at least once per second.
+pub fn handle(
+    shared: &Shared,
+    (peer, cancel): (&str, &Cancel),
+    request: Request,
+    tick: &mut dyn FnMut(),
+) -> Response {
     match request {
         Request::Renew(leases) => {
             Response::Grants(shared.update(|state| state.node.renew(peer, leases, now())))
@@ -24,6 +32,17 @@ pub fn handle(shared: &Shared, peer: &str, request: Request) -> Response {
             Response::Error(format!("{peer} is not a master in the config of {node}"))
         }
         Request::Sync(request) => sync(shared, request),
+        Request::CheckRestore(check) => {
+            let runner = Runner {
+                shared,
+                cancel,
+                priority: Priority::Normal,
+            };
+            jobs::check_restore(runner, &check, tick).map_or_else(
+                |error| Response::Error(error.message),
+                Response::RestoreCheck,
+            )
+        }
         Request::History(volume) => {
             repositories::history(shared, volume).map_or_else(Response::Error, Response::History)
         }

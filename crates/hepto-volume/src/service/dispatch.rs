@@ -11,12 +11,11 @@ use super::jobs::{self, Output};
 use super::settings::copy_path;
 use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};
-use crate::clock;
-use crate::core::node::{Capture, Job, Outcome};
-use crate::guard;
-use crate::model::{Now, Snapshot, SnapshotKind};
+use crate::core::node::{Capture, Job, Outcome, REPORTED_FAILURES};
+use crate::model::{JobError, Now, Snapshot, SnapshotKind};
 use crate::system::now;
 use crate::worker::backup::BackupOutput;
+use crate::{clock, guard};
 
 /// Workers that an operation waits for.
 const MAX_URGENT: usize = 4;
@@ -28,8 +27,6 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(3600);
 /// The first housekeeping waits for the sandbox, and for the node to settle.
 const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(300);
 const GUARD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// `status` reports a regular backup that has failed this often in a row.
-const REPORTED_FAILURES: u32 = 4;
 
 /// Which limit applies to a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -209,22 +206,22 @@ fn start(shared: &Arc<Shared>, state: &mut State, work: Work, now: Now) {
         finish(
             state,
             &running,
-            Err(format!("cannot start a thread: {error}")),
+            Err(format!("cannot start a thread: {error}").into()),
         );
     }
 }
 
-fn finish(state: &mut State, job: &Running, result: Result<Output, String>) {
+fn finish(state: &mut State, job: &Running, result: Result<Output, JobError>) {
     state.running.retain(|it| !it.cancel.is_same(&job.cancel));
-    if class(&job.work) == Class::Urgent {
-        for volume in job.work.volumes() {
-            state.facts(volume).progress = None;
-        }
-    }
     // The same job may be wanted again by now, but it must then start from the beginning.
     if job.cancel.is_cancelled() {
         return;
     }
+    // By the time a person reads the path, the directory is no longer hidden.
+    let result = result.map_err(|error| JobError {
+        message: error.message.replacen(".fenced/", "/", 1),
+        ..error
+    });
     match &job.work {
         Work::Job(core_job) => {
             let outcome = result.as_ref().map(|output| match output {
@@ -238,7 +235,7 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, String>) {
             });
             match &outcome {
                 Ok(_) => tracing::debug!(job = ?core_job, "finished a volume job"),
-                Err(error) => tracing::info!(job = ?core_job, error, "a volume job failed"),
+                Err(error) => tracing::info!(job = ?core_job, %error, "a volume job failed"),
             }
             state
                 .node
@@ -261,7 +258,7 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, String>) {
         }
         Work::Housekeeping => {
             if let Err(error) = result {
-                tracing::info!(error, "cannot delete unused temporary data of volumes");
+                tracing::info!(%error, "cannot delete unused temporary data of volumes");
             }
         }
     }
@@ -271,7 +268,7 @@ fn record_backup(
     state: &mut State,
     capture: &Capture,
     started: Now,
-    result: Result<Output, String>,
+    result: Result<Output, JobError>,
 ) {
     let (application, node) = (&capture.application, &capture.to);
     let subject = Subject::Backup(application.clone(), node.clone());
@@ -314,13 +311,16 @@ fn record_backup(
         }
         Ok(Output::Outcome(_)) => {}
         Err(error) => {
-            tracing::debug!(application, node, error, "a backup failed");
+            tracing::debug!(application, node, %error, "a backup failed");
             for (volume, _) in &capture.volumes {
                 let errors = &mut state.facts(*volume).errors;
-                errors.insert(node.clone(), error.clone());
+                errors.insert(node.clone(), error.message.clone());
             }
-            if state.schedule.failed(capture, now()) >= REPORTED_FAILURES {
-                let problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
+            let problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
+            if error.is_permanent {
+                state.schedule.failed_permanently(capture, now());
+                state.set_problem(subject, Some(problem.with_fix(text!(backup_fix_local))));
+            } else if state.schedule.failed(capture, now()) >= REPORTED_FAILURES {
                 state.set_problem(subject, Some(problem));
             }
         }

@@ -1,6 +1,7 @@
 //! Runs one job on its own thread. Each is idempotent, since a crash may repeat it.
 
 mod housekeeping;
+mod restore;
 mod transfer;
 
 use std::path::{Path, PathBuf};
@@ -9,6 +10,7 @@ use std::{fs, io};
 
 use hepto_backup::Password;
 
+pub use self::restore::check_restore;
 use super::repositories;
 use super::runner::Runner;
 use super::settings::{NO_SANDBOX, Paths, copy_path};
@@ -17,12 +19,12 @@ use super::state::{Running, Work};
 use crate::core::node::{Capture, CopyId, Job, Outcome};
 use crate::guard::{self, hide, pods};
 use crate::host::Sandbox;
-use crate::model::{Branch, Progress, SnapshotKind, Volume, VolumeId};
+use crate::model::{Branch, JobError, Progress, SnapshotKind, Volume, VolumeId};
 use crate::worker::backup::BackupOutput;
 use crate::worker::store::Operation;
 use crate::worker::{Priority, Task};
 
-/// The time that killed pods may take to exit.
+/// The time that killed or evicted pods may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// In the work directory: the engine's caches, named `VOLUME.NODE` or `VOLUME.NODE.COPY`.
 const CACHE_DIR: &str = "cache";
@@ -35,7 +37,7 @@ pub enum Output {
     Backup(BackupOutput),
 }
 
-pub fn run(shared: &Shared, job: &Running) -> Result<Output, String> {
+pub fn run(shared: &Shared, job: &Running) -> Result<Output, JobError> {
     let priority = match &job.work {
         Work::Job(Job::Backup { .. } | Job::Restore(..)) => Priority::Normal,
         _ => Priority::Background,
@@ -68,7 +70,7 @@ fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
 struct Context<'a>(Runner<'a>);
 
 impl Context<'_> {
-    fn run_job(&self, job: &Job) -> Result<Output, String> {
+    fn run_job(&self, job: &Job) -> Result<Output, JobError> {
         match job {
             Job::Backup { capture, kind, .. } => {
                 return self.back_up(capture, *kind, None, &mut self.progress(job));
@@ -87,11 +89,13 @@ impl Context<'_> {
                 return self.back_up(&capture, SnapshotKind::Diverged, Some(*copy), &mut drop);
             }
             Job::SetAside(volume, copy) => {
-                return self.set_aside(*volume, *copy).map(Output::Outcome);
+                return Ok(Output::Outcome(self.set_aside(*volume, *copy)?));
             }
             Job::Adopt(volume) => self.adopt(*volume)?,
             Job::AwaitUnused(volume, _) => self.await_unused(*volume)?,
-            Job::Restore(volume, task) => self.restore(*volume, task, &mut self.progress(job))?,
+            Job::Restore(volume, task) => {
+                return self.restore(job, *volume, task).map(Output::Outcome);
+            }
             Job::Install(volume) => self.install(*volume)?,
             Job::DeleteCopy(volume, copy) => self.delete_copy(*volume, *copy)?,
             Job::DeleteStaging(volume) => {
@@ -109,22 +113,30 @@ impl Context<'_> {
         Ok(Output::Outcome(Outcome::Done))
     }
 
-    /// Returns a callback that reports a job's progress. A group's counts for its first volume.
+    /// Returns a callback that reports a job's progress.
     fn progress(&self, job: &Job) -> impl FnMut(Progress) {
-        let (shared, volume) = (self.0.shared, job.volumes().first().copied());
-        move |progress| {
-            if let Some(volume) = volume {
-                shared.state().facts(volume).progress = Some(progress);
-            }
-        }
+        move |progress| self.0.shared.state().node.record_progress(job, progress)
     }
 
     fn volume(&self, id: VolumeId) -> Result<(Volume, Sandbox, Paths), String> {
+        self.locate(id, None)
+    }
+
+    /// With a copy, the volume has the path beside which that copy is.
+    fn locate(
+        &self,
+        id: VolumeId,
+        copy: Option<CopyId>,
+    ) -> Result<(Volume, Sandbox, Paths), String> {
         let state = self.0.shared.state();
         let assignment = state.node.assignment(id).ok_or("the volume is unknown")?;
+        let mut volume = assignment.volume.clone();
+        if let Some(path) = copy.and_then(|copy| state.node.former_path(id, copy)) {
+            volume.path = path.to_owned();
+        }
         let sandbox = state.sandbox.clone().ok_or(NO_SANDBOX)?;
-        let paths = self.0.shared.settings.paths(&sandbox, &assignment.volume)?;
-        Ok((assignment.volume.clone(), sandbox, paths))
+        let paths = self.0.shared.settings.paths(&sandbox, &volume)?;
+        Ok((volume, sandbox, paths))
     }
 
     /// Like [`Context::volume`], for the jobs that rename or delete directories.
@@ -147,7 +159,7 @@ impl Context<'_> {
         guard::Lock::acquire(directory).map_err(failed("lock the fences in", directory))
     }
 
-    fn remove(&self, paths: Vec<PathBuf>) -> Result<(), String> {
+    fn remove(&self, paths: Vec<PathBuf>) -> Result<(), JobError> {
         self.0.run(Task::Remove(paths), &mut drop)
     }
 
@@ -156,11 +168,15 @@ impl Context<'_> {
         paths.marked.record().map_err(failed("adopt", &volume.path))
     }
 
-    fn await_unused(&self, id: VolumeId) -> Result<(), String> {
-        self.0.cancel.poll(|| {
+    fn await_unused(&self, id: VolumeId) -> Result<(), JobError> {
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        let user = self.0.cancel.poll(|| {
             let (volume, sandbox, _) = self.volume(id)?;
-            let directories = [hide::hidden_path(&volume.path), volume.path];
-            Ok((!has_processes(&sandbox, &directories)?).then_some(()))
+            let user = find_user(&sandbox, &[hide::hidden_path(&volume.path), volume.path])?;
+            Ok((user.is_none() || Instant::now() > deadline).then_some(user))
+        })?;
+        user.map_or(Ok(()), |user| {
+            Err(JobError::permanent(format!("{user} still uses the volume")))
         })
     }
 
@@ -184,9 +200,9 @@ impl Context<'_> {
                 users.pods.iter().try_for_each(|pod| pods::kill(pod))
             };
             move_and_kill().map_err(failed("set aside", &volume.path))?;
-            match has_processes(&sandbox, &directories)? {
-                true if Instant::now() > deadline => Err("the volume's pods do not exit".into()),
-                is_used => Ok((!is_used).then_some(())),
+            match find_user(&sandbox, &directories)? {
+                Some(user) if Instant::now() > deadline => Err(format!("{user} does not exit")),
+                user => Ok(user.is_none().then_some(())),
             }
         })?;
         if !hide::is_directory(&target) {
@@ -216,8 +232,8 @@ impl Context<'_> {
         install().map_err(failed("install", &volume.path))
     }
 
-    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<(), String> {
-        let (volume, sandbox, paths) = self.claim(id)?;
+    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<(), JobError> {
+        let (volume, sandbox, paths) = self.locate(id, Some(copy))?;
         let directory = &paths.marked.directory;
         self.remove(vec![copy_path(directory, copy)])?;
         tracing::info!(
@@ -247,9 +263,12 @@ impl Context<'_> {
     }
 }
 
-/// Whether a process of a pod has one of the directories mounted.
-fn has_processes(sandbox: &Sandbox, directories: &[PathBuf]) -> Result<bool, String> {
+/// Describes a process of a pod that has one of the directories mounted.
+fn find_user(sandbox: &Sandbox, directories: &[PathBuf]) -> Result<Option<String>, String> {
     let users = pods::users(sandbox, directories);
     let users = users.map_err(|error| format!("cannot find the volume's pods: {error}"))?;
-    Ok(users.pods.iter().any(|pod| pods::has_processes(pod)))
+    Ok(users
+        .pods
+        .iter()
+        .find_map(|pod| pods::describe_process(pod)))
 }

@@ -3,7 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use hepto_diagnostic::diagnostic;
 
@@ -12,7 +12,7 @@ use super::shared::{Shared, lock};
 use super::state::Subject;
 use super::{control, session};
 use crate::wire::Error;
-use crate::wire::connection::Connection;
+use crate::wire::connection::{Connection, KEEPALIVE_INTERVAL};
 use crate::wire::frame::Kind;
 
 /// A backup needs one connection for each volume of its namespace.
@@ -120,7 +120,16 @@ fn dispatch(
     let header = connection.receive_any_header(FIRST_FRAME_TIMEOUT)?;
     match header.kind {
         Kind::Control if header.length <= MAX_RENEWAL_BYTES || shared.settings.is_master(peer) => {
-            let response = control::handle(shared, peer, connection.receive_payload(header)?);
+            let request = connection.receive_payload(header)?;
+            let mut sent = Instant::now();
+            let response = control::handle(shared, (peer, cancel), request, &mut || {
+                if sent.elapsed() >= KEEPALIVE_INTERVAL {
+                    sent = Instant::now();
+                    if connection.send_keepalive().is_err() {
+                        cancel.cancel();
+                    }
+                }
+            });
             connection.send(Kind::Control, &response)
         }
         Kind::Repository => {

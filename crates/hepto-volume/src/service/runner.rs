@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 
 use super::cancel::Cancel;
 use super::shared::Shared;
-use crate::model::Progress;
+use crate::model::{JobError, Progress};
 use crate::process::Channel;
 use crate::worker::store::{Operation, StoreTask};
 use crate::worker::{self, Event, GUARD_START_TIMEOUT, Priority, Role, Task};
@@ -46,7 +46,7 @@ impl Runner<'_> {
         &self,
         task: Task,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<T, String> {
+    ) -> Result<T, JobError> {
         let request = Role::Worker(self.settings(), Box::new(task));
         let started = self.shared.settings.launcher.spawn(&request);
         drop(request);
@@ -57,9 +57,13 @@ impl Runner<'_> {
         // Its file locks are free only once it has exited.
         let _ = child.kill();
         match (result, child.wait()) {
-            (Ok(output), _) => serde_json::from_value(output?).map_err(|it| it.to_string()),
-            (Err(_), Ok(status)) => Err(format!("the worker exited unexpectedly ({status})")),
-            (Err(error), Err(_)) => Err(format!("the worker failed: {error}")),
+            (Ok(output), _) => {
+                serde_json::from_value(output?).map_err(|error| error.to_string().into())
+            }
+            (Err(_), Ok(status)) => {
+                Err(format!("the worker exited unexpectedly ({status})").into())
+            }
+            (Err(error), Err(_)) => Err(format!("the worker failed: {error}").into()),
         }
     }
 
@@ -71,6 +75,7 @@ impl Runner<'_> {
     ) -> Result<T, String> {
         let store = self.shared.settings.store.clone();
         self.run(Task::Store(StoreTask { store, operation }), &mut |_| tick())
+            .map_err(|error| error.message)
     }
 
     /// Starts the guard, if there is a sandbox.
@@ -93,7 +98,7 @@ impl Runner<'_> {
 fn receive_result(
     channel: &mut Channel,
     progress: &mut dyn FnMut(Progress),
-) -> io::Result<Result<serde_json::Value, String>> {
+) -> io::Result<Result<serde_json::Value, JobError>> {
     let mut latest = Progress::default();
     loop {
         let is_readable = channel.has_buffered_data() || {

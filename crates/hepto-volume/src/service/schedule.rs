@@ -187,6 +187,11 @@ impl Schedule {
         entry.failures.0
     }
 
+    /// Records a failure that a prompt retry would repeat, so the longest delay applies.
+    pub fn failed_permanently(&mut self, capture: &Capture, now: Now) {
+        self.entry(capture).failures = (u32::MAX, now.boot);
+    }
+
     /// Puts a capture behind those that are due now.
     pub fn postpone(&mut self, capture: &Capture, now: Now) {
         self.entry(capture).failures = (0, now.boot);

@@ -6,13 +6,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::directory::Directory;
-use super::settings::Settings;
+use super::settings::{NO_SANDBOX, Settings};
 use super::state::State;
-use crate::model::Report;
+use crate::core::node::{Job, Node};
+use crate::model::{Report, SnapshotKind};
 use crate::system::now;
 
 pub struct Shared {
@@ -81,7 +82,12 @@ impl Shared {
         state.apply(&self.settings);
         let view = View {
             report: state.node.report(now()),
-            problems: state.problems.values().cloned().collect(),
+            problems: state
+                .problems
+                .values()
+                .cloned()
+                .chain(job_problems(&state.node))
+                .collect(),
         };
         *self.view() = view;
     }
@@ -115,4 +121,26 @@ impl Shared {
         let builder = std::thread::Builder::new().name("hepto-volume".into());
         builder.spawn(run).map(drop)
     }
+}
+
+fn job_problems(node: &Node) -> impl Iterator<Item = Diagnostic> {
+    node.reported_failures(now()).filter_map(|(job, error)| {
+        // These have messages of their own.
+        if matches!(
+            job,
+            Job::Backup {
+                kind: SnapshotKind::Regular,
+                ..
+            }
+        ) || error.message == NO_SANDBOX
+        {
+            return None;
+        }
+        let assignments = job
+            .volumes()
+            .into_iter()
+            .filter_map(|id| node.assignment(id));
+        let names = Vec::from_iter(assignments.map(|assignment| assignment.volume.name()));
+        (!names.is_empty()).then(|| diagnostic!(W_BACKUP_JOB, volume = names.join(", "), error))
+    })
 }

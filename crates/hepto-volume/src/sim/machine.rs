@@ -208,7 +208,9 @@ impl World {
         let response = match request {
             Request::Sync(request) => Response::Report(node.sync(request, now)),
             Request::Renew(leases) => Response::Grants(node.renew(NAMES[from], leases, now)),
-            Request::History(_) => unreachable!("the simulation reads the disks"),
+            Request::History(_) | Request::CheckRestore(_) => {
+                unreachable!("the simulation reads the disks")
+            }
         };
         self.settle(to);
         Some(response)

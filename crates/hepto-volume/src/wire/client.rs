@@ -13,35 +13,48 @@ use tokio::time::timeout;
 use super::Error;
 use super::connection::{CONNECT_TIMEOUT, Connection};
 use super::frame::{self, HEADER_BYTES, Header, Kind};
+use crate::message::Request;
 
-/// The timeout of [`call`] once it is connected.
+/// The timeout of [`call`] for each frame.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends a request and returns the response. Dropping the future closes the connection.
 ///
 /// # Errors
 /// Fails if the node is unreachable, does not respond in time or rejects the request.
-pub async fn call<R: DeserializeOwned>(
-    address: SocketAddr,
-    request: &(impl Serialize + Sync),
-) -> Result<R, Error> {
+pub async fn call<R: DeserializeOwned>(address: SocketAddr, request: &Request) -> Result<R, Error> {
     let timed_out = |_| Error::Io(ErrorKind::TimedOut.into());
+    // The check of a large volume takes as long as it takes. No other request may hold its caller.
+    let accepts_keepalives = matches!(request, Request::CheckRestore(_));
     let request = frame::encode(Kind::Control, request)?;
     let connect = timeout(CONNECT_TIMEOUT, TcpStream::connect(address));
     let mut stream = connect.await.map_err(timed_out)??;
-    let exchange = async {
-        stream.write_all(&request).await?;
-        let mut header = [0; HEADER_BYTES];
-        stream.read_exact(&mut header).await?;
-        let header = Header::decode(header)?.require(Kind::Control)?;
-        let mut payload = Vec::new();
-        let mut reader = (&mut stream).take(header.length.into());
-        reader.read_to_end(&mut payload).await?;
-        frame::decode(header, &payload)
-    };
-    timeout(REQUEST_TIMEOUT, exchange)
+    timeout(REQUEST_TIMEOUT, stream.write_all(&request))
         .await
-        .map_err(timed_out)?
+        .map_err(timed_out)??;
+    loop {
+        let frame = timeout(REQUEST_TIMEOUT, receive(&mut stream, accepts_keepalives));
+        if let Some(response) = frame.await.map_err(timed_out)?? {
+            return Ok(response);
+        }
+    }
+}
+
+/// Returns `None` for a keepalive frame.
+async fn receive<R: DeserializeOwned>(
+    stream: &mut TcpStream,
+    accepts_keepalives: bool,
+) -> Result<Option<R>, Error> {
+    let mut header = [0; HEADER_BYTES];
+    stream.read_exact(&mut header).await?;
+    let header = Header::decode(header)?;
+    if header.kind == Kind::Keepalive && accepts_keepalives {
+        return Ok(None);
+    }
+    let mut payload = Vec::new();
+    let mut reader = stream.take(header.require(Kind::Control)?.length.into());
+    reader.read_to_end(&mut payload).await?;
+    frame::decode(header, &payload).map(Some)
 }
 
 /// Like [`call`], for threads without a runtime.

@@ -111,7 +111,7 @@ impl Backup {
                 is_consistent: captured.consistency == Consistency::Crash,
                 captured: Timestamp(since_epoch.as_secs()),
                 size: snapshot.bytes,
-                data_size: Some(snapshot.bytes),
+                data_size: Some(snapshot.data_bytes),
                 files: snapshot.files,
             })
         });

@@ -1,17 +1,18 @@
 //! Restores a snapshot from a backup node, which may be this node.
 
 use std::ffi::OsString;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use hepto_backup::{Error, Id, Password, RestoreRequest, restore};
+use hepto_backup::{
+    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot, restore,
+};
 use hepto_base::atomic_file;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
-use super::{Context, Failure};
+use super::Context;
 use crate::identity::create_private_directory;
-use crate::model::{Progress, VolumeId};
+use crate::model::{JobError, Progress, VolumeId};
 use crate::wire::remote::{Readers, Route};
 
 /// The share of the target's file system that a restore leaves free for the running pods.
@@ -21,6 +22,8 @@ const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// The task. Its output is the number of entries and attributes that it left out.
 #[derive(Serialize, Deserialize)]
 pub struct Restore {
+    /// The backup node, for messages.
+    pub from: String,
     pub route: Route,
     pub volume: VolumeId,
     pub password: Password,
@@ -29,32 +32,127 @@ pub struct Restore {
     /// JSON has no form for a `PathBuf` that is not UTF-8.
     pub path: Option<OsString>,
     pub baseline: Option<PathBuf>,
+    /// A rollback may use the reserve, since the data had that space before.
+    pub is_rollback: bool,
 }
 
 impl Restore {
-    pub(super) fn run(&self, context: &Context) -> Result<u64, Failure> {
-        let storage = Readers::open(self.route, self.volume)?;
+    pub(super) fn run(&self, context: &Context) -> Result<u64, JobError> {
+        let storage = self.connect()?;
         let parent = atomic_file::folder(&self.target);
-        create_private_directory(parent).map_err(Error::io("create", parent))?;
-        // The restore of one path does not set the root's mode. This is local-path's.
-        if self.path.is_some() && fs::create_dir(&self.target).is_ok() {
-            fs::set_permissions(&self.target, Permissions::from_mode(0o777))?;
-        }
-        let disk = rustix::fs::statvfs(parent).map_err(Error::io("inspect", parent))?;
-        let reserve = disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_DIVISOR;
-        let request = RestoreRequest {
-            storage: &storage,
+        create_private_directory(parent)
+            .map_err(|error| self.job_error(&Error::io("create", parent)(error).into()))?;
+        let report = restore(&self.request(&storage), &mut |progress| {
+            let (done, total) = (progress.done, progress.total);
+            context.report(Progress { done, total });
+        });
+        Ok(report.map_err(|error| self.job_error(&error))?.skipped)
+    }
+
+    fn connect(&self) -> Result<Readers, JobError> {
+        let failed = |error| format!("cannot open the repository on {}: {error}", self.from).into();
+        Readers::open(self.route, self.volume).map_err(failed)
+    }
+
+    fn request<'a>(&'a self, storage: &'a Readers) -> RestoreRequest<'a> {
+        let disk = self
+            .target
+            .ancestors()
+            .find_map(|path| rustix::fs::statvfs(path).ok());
+        let size = disk.map_or(0, |disk| disk.f_blocks.saturating_mul(disk.f_frsize));
+        RestoreRequest {
+            storage,
             password: &self.password,
             snapshot: self.snapshot,
             target: &self.target,
             path: self.path.as_deref().map(Path::new),
             baseline: self.baseline.as_deref(),
-            reserve: reserve.min(MAX_RESERVE_BYTES),
+            reserve: if self.is_rollback {
+                0
+            } else {
+                (size / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES)
+            },
+        }
+    }
+
+    fn job_error(&self, error: &RestoreError) -> JobError {
+        let is_remote =
+            error.is_damage() || matches!(error, RestoreError::Engine(Error::Storage { .. }));
+        // A rollback waits for space, rather than leave a mix of old and new files.
+        let waits = self.is_rollback && matches!(error, RestoreError::NoSpace { .. });
+        JobError {
+            message: if is_remote {
+                format!("backup node {}: {error}", self.from)
+            } else {
+                error.to_string()
+            },
+            is_permanent: error.is_permanent() && !waits,
+        }
+    }
+}
+
+/// Checks a restore. Its output is whether that would change nothing, or the refusal.
+#[derive(Serialize, Deserialize)]
+pub struct Check {
+    pub restore: Restore,
+    pub is_in_place: bool,
+    /// The names of the volume and of this node, for messages.
+    pub volume: String,
+    pub node: String,
+}
+
+impl Check {
+    pub(super) fn run(&self) -> Result<Result<bool, Diagnostic>, JobError> {
+        let storage = self.restore.connect()?;
+        let request = self.restore.request(&storage);
+        let result = if self.is_in_place {
+            check_restore(&request)
+        } else {
+            check_snapshot(&request).map(|()| false)
         };
-        let report = restore(&request, &mut |progress| {
-            let (done, total) = (progress.done, progress.total);
-            context.report(Progress { done, total });
-        })?;
-        Ok(report.skipped)
+        match result {
+            Err(error) if !error.is_permanent() => Err(self.restore.job_error(&error)),
+            result => Ok(result.map_err(|error| self.refusal(&error))),
+        }
+    }
+
+    fn refusal(&self, error: &RestoreError) -> Diagnostic {
+        let (volume, node, from) = (&self.volume, &self.node, &self.restore.from);
+        match error {
+            RestoreError::UnknownPath { suggestions, .. } if !suggestions.is_empty() => {
+                let paths = suggestions.iter().map(|path| path.to_string_lossy());
+                let suggestions = Vec::from_iter(paths).join(", ");
+                diagnostic!(
+                    E_BACKUP_RESTORE::similar_path,
+                    volume,
+                    node,
+                    error,
+                    suggestions
+                )
+            }
+            RestoreError::UnknownPath { .. } => {
+                diagnostic!(E_BACKUP_RESTORE::path, volume, node, error)
+            }
+            RestoreError::ParentReplaced(path) => {
+                let parent = path
+                    .strip_prefix(&self.restore.target)
+                    .unwrap_or(path)
+                    .display();
+                diagnostic!(E_BACKUP_RESTORE::parent, volume, node, error, parent)
+            }
+            RestoreError::Locked(_, Lock::Immutable | Lock::AppendOnly) => {
+                diagnostic!(E_BACKUP_RESTORE::flag, volume, node, error)
+            }
+            RestoreError::Locked(_, Lock::Mount) => {
+                diagnostic!(E_BACKUP_RESTORE::mount, volume, node, error)
+            }
+            RestoreError::NoSpace { .. } => {
+                diagnostic!(E_BACKUP_RESTORE::space, volume, node, error)
+            }
+            _ if error.is_damage() => {
+                diagnostic!(E_BACKUP_RESTORE::damaged, volume, node, error, from)
+            }
+            _ => diagnostic!(E_BACKUP_RESTORE::disk, volume, node, error),
+        }
     }
 }

@@ -177,14 +177,30 @@ fn sparse_files_are_the_same_whether_staged_or_pre_copied() {
 
 #[test]
 fn nesting_is_limited() {
+    crate::with_depth_resources(|| {
+        let fixture = Fixture::new();
+        let deepest = "d/".repeat(crate::MAX_DEPTH - 1);
+        fixture.write(&format!("{deepest}file"), "deep");
+        assert_eq!(fixture.capture().0.files, 1);
+        assert_eq!(fixture.capture().1, 0, "the file cache was not loaded");
+        fs::create_dir(fixture.path(format!("{deepest}d"))).unwrap();
+        assert!(matches!(
+            Hooks::default().capture(&fixture.request()),
+            Err(Error::TooDeep(path)) if path.ends_with(&deepest)
+        ));
+    })
+    .unwrap();
+}
+
+#[test]
+fn data_size_leaves_out_holes_and_further_links() {
     let fixture = Fixture::new();
-    let deepest = "d/".repeat(MAX_DEPTH - 1);
-    fixture.write(&format!("{deepest}file"), "deep");
-    assert_eq!(fixture.capture().0.files, 1);
-    assert_eq!(fixture.capture().1, 0, "the file cache was not loaded");
-    fs::create_dir(fixture.path(format!("{deepest}d"))).unwrap();
-    assert!(matches!(
-        Hooks::default().capture(&fixture.request()),
-        Err(Error::TooDeep(_))
-    ));
+    fixture.write("file", "12345");
+    fs::hard_link(fixture.path("file"), fixture.path("link")).unwrap();
+    File::create(fixture.path("hole"))
+        .unwrap()
+        .set_len(1 << 30)
+        .unwrap();
+    let (snapshot, _) = fixture.capture();
+    assert_eq!((snapshot.bytes, snapshot.data_bytes), ((1 << 30) + 10, 5));
 }

@@ -1,7 +1,5 @@
 //! Neither a snapshot nor the target's content makes a restore touch anything outside the target.
 
-use std::process::Command;
-
 use serde_json::{Value, json};
 
 use super::*;
@@ -101,7 +99,7 @@ fn links_in_the_target_are_replaced_and_not_followed() {
     let (snapshot, expected) = fixture.back_up(START);
     let (outside, target) = (outside(&fixture), target(&fixture));
     let before = listing(&outside);
-    for path in [Some("directory/file"), None] {
+    for path in [Some("directory"), None] {
         fs::create_dir_all(target.join("extra")).unwrap();
         for (name, destination) in [
             ("directory", outside.clone()),
@@ -127,44 +125,32 @@ fn links_in_the_target_are_replaced_and_not_followed() {
 
 #[test]
 fn as_root_mount_in_the_target_fails_the_restore_before_any_change() {
-    const CHILD: &str = "HEPTO_TEST_IN_MOUNT_NAMESPACE";
-    if std::env::var_os(CHILD).is_none() {
-        let mut command = Command::new("unshare");
-        command
-            .arg("--mount")
-            .arg(std::env::current_exe().unwrap())
-            .args(["--exact", std::thread::current().name().unwrap()]);
-        let output = command.env(CHILD, "1").output().unwrap();
-        assert!(
-            String::from_utf8_lossy(&output.stdout).contains("1 passed"),
-            "{output:?}"
-        );
-        return;
-    }
-    let fixture = Fixture::new();
-    fixture.write("first", "restored");
-    fixture.write("known/file", "restored");
-    let (snapshot, _) = fixture.back_up(START);
-    let (outside, target) = (outside(&fixture), fixture.root.path().join("a \\target"));
-    let untouched = listing(&outside);
-    for name in ["known", "extra", "nested/be low"] {
-        let mount_point = target.join(name);
-        fs::create_dir_all(&mount_point).unwrap();
-        fs::write(target.join("first"), "current").unwrap();
-        let before = listing(&target);
-        rustix::mount::mount_bind(&outside, &mount_point).unwrap();
-        let whole = fixture.restore(snapshot, &target, None, None);
-        rustix::mount::unmount(&mount_point, rustix::mount::UnmountFlags::empty()).unwrap();
-        assert!(
-            matches!(&whole, Err(RestoreError::Conflict(path)) if *path == mount_point),
-            "{whole:?}"
-        );
-        assert_eq!(listing(&target), before);
+    in_mount_namespace(|| {
+        let fixture = Fixture::new();
+        fixture.write("first", "restored");
+        fixture.write("known/file", "restored");
+        let (snapshot, _) = fixture.back_up(START);
+        let (outside, target) = (outside(&fixture), fixture.root.path().join("a \\target"));
+        let untouched = listing(&outside);
+        for name in ["known", "extra", "nested/be low"] {
+            let mount_point = target.join(name);
+            fs::create_dir_all(&mount_point).unwrap();
+            fs::write(target.join("first"), "current").unwrap();
+            let before = listing(&target);
+            rustix::mount::mount_bind(&outside, &mount_point).unwrap();
+            let whole = fixture.restore(snapshot, &target, None, None);
+            rustix::mount::unmount(&mount_point, rustix::mount::UnmountFlags::empty()).unwrap();
+            assert!(
+                matches!(&whole, Err(RestoreError::Locked(path, Lock::Mount)) if *path == mount_point),
+                "{whole:?}"
+            );
+            assert_eq!(listing(&target), before);
 
-        rustix::mount::mount_bind(&outside, &mount_point).unwrap();
-        let beside = fixture.restore(snapshot, &target, Some("first"), None);
-        rustix::mount::unmount(&mount_point, rustix::mount::UnmountFlags::empty()).unwrap();
-        beside.unwrap();
-        assert_eq!(listing(&outside), untouched);
-    }
+            rustix::mount::mount_bind(&outside, &mount_point).unwrap();
+            let beside = fixture.restore(snapshot, &target, Some("first"), None);
+            rustix::mount::unmount(&mount_point, rustix::mount::UnmountFlags::empty()).unwrap();
+            beside.unwrap();
+            assert_eq!(listing(&outside), untouched);
+        }
+    });
 }

@@ -305,7 +305,7 @@ fn as_root_a_real_disk_keeps_its_reserve_and_survives_being_full() {
     fixture.assert_restores(&first);
     assert!(matches!(
         fixture.restore(first.0, &disk.join("target"), None, None),
-        Err(RestoreError::NoSpace)
+        Err(RestoreError::NoSpace { .. })
     ));
 
     assert_eq!((free(), fixture.store.fence(VOLUME, 1).unwrap()), (0, 1));

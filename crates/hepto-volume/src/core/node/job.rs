@@ -98,6 +98,8 @@ pub enum Outcome {
     Done,
     /// There was no directory to set aside.
     Absent,
+    /// A restore in place found the directory missing or replaced, and filled the staging directory.
+    Staged,
     /// The ids of the committed snapshots, in the order of the capture's volumes.
     Snapshots(Vec<String>),
 }

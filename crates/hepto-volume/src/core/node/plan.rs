@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::Node;
 use super::job::{Capture, Job, Outcome};
 use super::state::{Directory, Entry, OldCopy, Staging};
-use super::{Failure, Node};
 use crate::model::{
-    Assignment, Branch, Destination, Lifecycle, Now, Phase, Repository, UNUSED_RETENTION,
+    Assignment, Branch, Destination, JobError, Lifecycle, Now, Phase, Repository, UNUSED_RETENTION,
 };
-
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 impl Job {
     /// Returns whether an operation may be waiting for the job.
@@ -77,7 +75,7 @@ impl Node {
         is_intact && entry.password.is_some()
     }
 
-    fn pending_jobs(&self, now: Now) -> Vec<Job> {
+    pub(super) fn pending_jobs(&self, now: Now) -> Vec<Job> {
         let mut jobs = self.backup_jobs();
         for entry in self.saved.volumes.values() {
             jobs.extend(self.directory_job(entry));
@@ -101,7 +99,9 @@ impl Node {
             _ if assignment.primary != self.name || assignment.lifecycle != Lifecycle::Bound => {
                 None
             }
-            _ if is_missing && assignment.may_adopt => Some(Job::Adopt(id)),
+            _ if is_missing && assignment.may_adopt && entry.in_place_task().is_none() => {
+                Some(Job::Adopt(id))
+            }
             Directory::OPEN if version.phase == Phase::Stopped => {
                 Some(Job::AwaitUnused(id, version.epoch))
             }
@@ -220,35 +220,18 @@ impl Node {
         is_obsolete.then(|| Job::DeleteRepository(assignment.id()))
     }
 
-    pub(super) fn forget_obsolete_failures(&mut self, now: Now) {
-        let pending = self.pending_jobs(now);
-        self.failures.retain(|it| pending.contains(&it.job));
-    }
-
     /// Records the result of a job. It is ignored if the job is no longer needed. Call it before
     /// updating the facts.
-    pub fn finished(&mut self, job: &Job, result: Result<Outcome, String>, now: Now) {
+    pub fn finished(&mut self, job: &Job, result: Result<Outcome, impl Into<JobError>>, now: Now) {
         if !self.pending_jobs(now).contains(job) {
             return;
         }
-        match result {
-            Ok(outcome) => {
-                self.apply(job, &outcome);
-                self.failures.retain(|failure| failure.job != *job);
-                self.is_unsaved = true;
-            }
-            Err(error) => {
-                let index = self.failures.iter().position(|it| it.job == *job);
-                let count = index.map_or(0, |index| self.failures.remove(index).count) + 1;
-                let delay = Duration::from_secs(1 << (count - 1).min(10));
-                self.failures.push(Failure {
-                    job: job.clone(),
-                    count,
-                    error,
-                    retry_at: now.boot + delay.min(MAX_RETRY_DELAY),
-                });
-            }
+        if let Ok(outcome) = &result {
+            self.apply(job, outcome);
+            self.complete_transfer(job);
+            self.is_unsaved = true;
         }
+        self.record_attempt(job, result.err().map(Into::into), now);
         self.forget_obsolete_failures(now);
     }
 
@@ -257,6 +240,17 @@ impl Node {
             let Some(entry) = self.saved.volumes.get_mut(&id) else {
                 continue;
             };
+            if let (Job::Restore(_, task), Outcome::Staged) = (job, outcome) {
+                // As after a failover: what is at the path is set aside, and staging replaces it.
+                self.saved.last_copy += 1;
+                entry.staging = Staging::Complete(task.id);
+                entry.directory = Directory::Retiring {
+                    copy: self.saved.last_copy,
+                    epoch: entry.assignment.version.epoch,
+                    final_backup: None,
+                };
+                continue;
+            }
             let has_new_identity = apply_to(entry, &self.name, job, outcome, index);
             if !entry.stores_password(&self.name) {
                 self.passwords
@@ -278,15 +272,18 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
             return true;
         }
         Job::Install(_) => {
-            (entry.directory, entry.staging) = (Directory::OPEN, Staging::None);
+            let staged = std::mem::replace(&mut entry.staging, Staging::None);
+            entry.directory = Directory::OPEN;
+            if let Some(task) = entry
+                .in_place_task()
+                .filter(|task| staged == Staging::Complete(*task))
+            {
+                entry.directory = Directory::CLOSED;
+                entry.update_task(task, |state| state.is_done = true);
+            }
             return true;
         }
-        Job::AwaitUnused(..) => {
-            entry.directory = Directory::Live {
-                is_closed: true,
-                final_backup: None,
-            };
-        }
+        Job::AwaitUnused(..) => entry.directory = Directory::CLOSED,
         Job::Backup { task, capture, .. } => {
             if let Outcome::Snapshots(ids) = outcome
                 && let Some(id) = ids.get(index)
@@ -342,6 +339,7 @@ fn set_aside(entry: &mut Entry, node: &str, outcome: &Outcome) {
             epoch,
             is_superseded: final_backup.is_some() && final_backup == entry.assignment.handover,
             uploaded_to: Vec::new(),
+            former_path: None,
         };
         entry.copies.insert(copy, old);
     }

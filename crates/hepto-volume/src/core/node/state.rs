@@ -1,12 +1,13 @@
 //! What a node stores durably about its volumes.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use hepto_backup::Password;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Epoch, Phase, TaskId, TaskState, VolumeId};
+use crate::model::{Assignment, Destination, Epoch, Phase, TaskId, TaskState, VolumeId};
 
 /// A node's durable state. It contains passwords, so store it with mode 0600.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -63,6 +64,11 @@ impl Directory {
         final_backup: None,
     };
 
+    pub const CLOSED: Directory = Directory::Live {
+        is_closed: true,
+        final_backup: None,
+    };
+
     pub fn is_live(self) -> bool {
         matches!(self, Directory::Live { .. })
     }
@@ -88,6 +94,9 @@ pub(super) struct OldCopy {
     pub is_superseded: bool,
     /// The backup nodes that have it as a diverged snapshot.
     pub uploaded_to: Vec<String>,
+    /// The volume's path when the copy was made, if that has changed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub former_path: Option<PathBuf>,
 }
 
 impl Entry {
@@ -118,9 +127,18 @@ impl Entry {
 
     /// Returns whether the staging directory is what the assignment makes the live one.
     pub fn can_install(&self, node: &str) -> bool {
-        let origin = self.assignment.origin;
-        self.assignment.primary == node
-            && origin.is_some_and(|it| self.staging == Staging::Complete(it))
+        let mut tasks = self
+            .assignment
+            .origin
+            .into_iter()
+            .chain(self.in_place_task());
+        self.assignment.primary == node && tasks.any(|task| self.staging == Staging::Complete(task))
+    }
+
+    /// Returns the restore in place that the assignment requires.
+    pub fn in_place_task(&self) -> Option<TaskId> {
+        let task = self.assignment.restore.as_ref()?;
+        (task.destination == Destination::InPlace).then_some(task.id)
     }
 
     /// Returns the lease time, if `node` is the primary and needs a lease to write.

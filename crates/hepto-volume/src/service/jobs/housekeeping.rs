@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::{CACHE_DIR, Context, NEW_DIR};
 use crate::core::node::Job;
-use crate::model::Assignment;
+use crate::model::{Assignment, JobError};
 use crate::service::repositories;
 use crate::service::writers::Permit;
 use crate::system::now;
@@ -14,7 +14,7 @@ use crate::worker::store::Operation;
 
 impl Context<'_> {
     /// Finishes interrupted removals, and deletes the caches and drafts that nothing needs.
-    pub(super) fn clean_up(&self) -> Result<(), String> {
+    pub(super) fn clean_up(&self) -> Result<(), JobError> {
         let (shared, settings) = (self.0.shared, &self.0.shared.settings);
         if names(&settings.store.directory)
             .iter()

@@ -1,5 +1,7 @@
 //! Backups, restores and moves.
 
+mod restores;
+
 use hepto_backup::{FileType, Storage};
 
 use super::*;

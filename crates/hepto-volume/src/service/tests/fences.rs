@@ -192,3 +192,15 @@ fn as_root_guard_freezes_while_the_service_hangs_with_the_lock() {
         wait_for("the guard exits", || guard.try_wait().unwrap());
     });
 }
+
+#[test]
+fn as_root_process_that_uses_a_volume_is_named() {
+    Pod::in_each_hierarchy(|pod| {
+        let users = guard::pods::users(&pod.sandbox, &[pod.data()]).unwrap();
+        let start = format!("process {} (sleep) of the pod", pod.process.id());
+        wait_until("the description", || {
+            let text = guard::pods::describe_process(users.pods.first().unwrap()).unwrap();
+            text.starts_with(&start) && text.ends_with("with UID 1")
+        });
+    });
+}

@@ -1,0 +1,465 @@
+//! Compares the target with a snapshot before anything is written.
+//!
+//! A locked entry (immutable, append-only, mounted or read-only) must already equal the snapshot's, and is then left
+//! alone. So it never fails a restore halfway, nor the rollback to a backup that was just taken.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fs::File;
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{FileType, OFlags, Stat};
+
+use super::attributes::{Attributes, mtime};
+use super::entry::{Entry, Inode, file_type, inode_of, is_device, names};
+use super::error::{Lock, RestoreError, Result, failed};
+use super::extent::{self, Extent, extents};
+use super::probe::Probe;
+use super::space::Space;
+use crate::error::Error;
+use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, Reader, find_node};
+
+/// How much a check reads only to find out whether the restore would change nothing.
+const MAX_COMPARED_BYTES: u64 = 256 << 20;
+const BLOCK_BYTES: u64 = 4096;
+
+/// What a restore has to know in advance.
+#[derive(Default)]
+pub(super) struct Plan {
+    /// Entries that must not be touched.
+    pub kept: HashSet<PathBuf>,
+    /// Entries to delete (`None`), and files to truncate to a size.
+    pub surplus: BTreeMap<PathBuf, Option<u64>>,
+    /// The file system ignores case, and a surplus name is another spelling of one in the snapshot.
+    pub has_aliases: bool,
+    /// Estimates.
+    pub added: Space,
+    pub freed: Space,
+    /// Something differs, or was not compared.
+    pub may_change: bool,
+}
+
+/// Why a plan is made.
+pub(super) enum Purpose<'a> {
+    /// Other processes may be writing to the target.
+    Check(&'a mut Probe),
+    Restore,
+    /// A restore with a baseline, which knows the content of hard-linked files.
+    CatchUp,
+}
+
+/// What a restore does to an entry.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    None,
+    /// It changes the inode.
+    Update,
+    /// It creates, deletes or replaces the name, which changes the directory.
+    Replace,
+}
+
+/// A lock, and the entry that has it.
+type Held<'a> = Option<(Lock, &'a Path)>;
+
+fn refuse(held: Held<'_>) -> Result<()> {
+    held.map_or(Ok(()), |(lock, path)| {
+        Err(RestoreError::Locked(path.to_owned(), lock))
+    })
+}
+
+/// The flags of a directory do not apply to the inodes in it.
+fn inherited(held: Held<'_>) -> Held<'_> {
+    held.filter(|(lock, _)| matches!(lock, Lock::Mount | Lock::ReadOnly))
+}
+
+fn allocated_bytes(stat: &Stat) -> u64 {
+    (stat.st_blocks as u64).saturating_mul(512)
+}
+
+/// The first name of a hard-linked file in the snapshot.
+struct FirstLink {
+    /// The existing inode, if it stays.
+    inode: Option<Inode>,
+    lock: Option<(Lock, PathBuf)>,
+}
+
+pub(super) struct Planner<'a, 'r> {
+    reader: &'a mut Reader<'r>,
+    purpose: Purpose<'a>,
+    mount_points: HashSet<PathBuf>,
+    plan: Plan,
+    links: HashMap<LinkKey, FirstLink>,
+    /// Existing inodes with several names, of which one is kept.
+    kept_inodes: HashSet<Inode>,
+    compared_bytes: u64,
+}
+
+impl<'a, 'r> Planner<'a, 'r> {
+    pub(super) fn new(
+        reader: &'a mut Reader<'r>,
+        purpose: Purpose<'a>,
+        mount_points: HashSet<PathBuf>,
+    ) -> Self {
+        let may_change = !matches!(purpose, Purpose::Check(_));
+        Self {
+            reader,
+            purpose,
+            mount_points,
+            plan: Plan {
+                may_change,
+                ..Plan::default()
+            },
+            links: HashMap::new(),
+            kept_inodes: HashSet::new(),
+            compared_bytes: 0,
+        }
+    }
+
+    /// Plans the restore of the last node of `chain`. `root` is `None` if the target does not exist.
+    pub(super) fn run(
+        mut self,
+        root: Option<BorrowedFd<'_>>,
+        path: &Path,
+        chain: &[Node],
+        is_read_only: bool,
+    ) -> Result<Plan> {
+        let read_only = is_read_only.then_some(Lock::ReadOnly);
+        let flag = root.and_then(|directory| {
+            Entry {
+                directory,
+                name: ".".as_ref(),
+                path,
+            }
+            .flag()
+        });
+        let held = read_only.or(flag).map(|lock| (lock, path));
+        match (root, chain) {
+            (None, _) => {
+                refuse(held)?;
+                self.create_last(path, chain)?;
+            }
+            (Some(root), [volume]) => self.directory(root, path, volume, held, 0)?,
+            (Some(root), _) => self.ancestor(root, path, &chain[1..], held)?,
+        }
+        Ok(self.plan)
+    }
+
+    /// `chain` starts with an entry of `directory`.
+    fn ancestor(
+        &mut self,
+        directory: BorrowedFd<'_>,
+        path: &Path,
+        chain: &[Node],
+        held: Held<'_>,
+    ) -> Result<()> {
+        let (name, path) = (&chain[0].name, &path.join(&chain[0].name));
+        let entry = Entry {
+            directory,
+            name,
+            path,
+        };
+        match (entry.stat()?, chain) {
+            (existing, [node]) => self.entry(entry, existing, node, held, 0),
+            (None, _) => refuse(held).and_then(|()| self.create_last(path, chain)),
+            (Some(stat), _) if file_type(&stat).is_dir() => {
+                let held = self.lock(entry, &stat, held)?;
+                refuse(held.filter(|(lock, _)| *lock == Lock::Mount))?;
+                self.ancestor(entry.open_directory()?.as_fd(), path, &chain[1..], held)
+            }
+            (Some(_), _) => Err(RestoreError::ParentReplaced(path.clone())),
+        }
+    }
+
+    /// `path` is that of the first node of `chain`.
+    fn create_last(&mut self, path: &Path, chain: &[Node]) -> Result<()> {
+        let path = chain[1..]
+            .iter()
+            .fold(path.to_owned(), |path, node| path.join(&node.name));
+        self.create(&path, &chain[chain.len() - 1], 0)
+    }
+
+    fn lock<'p>(&self, entry: Entry<'p>, stat: &Stat, parent: Held<'p>) -> Result<Held<'p>> {
+        let is_mounted = self.mount_points.contains(entry.path) || entry.is_mount_point(stat)?;
+        let own = is_mounted.then_some(Lock::Mount).or_else(|| entry.flag());
+        Ok(inherited(parent).or(own.map(|lock| (lock, entry.path))))
+    }
+
+    fn children(&mut self, node: &Node, path: &Path, depth: usize) -> Result<Vec<Node>> {
+        match node.subtree() {
+            Some(_) if depth > MAX_TREE_DEPTH => Err(Error::TooDeep(path.to_owned()).into()),
+            Some(tree) => Ok(self.reader.tree(&tree)?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    fn directory(
+        &mut self,
+        directory: BorrowedFd<'_>,
+        path: &Path,
+        node: &Node,
+        held: Held<'_>,
+        depth: usize,
+    ) -> Result<()> {
+        let nodes = self.children(node, path, depth)?;
+        let (mut listed, mut found) = (0, 0);
+        for name in names(directory, path)? {
+            let name = &name?;
+            if find_node(&nodes, name).is_some() {
+                listed += 1;
+                continue;
+            }
+            let path = path.join(name);
+            let entry = Entry {
+                directory,
+                name,
+                path: &path,
+            };
+            // No snapshot has sockets.
+            if held.is_some()
+                && entry
+                    .stat()?
+                    .is_some_and(|stat| file_type(&stat).is_socket())
+            {
+                continue;
+            }
+            let result = self.remove(entry, held, depth + 1);
+            self.tolerate_race(result)?;
+            self.plan.surplus.insert(path, None);
+        }
+        for child in &nodes {
+            let entry = Entry {
+                directory,
+                name: &child.name,
+                path: &path.join(&child.name),
+            };
+            let existing = entry.stat()?;
+            found += usize::from(existing.is_some());
+            let result = self.entry(entry, existing, child, held, depth + 1);
+            self.tolerate_race(result)?;
+        }
+        self.plan.has_aliases |= found > listed;
+        if (held.is_some() || !self.plan.may_change)
+            && !Attributes::of(node).matches(directory, path)?
+        {
+            self.plan.may_change = true;
+            refuse(held)?;
+        }
+        Ok(())
+    }
+
+    /// An entry that a running application deletes or replaces meanwhile is not locked.
+    fn tolerate_race(&mut self, result: Result<()>) -> Result<()> {
+        if matches!(self.purpose, Purpose::Check(_))
+            && result.as_ref().is_err_and(RestoreError::is_race)
+        {
+            self.plan.may_change = true;
+            return Ok(());
+        }
+        result
+    }
+
+    fn entry(
+        &mut self,
+        entry: Entry<'_>,
+        existing: Option<Stat>,
+        node: &Node,
+        parent: Held<'_>,
+        depth: usize,
+    ) -> Result<()> {
+        let Some(stat) = existing else {
+            if node.kind == NodeKind::Other {
+                return Ok(());
+            }
+            return refuse(parent).and_then(|()| self.create(entry.path, node, depth));
+        };
+        let held = self.lock(entry, &stat, parent)?;
+        if file_type(&stat).is_dir() && node.subtree().is_some() {
+            if inherited(held).is_some() {
+                self.plan.kept.insert(entry.path.to_owned());
+            }
+            return self.directory(
+                entry.open_directory()?.as_fd(),
+                entry.path,
+                node,
+                held,
+                depth,
+            );
+        }
+        let link = node.link_key();
+        let change = match link.and_then(|key| self.links.get(&key)) {
+            Some(first) if first.inode == Some(inode_of(&stat)) => return Ok(()),
+            Some(_) => Change::Replace,
+            None => self.compare(entry, &stat, node, held.or(parent).is_some())?,
+        };
+        match change {
+            Change::None => {}
+            Change::Update => {
+                self.plan.may_change = true;
+                refuse(held)?;
+            }
+            Change::Replace => {
+                self.remove(entry, parent, depth)?;
+                return self.create(entry.path, node, depth);
+            }
+        }
+        self.links.extend(link.map(|key| {
+            let lock = held.map(|(lock, path)| (lock, path.to_owned()));
+            (
+                key,
+                FirstLink {
+                    inode: Some(inode_of(&stat)),
+                    lock,
+                },
+            )
+        }));
+        Ok(())
+    }
+
+    /// Unless `is_exact`, a file with the snapshot's size and time may count as unchanged without being read. Such a
+    /// file is not kept, so the restore compares it.
+    fn compare(
+        &mut self,
+        entry: Entry<'_>,
+        stat: &Stat,
+        node: &Node,
+        is_exact: bool,
+    ) -> Result<Change> {
+        let is_same_kind = match &node.kind {
+            NodeKind::File(_) => file_type(stat).is_file(),
+            NodeKind::Symlink(target) => entry.links_to(target),
+            NodeKind::Fifo => file_type(stat).is_fifo(),
+            NodeKind::Whiteout => file_type(stat) == FileType::CharacterDevice && !is_device(stat),
+            NodeKind::Other if is_device(stat) => return Ok(Change::None),
+            NodeKind::Other | NodeKind::Directory(_) => false,
+        };
+        if !is_same_kind || self.kept_inodes.contains(&inode_of(stat)) {
+            return Ok(Change::Replace);
+        }
+        let (extents, is_linked) = (extents(self.reader, node)?, stat.st_nlink > 1);
+        let is_same_size =
+            !file_type(stat).is_file() || extent::size(&extents) == stat.st_size as u64;
+        if is_same_size && node.mtime.is_none_or(|time| time == mtime(stat)) {
+            self.compared_bytes = self.compared_bytes.saturating_add(allocated_bytes(stat));
+            self.plan.may_change |= self.compared_bytes > MAX_COMPARED_BYTES;
+            // Replacing an unchanged file would separate it from its other names.
+            let is_exact = is_exact || (is_linked && matches!(self.purpose, Purpose::Restore));
+            if self.plan.may_change && !is_exact {
+                return Ok(Change::None);
+            }
+            if is_equal(entry, stat, node, &extents)? {
+                self.plan.kept.insert(entry.path.to_owned());
+                self.kept_inodes.extend(is_linked.then(|| inode_of(stat)));
+                return Ok(Change::None);
+            }
+        }
+        if is_linked || node.kind == NodeKind::Whiteout {
+            return Ok(Change::Replace);
+        }
+        if file_type(stat).is_file() {
+            self.update(entry, stat, &extents)?;
+        }
+        Ok(Change::Update)
+    }
+
+    fn update(&mut self, entry: Entry<'_>, stat: &Stat, extents: &[Extent]) -> Result<()> {
+        let (allocated, size) = (allocated_bytes(stat), extent::size(extents));
+        self.plan
+            .added
+            .add(extent::disk_bytes(extents).saturating_sub(allocated), 0);
+        if size < stat.st_size as u64 {
+            self.plan.freed.add(allocated.saturating_sub(size), 0);
+            self.plan.surplus.insert(entry.path.to_owned(), Some(size));
+        }
+        if let Purpose::Check(probe) = &mut self.purpose {
+            probe.add(self.reader, entry.path, extents, Some(&open(entry, stat)?))?;
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, path: &Path, node: &Node, depth: usize) -> Result<()> {
+        self.plan.may_change = true;
+        if let Some(key) = node.link_key() {
+            if let Some(first) = self.links.get(&key) {
+                return refuse(
+                    first
+                        .lock
+                        .as_ref()
+                        .map(|(lock, path)| (*lock, path.as_path())),
+                );
+            }
+            self.links.insert(
+                key,
+                FirstLink {
+                    inode: None,
+                    lock: None,
+                },
+            );
+        }
+        let extents = extents(self.reader, node)?;
+        self.plan.added.add(
+            extent::disk_bytes(&extents).next_multiple_of(BLOCK_BYTES),
+            1,
+        );
+        if let Purpose::Check(probe) = &mut self.purpose {
+            probe.add(self.reader, path, &extents, None)?;
+        }
+        for child in &self.children(node, path, depth)? {
+            self.create(&path.join(&child.name), child, depth + 1)?;
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
+        self.plan.may_change = true;
+        let Some(stat) = entry.stat()? else {
+            return Ok(());
+        };
+        refuse(self.lock(entry, &stat, parent)?.or(parent))?;
+        if !file_type(&stat).is_dir() {
+            if stat.st_nlink == 1 {
+                self.plan.freed.add(allocated_bytes(&stat), 1);
+            }
+            return Ok(());
+        }
+        if depth >= MAX_TREE_DEPTH {
+            return Err(Error::TooDeep(entry.path.to_owned()).into());
+        }
+        self.plan.freed.add(0, 1);
+        let directory = entry.open_directory()?;
+        for name in names(directory.as_fd(), entry.path)? {
+            let name = &name?;
+            let child = Entry {
+                directory: directory.as_fd(),
+                name,
+                path: &entry.path.join(name),
+            };
+            self.remove(child, None, depth + 1)?;
+        }
+        Ok(())
+    }
+}
+
+fn open(entry: Entry<'_>, stat: &Stat) -> Result<File> {
+    Ok(entry
+        .reopen(OFlags::RDONLY | OFlags::NONBLOCK, stat)?
+        .into())
+}
+
+/// The entry must have the node's type and size.
+fn is_equal(entry: Entry<'_>, stat: &Stat, node: &Node, extents: &[Extent]) -> Result<bool> {
+    if !Attributes::of(node).matches(entry.reopen(OFlags::PATH, stat)?.as_fd(), entry.path)? {
+        return Ok(false);
+    }
+    if !extents.is_empty() {
+        let (file, mut buffer) = (open(entry, stat)?, Vec::new());
+        for extent in extents {
+            if !extent
+                .is_in(&file, &mut buffer)
+                .map_err(failed("read", entry.path))?
+            {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}

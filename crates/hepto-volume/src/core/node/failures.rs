@@ -1,0 +1,81 @@
+//! Counts the failures of jobs, delays their retries, and selects those that `status` shows.
+
+use std::mem::discriminant;
+use std::time::Duration;
+
+use super::job::Job;
+use super::{Failure, Node};
+use crate::model::{JobError, Now};
+
+/// `status` reports a job that has failed this often in a row.
+pub const REPORTED_FAILURES: u32 = 4;
+/// A permanent error counts as this many failures. So a master that knows only the count gives up
+/// at once too, and a job that stays wanted waits a minute for a person to remove the cause.
+const PERMANENT_FAILURES: u32 = 7;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// How long `status` shows a permanent error after its operation has given up.
+const ABANDONED_RETENTION: Duration = Duration::from_secs(3600);
+
+impl Node {
+    /// Returns the failed jobs that need a person's attention.
+    pub fn reported_failures(&self, now: Now) -> impl Iterator<Item = (&Job, &JobError)> {
+        let current = self
+            .failures
+            .iter()
+            .filter(|failure| failure.count >= REPORTED_FAILURES);
+        let recent = self
+            .abandoned
+            .iter()
+            .filter(move |failure| now.boot < failure.retry_at + ABANDONED_RETENTION);
+        current
+            .chain(recent)
+            .map(|failure| (&failure.job, &failure.error))
+    }
+
+    /// Whether the job restores the safety backup that its operation has taken.
+    pub fn is_rollback(&self, job: &Job) -> bool {
+        let Job::Restore(volume, task) = job else {
+            return false;
+        };
+        let tasks = self
+            .saved
+            .volumes
+            .get(volume)
+            .into_iter()
+            .flat_map(|entry| &entry.tasks);
+        tasks
+            .flat_map(|(_, state)| state.snapshots.values())
+            .any(|snapshot| *snapshot == task.snapshot)
+    }
+
+    /// Records the end of an attempt, with its error if it has failed.
+    pub(super) fn record_attempt(&mut self, job: &Job, error: Option<JobError>, now: Now) {
+        if !self.is_rollback(job) {
+            let subject = |job: &Job| (discriminant(job), job.volumes());
+            self.abandoned
+                .retain(|failure| subject(&failure.job) != subject(job));
+        }
+        let index = self.failures.iter().position(|failure| failure.job == *job);
+        let mut count = index.map_or(0, |index| self.failures.remove(index).count) + 1;
+        let Some(error) = error else { return };
+        if error.is_permanent {
+            count = count.max(PERMANENT_FAILURES);
+        }
+        let delay = Duration::from_secs(1 << (count - 1).min(10));
+        self.failures.push(Failure {
+            job: job.clone(),
+            count,
+            error,
+            retry_at: now.boot + delay.min(MAX_RETRY_DELAY),
+        });
+    }
+
+    pub(super) fn forget_obsolete_failures(&mut self, now: Now) {
+        let pending = self.pending_jobs(now);
+        let obsolete = self
+            .failures
+            .extract_if(.., |failure| !pending.contains(&failure.job));
+        self.abandoned
+            .extend(obsolete.filter(|failure| failure.error.is_permanent));
+    }
+}

@@ -1,0 +1,99 @@
+//! The progress and the failures of jobs.
+
+use hepto_base::Timestamp;
+
+use super::*;
+use crate::model::{BackupTask, Source, TaskId, Volume};
+
+fn at(seconds: u64) -> Now {
+    Now {
+        boot: Duration::from_secs(seconds),
+        wall: Timestamp(seconds),
+    }
+}
+
+fn deliver(node: &mut Node, assignment: Assignment) {
+    node.accept(
+        Delivery {
+            assignment,
+            password: Some(Password::generate()),
+            recovery_key: None,
+        },
+        at(0),
+    );
+}
+
+fn report(node: &Node) -> VolumeReport {
+    node.report(at(0)).volumes.pop_first().unwrap().1
+}
+
+fn withdraw_task(node: &mut Node) {
+    let mut assignment = report(node).assignment;
+    (assignment.backup, assignment.version.revision) = (None, 1);
+    deliver(node, assignment);
+}
+
+/// Returns a primary, and its backups to two nodes.
+fn backing_up() -> (Node, [Job; 2]) {
+    let id = VolumeId::of_directory("sleepy", "/srv");
+    let source = Source::Directory {
+        node: "sleepy".into(),
+    };
+    let mut assignment = Assignment::new(
+        Volume {
+            id,
+            path: "/srv".into(),
+            source,
+        },
+        "sleepy",
+    );
+    assignment.backup = Some(BackupTask {
+        id: TaskId(1),
+        nodes: vec!["grumpy".into(), "happy".into()],
+        kind: SnapshotKind::Regular,
+    });
+    let mut node = Node::new("sleepy", Saved::default(), true, 1);
+    deliver(&mut node, assignment);
+    node.finished(&Job::Adopt(id), Ok::<_, JobError>(Outcome::Done), at(0));
+    let jobs = node.jobs(at(0)).try_into().unwrap();
+    (node, jobs)
+}
+
+#[test]
+fn progress_adds_up_both_backup_nodes_and_survives_a_retry() {
+    let (mut node, [fast, slow]) = backing_up();
+    let sum = |done| Some(Progress { done, total: 200 });
+    for (job, done, total, expected) in [
+        (&fast, 60, 100, 60),
+        (&slow, 30, 100, 90),
+        (&slow, 0, 0, 90),
+        (&slow, 0, 80, 90),
+        (&slow, 20, 80, 100),
+    ] {
+        node.record_progress(job, Progress { done, total });
+        assert_eq!(report(&node).facts.progress, sum(expected));
+    }
+    node.finished(
+        &fast,
+        Ok::<_, JobError>(Outcome::Snapshots(vec!["a".into()])),
+        at(0),
+    );
+    assert_eq!(report(&node).facts.progress, sum(140));
+    withdraw_task(&mut node);
+    assert!(node.transfers.is_empty());
+}
+
+#[test]
+fn permanent_failure_is_reported_at_once_and_outlives_its_task() {
+    let (mut node, [first, second]) = backing_up();
+    node.finished(&first, Err("timeout"), at(0));
+    assert!(!report(&node).is_failure_permanent);
+    assert_eq!(node.reported_failures(at(0)).count(), 0);
+    node.finished(&second, Err(JobError::permanent("bad file")), at(0));
+    assert!(report(&node).is_failure_permanent);
+    assert_eq!(node.jobs(at(60)), [first]);
+    withdraw_task(&mut node);
+    assert_eq!(report(&node).failure, None);
+    assert_eq!(node.reported_failures(at(600)).count(), 1);
+    assert_eq!(node.reported_failures(at(7200)).count(), 0);
+}

@@ -1,0 +1,248 @@
+//! Checks and runs restores.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use hepto_diagnostic::{Diagnostic, diagnostic, log};
+use hepto_sandbox::disk::WORK_DIR;
+
+use super::{Context, NEW_DIR, failed};
+use crate::core::node::{Gate, Job, Outcome};
+use crate::guard::hide;
+use crate::identity::create_private_directory;
+use crate::message::{RestoreCheck, RestorePreview};
+use crate::model::{Destination, JobError, Progress, RestoreTask, Volume, VolumeId};
+use crate::service::runner::Runner;
+use crate::service::settings::{NO_SANDBOX, Paths, copy_path};
+use crate::service::state::Work;
+use crate::system::now;
+use crate::worker::Task;
+use crate::worker::restore::{Check, Restore};
+
+/// Returns what a restore would do, or why it is refused. Fails if that cannot be found out.
+pub fn check_restore(
+    runner: Runner<'_>,
+    check: &RestoreCheck,
+    tick: &mut dyn FnMut(),
+) -> Result<Result<RestorePreview, Diagnostic>, JobError> {
+    let (context, node) = (Context(runner), runner.shared.settings.name.clone());
+    let (volume, _, paths) = context.volume(check.volume)?;
+    let (path, mut target) = (check.path.as_deref(), paths.staging());
+    if check.is_in_place {
+        match context.in_place_target(&volume, &paths, path) {
+            Ok(directory) => target = directory.unwrap_or(target),
+            Err(refusal) => return Ok(Err(refusal)),
+        }
+    }
+    let is_occupied = || fs::read_dir(&target).is_ok_and(|mut entries| entries.next().is_some());
+    // A directory of node.data cannot be set aside.
+    if check.is_in_place
+        && volume.claim().is_none()
+        && !paths.marked.is_intact().unwrap_or(false)
+        && is_occupied()
+    {
+        return Ok(Err(diagnostic!(
+            E_BACKUP_RESTORE::replaced,
+            volume = volume.name(),
+            node
+        )));
+    }
+    let is_live = target != paths.staging();
+    let restore = context.request(volume.id, (&check.from, &check.snapshot), path, target)?;
+    let task = Task::CheckRestore(Check {
+        restore,
+        is_in_place: check.is_in_place,
+        volume: volume.name(),
+        node,
+    });
+    let verdict: Result<bool, Diagnostic> = runner.run(task, &mut |_| tick())?;
+    Ok(verdict.map(|is_unchanged| RestorePreview {
+        is_unchanged: is_unchanged && is_live,
+    }))
+}
+
+impl Context<'_> {
+    pub(super) fn restore(
+        &self,
+        job: &Job,
+        id: VolumeId,
+        task: &RestoreTask,
+    ) -> Result<Outcome, JobError> {
+        let (shared, progress) = (self.0.shared, &mut self.progress(job));
+        let request = |target| {
+            self.request(
+                id,
+                (&task.from, &task.snapshot),
+                task.path.as_deref(),
+                target,
+            )
+        };
+        match &task.destination {
+            Destination::Staging => {
+                let (.., paths) = self.claim(id)?;
+                if !paths.staging().exists()
+                    && let Err(error) = self.seed_staging(id, &task.from, &paths, progress)
+                {
+                    tracing::info!(%error, "cannot start from this node's own data");
+                }
+                let baseline = Some(paths.baseline());
+                self.run_restore(
+                    Restore {
+                        baseline,
+                        ..request(paths.staging())?
+                    },
+                    progress,
+                )?;
+            }
+            Destination::InPlace => {
+                let (volume, _, paths) = self.volume(id)?;
+                let directory = &paths.marked.directory;
+                let is_fenced = shared.state().node.gates(now()).get(&id) == Some(&Gate::Fenced);
+                if is_fenced {
+                    let _lock = self.lock()?;
+                    // An immutable or read-only directory cannot be renamed. The fence reports that.
+                    let _ = hide::hide(directory);
+                }
+                let target = self.in_place_target(&volume, &paths, task.path.as_deref());
+                let Some(target) =
+                    target.map_err(|refusal| JobError::permanent(refusal.message()))?
+                else {
+                    self.run_restore(request(paths.staging())?, progress)?;
+                    // An empty directory, as the kubelet creates it, is not worth keeping.
+                    let _ = fs::remove_dir(hide::locate(directory));
+                    return Ok(Outcome::Staged);
+                };
+                let is_rollback = shared.state().node.is_rollback(job);
+                self.run_restore(
+                    Restore {
+                        is_rollback,
+                        ..request(target)?
+                    },
+                    progress,
+                )?;
+                if !paths.marked.is_intact().unwrap_or(false) {
+                    self.adopt(id)?;
+                }
+            }
+            Destination::NewDirectory(path) => {
+                shared.settings.check_claim_path(path)?;
+                let sandbox = shared.state().sandbox.clone().ok_or(NO_SANDBOX)?;
+                let directory = sandbox.host_path(path);
+                // The name is new, so only an earlier attempt can have created it.
+                if !hide::is_directory(&directory) {
+                    let drafts = directory.with_file_name(WORK_DIR).join(NEW_DIR);
+                    let draft = drafts.join(task.id.to_string());
+                    self.run_restore(request(draft.clone())?, progress)?;
+                    hide::move_into_place(&draft, &directory).map_err(failed("create", path))?;
+                }
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn request(
+        &self,
+        volume: VolumeId,
+        (from, snapshot): (&str, &str),
+        path: Option<&Path>,
+        target: PathBuf,
+    ) -> Result<Restore, JobError> {
+        let invalid = |_| JobError::permanent("the snapshot's ID is invalid");
+        Ok(Restore {
+            from: from.into(),
+            route: self.0.shared.directory.route(from)?,
+            volume,
+            password: self.password(volume)?,
+            snapshot: snapshot.parse().map_err(invalid)?,
+            target,
+            path: path.map(Into::into),
+            baseline: None,
+            is_rollback: false,
+        })
+    }
+
+    fn run_restore(
+        &self,
+        restore: Restore,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), JobError> {
+        let id = restore.volume;
+        let count: u64 = self.0.run(Task::Restore(restore), progress)?;
+        if count > 0 {
+            let volume = self.volume(id)?.0.name();
+            log!(WARN, diagnostic!(W_BACKUP_SKIPPED, volume, count));
+        }
+        Ok(())
+    }
+
+    /// Fills the staging directory from this node's own data, which leaves only the difference to
+    /// download: from the directory that a move has left behind, or else from its newest backup.
+    fn seed_staging(
+        &self,
+        id: VolumeId,
+        from: &str,
+        paths: &Paths,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<(), JobError> {
+        let (settings, staging) = (&self.0.shared.settings, paths.staging());
+        let parent = hepto_base::atomic_file::folder(&staging);
+        create_private_directory(parent).map_err(failed("create", parent))?;
+        // Locked during the rename, so that no deletion of the copy starts.
+        let state = self.0.shared.state();
+        if let Some(copy) = state.node.superseded_copy(id)
+            && !state
+                .running
+                .iter()
+                .any(|running| running.work == Work::Job(Job::DeleteCopy(id, copy)))
+            && fs::rename(copy_path(&paths.marked.directory, copy), &staging).is_ok()
+        {
+            return Ok(());
+        }
+        drop(state);
+        let catalog = settings
+            .store
+            .open()
+            .catalog(&id.to_string())
+            .unwrap_or_default();
+        let newest = catalog.iter().rfind(|entry| !entry.damaged);
+        if let Some(newest) = newest.filter(|_| from != settings.name) {
+            let request = self.request(
+                id,
+                (&settings.name, &newest.snapshot.to_hex()),
+                None,
+                staging,
+            )?;
+            self.run_restore(request, progress)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the directory to restore into. `None` means that the claim has lost its directory:
+    /// whatever is there now has no backup, and must not be overwritten.
+    fn in_place_target(
+        &self,
+        volume: &Volume,
+        paths: &Paths,
+        path: Option<&Path>,
+    ) -> Result<Option<PathBuf>, Diagnostic> {
+        let (directory, node) = (&paths.marked.directory, &self.0.shared.settings.name);
+        let unreadable = |error| {
+            let error = failed("inspect", &volume.path)(error);
+            diagnostic!(E_BACKUP_RESTORE::disk, volume = volume.name(), node, error)
+        };
+        let is_intact = paths.marked.is_intact().map_err(unreadable)?
+            && self.0.shared.state().node.has_live_directory(volume.id);
+        if !is_intact && path.is_some() {
+            return Err(diagnostic!(
+                E_BACKUP_RESTORE::missing,
+                volume = volume.name(),
+                node
+            ));
+        }
+        if volume.claim().is_none() {
+            // An entry of node.data may be a symlink, which a restore does not follow.
+            return directory.canonicalize().map(Some).map_err(unreadable);
+        }
+        Ok(is_intact.then(|| hide::locate(directory)))
+    }
+}

@@ -1,0 +1,265 @@
+//! Checks of restores, failures that a person must fix, and directories that were replaced.
+
+use std::os::unix::fs::MetadataExt;
+
+use hepto_diagnostic::{Code, Diagnostic};
+
+use super::*;
+use crate::message::{RestoreCheck, RestorePreview};
+use crate::wire::connection::Connection;
+use crate::wire::frame::Kind;
+
+const BOTH: [&str; 2] = ["happy", "sleepy"];
+
+fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Request {
+    Request::CheckRestore(RestoreCheck {
+        volume: cluster.assignment.id(),
+        from: "happy".into(),
+        snapshot: snapshot.into(),
+        path: path.map(Into::into),
+        is_in_place: true,
+    })
+}
+
+fn send_check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Response {
+    let route = cluster.route("master", "sleepy");
+    let mut connection = Connection::connect(route.source, route.address).unwrap();
+    connection
+        .send(Kind::Control, &check_request(cluster, snapshot, path))
+        .unwrap();
+    connection.receive(Kind::Control).unwrap()
+}
+
+fn check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Result<bool, Diagnostic> {
+    match send_check(cluster, snapshot, path) {
+        Response::RestoreCheck(verdict) => verdict.map(|preview| preview.is_unchanged),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Stops the volume and backs it up. Returns the task and the snapshot.
+fn final_backup(cluster: &mut Cluster, kind: SnapshotKind) -> (TaskId, String) {
+    let (id, nodes) = (TaskId(1), vec!["happy".into()]);
+    cluster.assign(&BOTH, |assignment| {
+        assignment.version.phase = Phase::Stopped;
+        assignment.backup = Some(BackupTask { id, nodes, kind });
+    });
+    let report = cluster.wait_for_report("sleepy", |report| report.task(id).is_some());
+    (id, report.task(id).unwrap().snapshots["happy"].clone())
+}
+
+fn reopen(cluster: &mut Cluster) -> VolumeReport {
+    cluster.assign(&BOTH, |assignment| {
+        assignment.version.epoch += 1;
+        assignment.version.phase = Phase::Active;
+        (assignment.backup, assignment.restore, assignment.interval) = (None, None, None);
+    });
+    cluster.wait_for_report("sleepy", |report| report.state == LocalState::Open)
+}
+
+fn problem(node: &Volumes, code: Code) -> Option<String> {
+    let found = node
+        .problems()
+        .into_iter()
+        .find(|problem| problem.code() == code);
+    found.map(|problem| problem.message())
+}
+
+#[test]
+fn check_previews_or_refuses_while_the_volume_is_open() {
+    let mut cluster = Cluster::new();
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+    let first = first_backup(&mut cluster).id;
+    assert_eq!(check(&cluster, &first, None), Ok(true));
+    fs::write(cluster.data("sleepy").join("file"), "later").unwrap();
+    assert_eq!(check(&cluster, &first, Some("file")), Ok(false));
+    let refusal = check(&cluster, &first, Some("flie")).unwrap_err();
+    assert_eq!(refusal.code(), Code::E_BACKUP_RESTORE);
+    assert!(refusal.message().ends_with("contains file"), "{refusal}");
+    check(&cluster, &"0".repeat(64), None).unwrap_err();
+    assert_eq!(read(&cluster.data("sleepy")), "later");
+
+    let from_agent = cluster.call("happy", "sleepy", &check_request(&cluster, &first, None));
+    assert!(matches!(from_agent, Some(Response::Error(_))));
+    stop(happy);
+    assert!(
+        matches!(send_check(&cluster, &first, None), Response::Error(error) if error.contains("happy"))
+    );
+    stop(sleepy);
+}
+
+#[tokio::test]
+async fn only_a_check_accepts_keepalives() {
+    let cluster = Cluster::new();
+    let response = Response::RestoreCheck(Ok(RestorePreview { is_unchanged: true }));
+    for (request, expected) in [
+        (check_request(&cluster, "", None), Some(response.clone())),
+        (Request::History(cluster.assignment.id()), None),
+    ] {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let (address, response) = (listener.local_addr().unwrap(), response.clone());
+        let server = std::thread::spawn(move || {
+            let mut connection = Connection::new(listener.accept().unwrap().0).unwrap();
+            connection.receive::<Request>(Kind::Control).unwrap();
+            connection.send_keepalive().unwrap();
+            let _ = connection.send(Kind::Control, &response);
+        });
+        assert_eq!(
+            crate::wire::client::call(address, &request).await.ok(),
+            expected
+        );
+        server.join().unwrap();
+    }
+}
+
+#[test]
+fn damaged_backup_fails_permanently_and_status_names_the_file_after_the_rollback() {
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    let data = cluster.data("sleepy");
+    write_large_file(&cluster);
+    let first = first_backup(&mut cluster).id;
+    fs::remove_file(data.join("large")).unwrap();
+    fs::write(data.join("new"), "kept").unwrap();
+    let (_, safety) = final_backup(&mut cluster, SnapshotKind::Safety);
+    fs::remove_file(largest_pack(&cluster, "happy")).unwrap();
+    assert!(
+        check(&cluster, &first, None)
+            .unwrap_err()
+            .message()
+            .contains("/large")
+    );
+
+    let task = RestoreTask {
+        id: TaskId(2),
+        node: "sleepy".into(),
+        from: "happy".into(),
+        snapshot: first,
+        path: None,
+        destination: Destination::InPlace,
+    };
+    cluster.assign(&BOTH, |assignment| assignment.restore = Some(task));
+    let report = cluster.wait_for_report("sleepy", |report| report.failure.is_some());
+    assert!(report.is_failure_permanent);
+    restore(&mut cluster, "sleepy", &safety, Destination::InPlace);
+    reopen(&mut cluster);
+    assert!(data.join("new").exists() && !data.join("large").exists());
+    let message = problem(&nodes[1], Code::W_BACKUP_JOB).unwrap();
+    assert!(
+        message.contains("/volumes/data/large") && message.contains("happy"),
+        "{message}"
+    );
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn replacement_of_a_lost_directory_is_kept_as_diverged_unless_it_is_empty() {
+    for has_data in [true, false] {
+        let mut cluster = Cluster::new();
+        let nodes = BOTH.map(|node| cluster.start(node));
+        let (first, data) = (first_backup(&mut cluster).id, cluster.data("sleepy"));
+        fs::rename(&data, data.with_file_name("lost")).unwrap();
+        fs::create_dir(&data).unwrap();
+        if has_data {
+            fs::write(data.join("file"), "fresh").unwrap();
+        }
+        check(&cluster, &first, Some("file")).unwrap_err();
+        assert_eq!(check(&cluster, &first, None), Ok(false));
+        cluster.assign(&BOTH, |assignment| {
+            assignment.version.phase = Phase::Stopped
+        });
+        restore(&mut cluster, "sleepy", &first, Destination::InPlace);
+        assert!(!data.is_dir());
+        assert_eq!(reopen(&mut cluster).diverged.len(), usize::from(has_data));
+        assert_eq!(read(&data), "first");
+        let kept = fs::read_to_string(data.with_extension("old-1").join("file"));
+        assert_eq!(kept.ok().as_deref(), has_data.then_some("fresh"));
+        nodes.into_iter().for_each(stop);
+    }
+}
+
+#[test]
+fn repointed_volume_is_adopted_and_its_former_directory_is_left_alone() {
+    for (primary, name) in [("sleepy", "copy"), ("grumpy", "data")] {
+        let mut cluster = Cluster::new();
+        let nodes = ALL.map(|node| cluster.start(node));
+        first_backup(&mut cluster);
+        let copy = cluster.data(primary).with_file_name(name);
+        fs::create_dir(&copy).unwrap();
+        fs::write(copy.join("file"), "other").unwrap();
+        cluster.assign(&ALL, |assignment| {
+            assignment.volume.path.set_file_name(name);
+            (assignment.primary, assignment.may_adopt) = (primary.into(), true);
+            (assignment.version.generation, assignment.version.epoch) = (2, 2);
+        });
+        let report = cluster.wait_for_report(primary, |report| !report.facts.sent.is_empty());
+        let new_claim = Destination::NewDirectory("/volumes/new".into());
+        restore(
+            &mut cluster,
+            "happy",
+            &report.facts.sent["happy"].id,
+            new_claim,
+        );
+        assert_eq!(read(&cluster.data("happy").with_file_name("new")), "other");
+        assert_eq!(read(&cluster.data("sleepy")), "first");
+        nodes.into_iter().for_each(stop);
+    }
+}
+
+#[test]
+fn move_back_reuses_the_directory_that_was_left_behind() {
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    first_backup(&mut cluster);
+    let path = cluster.data("sleepy").join("file");
+    let original = fs::File::open(&path).unwrap();
+    let (task, last) = final_backup(&mut cluster, SnapshotKind::Regular);
+    for (from, to) in [("sleepy", "happy"), ("happy", "sleepy")] {
+        let origin = restore(&mut cluster, to, &last, Destination::Staging);
+        cluster.assign(&BOTH, |assignment| {
+            make_primary(assignment, to, origin);
+            assignment.handover = Some(task);
+        });
+        cluster.wait_for_report(from, |report| report.state == LocalState::None);
+        cluster.wait_for_report(to, |report| report.state == LocalState::Open);
+    }
+    assert_eq!(
+        path.metadata().unwrap().ino(),
+        original.metadata().unwrap().ino()
+    );
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() {
+    let test = || {
+        let mut cluster = Cluster::new();
+        let nodes = BOTH.map(|node| cluster.start(node));
+        let data = cluster.data("sleepy");
+        let deepest = data.join("d/".repeat(hepto_backup::MAX_DEPTH - 1));
+        fs::create_dir_all(&deepest).unwrap();
+        fs::write(deepest.join("file"), "deep").unwrap();
+        let first = first_backup(&mut cluster).id;
+        assert_eq!(check(&cluster, &first, None), Ok(true));
+        fs::rename(data.join("d"), data.join("renamed")).unwrap();
+        cluster.assign(&BOTH, |assignment| {
+            assignment.version.phase = Phase::Stopped
+        });
+        restore(&mut cluster, "sleepy", &first, Destination::InPlace);
+        reopen(&mut cluster);
+        assert_eq!(read(&deepest), "deep");
+
+        fs::create_dir(deepest.join("d")).unwrap();
+        cluster.assign(&BOTH, |assignment| {
+            assignment.interval = Some(Duration::from_secs(1))
+        });
+        cluster.wait_for_report("sleepy", |report| !report.facts.errors.is_empty());
+        let message = problem(&nodes[1], Code::W_BACKUP_FAILED).unwrap();
+        assert!(
+            message.contains("/volumes/data/d/d/") && message.len() < 500,
+            "{message}"
+        );
+        nodes.into_iter().for_each(stop);
+    };
+    hepto_backup::with_depth_resources(test).unwrap();
+}
