@@ -10,6 +10,7 @@ mod interruptions;
 mod lifecycle;
 mod operations;
 mod restore;
+mod scope;
 mod selection;
 mod stand_in;
 mod steps;

@@ -5,6 +5,8 @@
 mod persistent_volume;
 mod pods;
 mod record;
+mod resources;
+mod scheduling;
 mod view;
 
 use std::sync::Arc;
@@ -14,10 +16,12 @@ use kube::Client;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+pub use self::pods::{Pod, Readiness, Workloads};
+pub use self::scheduling::{Obstacle, Scheduler};
 use crate::client::Https;
 use crate::context::{Change, Context};
 pub use crate::storage_objects::{
-    Annotations, Claim, Cluster, LocalVolume, NewClaim, Node, Offer, Pod, StoredRecord,
+    Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, Offer, StoredRecord,
 };
 use crate::{Error, MeshView, Target};
 
@@ -88,8 +92,13 @@ impl Storage {
             .await
     }
 
-    /// Returns the unfinished pods of a namespace that use a claim.
-    pub async fn pods(&self, namespace: &str) -> Result<Vec<Pod>, Error> {
+    /// Reads all Nodes and pods.
+    pub async fn scheduler(&self) -> Result<Scheduler, Error> {
+        self.run(scheduling::list).await
+    }
+
+    /// Returns what runs in a namespace.
+    pub async fn workloads(&self, namespace: &str) -> Result<Workloads, Error> {
         let namespace = namespace.to_owned();
         self.run(|client| pods::list(client, namespace)).await
     }

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1 as core;
 use kube::ResourceExt;
+use serde::{Deserialize, Serialize};
 
+use crate::ingress_objects::names::CONTROL_PLANE_LABEL;
 use crate::node::NodeExt;
 
 /// Bytes, in decimal.
@@ -13,6 +15,14 @@ pub const SPACE_ANNOTATION: &str = "hepto-node/backup-space";
 /// A JSON array of paths.
 pub const INCLUDE_ANNOTATION: &str = "hepto-node/backup-include";
 const ANNOTATION_PREFIX: &str = "hepto-node/";
+/// Kubernetes sets these when it provisions and binds a claim.
+const BINDING_PREFIXES: [&str; 3] = [
+    "pv.kubernetes.io/",
+    "volume.kubernetes.io/",
+    "volume.beta.kubernetes.io/",
+];
+/// The templates of a namespace's claims, deleted ones too, must fit into one ConfigMap.
+const MAX_TEMPLATE_BYTES: usize = 3072;
 
 /// The annotations whose names start with `hepto-node/`.
 pub type Annotations = BTreeMap<String, String>;
@@ -52,6 +62,8 @@ pub struct Node {
     pub zone: Option<String>,
     /// Its `Ready` condition is true.
     pub is_ready: bool,
+    /// It runs an API server.
+    pub is_master: bool,
     /// It is unschedulable.
     pub is_cordoned: bool,
     /// From its annotations.
@@ -71,6 +83,8 @@ pub struct Claim {
     pub volume_name: Option<String>,
     /// Its policy.
     pub annotations: Annotations,
+    /// For its restore.
+    pub template: ClaimTemplate,
 }
 
 /// A PersistentVolume of the local-path provisioner.
@@ -97,23 +111,16 @@ pub struct StoredRecord {
     pub json: String,
 }
 
-/// A pod that uses claims.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Pod {
-    /// Its name.
-    pub name: String,
-    /// Its UID.
-    pub uid: String,
-    /// `None` until it is scheduled.
-    pub node: Option<String>,
-    /// The names of its claims.
-    pub claims: BTreeSet<String>,
-    /// A controller replaces it if it is deleted.
-    pub has_controller: bool,
-    /// It is being deleted.
-    pub is_terminating: bool,
-    /// The nodes that its replacement may use, by node name, selector, affinity and tolerations.
-    pub eligible_nodes: BTreeSet<String>,
+/// What a restored claim takes over from the original.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ClaimTemplate {
+    /// Its labels.
+    pub labels: BTreeMap<String, String>,
+    /// Its annotations, without those about its binding.
+    pub annotations: BTreeMap<String, String>,
+    /// Immutable, so a manifest applies only if they match. Empty stands for `ReadWriteOnce`.
+    pub access_modes: Vec<String>,
 }
 
 /// A claim to create for an existing directory.
@@ -133,6 +140,8 @@ pub struct NewClaim {
     pub capacity: String,
     /// The storage class.
     pub class: String,
+    /// Its metadata and access modes.
+    pub template: ClaimTemplate,
 }
 
 impl Offer {
@@ -153,6 +162,7 @@ impl Node {
         Node {
             zone: node.zone().map(str::to_owned),
             is_ready: node.true_condition("Ready").is_some(),
+            is_master: node.labels().contains_key(CONTROL_PLANE_LABEL),
             is_cordoned: node.spec.as_ref().and_then(|it| it.unschedulable) == Some(true),
             offer: Offer::of(node),
         }
@@ -167,7 +177,47 @@ impl Claim {
             uid: claim.uid().unwrap_or_default(),
             volume_name: claim.spec.as_ref().and_then(|it| it.volume_name.clone()),
             annotations: own_annotations(claim),
+            template: ClaimTemplate::of(claim),
         }
+    }
+}
+
+impl ClaimTemplate {
+    /// Above the size limit, the longest annotations are left out.
+    fn of(claim: &core::PersistentVolumeClaim) -> ClaimTemplate {
+        let mut size = 0;
+        let mut take = |entries: &BTreeMap<String, String>| -> BTreeMap<String, String> {
+            let mut entries = Vec::from_iter(entries.clone());
+            entries.retain(|(name, _)| {
+                !BINDING_PREFIXES
+                    .iter()
+                    .any(|prefix| name.starts_with(prefix))
+            });
+            entries.sort_by_key(|(_, value)| value.len());
+            entries.retain(|entry| {
+                size += serde_json::json!(entry).to_string().len();
+                size <= MAX_TEMPLATE_BYTES
+            });
+            entries.into_iter().collect()
+        };
+        let modes = claim
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.access_modes.clone());
+        ClaimTemplate {
+            labels: take(claim.labels()),
+            annotations: take(claim.annotations()),
+            access_modes: modes.unwrap_or_default(),
+        }
+    }
+
+    /// Returns the template for a copy beside the original. It keeps the backup policy, but must
+    /// not look like a part of the original's release.
+    pub fn for_copy(mut self) -> ClaimTemplate {
+        self.labels.clear();
+        self.annotations
+            .retain(|name, _| name.starts_with(ANNOTATION_PREFIX));
+        self
     }
 }
 

@@ -4,18 +4,23 @@
 //! so it continues if the command is interrupted.
 
 mod command;
+mod restore_check;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
 
-pub use self::command::{Command, Plan};
+pub use self::command::{Command, OtherVolume, Plan};
 pub(crate) use self::command::{cancel_in, plan, submit_to};
+use crate::core::checks::Pods;
 use crate::core::peers::Peers;
 use crate::core::placement::World;
+use crate::core::readiness::{Shortfall, shortfalls};
 use crate::core::view::{View, parse_record};
+use crate::history;
 use crate::message::{Request, Response, SyncRequest, Transport};
 use crate::model::{Operation, Progress, Record, Snapshot, Step, TaskId};
 use crate::status::{self, Status};
@@ -50,12 +55,10 @@ pub struct Ticket {
 pub enum State {
     /// It is in progress.
     Running {
-        /// The current step.
-        step: Step,
+        /// As it is recorded.
+        operation: Box<Operation>,
         /// Of the step's transfer.
         progress: Option<Progress>,
-        /// The unreachable nodes that the step needs.
-        waiting_for: Vec<String>,
     },
     /// It has succeeded.
     Done,
@@ -88,22 +91,19 @@ impl<T: Transport> Admin<T> {
         };
         let (nodes, request) = (all_nodes(&view), Request::History(assignment.id()));
         let responses = join_all(nodes.iter().map(|it| self.transport.call(it, &request))).await;
-        let mut history = History::default();
+        let (mut lists, mut unreachable) = (Vec::new(), Vec::new());
         for (node, response) in nodes.into_iter().zip(responses) {
             if let Ok(Response::History(snapshots)) = response {
-                // A node lists its snapshots in the order of their arrival, which breaks ties.
-                let snapshots = snapshots.into_iter().rev();
-                history
-                    .snapshots
-                    .extend(snapshots.map(|it| (node.to_owned(), it)));
+                lists.push((node.to_owned(), snapshots));
             } else if assignment.is_backup_node(node) {
-                history.unreachable.push(node.into());
+                unreachable.push(node.into());
             }
         }
-        history
-            .snapshots
-            .sort_by_key(|(_, it)| std::cmp::Reverse(it.time));
-        Ok(history)
+        let snapshots = history::merge(lists, now().wall);
+        Ok(History {
+            snapshots,
+            unreachable,
+        })
     }
 
     /// Checks a command, and returns what it would do. Changes nothing.
@@ -111,25 +111,44 @@ impl<T: Transport> Admin<T> {
         let view = self.view().await?;
         let application = command::find_application(&view, command.subject())?;
         let peers = self.reports(all_nodes(&view)).await;
-        let mut pods = Vec::new();
+        let mut pods = Pods::default();
         if command.stops_pods() && view.cluster.namespaces.contains_key(&application) {
-            pods = self.storage.pods(&application).await.map_err(api_error)?;
+            pods.workloads = self
+                .storage
+                .workloads(&application)
+                .await
+                .map_err(api_error)?;
+            pods.scheduler = self.storage.scheduler().await.map_err(api_error)?;
         }
         let world = World {
             view: &view,
             peers: &peers,
             now: now(),
         };
-        plan(world, &command, &pods)
+        let mut plan = plan(world, &command, &pods)?;
+        plan.is_unchanged = restore_check::run(&self.transport, world, &command).await?;
+        Ok(plan)
+    }
+
+    /// Returns which of the pods in [`Plan::unready`] is still not Ready, and why.
+    pub async fn unready_pod(&self, plan: &Plan) -> Result<Option<String>, Diagnostic> {
+        let workloads = self
+            .storage
+            .workloads(&plan.application)
+            .await
+            .map_err(api_error)?;
+        Ok(shortfalls(&plan.unready, &workloads)
+            .first()
+            .map(Shortfall::describe))
     }
 
     /// Starts the operation, unless another one is in progress.
-    pub async fn submit(&self, plan: Plan) -> Result<Ticket, Diagnostic> {
+    pub async fn submit(&self, plan: &Plan) -> Result<Ticket, Diagnostic> {
         let id = TaskId(random());
-        let edit = |record: &mut Record| submit_to(record, &plan, id);
+        let edit = |record: &mut Record| submit_to(record, plan, id);
         self.update(&plan.application, edit).await?;
         Ok(Ticket {
-            application: plan.application,
+            application: plan.application.clone(),
             id,
             is_cancellation: false,
         })
@@ -153,9 +172,8 @@ impl<T: Transport> Admin<T> {
         let (record, version) = self.read(application).await?;
         if let Some(operation) = record.operation.as_ref().filter(|it| it.id == ticket.id) {
             return Ok(State::Running {
-                step: operation.step,
+                operation: Box::new(operation.clone()),
                 progress: self.progress(&record, operation).await,
-                waiting_for: operation.waiting_for.iter().cloned().collect(),
             });
         }
         let finished = record.finished.into_iter().find(|it| it.id == ticket.id);
@@ -172,18 +190,18 @@ impl<T: Transport> Admin<T> {
     }
 
     async fn progress(&self, record: &Record, operation: &Operation) -> Option<Progress> {
-        let mut volumes = record.assignments();
-        let first = volumes.find(|it| operation.volumes.contains(&it.id()))?;
-        let node = match operation.step {
-            Step::Backup | Step::FinalBackup => &first.primary,
-            Step::Prefetch | Step::Restore => &first.restore.as_ref()?.node,
-            _ => return None,
-        };
-        if operation.waiting_for.contains(node) {
-            return None;
-        }
-        let peers = self.reports(vec![node]).await;
-        let reports = operation.volumes.iter().map(|id| peers.volume(node, *id));
+        let volumes = record
+            .assignments()
+            .filter(|volume| operation.volumes.contains(&volume.id()));
+        let jobs = volumes.filter_map(|volume| match operation.step {
+            Step::Backup | Step::FinalBackup => Some((&*volume.primary, volume.id())),
+            Step::Prefetch | Step::Restore => Some((&*volume.restore.as_ref()?.node, volume.id())),
+            _ => None,
+        });
+        let jobs = jobs.filter(|(node, _)| !operation.waiting_for.contains(*node));
+        let nodes: BTreeSet<&str> = jobs.clone().map(|(node, _)| node).collect();
+        let peers = self.reports(Vec::from_iter(nodes)).await;
+        let reports = jobs.map(|(node, id)| peers.volume(node, id));
         let parts = reports.filter_map(|report| report?.facts.progress);
         parts.reduce(|sum, part| Progress {
             done: sum.done.saturating_add(part.done),

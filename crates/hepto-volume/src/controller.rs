@@ -16,6 +16,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
+use crate::core::checks::Pods;
 use crate::core::controller::{Controller, Effect, Plan, Poll};
 use crate::core::view::View;
 use crate::keys::Keys;
@@ -27,6 +28,8 @@ use crate::system::{now, random};
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A failure is logged when it has occurred this often in a row. Fewer are routine.
 const LOGGED_FAILURES: u32 = 30;
+/// A step fails if a request is rejected this often. An API server that is starting rejects some.
+const MAX_REJECTIONS: u32 = 10;
 
 /// What the controller needs from the master's config.
 pub struct Settings {
@@ -183,6 +186,9 @@ impl<T: Transport> Driver<'_, T> {
                     if count + 1 == LOGGED_FAILURES {
                         log!(WARN, diagnostic!(E_VOLUME_API, error), application);
                     }
+                    if count >= MAX_REJECTIONS && matches!(error.status(), Some(400 | 403 | 422)) {
+                        self.core.borrow_mut().rejected(&application, error);
+                    }
                     failures.insert(application, (count + 1, now().boot + RETRY_DELAY));
                 }
             }
@@ -190,15 +196,19 @@ impl<T: Transport> Driver<'_, T> {
     }
 
     async fn reconcile(&self, application: &str) -> Result<(), Error> {
-        let view = self.view();
+        // Both decisions must see the same timers expired, or the second may lack an input.
+        let (view, time) = (self.view(), now());
         let decide = |pods| {
             self.core
                 .borrow_mut()
-                .reconcile(&view, application, pods, now())
+                .reconcile(&view, application, pods, time)
         };
-        let (mut plan, pods) = (decide(None), &mut Vec::new());
+        let (mut plan, pods) = (decide(None), &mut Pods::default());
         if plan.needs_pods {
-            *pods = self.storage.pods(application).await?;
+            pods.workloads = self.storage.workloads(application).await?;
+            if plan.needs_scheduler {
+                pods.scheduler = self.storage.scheduler().await?;
+            }
             plan = decide(Some(pods));
         }
         self.apply(&view, application, plan).await
@@ -228,7 +238,7 @@ impl<T: Transport> Driver<'_, T> {
                 return Ok(());
             }
             if let Some(operation) = &record.operation {
-                let (kind, step) = (operation.kind.name(), operation.step.describe());
+                let (kind, step) = (operation.kind.name(), operation.describe());
                 tracing::info!(application, operation = kind, id = %operation.id, "{step}");
             } else if let Some(old) = view.records.get(application)
                 && let Some(old) = &old.operation

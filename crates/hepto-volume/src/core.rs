@@ -16,4 +16,5 @@ pub mod node;
 pub(crate) mod peers;
 pub(crate) mod placement;
 pub(crate) mod policy;
+pub(crate) mod readiness;
 pub(crate) mod view;

@@ -12,7 +12,8 @@ pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };
 pub use self::record::{
-    Cancel, Entry, Finished, Operation, OperationKind, RECORD_FORMAT, Record, RestorePoint, Step,
+    Cancel, Entry, ExpectedPods, Finished, Operation, OperationKind, RECORD_FORMAT, Record,
+    RestorePoint, RestorePoints, Step, UnreadyPods,
 };
 pub use self::report::{
     Facts, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts, VolumeReport,

@@ -4,7 +4,7 @@
 //! creating it again. Its claim is `Lost` in between, and binds again by the UID in `claimRef`.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{DeleteParams, ObjectMeta, PostParams, Preconditions};
+use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, from_value, json};
 
@@ -141,10 +141,7 @@ async fn delete(api: &Api<PersistentVolume>, current: &PersistentVolume) -> Resu
         });
         client::patch(api, &name, &retain).await?;
     }
-    let params = DeleteParams::default().preconditions(Preconditions {
-        uid: current.uid(),
-        resource_version: None,
-    });
+    let params = client::delete_params(current.uid());
     let deleted = tolerate(&[NOT_FOUND], api.delete(&name, &params).await)?;
     // Before the deletion, the protection controller would add its finalizer again.
     if let Some(object) = deleted.and_then(|it| it.left())
@@ -163,11 +160,15 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
     if tolerate(&[NOT_FOUND], claims.get(&new.name).await)?.is_some() {
         return Ok(());
     }
+    let mut modes = new.template.access_modes;
+    if modes.is_empty() {
+        modes.push("ReadWriteOnce".into());
+    }
     let storage = json!({ "storage": new.capacity });
     let volume = json!({
         "metadata": { "name": new.volume_name, "annotations": { PROVISIONED_BY: PROVISIONER } },
         "spec": {
-            "accessModes": ["ReadWriteOnce"],
+            "accessModes": modes,
             "capacity": storage,
             "claimRef": { "namespace": new.namespace, "name": new.name },
             "local": { "path": new.path.to_string_lossy() },
@@ -176,9 +177,14 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
         },
     });
     let claim = json!({
-        "metadata": { "namespace": new.namespace, "name": new.name },
+        "metadata": {
+            "namespace": new.namespace,
+            "name": new.name,
+            "labels": new.template.labels,
+            "annotations": new.template.annotations,
+        },
         "spec": {
-            "accessModes": ["ReadWriteOnce"],
+            "accessModes": modes,
             "resources": { "requests": storage },
             "storageClassName": new.class,
             "volumeName": new.volume_name,

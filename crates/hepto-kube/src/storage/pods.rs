@@ -1,131 +1,231 @@
-//! The pods that use claims, and the nodes on which their replacements could run.
+//! The pods of a namespace: their workloads, claims and readiness.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{self as core, NodeSelectorRequirement, PodSpec, Taint};
+use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PodCondition};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
 use kube::{Api, Client, ResourceExt};
 
 use crate::Error;
 use crate::client::delete_params;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
-use crate::node::NodeExt;
 use crate::pod::has_finished;
-use crate::storage_objects::Pod;
 
-/// These taints reflect a node's current conditions, which the caller checks by itself.
-const CONDITION_TAINTS: &str = "node.kubernetes.io/";
+/// The kinds whose objects are read, for their replicas and templates.
+const SCALED_KINDS: [&str; 3] = ["Deployment", "ReplicaSet", "StatefulSet"];
+/// The kubelet's reasons for a container that cannot be created.
+const BLOCKING_REASONS: [&str; 6] = [
+    "CreateContainerConfigError",
+    "CreateContainerError",
+    "ErrImageNeverPull",
+    "ErrImagePull",
+    "ImagePullBackOff",
+    "InvalidImageName",
+];
+const MAX_REASON_CHARS: usize = 400;
 
-pub async fn list(client: Client, namespace: String) -> Result<Vec<Pod>, Error> {
-    let all = ListParams::default();
+/// What runs in a namespace.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Workloads {
+    /// The pods that have not finished.
+    pub pods: Vec<Pod>,
+    /// The desired replicas, by [`Pod::workload`].
+    pub replicas: BTreeMap<String, usize>,
+}
+
+/// A pod that has not finished.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Pod {
+    /// Its name.
+    pub name: String,
+    /// Its UID.
+    pub uid: String,
+    /// `KIND/NAME` of its Deployment or other controller, or else of the pod itself.
+    pub workload: String,
+    /// `None` until it is scheduled.
+    pub node: Option<String>,
+    /// The `nodeName` in its controller's template. Its replacements bypass the scheduler.
+    pub pinned_to: Option<String>,
+    /// The names of its claims.
+    pub claims: BTreeSet<String>,
+    /// It is being deleted.
+    pub is_terminating: bool,
+    /// One of its containers has run.
+    pub has_started: bool,
+    /// Whether it is Ready.
+    pub readiness: Readiness,
+    /// Why it is not Ready.
+    pub reason: String,
+    /// When it was created or its Ready condition last changed, in seconds since the Unix epoch.
+    pub changed_at: u64,
+}
+
+/// Whether a pod is Ready. Sort order: best first.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Readiness {
+    /// Its Ready condition is true.
+    Ready,
+    /// Nothing has failed so far.
+    #[default]
+    Starting,
+    /// A container has exited, and is restarted.
+    Crashing,
+    /// It is unschedulable, or a container cannot be created.
+    Blocked,
+}
+
+impl Workloads {
+    /// Returns how many pods a workload should have. `None` if its kind does not tell.
+    pub fn desired(&self, workload: &str) -> Option<usize> {
+        match workload.split_once('/')?.0 {
+            "Pod" => Some(self.pods_of(workload).count()),
+            kind if SCALED_KINDS.contains(&kind) => {
+                Some(self.replicas.get(workload).copied().unwrap_or(0))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the pods of a workload that are not terminating.
+    pub fn pods_of(&self, workload: &str) -> impl Iterator<Item = &Pod> + Clone {
+        let pods = self.pods.iter();
+        pods.filter(move |pod| pod.workload == workload && !pod.is_terminating)
+    }
+}
+
+impl Pod {
+    /// Returns the kind of its workload, which is `Pod` if it has no controller.
+    pub fn kind(&self) -> &str {
+        self.workload.split('/').next().unwrap_or_default()
+    }
+
+    /// Returns whether it is Ready and not terminating.
+    pub fn is_ready(&self) -> bool {
+        self.readiness == Readiness::Ready && !self.is_terminating
+    }
+}
+
+pub async fn list(client: Client, namespace: String) -> Result<Workloads, Error> {
+    let (all, mut owners) = (ListParams::default(), BTreeMap::new());
     let api = Api::<core::Pod>::namespaced(client.clone(), &namespace);
     let objects = api.list(&all).await?;
-    let nodes = Api::<core::Node>::all(client.clone()).list(&all).await?;
-    let mut pods = Vec::new();
-    for object in objects.iter().filter(|pod| !has_finished(pod)) {
-        let Some(spec) = &object.spec else {
-            continue;
-        };
-        let sources = spec.volumes.iter().flatten();
-        let claims = sources.filter_map(|it| match &it.persistent_volume_claim {
-            Some(source) => Some(source.claim_name.clone()),
-            None => (it.ephemeral.as_ref()).map(|_| format!("{}-{}", object.name_any(), it.name)),
-        });
-        let claims: BTreeSet<String> = claims.collect();
-        if claims.is_empty() {
-            continue;
+    for kind in SCALED_KINDS {
+        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("apps", "v1", kind));
+        let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &resource);
+        for owner in tolerate(&[NOT_FOUND], api.list(&all).await)?
+            .into_iter()
+            .flatten()
+        {
+            owners.insert(format!("{kind}/{}", owner.name_any()), owner);
         }
-        let mut owners = object.owner_references().iter();
-        let owner = owners.find(|owner| owner.controller == Some(true));
-        let pinned = match owner {
-            Some(owner) => template_node(&client, &namespace, &owner.kind, &owner.name).await?,
-            None => None,
-        };
-        let eligible = nodes.iter().filter(|node| match &pinned {
-            Some(name) => name == node.name(),
-            None => is_eligible(spec, node),
-        });
-        pods.push(Pod {
-            name: object.name_any(),
-            uid: object.uid().unwrap_or_default(),
-            node: spec.node_name.clone().filter(|name| !name.is_empty()),
-            claims,
-            has_controller: owner.is_some(),
-            is_terminating: object.metadata.deletion_timestamp.is_some(),
-            eligible_nodes: eligible.map(|node| node.name().into()).collect(),
-        });
     }
-    Ok(pods)
-}
-
-/// Returns the `nodeName` in the owner's template. In a pod, the scheduler may have set it.
-async fn template_node(
-    client: &Client,
-    namespace: &str,
-    kind: &str,
-    name: &str,
-) -> Result<Option<String>, Error> {
-    if !matches!(kind, "ReplicaSet" | "StatefulSet") {
-        return Ok(None);
-    }
-    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("apps", "v1", kind));
-    let api = Api::<DynamicObject>::namespaced_with(client.clone(), namespace, &resource);
-    let owner = tolerate(&[NOT_FOUND], api.get(name).await)?;
-    let node = |owner: DynamicObject| {
-        let node = owner.data.pointer("/spec/template/spec/nodeName")?.as_str();
-        node.map(str::to_owned)
-    };
-    Ok(owner.and_then(node))
-}
-
-fn is_eligible(spec: &PodSpec, node: &core::Node) -> bool {
-    let mut selector = spec.node_selector.iter().flatten();
-    let affinity = spec.affinity.as_ref().and_then(|it| {
-        let affinity = it.node_affinity.as_ref()?;
-        affinity
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
+    let pods = objects.iter().filter(|pod| !has_finished(pod));
+    let pods = pods.filter_map(|pod| parse(pod, &owners)).collect();
+    let replicas = owners.into_iter().map(|(name, owner)| {
+        let count = owner.data["spec"]["replicas"].as_u64().unwrap_or(1);
+        (name, count as usize)
     });
-    let has_affinity = affinity.is_none_or(|affinity| {
-        affinity.node_selector_terms.iter().any(|term| {
-            let mut labels = term.match_expressions.iter().flatten();
-            // The only supported field is `metadata.name`.
-            let mut fields = term.match_fields.iter().flatten();
-            labels.all(|it| satisfies(it, node.labels().get(&it.key)))
-                && fields.all(|it| satisfies(it, node.metadata.name.as_ref()))
-        })
+    let replicas = replicas.collect();
+    Ok(Workloads { pods, replicas })
+}
+
+fn controller_of(object: &impl ResourceExt) -> Option<String> {
+    let mut owners = object.owner_references().iter();
+    let owner = owners.find(|owner| owner.controller == Some(true))?;
+    Some(format!("{}/{}", owner.kind, owner.name))
+}
+
+fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option<Pod> {
+    let (spec, name) = (object.spec.as_ref()?, object.name_any());
+    let sources = spec.volumes.iter().flatten();
+    let claims = sources.filter_map(|volume| match &volume.persistent_volume_claim {
+        Some(source) => Some(source.claim_name.clone()),
+        None => (volume.ephemeral.as_ref()).map(|_| format!("{name}-{}", volume.name)),
     });
-    has_affinity
-        && selector.all(|(key, value)| node.labels().get(key) == Some(value))
-        && node.taints().iter().all(|taint| tolerates(spec, taint))
+    let controller = controller_of(object).unwrap_or_else(|| format!("Pod/{name}"));
+    let owner = owners.get(&controller);
+    let deployment = owner.and_then(controller_of);
+    let deployment = deployment.filter(|name| name.starts_with("Deployment/"));
+    let pinned_to =
+        owner.and_then(|owner| owner.data["spec"]["template"]["spec"]["nodeName"].as_str());
+    let phase = object
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let has_run = containers(object).any(|container| container.container_id.is_some());
+    let changed_at =
+        condition(object, "Ready").and_then(|ready| ready.last_transition_time.clone());
+    let changed_at = changed_at.or(object.creation_timestamp());
+    let (readiness, reason) = readiness(object);
+    // Containers and nodes write parts of it, and it reaches terminals.
+    let reason = reason.replace(char::is_control, " ");
+    Some(Pod {
+        uid: object.uid().unwrap_or_default(),
+        workload: deployment.unwrap_or(controller),
+        node: spec.node_name.clone().filter(|name| !name.is_empty()),
+        pinned_to: pinned_to.map(str::to_owned),
+        claims: claims.collect(),
+        is_terminating: object.metadata.deletion_timestamp.is_some(),
+        has_started: has_run || phase == Some("Running"),
+        readiness,
+        reason: reason.chars().take(MAX_REASON_CHARS).collect(),
+        changed_at: changed_at.map_or(0, |time| time.0.as_second().try_into().unwrap_or(0)),
+        name,
+    })
 }
 
-fn satisfies(requirement: &NodeSelectorRequirement, value: Option<&String>) -> bool {
-    let values = requirement.values.as_deref().unwrap_or_default();
-    let is_listed = value.is_some_and(|value| values.contains(value));
-    let number = |text: Option<&String>| text?.parse::<i64>().ok();
-    let numbers = number(value).zip(number(values.first()));
-    match requirement.operator.as_str() {
-        "In" => is_listed,
-        "NotIn" => !is_listed,
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => numbers.is_some_and(|(value, limit)| value > limit),
-        "Lt" => numbers.is_some_and(|(value, limit)| value < limit),
-        _ => false,
+fn condition<'a>(pod: &'a core::Pod, kind: &str) -> Option<&'a PodCondition> {
+    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
+    conditions.find(|condition| condition.type_ == kind)
+}
+
+fn containers(pod: &core::Pod) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = pod.status.iter();
+    let lists =
+        lists.flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    lists.flatten().flatten()
+}
+
+fn readiness(pod: &core::Pod) -> (Readiness, String) {
+    if condition(pod, "Ready").is_some_and(|ready| ready.status == "True") {
+        return (Readiness::Ready, String::new());
     }
+    if let Some(scheduled) = condition(pod, "PodScheduled")
+        && scheduled.status == "False"
+    {
+        let message = scheduled.message.as_deref().unwrap_or_default();
+        let cause = message.split(". ").next().unwrap_or_default();
+        return (Readiness::Blocked, format!("unschedulable: {cause}"));
+    }
+    let unready = containers(pod).filter(|container| !container.ready);
+    let worst = unready.filter_map(container_readiness).max();
+    worst.unwrap_or_else(|| {
+        (
+            Readiness::Starting,
+            "its containers have not started".into(),
+        )
+    })
 }
 
-fn tolerates(spec: &PodSpec, taint: &Taint) -> bool {
-    let text = |field: &Option<String>| field.clone().unwrap_or_default();
-    let is_any_or = |field, value: &str| text(field).is_empty() || text(field) == value;
-    taint.effect == "PreferNoSchedule"
-        || taint.key.starts_with(CONDITION_TAINTS)
-        || spec.tolerations.iter().flatten().any(|it| {
-            is_any_or(&it.key, &taint.key)
-                && is_any_or(&it.effect, &taint.effect)
-                && (text(&it.operator) == "Exists" || text(&it.value) == text(&taint.value))
-        })
+fn container_readiness(container: &ContainerStatus) -> Option<(Readiness, String)> {
+    let (name, state) = (&container.name, container.state.as_ref()?);
+    if state.running.is_some() {
+        let reason = format!("the container {name} runs, but is not ready");
+        return Some((Readiness::Starting, reason));
+    }
+    if let Some(waiting) = &state.waiting
+        && let Some(reason) = waiting.reason.as_deref()
+        && BLOCKING_REASONS.contains(&reason)
+    {
+        let message = waiting.message.as_deref().unwrap_or_default();
+        return Some((Readiness::Blocked, format!("{reason}: {message}")));
+    }
+    let mut states = std::iter::once(state).chain(&container.last_state);
+    let code = states
+        .find_map(|state| state.terminated.as_ref())?
+        .exit_code;
+    let reason = format!("the container {name} has exited with code {code}");
+    Some((Readiness::Crashing, reason))
 }
 
 pub async fn delete(client: Client, namespace: String, pod: Pod, force: bool) -> Result<(), Error> {

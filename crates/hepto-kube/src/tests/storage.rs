@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::fixture::{TestNode, cluster, pass, reject};
 use super::mock::Cluster;
-use crate::storage::{NewClaim, Offer};
+use crate::storage::{NewClaim, Offer, Readiness};
 
 const VOLUME: &str = "persistentvolumes/pvc-1";
 const NODE_OF_VOLUME: &str =
@@ -138,45 +138,109 @@ async fn new_claim_names_its_volume_and_leaves_an_existing_claim_alone() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn eligible_nodes_follow_the_scheduling_constraints() {
-    let cluster = cluster("ceres mars venus");
-    for name in ["ceres", "mars", "venus"] {
-        let labels = json!({ "metadata": { "labels": { "kubernetes.io/hostname": name } } });
-        cluster.patch(&format!("nodes/{name}"), labels);
-    }
-    let taint = json!({ "key": "gpu", "effect": "NoSchedule" });
-    cluster.patch("nodes/ceres", json!({ "spec": { "taints": [taint] } }));
-    let template = json!({ "spec": { "template": { "spec": { "nodeName": "venus" } } } });
-    cluster.put("statefulsets/pinned", template);
-    let required =
-        json!({ "requiredDuringSchedulingIgnoredDuringExecution": affinity("NotIn", "mars") });
-    let cases = [
-        ("free", json!({ "nodeName": "mars" }), "mars venus"),
-        ("pinned", json!({}), "venus"),
-        (
-            "free",
-            json!({ "nodeSelector": { "kubernetes.io/hostname": "mars" } }),
-            "mars",
-        ),
-        (
-            "free",
-            json!({ "affinity": { "nodeAffinity": required } }),
-            "venus",
-        ),
-        (
-            "free",
-            json!({ "tolerations": [{ "operator": "Exists" }] }),
-            "ceres mars venus",
-        ),
-    ];
+async fn restored_claim_keeps_what_helm_needs_to_adopt_it() {
+    let cluster = cluster("mars");
+    let labels = json!({ "app.kubernetes.io/managed-by": "Helm" });
+    let kept = json!({ "meta.helm.sh/release-name": "blog", "hepto-node/failover": "automatic" });
+    let mut annotations = kept.clone();
+    annotations["pv.kubernetes.io/bind-completed"] = "yes".into();
+    annotations["a-long-one"] = "x".repeat(4000).into();
+    let metadata = json!({ "labels": labels, "annotations": annotations });
+    let spec = json!({ "accessModes": ["ReadWriteOncePod"] });
+    cluster.put(
+        "persistentvolumeclaims/data",
+        json!({ "metadata": metadata, "spec": spec }),
+    );
     let master = start(&cluster).await;
-    for (owner, mut spec, expected) in cases {
-        spec["volumes"] =
-            json!([{ "name": "a", "persistentVolumeClaim": { "claimName": "data" } }]);
-        let owner = json!({ "kind": "StatefulSet", "name": owner, "controller": true });
-        let metadata = json!({ "ownerReferences": [owner] });
-        cluster.put("pods/db-0", json!({ "metadata": metadata, "spec": spec }));
-        let pod = master.kube.storage().pods("blog").await.unwrap().remove(0);
-        assert_eq!(Vec::from_iter(pod.eligible_nodes).join(" "), expected);
+    let storage = master.kube.storage();
+    let template = storage
+        .cluster()
+        .await
+        .unwrap()
+        .claims
+        .pop_first()
+        .unwrap()
+        .1
+        .template;
+    let copy = template.clone().for_copy();
+    assert!(copy.labels.is_empty());
+    assert_eq!(
+        Vec::from_iter(copy.annotations.keys()),
+        ["hepto-node/failover"]
+    );
+
+    let claim = NewClaim {
+        namespace: "blog".into(),
+        name: "back".into(),
+        volume_name: "pvc-1".into(),
+        template,
+        ..NewClaim::default()
+    };
+    storage.create_claim(claim).await.unwrap();
+    let restored = cluster.get("persistentvolumeclaims/back");
+    assert_eq!(restored["metadata"]["labels"], labels);
+    assert_eq!(restored["metadata"]["annotations"], kept);
+    for object in [restored, cluster.get(VOLUME)] {
+        assert_eq!(object["spec"]["accessModes"], spec["accessModes"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_has_its_deployment_and_the_reason_for_not_being_ready() {
+    let cluster = cluster("mars");
+    let owned = |kind: &str, name: &str| json!({ "ownerReferences": [{ "kind": kind, "name": name, "controller": true }] });
+    let spec = json!({ "replicas": 2, "template": { "spec": { "nodeName": "mars" } } });
+    cluster.put("deployments/web", json!({ "spec": spec }));
+    cluster.put(
+        "replicasets/web-1",
+        json!({ "metadata": owned("Deployment", "web"), "spec": spec }),
+    );
+    let condition = |kind: &str, status: &str| json!({ "conditions": [{ "type": kind, "status": status, "message": "no node. preemption" }] });
+    let waiting = |reason: &str| {
+        let (state, last) = (json!({ "reason": reason }), json!({ "exitCode": 3 }));
+        let status = json!({ "name": "db", "state": { "waiting": state }, "lastState": { "terminated": last } });
+        json!({ "initContainerStatuses": [status] })
+    };
+    let master = start(&cluster).await;
+    for (status, readiness, reason) in [
+        (condition("Ready", "True"), Readiness::Ready, ""),
+        (
+            condition("Ready", "False"),
+            Readiness::Starting,
+            "not started",
+        ),
+        (
+            condition("PodScheduled", "False"),
+            Readiness::Blocked,
+            "no node",
+        ),
+        (
+            waiting("ImagePullBackOff"),
+            Readiness::Blocked,
+            "ImagePullBackOff: ",
+        ),
+        (
+            waiting("CrashLoopBackOff"),
+            Readiness::Crashing,
+            "db has exited with code 3",
+        ),
+    ] {
+        let metadata = owned("ReplicaSet", "web-1");
+        cluster.put(
+            "pods/web-1-a",
+            json!({ "metadata": metadata, "spec": {}, "status": status }),
+        );
+        let workloads = master.kube.storage().workloads("blog").await.unwrap();
+        let pod = workloads.pods_of("Deployment/web").next().unwrap();
+        assert_eq!(
+            (pod.readiness, pod.pinned_to.as_deref()),
+            (readiness, Some("mars"))
+        );
+        assert!(pod.reason.ends_with(reason), "{}", pod.reason);
+        let desired = ["Deployment/web", "Deployment/gone", "DaemonSet/log"];
+        assert_eq!(
+            desired.map(|name| workloads.desired(name)),
+            [Some(2), Some(0), None]
+        );
     }
 }

@@ -9,15 +9,16 @@ mod history;
 mod list;
 mod names;
 mod progress;
+mod restore;
 mod session;
 mod time;
+mod warnings;
 
 use std::process::ExitCode;
 
-use hepto_base::Timestamp;
 use hepto_diagnostic::Exit;
-use hepto_volume::admin::{Command, Plan, Ticket};
-use hepto_volume::model::RestorePoint;
+use hepto_volume::admin::{Command, Plan};
+use hepto_volume::clock;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -27,7 +28,6 @@ use args::{
     BackupArgs, CancelArgs, CommonArgs, DiscardArgs, FailoverArgs, HistoryArgs, ListArgs, MoveArgs,
     OperationArgs, RestoreArgs,
 };
-#[cfg(test)]
 pub use history::HistoryEntry;
 use session::{LocalNode, Session};
 
@@ -40,6 +40,9 @@ pub struct OperationReport {
     namespace: String,
     /// `done`, or `started` with `--no-wait`.
     state: &'static str,
+    /// What the operation leaves undone, such as volumes that now differ in age.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    warnings: Vec<String>,
 }
 
 /// Runs the subcommand.
@@ -93,7 +96,10 @@ fn history(args: &HistoryArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.common)?;
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
-    let entries = session.history(&names::selector(volume))?;
+    let snapshots = session.history(volume)?.snapshots.into_iter();
+    let entries: Vec<_> = snapshots
+        .map(|(node, snapshot)| HistoryEntry::new(node, snapshot))
+        .collect();
     let text = match entries.is_empty() {
         true => format!("no snapshots of {}\n", volume.name),
         false => history::text(&entries),
@@ -118,33 +124,16 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 
 fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.operation.common)?;
-    let status = session.volumes()?;
-    let volume = names::volume(&status, &args.volume)?;
-    let entries = session.history(&names::selector(volume))?;
-    let entry = match &args.snapshot {
-        Some(id) => history::by_id(&volume.name, &entries, id)?,
-        None => history::by_time(&volume.name, &entries, args.at)?,
-    };
-    let own_prefix = format!("{}/", volume.namespace());
-    let into = args.into.as_deref();
-    let into = into.map(|claim| claim.strip_prefix(&own_prefix).unwrap_or(claim));
-    let description = confirm::restore(&volume.name, entry, args.path.as_deref(), into);
-    let command = Command::Restore {
-        volume: names::selector(volume),
-        point: RestorePoint {
-            node: entry.node.clone(),
-            snapshot: entry.snapshot.clone(),
-        },
-        path: args.path,
-        into: into.map(str::to_owned),
-    };
+    let (command, selection) = restore::resolve(&session, &args)?;
+    // A refusal, as of a path that is not in the backup, needs this too.
+    eprintln!("{}", history::describe(&selection));
     // A new claim replaces nothing and stops nothing.
     let options = OperationArgs {
-        yes: args.operation.yes || into.is_some(),
+        yes: args.operation.yes || args.into.is_some(),
         ..args.operation
     };
-    execute(&session, "restore", command, &options, |_| {
-        Some(description)
+    execute(&session, "restore", command, &options, |plan| {
+        Some(confirm::restore(plan))
     })
 }
 
@@ -168,7 +157,7 @@ fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let (to, force) = (args.to.clone(), args.force);
     let command = Command::Failover { name, to, force };
     execute(&session, "failover", command, &args.operation, |plan| {
-        let age_s = plan.backup_time.map(|time| time.until(Timestamp::now()));
+        let age_s = plan.backup_times.map(|(time, _)| time.until(clock::now()));
         let to = plan.target.as_deref();
         Some(confirm::failover(&plan.volumes, &plan.primary, to, age_s))
     })
@@ -205,7 +194,10 @@ fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
         }
     }
     let ticket = session.run(session.admin.cancel(&namespace))?;
-    finish(&session, "cancel", namespace, &ticket, &args.operation)
+    if !args.operation.no_wait {
+        session.wait(&ticket)?;
+    }
+    report("cancel", namespace, Vec::new(), &args.operation)
 }
 
 /// Checks, confirms and starts an operation. `describe` returns `None` if it needs no confirmation.
@@ -216,34 +208,50 @@ fn execute(
     args: &OperationArgs,
     describe: impl FnOnce(&Plan) -> Option<String>,
 ) -> anyhow::Result<ExitCode> {
-    let plan = session.run(session.admin.prepare(command))?;
-    if let Some(description) = describe(&plan)
-        && !confirm::confirm(&description, args.yes)?
-    {
-        return Ok(Exit::Failed.into());
+    let plan = session.prepare(command)?;
+    let mut warnings = warnings::of(&plan);
+    if let Some(description) = describe(&plan) {
+        let lines = [description]
+            .into_iter()
+            .chain(warnings.iter().filter(|_| !args.yes).cloned());
+        if !confirm::confirm(&Vec::from_iter(lines).join("\n"), args.yes)? {
+            return Ok(Exit::Failed.into());
+        }
     }
-    let namespace = plan.application.clone();
-    let ticket = session.run(session.admin.submit(plan))?;
-    finish(session, operation, namespace, &ticket, args)
+    let ticket = session.run(session.admin.submit(&plan))?;
+    let mut result = Ok(());
+    if !args.no_wait {
+        result = session
+            .wait(&ticket)
+            .and_then(|()| session.wait_for_recovery(&plan))
+            .map(|cause| {
+                warnings.extend(cause.map(|cause| format!("As before the {operation}, {cause}.")));
+            });
+    }
+    // A failover is not undone, and a mismatch of the volumes may be why its pods fail.
+    if result.is_ok() || plan.backup_times.is_some() {
+        warnings
+            .iter()
+            .for_each(|warning| eprintln!("warning: {warning}"));
+    }
+    result?;
+    report(operation, plan.application, warnings, args)
 }
 
-/// Waits for the operation unless `--no-wait` is given, and prints the result.
-fn finish(
-    session: &Session,
+/// Prints the result.
+fn report(
     operation: &'static str,
     namespace: String,
-    ticket: &Ticket,
+    warnings: Vec<String>,
     args: &OperationArgs,
 ) -> anyhow::Result<ExitCode> {
-    if !args.no_wait {
-        session.wait(ticket, &namespace)?;
-    }
     let state = if args.no_wait { "started" } else { "done" };
     let text = format!("{namespace}: {operation} {state}\n");
     let report = OperationReport {
         operation,
         namespace,
         state,
+        warnings,
     };
     output(&args.common, &report, text)
 }

@@ -1,17 +1,18 @@
 //! Turns a command into an operation. No I/O.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::Pod;
 
-use crate::core::checks::Group;
+use crate::core::checks::{Group, Pods};
 use crate::core::placement::World;
+use crate::core::readiness;
 use crate::core::view::View;
 use crate::model::{
-    Assignment, Cancel, Lifecycle, Operation, OperationKind, Record, RestorePoint, TaskId, VolumeId,
+    Assignment, Cancel, ExpectedPods, Lifecycle, Operation, OperationKind, Record, RestorePoints,
+    TaskId, VolumeId,
 };
 
 /// An id may be abbreviated to this many digits.
@@ -23,10 +24,10 @@ const MIN_ID_DIGITS: usize = 8;
 pub enum Command {
     /// Backs up to every backup node. `force` accepts a directory that was replaced.
     Backup { name: String, force: bool },
-    /// Restores in place, or into a new claim.
+    /// Restores in place, or into a new claim. `points` selects the volumes.
     Restore {
-        volume: String,
-        point: RestorePoint,
+        name: String,
+        points: RestorePoints,
         path: Option<PathBuf>,
         into: Option<String>,
     },
@@ -49,29 +50,52 @@ pub struct Plan {
     pub application: String,
     /// The names of the volumes.
     pub volumes: Vec<String>,
-    /// Their current primary.
+    /// The current primary of the first.
     pub primary: String,
     /// The node that gets the data.
     pub target: Option<String>,
-    /// For a failover: the time of the oldest snapshot that it would restore.
-    pub backup_time: Option<Timestamp>,
+    /// For a failover: the times of the oldest and of the newest snapshot that it would restore.
+    pub backup_times: Option<(Timestamp, Timestamp)>,
     /// The operation.
     pub kind: OperationKind,
-    ids: BTreeSet<VolumeId>,
+    /// The application's volumes that the operation leaves as they are.
+    pub others: Vec<OtherVolume>,
+    /// The names of the volumes whose directories are missing.
+    pub missing: Vec<String>,
+    /// For a restore in place: the data already equals the backup.
+    pub is_unchanged: bool,
+    /// The pods that use the volumes and are not Ready. The operation does not wait for them.
+    pub unready: ExpectedPods,
+    primaries: BTreeMap<VolumeId, String>,
+}
+
+/// A volume that an operation does not affect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OtherVolume {
+    /// `NAMESPACE/CLAIM`.
+    pub name: String,
+    /// Its primary.
+    pub node: String,
+    /// It is not excluded from backups.
+    pub is_included: bool,
 }
 
 impl Command {
     pub(super) fn subject(&self) -> &str {
         match self {
             Command::Backup { name, .. }
+            | Command::Restore { name, .. }
             | Command::Move { name, .. }
             | Command::Failover { name, .. } => name,
-            Command::Restore { volume, .. } | Command::Discard { volume } => volume,
+            Command::Discard { volume } => volume,
         }
     }
 
     pub(super) fn stops_pods(&self) -> bool {
-        !matches!(self, Command::Backup { .. } | Command::Discard { .. })
+        matches!(
+            self,
+            Command::Move { .. } | Command::Failover { .. } | Command::Restore { into: None, .. }
+        )
     }
 }
 
@@ -124,7 +148,21 @@ fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignment>
     let is_included = |it: &&Assignment| it.lifecycle == Lifecycle::Bound && it.interval.is_some();
     let included = record.assignments().filter(is_included);
     let on = |node: &str| -> Vec<_> { included.clone().filter(|it| it.primary == node).collect() };
-    let is_single = matches!(command, Command::Restore { .. } | Command::Discard { .. });
+    let whole: Option<Vec<_>> = match command {
+        Command::Restore { points, .. } => {
+            let entries = points.keys().filter_map(|id| record.volumes.get(id));
+            Some(entries.map(|entry| &entry.assignment).collect())
+        }
+        Command::Backup { .. } if name == application => Some(included.clone().collect()),
+        _ => None,
+    };
+    if let Some(mut volumes) = whole {
+        volumes.sort_by_key(|assignment| (&assignment.primary, assignment.volume.name()));
+        return Some(volumes)
+            .filter(|all| !all.is_empty())
+            .ok_or_else(unassigned);
+    }
+    let is_single = matches!(command, Command::Discard { .. });
     if is_single || name != application {
         let assignment = find_volume(view, name)?.ok_or_else(unassigned)?;
         return match assignment.lifecycle {
@@ -136,11 +174,10 @@ fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignment>
     let all: BTreeSet<&str> = included.clone().map(|it| it.primary.as_str()).collect();
     let is_meant = |node: &&str| match command {
         Command::Move { to, .. } => node != to,
-        Command::Failover { .. } => {
+        _ => {
             let volumes = &on(node);
             !Group { world, volumes }.is_primary_healthy()
         }
-        _ => true,
     };
     let meant: Vec<&str> = all.iter().copied().filter(is_meant).collect();
     match (&meant[..], &Vec::from_iter(all)[..]) {
@@ -161,7 +198,7 @@ fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
 }
 
 /// Checks a command, and returns its plan. `pods` are those of the namespace.
-pub(crate) fn plan(world: World, command: &Command, pods: &[Pod]) -> Result<Plan, Diagnostic> {
+pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagnostic> {
     let volumes = &select(world, command)?;
     let group = Group { world, volumes };
     let kind = operation_kind(group, command)?;
@@ -176,11 +213,13 @@ pub(crate) fn plan(world: World, command: &Command, pods: &[Pod]) -> Result<Plan
         return Err(diagnostic!(E_VOLUME_UNKNOWN::node, name));
     }
     group.check(&kind, pods)?;
-    let mut backup_time = None;
+    check_masters(group, &kind)?;
+    let mut backup_times = None;
     if let OperationKind::Failover { force, .. } = kind {
         let (node, points) = group.failover_plan(target, force, pods)?;
         target = Some(node);
-        backup_time = points.values().map(|(_, snapshot)| snapshot.time).min();
+        let times = points.values().map(|(_, snapshot)| snapshot.time);
+        backup_times = times.clone().min().zip(times.max());
     }
     let target = target.map(str::to_owned);
     let kind = match kind {
@@ -192,15 +231,51 @@ pub(crate) fn plan(world: World, command: &Command, pods: &[Pod]) -> Result<Plan
         },
         other => other,
     };
+    let others = group
+        .others()
+        .filter(|found| found.volume.claim().is_some());
+    let others = others.map(|found| OtherVolume {
+        name: found.volume.name(),
+        node: found.node.clone().unwrap_or_default(),
+        is_included: found.policy.interval.is_some(),
+    });
+    let missing = volumes
+        .iter()
+        .filter(|volume| world.peers.is_missing(volume));
+    let users = group
+        .users(pods)
+        .into_iter()
+        .filter(|_| command.stops_pods());
     Ok(Plan {
+        others: others.collect(),
+        missing: missing.map(|assignment| assignment.volume.name()).collect(),
+        is_unchanged: false,
+        unready: readiness::count(users.filter(|pod| !pod.is_ready() && !pod.is_terminating)),
         application: volumes[0].volume.application(),
         volumes: volumes.iter().map(|it| it.volume.name()).collect(),
         primary: group.primary().into(),
         target,
-        backup_time,
+        backup_times,
         kind,
-        ids: volumes.iter().map(|it| it.id()).collect(),
+        primaries: volumes
+            .iter()
+            .map(|volume| (volume.id(), volume.primary.clone()))
+            .collect(),
     })
+}
+
+/// A master that knows only format 1 of the record would leave such an operation waiting.
+fn check_masters(group: Group, kind: &OperationKind) -> Result<(), Diagnostic> {
+    let World { view, peers, .. } = group.world;
+    let masters = view.cluster.nodes.iter().filter(|(_, node)| node.is_master);
+    // Those releases do not report their time.
+    let is_old = |name: &&String| peers.is_reachable(name) && peers.0[*name].time.is_none();
+    match masters.map(|(name, _)| name).find(is_old) {
+        Some(node) if kind.needs_format_2(group.volumes) => {
+            Err(diagnostic!(E_VOLUME_REFUSED::old_master, node))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diagnostic> {
@@ -214,14 +289,16 @@ fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diag
             is_automatic: false,
         },
         Command::Restore {
-            point, path, into, ..
+            points, path, into, ..
         } => match into {
             None => OperationKind::Restore {
-                point,
+                point: points[&first.id()].clone(),
+                points,
                 path,
                 is_rollback: false,
             },
             Some(claim) => {
+                let point = points[&first.id()].clone();
                 // Beside the original, one pod can mount both.
                 let is_usable = peers.is_reachable(&first.primary) && view.is_ready(&first.primary);
                 let node = if is_usable {
@@ -260,11 +337,19 @@ pub(crate) fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<
     }
     check_idle(record, &plan.application)?;
     let primary = |id| record.volumes.get(id).map(|it| &it.assignment.primary);
-    if plan.ids.iter().any(|id| primary(id) != Some(&plan.primary)) {
+    if plan
+        .primaries
+        .iter()
+        .any(|(id, node)| primary(id) != Some(node))
+    {
         let (application, operation) = (&plan.application, "move");
         return Err(diagnostic!(E_VOLUME_BUSY, application, operation));
     }
-    record.operation = Some(Operation::new(id, plan.kind.clone(), plan.ids.clone()));
+    record.operation = Some(Operation::new(
+        id,
+        plan.kind.clone(),
+        plan.primaries.keys().copied().collect(),
+    ));
     Ok(())
 }
 

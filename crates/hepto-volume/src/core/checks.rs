@@ -1,27 +1,42 @@
 //! The preconditions of operations, and the selection of their sources and targets. A command
 //! checks them before it prompts, and the controller again before the first step.
 
+mod failover;
+mod pods;
+
 use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::Pod;
 
+pub use self::failover::Points;
+pub use self::pods::Pods;
 use super::placement::World;
-use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoint, Snapshot, VolumeId};
+use super::view::Found;
+use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoints};
 
 const MIB: u64 = 1 << 20;
-/// How much older than the newest capture a failover's may be, in seconds.
-const MAX_EXTRA_AGE: u64 = 3600;
+/// A claim's name is a DNS subdomain (RFC 1123).
+const MAX_CLAIM_NAME: usize = 253;
 
-/// The volumes of an operation. There is at least one, and all have the same primary.
+/// The volumes of an operation. There is at least one. Only a backup and a restore in place may
+/// have several primaries, and their volumes are then sorted by primary.
 #[derive(Clone, Copy)]
 pub struct Group<'a> {
     pub world: World<'a>,
     pub volumes: &'a [&'a Assignment],
 }
 
-/// For each volume, a backup node and its snapshot.
-pub type Points<'a> = BTreeMap<VolumeId, (&'a str, &'a Snapshot)>;
+/// Groups assignments by their primaries.
+pub fn by_primary<'a>(
+    assignments: impl Iterator<Item = &'a Assignment>,
+) -> BTreeMap<&'a str, Vec<&'a Assignment>> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for assignment in assignments {
+        let group = groups.entry(assignment.primary.as_str());
+        group.or_default().push(assignment);
+    }
+    groups
+}
 
 fn require(condition: bool, error: impl FnOnce() -> Diagnostic) -> Result<(), Diagnostic> {
     if condition { Ok(()) } else { Err(error()) }
@@ -37,11 +52,21 @@ impl<'a> Group<'a> {
         nodes.map(String::as_str)
     }
 
-    /// Returns the pods that use the volumes.
-    pub fn users<'p>(&self, pods: &'p [Pod]) -> Vec<&'p Pod> {
-        let claims = self.volumes.iter().filter_map(|it| it.volume.claim());
-        let uses = |pod: &&Pod| claims.clone().any(|claim| pod.claims.contains(claim));
-        pods.iter().filter(uses).collect()
+    /// Returns one group for each primary.
+    pub fn parts(self) -> impl Iterator<Item = Group<'a>> + Clone {
+        let chunks = self
+            .volumes
+            .chunk_by(|one, other| one.primary == other.primary);
+        chunks.map(move |volumes| Group { volumes, ..self })
+    }
+
+    /// Returns the application's other volumes.
+    pub fn others(self) -> impl Iterator<Item = &'a Found> + Clone {
+        let application = self.volumes[0].volume.application();
+        self.world.view.found.values().filter(move |found| {
+            found.volume.application() == application
+                && self.volumes.iter().all(|own| own.id() != found.volume.id)
+        })
     }
 
     /// Returns whether the master or a backup node reaches the primary, which has all its data.
@@ -58,7 +83,12 @@ impl<'a> Group<'a> {
     }
 
     /// Checks an operation. `pods` are those of the namespace.
-    pub fn check(&self, kind: &OperationKind, pods: &[Pod]) -> Result<(), Diagnostic> {
+    pub fn check(&self, kind: &OperationKind, pods: &Pods) -> Result<(), Diagnostic> {
+        self.parts()
+            .try_for_each(|part| part.check_part(kind, pods))
+    }
+
+    fn check_part(&self, kind: &OperationKind, pods: &Pods) -> Result<(), Diagnostic> {
         match kind {
             OperationKind::Backup { force } => {
                 self.check_bound()?;
@@ -66,15 +96,17 @@ impl<'a> Group<'a> {
                 self.check_reachable(self.primary())?;
                 if *force { Ok(()) } else { self.check_intact() }
             }
-            OperationKind::Restore { point, .. } => {
+            OperationKind::Restore { points, path, .. } => {
                 self.check_bound()?;
-                self.check_reachable(&point.node)?;
+                for point in points.values() {
+                    self.check_reachable(&point.node)?;
+                }
                 self.check_reachable(self.primary())?;
-                if self.volumes[0].volume.claim().is_some() {
+                if path.is_some() && self.volumes[0].volume.claim().is_some() {
                     self.check_intact()?;
                 }
-                self.source(&point.node)?;
-                self.check_pods(pods, self.primary(), false)
+                self.safety_node(points)?;
+                self.check_restart(pods)
             }
             OperationKind::RestoreInto {
                 point, claim, node, ..
@@ -132,6 +164,14 @@ impl<'a> Group<'a> {
         self.check_each(
             |it| it.lifecycle == Lifecycle::Bound,
             |volume| diagnostic!(E_VOLUME_REFUSED::deleted, volume),
+        )?;
+        // The controller recreates a missing PersistentVolume, unless its claim is excluded.
+        self.check_each(
+            |assignment| match self.world.view.found.get(&assignment.id()) {
+                Some(found) => found.volume.path == assignment.volume.path,
+                None => assignment.interval.is_some(),
+            },
+            |volume| diagnostic!(E_VOLUME_REFUSED::repointed, volume),
         )
     }
 
@@ -165,9 +205,10 @@ impl<'a> Group<'a> {
 
     fn check_new_claim(&self, claim: &str) -> Result<(), Diagnostic> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let is_valid = (1..=63).contains(&claim.len())
-            && claim.chars().all(is_allowed)
-            && claim.trim_matches('-') == claim;
+        let is_label = |label: &str| {
+            !label.is_empty() && label.chars().all(is_allowed) && label.trim_matches('-') == label
+        };
+        let is_valid = claim.len() <= MAX_CLAIM_NAME && claim.split('.').all(is_label);
         require(is_valid, || {
             diagnostic!(E_VOLUME_REFUSED::claim_name, claim)
         })?;
@@ -183,48 +224,48 @@ impl<'a> Group<'a> {
         })
     }
 
-    /// Returns the reachable backup node of all the volumes that is closest to `node`.
+    /// Returns the backup node for the safety backup of a restore from `points`.
+    pub fn safety_node(&self, points: &RestorePoints) -> Result<&'a str, Diagnostic> {
+        let point = self
+            .volumes
+            .iter()
+            .find_map(|volume| points.get(&volume.id()));
+        self.source(point.map_or(self.primary(), |point| &point.node))
+    }
+
+    /// Returns whether a backup to `node` may well fail, or would have to send everything.
+    pub fn is_backup_doubtful(&self, node: &str) -> bool {
+        self.volumes.iter().any(|assignment| {
+            let report = |node| self.world.peers.volume(node, assignment.id());
+            report(node).is_none_or(|report| report.facts.is_full || report.newest().is_empty())
+                || report(&assignment.primary)
+                    .is_some_and(|report| report.facts.errors.contains_key(node))
+        })
+    }
+
+    /// Returns a reachable backup node of all the volumes: one that works, and is close to `node`.
     pub fn source(&self, node: &str) -> Result<&'a str, Diagnostic> {
         self.check_backup_nodes()?;
         let World { view, peers, .. } = self.world;
         let is_common = |it: &&str| self.volumes.iter().all(|one| one.is_backup_node(it));
         let usable = self.backup_nodes().filter(is_common);
         let usable = usable.filter(|it| peers.is_reachable(it));
-        let closest = usable.min_by_key(|it| (*it != node, !view.is_same_home(it, node)));
+        let closest = usable.min_by_key(|other| {
+            (
+                self.is_backup_doubtful(other),
+                *other != node,
+                !view.is_same_home(other, node),
+            )
+        });
         let first = &self.volumes[0].backup_nodes[0];
         closest.ok_or_else(|| diagnostic!(E_VOLUME_REFUSED::unreachable, node = first))
-    }
-
-    /// Checks that the pods come back on `node` after they are deleted.
-    fn check_pods(&self, pods: &[Pod], node: &str, force: bool) -> Result<(), Diagnostic> {
-        let (view, application) = (self.world.view, self.volumes[0].volume.application());
-        let staying = view.found.values().filter(|found| {
-            found.volume.application() == application
-                && found.node.as_ref().is_some_and(|it| it != node)
-                && self.volumes.iter().all(|it| it.id() != found.volume.id)
-        });
-        for user in self.users(pods).into_iter().filter(|_| !force) {
-            let pod = format!("{application}/{}", user.name);
-            let is_replaced = user.has_controller || user.is_terminating;
-            require(is_replaced, || diagnostic!(E_VOLUME_REFUSED::bare_pod, pod))?;
-            let is_eligible = user.eligible_nodes.contains(node) || node == self.primary();
-            require(is_eligible, || {
-                diagnostic!(E_VOLUME_REFUSED::pinned_pod, pod, node)
-            })?;
-            let mut claims = staying.clone().filter_map(|found| found.volume.claim());
-            if let Some(claim) = claims.find(|claim| user.claims.contains(*claim)) {
-                let node = self.primary();
-                return Err(diagnostic!(E_VOLUME_REFUSED::left_behind, pod, claim, node));
-            }
-        }
-        Ok(())
     }
 
     /// Checks that `node` can run the pods now.
     pub fn check_destination(
         &self,
         node: &str,
-        pods: &[Pod],
+        pods: &Pods,
         force: bool,
     ) -> Result<(), Diagnostic> {
         let object = self.world.view.cluster.nodes.get(node);
@@ -233,10 +274,14 @@ impl<'a> Group<'a> {
             diagnostic!(E_VOLUME_REFUSED::not_ready, node)
         })?;
         self.check_reachable(node)?;
-        self.check_pods(pods, node, force)
+        if force {
+            Ok(())
+        } else {
+            self.check_pods(pods, node)
+        }
     }
 
-    fn check_target(&self, node: &str, pods: &[Pod], force: bool) -> Result<(), Diagnostic> {
+    fn check_target(&self, node: &str, pods: &Pods, force: bool) -> Result<(), Diagnostic> {
         self.check_destination(node, pods, force)?;
         let needed = self.world.size(self.volumes);
         let available = self.world.peers.report(node).and_then(|it| it.available);
@@ -250,121 +295,5 @@ impl<'a> Group<'a> {
             ));
         }
         Ok(())
-    }
-
-    /// Returns the target of a failover, and what it restores.
-    pub fn failover_plan(
-        &self,
-        to: Option<&'a str>,
-        force: bool,
-        pods: &[Pod],
-    ) -> Result<(&'a str, Points<'a>), Diagnostic> {
-        let points = self.best_capture(to, force)?;
-        if let Some(node) = to {
-            return self
-                .check_target(node, pods, force)
-                .map(|()| (node, points));
-        }
-        // The closer a node is to the backup, the faster it restores.
-        let view = self.world.view;
-        let source = points.values().next().map_or("", |(node, _)| node);
-        let mut nodes: Vec<&str> = view.cluster.nodes.keys().map(String::as_str).collect();
-        nodes.sort_by_key(|it| {
-            (
-                *it == self.primary(),
-                *it != source,
-                !view.is_same_home(it, source),
-            )
-        });
-        let usable = |force| {
-            nodes
-                .iter()
-                .find(|it| self.check_target(it, pods, force).is_ok())
-        };
-        match (usable(false), usable(true)) {
-            (Some(node), _) => Ok((node, points)),
-            (None, Some(node)) => self
-                .check_target(node, pods, force)
-                .map(|()| (*node, points)),
-            (None, None) => Err(diagnostic!(E_VOLUME_REFUSED::no_target)),
-        }
-    }
-
-    /// Returns a volume's snapshots that a failover may use, newest first.
-    fn snapshots(
-        &self,
-        volume: VolumeId,
-        to: Option<&str>,
-        force: bool,
-    ) -> Vec<(&'a str, &'a Snapshot)> {
-        let peers = self.world.peers;
-        // Any node can report a snapshot, and the source is the preferred target, which gets the
-        // password. Former backup nodes matter only until the current ones have a backup.
-        let is_source = |node: &str| {
-            let mut volumes = self.volumes.iter();
-            let is_needed = force || volumes.any(|it| it.is_backup_node(node) || !it.is_replicated);
-            is_needed && peers.is_reachable(node)
-        };
-        let holders = peers.holders(volume).filter(|it| is_source(it.0));
-        let mut all: Vec<_> = holders
-            .flat_map(|(node, report)| report.newest().iter().map(move |it| (node, it)))
-            .collect();
-        // Of two snapshots from the same second, a node lists the newer one first.
-        all.sort_by_key(|(node, it)| std::cmp::Reverse((it.age_key(), Some(*node) == to)));
-        all
-    }
-
-    /// Returns the recent captures that one node has for all the volumes: the consistent ones
-    /// first, and otherwise the newest first.
-    fn captures(&self, to: Option<&str>, force: bool) -> Vec<Points<'a>> {
-        let ids = self.volumes.iter().map(|it| it.id());
-        let all: Vec<_> = ids.map(|id| (id, self.snapshots(id, to, force))).collect();
-        let complete = all[0].1.iter().filter_map(|(node, first)| {
-            let is_part = |it: &(&str, &Snapshot)| it.0 == *node && it.1.capture == first.capture;
-            let parts = all
-                .iter()
-                .map(|(id, it)| Some((*id, it.iter().copied().find(is_part)?)));
-            Some((first.age_key(), parts.collect::<Option<Points>>()?))
-        });
-        let mut captures: Vec<_> = complete.collect();
-        if let Some(&((epoch, newest), _)) = captures.first() {
-            // An earlier epoch may precede a restore.
-            captures.retain(|(key, _)| key.0 == epoch && key.1.until(newest) <= MAX_EXTRA_AGE);
-        }
-        captures.sort_by_key(|(_, points)| points.values().any(|(_, it)| !it.is_consistent));
-        captures.into_iter().map(|(_, points)| points).collect()
-    }
-
-    /// Returns the capture to restore if the best one fails: another node's, or else the next one.
-    /// There is only one, so that a fault of the target cannot lead to ever older data.
-    pub fn fallback_capture(&self, to: Option<&str>, force: bool) -> Option<Points<'a>> {
-        let source = |points: &Points<'a>| points.values().next().map(|(node, _)| *node);
-        let mut captures = self.captures(to, force).into_iter();
-        let best = source(&captures.next()?);
-        captures.min_by_key(|it| source(it) == best)
-    }
-
-    /// Returns the best capture. With `force`, falls back to the newest snapshot of each volume
-    /// that has one.
-    fn best_capture(&self, to: Option<&str>, force: bool) -> Result<Points<'a>, Diagnostic> {
-        let complete = self.captures(to, force).into_iter().next();
-        let ids = self.volumes.iter().map(|it| it.id());
-        let each = ids.filter_map(|id| Some((id, *self.snapshots(id, to, force).first()?)));
-        let points = complete.unwrap_or_else(|| each.filter(|_| force).collect());
-        let names: Vec<_> = self.volumes.iter().map(|it| it.volume.name()).collect();
-        let volumes = names.join(", ");
-        require(!points.is_empty(), || {
-            diagnostic!(E_VOLUME_REFUSED::no_backup, volumes)
-        })?;
-        Ok(points)
-    }
-}
-
-impl RestorePoint {
-    pub(crate) fn new(node: &str, snapshot: &str) -> RestorePoint {
-        RestorePoint {
-            node: node.into(),
-            snapshot: snapshot.into(),
-        }
     }
 }

@@ -4,10 +4,12 @@
 //! connection to the datastore was lost, since it trusts every report that it has ever received.
 
 mod adoption;
+mod automatic_failover;
 mod context;
 mod deleted;
 mod operation;
 mod polling;
+mod repair;
 mod steady;
 mod steps;
 #[cfg(test)]
@@ -16,12 +18,11 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use hepto_kube::storage::Pod;
-
 use self::context::{Context, Ids, Timers};
 pub use self::context::{Effect, Plan};
 pub use self::polling::Poll;
 use self::polling::Schedule;
+use super::checks::Pods;
 use super::peers::Peers;
 use super::placement::World;
 use super::view::View;
@@ -68,7 +69,7 @@ impl Controller {
         &mut self,
         view: &View,
         application: &str,
-        pods: Option<&[Pod]>,
+        pods: Option<&Pods>,
         now: Now,
     ) -> Plan {
         let empty = Record::default();
@@ -102,6 +103,11 @@ impl Controller {
         }
         plan.record = (record != *old).then_some(record);
         plan
+    }
+
+    /// Records that the API server keeps rejecting a request of the application's current step.
+    pub fn rejected(&mut self, application: &str, error: hepto_kube::Error) {
+        self.timers.entry(application.into()).or_default().rejection = Some(error);
     }
 
     /// Returns how soon a timer may need another reconciliation.

@@ -41,10 +41,12 @@ impl World<'_> {
         times.any(|since| self.now.boot >= since + FULL_REPLACEMENT_DELAY)
     }
 
-    /// Returns the bytes in the newest backups of these volumes.
+    /// Returns the bytes in the newest backups of these volumes, without the holes of sparse files.
     pub fn size(&self, group: &[&Assignment]) -> u64 {
         let newest = group.iter().filter_map(|it| self.peers.newest(it.id()));
-        newest.fold(0, |sum, snapshot| sum.saturating_add(snapshot.size))
+        newest.fold(0, |sum, snapshot| {
+            sum.saturating_add(snapshot.data_size.unwrap_or(snapshot.size))
+        })
     }
 
     /// Returns the backup nodes for the volumes of one application on `primary`. They share them,

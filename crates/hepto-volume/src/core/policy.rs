@@ -10,9 +10,15 @@ const BACKUP: &str = "hepto-node/backup";
 const INTERVAL: &str = "hepto-node/backup-interval";
 const FAILOVER: &str = "hepto-node/failover";
 const DELAY: &str = "hepto-node/failover-delay";
+const MAX_AGE: &str = "hepto-node/failover-max-age";
+const READY_TIMEOUT: &str = "hepto-node/ready-timeout";
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const DEFAULT_DELAY: Duration = Duration::from_secs(5 * 60);
+const DEFAULT_READY_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// The default maximum age is this many intervals, but at least the time that a backup may take.
+const DEFAULT_AGE_INTERVALS: u32 = 4;
+const MIN_DEFAULT_AGE: Duration = Duration::from_secs(30);
 const MAX_DURATION: Duration = Duration::from_secs(7 * 24 * 3600);
 const INTERVALS: RangeInclusive<Duration> = Duration::from_secs(1)..=MAX_DURATION;
 const DELAYS: RangeInclusive<Duration> = Duration::from_secs(10)..=MAX_DURATION;
@@ -24,6 +30,10 @@ pub struct Policy {
     pub interval: Option<Duration>,
     /// Set if failover is automatic.
     pub failover_delay: Option<Duration>,
+    /// How much of the application's latest writes an automatic failover may give up.
+    pub failover_max_age: Duration,
+    /// How long an operation waits for the pods to be Ready.
+    pub ready_timeout: Duration,
     /// One for each invalid annotation, which has its default instead.
     pub problems: Vec<Diagnostic>,
 }
@@ -49,7 +59,7 @@ impl Parser<'_> {
 
     fn duration(&mut self, name: &str, range: RangeInclusive<Duration>) -> Option<Duration> {
         let valid = format!("{}s .. 7d", range.start().as_secs());
-        let parse = |text: &str| humantime::parse_duration(text).ok();
+        let parse = |text: &str| hepto_base::units::parse_duration(text).ok();
         self.get(name, &valid, |it| parse(it).filter(|it| range.contains(it)))
     }
 }
@@ -63,15 +73,22 @@ impl Policy {
             problems: Vec::new(),
         };
         let is_enabled = parser.get(BACKUP, "true, false", |it| it.parse().ok()) != Some(false);
-        let interval = parser.duration(INTERVAL, INTERVALS);
+        let interval = parser
+            .duration(INTERVAL, INTERVALS)
+            .unwrap_or(DEFAULT_INTERVAL);
         let is_automatic = parser.get(FAILOVER, "manual, automatic", |it| match it {
             "manual" => Some(false),
             "automatic" => Some(true),
             _ => None,
         });
         let delay = parser.duration(DELAY, DELAYS).unwrap_or(DEFAULT_DELAY);
+        let default_age = (interval * DEFAULT_AGE_INTERVALS).max(MIN_DEFAULT_AGE);
         Policy {
-            interval: is_enabled.then_some(interval.unwrap_or(DEFAULT_INTERVAL)),
+            interval: is_enabled.then_some(interval),
+            failover_max_age: parser.duration(MAX_AGE, DELAYS).unwrap_or(default_age),
+            ready_timeout: parser
+                .duration(READY_TIMEOUT, DELAYS)
+                .unwrap_or(DEFAULT_READY_TIMEOUT),
             failover_delay: (is_enabled && is_automatic == Some(true)).then_some(delay),
             problems: parser.problems,
         }

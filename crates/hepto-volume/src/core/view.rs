@@ -7,7 +7,7 @@ use hepto_diagnostic::diagnostic;
 use hepto_kube::storage::{Claim, Cluster, LocalVolume};
 
 use super::policy::Policy;
-use crate::model::{Assignment, RECORD_FORMAT, Record, Source, Volume, VolumeId};
+use crate::model::{Assignment, Operation, RECORD_FORMAT, Record, Source, Volume, VolumeId};
 
 /// Limits the size of a record, since a node writes its own annotations.
 const MAX_DIRECTORIES: usize = 64;
@@ -94,10 +94,14 @@ impl View {
 
     /// Returns whether the volume's claim is excluded from backups, whatever its PersistentVolume.
     pub fn is_excluded(&self, volume: VolumeId) -> bool {
-        self.claims.get(&volume).is_some_and(|claim| {
-            let policy = claim_policy(&self.cluster, claim, &claim.name);
-            policy.interval.is_none()
-        })
+        self.policy(volume)
+            .is_some_and(|policy| policy.interval.is_none())
+    }
+
+    /// Returns the policy of the volume's claim, whatever its PersistentVolume.
+    pub fn policy(&self, volume: VolumeId) -> Option<Policy> {
+        let claim = self.claims.get(&volume)?;
+        Some(claim_policy(&self.cluster, claim, &claim.name))
     }
 
     /// Returns the node that the volume's PersistentVolume is pinned to.
@@ -121,8 +125,9 @@ impl View {
 
 /// Returns `None` if the record is malformed or from a newer release.
 pub fn parse_record(json: &str) -> Option<Record> {
-    let record = serde_json::from_str::<Record>(json).ok();
-    record.filter(|record| record.format <= RECORD_FORMAT)
+    let mut record = serde_json::from_str::<Record>(json).ok()?;
+    record.operation.iter_mut().for_each(Operation::migrate);
+    (record.format <= RECORD_FORMAT).then_some(record)
 }
 
 /// The volumes of a namespace fail over together. If only some of them were automatic, their pods

@@ -3,14 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use hepto_diagnostic::Diagnostic;
+use hepto_base::Timestamp;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::ClaimTemplate;
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
 use super::volume::{Branch, TaskId, VolumeId};
 
-/// A controller leaves a record with a higher format alone.
-pub const RECORD_FORMAT: u32 = 1;
+/// A controller leaves a record with a higher format alone. See [`Record::lowest_format`].
+pub const RECORD_FORMAT: u32 = 2;
+
+/// How many Ready pods each workload must have.
+pub type ExpectedPods = BTreeMap<String, usize>;
+/// What each volume is restored from.
+pub type RestorePoints = BTreeMap<VolumeId, RestorePoint>;
 
 /// The volumes of one namespace, or the included directories of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,15 +30,34 @@ pub struct Record {
     pub operation: Option<Operation>,
     /// The last few operations, oldest first, for the commands that wait for them.
     pub finished: Vec<Finished>,
+    /// Set while the pods that an operation has stopped are not Ready again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unready: Option<UnreadyPods>,
+    /// What stands in the way of an automatic failover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failover_problems: Vec<Diagnostic>,
+}
+
+/// The pods that an operation has stopped waiting for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnreadyPods {
+    /// The command's name.
+    pub operation: String,
+    /// What it waited for.
+    pub expected: ExpectedPods,
+    /// A pod that is not Ready, and why.
+    pub cause: String,
 }
 
 impl Default for Record {
     fn default() -> Record {
         Record {
-            format: RECORD_FORMAT,
+            format: 1,
             volumes: BTreeMap::new(),
             operation: None,
             finished: Vec::new(),
+            unready: None,
+            failover_problems: Vec::new(),
         }
     }
 }
@@ -39,7 +65,39 @@ impl Default for Record {
 impl Record {
     /// Returns the text to store.
     pub(crate) fn to_json(&self) -> String {
-        serde_json::to_string(self).expect("a record has no value that JSON rejects")
+        let format = self.lowest_format();
+        let record = Record {
+            format,
+            ..self.clone()
+        };
+        serde_json::to_string(&record).expect("a record has no value that JSON rejects")
+    }
+
+    /// Returns 2 during an operation that a controller of format 1 would get wrong, and else 1.
+    pub(crate) fn lowest_format(&self) -> u32 {
+        let is_extended = self.operation.as_ref().is_some_and(|operation| {
+            let mut volumes = Vec::from_iter(self.assignments());
+            volumes.retain(|volume| operation.volumes.contains(&volume.id()));
+            let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
+            operation.kind.needs_format_2(&volumes)
+                || (is_restore && operation.step == Step::Backup)
+        });
+        1 + u32::from(is_extended)
+    }
+
+    /// Returns the problems for `status`. They are out of date during an operation.
+    pub(crate) fn problems(&self, application: &str) -> Vec<Diagnostic> {
+        let unready = self.unready.iter().map(
+            |UnreadyPods {
+                 operation, cause, ..
+             }| { diagnostic!(W_VOLUME_NOT_READY, application, operation, cause) },
+        );
+        let failover = self.failover_problems.iter().map(|problem| {
+            let (cause, fix) = (problem.message(), problem.fix_or_default());
+            diagnostic!(W_VOLUME_FAILOVER::summary, application, cause, fix)
+        });
+        let all = unready.chain(failover);
+        all.filter(|_| self.operation.is_none()).collect()
     }
 
     /// Returns the assignments of all volumes.
@@ -56,6 +114,21 @@ pub struct Entry {
     /// The PersistentVolume as JSON. It is always saved, because a former leader may still delete
     /// the object after the operation has finished.
     pub manifest: Option<String>,
+    /// Outlives the claim.
+    #[serde(default)]
+    pub template: ClaimTemplate,
+}
+
+impl Entry {
+    /// Returns an entry whose claim has not been read yet.
+    pub fn new(assignment: Assignment, manifest: Option<String>) -> Entry {
+        let template = ClaimTemplate::default();
+        Entry {
+            assignment,
+            manifest,
+            template,
+        }
+    }
 }
 
 /// A snapshot, and the backup node that has it.
@@ -67,6 +140,16 @@ pub struct RestorePoint {
     pub snapshot: String,
 }
 
+impl RestorePoint {
+    /// Takes the backup node and the snapshot's id.
+    pub fn new(node: &str, snapshot: &str) -> RestorePoint {
+        RestorePoint {
+            node: node.into(),
+            snapshot: snapshot.into(),
+        }
+    }
+}
+
 /// What an operation does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -76,10 +159,13 @@ pub enum OperationKind {
         /// Accepts a directory that was replaced as the volume's contents.
         force: bool,
     },
-    /// Restores one volume in place.
+    /// Restores volumes in place.
     Restore {
-        /// What to restore.
+        /// One of `points`. Format 1 has only this.
         point: RestorePoint,
+        /// What to restore.
+        #[serde(default)]
+        points: RestorePoints,
         /// Only this path.
         #[serde(with = "super::any_path")]
         path: Option<PathBuf>,
@@ -123,10 +209,37 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
+    /// Returns a restore in place, or `None` without any points.
+    pub fn restore(
+        points: RestorePoints,
+        path: Option<PathBuf>,
+        is_rollback: bool,
+    ) -> Option<OperationKind> {
+        let point = points.values().next()?.clone();
+        Some(OperationKind::Restore {
+            point,
+            points,
+            path,
+            is_rollback,
+        })
+    }
+
+    /// In format 1, a restore has one volume, and every operation has one primary.
+    pub(crate) fn needs_format_2(&self, volumes: &[&Assignment]) -> bool {
+        match self {
+            OperationKind::Restore { .. } => volumes.len() > 1,
+            _ => volumes
+                .iter()
+                .any(|other| other.primary != volumes[0].primary),
+        }
+    }
+
     /// Returns the nodes that it names.
     pub fn nodes(&self) -> Vec<&str> {
         match self {
-            OperationKind::Restore { point, .. } => vec![&point.node],
+            OperationKind::Restore { points, .. } => {
+                points.values().map(|point| point.node.as_str()).collect()
+            }
             OperationKind::RestoreInto { point, node, .. } => vec![&point.node, node],
             OperationKind::Move { to } | OperationKind::Failover { to: Some(to), .. } => vec![to],
             _ => Vec::new(),
@@ -208,8 +321,11 @@ pub struct Operation {
     pub volumes: BTreeSet<VolumeId>,
     /// The current step.
     pub step: Step,
-    /// The safety backup of a restore in place.
+    /// One of `safety_points`. Format 1 has only this.
     pub safety: Option<RestorePoint>,
+    /// The safety backups of a restore in place.
+    #[serde(default)]
+    pub safety_points: RestorePoints,
     /// How often a move has repeated `Backup` and `Prefetch`.
     #[serde(default)]
     pub repetitions: u8,
@@ -222,6 +338,17 @@ pub struct Operation {
     pub error: Option<Diagnostic>,
     /// The nodes that the step is waiting for although they are unreachable.
     pub waiting_for: BTreeSet<String>,
+    /// The pods that must be Ready in the end.
+    #[serde(default)]
+    pub expected: ExpectedPods,
+    /// Set once `Attach` only waits for those pods: which of them is not Ready and why, if any.
+    pub waiting_for_pods: Option<String>,
+    /// The node that a move has left.
+    pub moved_from: Option<String>,
+    /// Set while the operation is being undone: which pod did not become Ready, and why.
+    pub undo_cause: Option<String>,
+    /// An automatic failover restores no backup from before this time.
+    pub oldest_backup: Option<Timestamp>,
 }
 
 impl Operation {
@@ -238,6 +365,31 @@ impl Operation {
             cancel: Cancel::No,
             error: None,
             waiting_for: BTreeSet::new(),
+            safety_points: RestorePoints::new(),
+            expected: ExpectedPods::new(),
+            waiting_for_pods: None,
+            moved_from: None,
+            undo_cause: None,
+            oldest_backup: None,
+        }
+    }
+
+    /// Fills in the points of a restore that was recorded with only the fields of format 1.
+    pub(crate) fn migrate(&mut self) {
+        if let OperationKind::Restore { point, points, .. } = &mut self.kind
+            && points.is_empty()
+        {
+            let ids = self.volumes.iter().copied();
+            *points = ids.clone().zip([point.clone()]).collect();
+            self.safety_points = ids.zip(self.safety.clone()).collect();
+        }
+    }
+
+    /// Returns what it is doing, for a progress message.
+    pub fn describe(&self) -> &'static str {
+        match self.waiting_for_pods {
+            Some(_) => "waiting for the pods to be Ready",
+            None => self.step.describe(),
         }
     }
 }

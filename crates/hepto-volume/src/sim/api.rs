@@ -1,16 +1,16 @@
 //! A model of Kubernetes: the datastore, the scheduler, and a StatefulSet of one pod.
 
-use std::collections::BTreeMap;
-
-use hepto_kube::storage::{Claim, Cluster, LocalVolume, Node, Offer, Pod, StoredRecord};
+use hepto_kube::storage::{Claim, Cluster, LocalVolume, Node, Offer, Pod, Readiness, StoredRecord};
 
 use super::{NAMES, World, index};
+use crate::core::checks::Pods;
 use crate::core::controller::Effect;
 use crate::model::{Record, VolumeId};
 
 pub const NAMESPACE: &str = "blog";
 /// Also their UIDs, and their PersistentVolumes' manifests.
 pub const CLAIMS: [&str; 2] = ["db", "files"];
+const WORKLOAD: &str = "StatefulSet/blog";
 /// A node is `NotReady` after this many milliseconds without a heartbeat.
 const GRACE_PERIOD: u64 = 10_000;
 
@@ -34,6 +34,10 @@ pub struct Datastore {
 pub struct Api {
     pub is_up: bool,
     pub data: Datastore,
+    /// The `nodeName` in the StatefulSet's template.
+    pub pinned_to: Option<&'static str>,
+    /// The state of the pod while it runs on this machine.
+    pub probe: fn(&World, usize) -> Readiness,
     heartbeats: [u64; 4],
 }
 
@@ -44,6 +48,7 @@ impl Api {
             let node = Node {
                 zone: Some(name.into()),
                 is_ready: true,
+                is_master: false,
                 is_cordoned: false,
                 offer: Offer {
                     space: 1 << 30,
@@ -76,8 +81,17 @@ impl Api {
         Api {
             is_up: true,
             data,
+            pinned_to: None,
+            probe: |_, _| Readiness::Ready,
             heartbeats: [0; 4],
         }
+    }
+
+    pub fn pods(&self) -> Pods {
+        let mut pods = Pods::default();
+        pods.workloads.pods.extend(self.data.pod.clone());
+        pods.workloads.replicas.insert(WORKLOAD.into(), 1);
+        pods
     }
 
     pub fn annotate(&mut self, name: &str, value: &str) {
@@ -118,7 +132,8 @@ impl Api {
                     name: new.name.clone(),
                     uid: new.name.clone(),
                     volume_name: Some(new.volume_name),
-                    annotations: BTreeMap::new(),
+                    template: new.template,
+                    ..Claim::default()
                 };
                 self.data.cluster.claims.entry(new.name).or_insert(claim);
             }
@@ -160,14 +175,24 @@ impl World {
         }
         let node = self.api.attached_to().map(|machine| NAMES[machine]);
         let node = node.filter(|it| self.api.data.cluster.nodes[*it].is_ready);
+        let uid = self.api.data.pod.as_ref().map(|pod| &pod.uid);
+        let host = self
+            .machines
+            .iter()
+            .position(|machine| uid.is_some() && machine.pod.as_ref() == uid);
+        let readiness = host
+            .filter(|host| self.reaches_api(*host))
+            .map(|host| (self.api.probe)(self, host));
         let pod = self.api.data.pod.get_or_insert_with(|| Pod {
             name: "blog-0".into(),
             uid: self.time.to_string(),
             claims: CLAIMS.map(String::from).into(),
-            has_controller: true,
-            eligible_nodes: NAMES.map(String::from).into(),
+            workload: WORKLOAD.into(),
+            node: self.api.pinned_to.map(String::from),
+            pinned_to: self.api.pinned_to.map(String::from),
             ..Pod::default()
         });
+        (pod.has_started, pod.readiness) = (host.is_some(), readiness.unwrap_or_default());
         if pod.node.is_none() {
             pod.node = node.map(String::from);
         }

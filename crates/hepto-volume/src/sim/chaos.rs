@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use hepto_kube::storage::Readiness;
+
 use super::api::{CLAIMS, Datastore, NAMESPACE, volume_ids};
 use super::{Faults, MAX_DELAY, NAMES, SECOND, World, index};
 use crate::admin::Command;
-use crate::model::{RestorePoint, SnapshotKind};
+use crate::model::{RestorePoint, RestorePoints, SnapshotKind};
 
 const DEFAULT_SEEDS: u64 = 24;
 const CHAOS_TIME: u64 = 200 * SECOND;
@@ -112,13 +114,16 @@ impl World {
         });
     }
 
-    pub fn restore_point(&mut self) -> Option<RestorePoint> {
+    /// Returns the oldest backups of the first `count` volumes on a random machine.
+    pub fn restore_points(&mut self, count: usize) -> Option<RestorePoints> {
         let machine = self.random.below(NAMES.len());
-        let repository = &self.machines[machine].disks[&volume_ids()[0]].repository;
-        let (snapshot, _) = repository
-            .iter()
-            .find(|it| it.0.kind == SnapshotKind::Regular)?;
-        Some(RestorePoint::new(NAMES[machine], &snapshot.id))
+        let point = |id| {
+            let mut repository = self.machines[machine].disks[&id].repository.iter();
+            let (snapshot, _) =
+                repository.find(|(snapshot, _)| snapshot.kind == SnapshotKind::Regular)?;
+            Some((id, RestorePoint::new(NAMES[machine], &snapshot.id)))
+        };
+        volume_ids().into_iter().take(count).map(point).collect()
     }
 
     fn random_command(&mut self, may_force: bool) -> Option<Command> {
@@ -134,9 +139,15 @@ impl World {
             0..=3 => Command::Move { name, to },
             4 => Command::Backup { name, force: false },
             5 => Command::Discard { volume },
+            6 => Command::Restore {
+                name,
+                points: self.restore_points(2)?,
+                path: None,
+                into: None,
+            },
             _ => Command::Restore {
-                volume,
-                point: self.restore_point()?,
+                name: volume,
+                points: self.restore_points(1)?,
                 path: None,
                 into: self.random.percent(20).then_some(to),
             },
@@ -183,6 +194,17 @@ fn run(seed: u64) -> World {
     let mut snapshots = vec![world.api.data.clone()];
     assert!(world.run_until(60 * SECOND, World::is_converged));
     world.elect();
+    if seed % 4 == 3 {
+        // Moves to this machine are undone.
+        world.api.annotate("ready-timeout", "10s");
+        world.api.probe = |_, machine| {
+            if machine == 1 {
+                Readiness::Crashing
+            } else {
+                Readiness::Ready
+            }
+        };
+    }
     world.faults = Faults {
         network: [0, 2, 10][world.random.below(3)],
         crash: [0, 2, 8][world.random.below(3)],
@@ -209,6 +231,7 @@ fn run(seed: u64) -> World {
     }
     // Every fault ends by itself. A person who has switched a machine off has to wait for it.
     world.faults = Faults::default();
+    world.api.probe = |_, _| Readiness::Ready;
     world.run(60 * SECOND);
     world.check_recovery();
     world

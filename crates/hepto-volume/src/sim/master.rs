@@ -98,7 +98,7 @@ impl World {
         if !master.is_applying && reaches_api && core.applications(&view).contains(NAMESPACE) {
             let mut plan = core.reconcile(&view, NAMESPACE, None, now);
             if plan.needs_pods {
-                plan = core.reconcile(&view, NAMESPACE, Some(self.api.data.pod.as_slice()), now);
+                plan = core.reconcile(&view, NAMESPACE, Some(&self.api.pods()), now);
             }
             let remaining = Remaining {
                 term: master.term,
@@ -192,7 +192,7 @@ impl World {
     ) -> Result<(), Diagnostic> {
         let (view, peers) = &self.observe(master);
         let now = self.now(master);
-        let pods = self.api.data.pod.as_slice();
+        let pods = &self.api.pods();
         let plan = plan(placement::World { view, peers, now }, command, pods)?;
         let id = TaskId(self.random.next());
         self.after(delay, move |world| {

@@ -2,6 +2,9 @@
 
 mod failover;
 mod placement;
+mod readiness;
+mod restore;
+mod safe_failover;
 
 use std::ops::Range;
 
@@ -13,7 +16,7 @@ use crate::admin::Command;
 use crate::core::controller::Effect;
 use crate::core::node::{Access, Denied};
 use crate::message::{Delivery, Request, SyncRequest};
-use crate::model::{Lifecycle, SnapshotKind, Step};
+use crate::model::{Lifecycle, RestorePoint, SnapshotKind, Step};
 use crate::status::Protection;
 
 const CERES: usize = 2;
@@ -48,8 +51,8 @@ fn failover(force: bool) -> Command {
 
 fn restore(world: &mut World, into: Option<&str>) -> Command {
     Command::Restore {
-        volume: "blog/db".into(),
-        point: std::iter::repeat_with(|| world.restore_point())
+        name: "blog/db".into(),
+        points: std::iter::repeat_with(|| world.restore_points(1))
             .flatten()
             .next()
             .unwrap(),
@@ -85,6 +88,27 @@ fn run_to(world: &mut World, step: Step) {
 
 fn problems(world: &mut World) -> Vec<Code> {
     world.status().problems.iter().map(|it| it.code()).collect()
+}
+
+/// Returns the message of the last operation's error.
+fn last_error(world: &World) -> String {
+    let finished = world.api.data.record.finished.last().unwrap();
+    finished.error.as_ref().unwrap().message()
+}
+
+fn is_pod_ready(world: &World) -> bool {
+    world
+        .api
+        .data
+        .pod
+        .as_ref()
+        .is_some_and(|pod| pod.is_ready())
+}
+
+/// Returns the writes in a volume on ceres.
+fn writes(world: &World, volume: usize) -> Vec<u64> {
+    let disk = &world.machines[CERES].disks[&volume_ids()[volume]];
+    disk.live.as_ref().unwrap().writes.clone()
 }
 
 fn runs_elsewhere(world: &mut World) -> bool {
@@ -226,9 +250,9 @@ fn commands_refuse_what_would_lose_pods_or_data() {
     assert!(refusal(&mut world, &move_to("ceres")).contains("already on ceres"));
     assert!(refusal(&mut world, &failover(false)).contains("still reachable"));
     let pod = world.api.data.pod.as_mut().unwrap();
-    pod.eligible_nodes.remove("venus");
+    pod.pinned_to = Some("ceres".into());
     assert!(refusal(&mut world, &move_to("venus")).contains("cannot run on venus"));
-    world.api.data.pod.as_mut().unwrap().has_controller = false;
+    world.api.data.pod.as_mut().unwrap().workload = "Pod/blog-0".into();
     assert!(refusal(&mut world, &move_to("pluto")).contains("no controller"));
     world.power_off(CERES);
     world.power_off(PLUTO);
@@ -272,11 +296,11 @@ fn application_stays_stopped_until_an_interrupted_restore_is_rolled_back() {
     for is_forced in [false, true] {
         let mut world = steady("manual");
         let mut command = restore(&mut world, None);
-        let Command::Restore { point, .. } = &mut command else {
+        let Command::Restore { points, .. } = &mut command else {
             unreachable!()
         };
         let (snapshot, _) = &world.machines[PLUTO].disks[&volume_ids()[0]].repository[0];
-        (point.node, point.snapshot) = ("pluto".into(), snapshot.id.clone());
+        points.insert(volume_ids()[0], RestorePoint::new("pluto", &snapshot.id));
         world.command(0, &command, 0).unwrap();
         run_to(&mut world, Step::Restore);
         world.power_off(PLUTO);

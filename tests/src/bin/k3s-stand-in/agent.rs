@@ -149,10 +149,13 @@ fn register(
         true => Vec::new(),
         false => config.list("node-label"),
     };
+    let role = (config.role == crate::config::Role::Server)
+        .then_some("node-role.kubernetes.io/control-plane");
     let labels: BTreeMap<&str, &str> = labels
         .iter()
         .filter_map(|label| label.split_once('='))
         .chain([("kubernetes.io/hostname", config.node.as_str())])
+        .chain(role.map(|label| (label, "true")))
         .collect();
     let node = json!({
         "metadata": { "name": config.node, "registered": is_heartbeat, "labels": labels },

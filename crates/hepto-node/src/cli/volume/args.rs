@@ -4,7 +4,6 @@ use std::path::{Component, Path, PathBuf};
 
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use hepto_base::Timestamp;
 
 use super::time;
 use crate::target::Target;
@@ -18,7 +17,7 @@ pub enum VolumeCommand {
     History(HistoryArgs),
     /// Back up a namespace's volumes now (on a master)
     Backup(BackupArgs),
-    /// Restore a volume or one path in it, in place or into a new claim (on a master)
+    /// Restore a namespace's volumes, one volume or one path, in place or into a new claim (on a master)
     Restore(RestoreArgs),
     /// Move a namespace's volumes and their pods to another node, with nothing lost (on a master)
     Move(MoveArgs),
@@ -86,11 +85,11 @@ pub struct BackupArgs {
 /// Arguments of `volume restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// NAMESPACE/CLAIM, or NODE:/PATH for a directory in backup.include
+    /// NAMESPACE for all its volumes, NAMESPACE/CLAIM, or NODE:/PATH for a directory in backup.include
     pub volume: String,
     /// Restore the newest backup from this time or earlier, such as "yesterday 18:00" (UTC) or "2h ago"
-    #[arg(long, value_name = "TIME", value_parser = time::parse)]
-    pub at: Option<Timestamp>,
+    #[arg(long, value_name = "TIME")]
+    pub at: Option<time::When>,
     /// Restore the snapshot whose ID starts with this, as shown by `volume history`
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = NonEmptyStringValueParser::new())]
     pub snapshot: Option<String>,

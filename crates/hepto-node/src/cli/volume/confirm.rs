@@ -1,11 +1,11 @@
 //! Describes what an operation deletes or interrupts, and prompts for confirmation.
 
 use std::io::{self, BufRead, IsTerminal};
-use std::path::Path;
 
 use hepto_diagnostic::{Exit, diagnostic};
+use hepto_volume::admin::Plan;
+use hepto_volume::model::OperationKind;
 
-use super::history::HistoryEntry;
 use crate::status::format::duration;
 use crate::status::{VolumeState, VolumeStatus};
 
@@ -31,26 +31,32 @@ pub fn confirm(description: &str, yes: bool) -> anyhow::Result<bool> {
     Ok(is_accepted)
 }
 
-/// Describes a restore: in place, or into the claim `into`.
-pub fn restore(
-    volume: &str,
-    entry: &HistoryEntry,
-    path: Option<&Path>,
-    into: Option<&str>,
-) -> String {
-    let subject = match path {
-        Some(path) => format!("{} in {volume}", path.display()),
-        None => volume.to_owned(),
-    };
-    let (id, kind) = (entry.short_id(), entry.kind_text());
-    let source = format!("snapshot {id} of {} ({kind}) on {}", entry.time, entry.node);
-    match into {
-        Some(claim) => format!("{subject} is restored into the new claim {claim}, from {source}."),
-        None => format!(
-            "{subject} is REPLACED with {source}.\nThe pods that use it stop during the restore. \
-             Its current contents are backed up first, and stay in hepto-node volume history."
-        ),
+/// Describes a restore, below the description of its backup.
+pub fn restore(plan: &Plan) -> String {
+    let mut subject = plan.volumes.join(", ");
+    if let OperationKind::Restore {
+        path: Some(path), ..
     }
+    | OperationKind::RestoreInto {
+        path: Some(path), ..
+    } = &plan.kind
+    {
+        subject = format!("{} in {subject}", path.display());
+    }
+    if let OperationKind::RestoreInto { claim, node, .. } = &plan.kind {
+        return format!("{subject} is restored into the new claim {claim} on {node}.");
+    }
+    let pods = if plan.application.starts_with("node.") {
+        "Pods that use a host directory are NOT stopped: stop them first."
+    } else {
+        "The pods that use the data stop during the restore."
+    };
+    let safety = if plan.missing == plan.volumes {
+        "The directory is missing or was replaced, so there is no safety backup."
+    } else {
+        "The current contents are backed up first, and stay in hepto-node volume history."
+    };
+    format!("This is REPLACED with the backup: {subject}.\n{pods} {safety}")
 }
 
 /// Describes a move.

@@ -2,7 +2,6 @@
 
 use hepto_base::Timestamp;
 use hepto_base::table;
-use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_volume::clock;
 use hepto_volume::history::{Alternatives, Point, Selection, Selector};
 use hepto_volume::model::{Snapshot, SnapshotKind};
@@ -111,7 +110,6 @@ pub fn text(entries: &[HistoryEntry]) -> String {
 }
 
 /// Converts `--at` and `--snapshot`. Query the nodes first, so that the cluster time is known.
-#[allow(dead_code)]
 pub fn selector(at: Option<&When>, snapshot: Option<&str>) -> Selector {
     let now = clock::now();
     match (snapshot, at.map(|at| at.resolve(now))) {
@@ -131,7 +129,6 @@ pub fn selector(at: Option<&When>, snapshot: Option<&str>) -> Selector {
 }
 
 /// Describes the selected backups and their neighbours, without a final newline.
-#[allow(dead_code)]
 pub fn describe(selection: &Selection) -> String {
     describe_at(selection, clock::now())
 }
@@ -209,39 +206,6 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
     lines
 }
 
-/// Selects the snapshot whose ID starts with `id`.
-pub fn by_id<'a>(
-    volume: &str,
-    entries: &'a [HistoryEntry],
-    id: &str,
-) -> Result<&'a HistoryEntry, Diagnostic> {
-    let mut matching = entries.iter().filter(|it| it.snapshot.starts_with(id));
-    let Some(first) = matching.next() else {
-        return Err(diagnostic!(E_VOLUME_NO_SNAPSHOT::unknown, volume, id));
-    };
-    match matching.all(|other| other.snapshot == first.snapshot) {
-        true => Ok(first),
-        false => Err(diagnostic!(E_VOLUME_NO_SNAPSHOT::ambiguous, volume, id)),
-    }
-}
-
-/// Selects the newest regular backup, from `at` or earlier if given. `entries` are newest first.
-pub fn by_time<'a>(
-    volume: &str,
-    entries: &'a [HistoryEntry],
-    at: Option<Timestamp>,
-) -> Result<&'a HistoryEntry, Diagnostic> {
-    let mut regular = entries.iter().filter(|it| it.kind == SnapshotKind::Regular);
-    let (Some(newest), Some(oldest)) = (regular.clone().next(), regular.clone().next_back()) else {
-        return Err(diagnostic!(E_VOLUME_NO_SNAPSHOT::none, volume));
-    };
-    let Some(at) = at else { return Ok(newest) };
-    // Times in this format sort as text.
-    let (time, oldest) = (rfc3339(at.0), &oldest.time);
-    let found = regular.find(|entry| entry.time <= time);
-    found.ok_or_else(|| diagnostic!(E_VOLUME_NO_SNAPSHOT::too_early, volume, time, oldest))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -266,29 +230,6 @@ mod tests {
             ("a1", 1000, SnapshotKind::Regular),
         ];
         all.map(entry).into()
-    }
-
-    #[test]
-    fn time_selects_only_regular_backups() {
-        let entries = entries();
-        let select = |at: Option<u64>| {
-            let selected = by_time("blog/data", &entries, at.map(Timestamp));
-            selected.ok().map(|entry| &entry.snapshot[..2])
-        };
-        assert_eq!(select(None), Some("a2"));
-        assert_eq!(select(Some(3000)), Some("a2"));
-        assert_eq!(select(Some(2999)), Some("a1"));
-        assert_eq!(select(Some(999)), None);
-        assert!(by_time("blog/data", &entries[..1], None).is_err());
-    }
-
-    #[test]
-    fn id_prefix_must_be_unique() {
-        let entries = entries();
-        assert_eq!(by_id("blog/data", &entries, "d"), Ok(&entries[0]));
-        for id in ["a", "f"] {
-            assert!(by_id("blog/data", &entries, id).is_err(), "{id}");
-        }
     }
 
     #[test]

@@ -3,28 +3,33 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use hepto_base::Timestamp;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::api_target;
 use hepto_kube::storage::Storage;
 use hepto_mesh::name::NodeName;
 use hepto_sandbox as sandbox;
-use hepto_volume::admin::{Admin, State, Ticket};
+use hepto_volume::admin::{Admin, Command, History, Plan, State, Ticket};
+use hepto_volume::clock;
+use hepto_volume::model::Operation;
 use hepto_volume::service::Directory;
 use tokio::runtime::Runtime;
 
-use super::history::HistoryEntry;
+use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
 use crate::control::{Request, Response};
 use crate::state::RunRecord;
-use crate::status::{Status, VolumesStatus};
+use crate::status::{Status, VolumeStatus, VolumesStatus};
 use crate::target::{self, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a command waits for an API server that has stopped responding, such as for a restart.
 const API_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a command waits for the pods that were not Ready before its operation either.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Until then, the reasons why a pod is not Ready are routine, and would only alarm.
+const USUAL_START_TIME: Duration = Duration::from_secs(30);
 
 /// A running node that has the volume service.
 pub struct LocalNode {
@@ -113,27 +118,59 @@ impl Session {
     /// Queries the current state of all volumes.
     pub fn volumes(&self) -> Result<VolumesStatus, Diagnostic> {
         let status = self.run(self.admin.list())?;
-        Ok(VolumesStatus::new(&status, None, Timestamp::now()))
+        Ok(VolumesStatus::new(&status, None, clock::now()))
     }
 
     /// Returns a volume's snapshots, newest first. Warns about backup nodes that do not respond.
-    pub fn history(&self, volume: &str) -> Result<Vec<HistoryEntry>, Diagnostic> {
-        let history = self.run(self.admin.history(volume))?;
+    pub fn history(&self, volume: &VolumeStatus) -> Result<History, Diagnostic> {
+        let history = self.run(self.admin.history(&names::selector(volume)))?;
         for node in &history.unreachable {
             eprintln!("warning: {node} does not respond, so its snapshots are missing");
         }
-        Ok(history
-            .snapshots
-            .into_iter()
-            .map(|(node, snapshot)| HistoryEntry::new(node, snapshot))
-            .collect())
+        Ok(history)
+    }
+
+    /// Checks a command. For a restore, that can take as long as listing the volume's files.
+    pub fn prepare(&self, command: Command) -> Result<Plan, Diagnostic> {
+        let mut display = Progress::default();
+        if matches!(command, Command::Restore { .. }) {
+            display.update("checking the restore", None);
+        }
+        self.run(self.admin.prepare(command))
     }
 
     /// Shows an operation's progress until it ends or the user presses Ctrl-C.
-    pub fn wait(&self, ticket: &Ticket, namespace: &str) -> Result<(), Diagnostic> {
+    pub fn wait(&self, ticket: &Ticket) -> Result<(), Diagnostic> {
+        self.run_until_interrupted(&ticket.application, self.follow(ticket))
+    }
+
+    /// Gives the pods that were failing before an operation some time, since it was probably meant
+    /// to repair them. Returns which one still fails, and why.
+    pub fn wait_for_recovery(&self, plan: &Plan) -> Result<Option<String>, Diagnostic> {
+        if plan.unready.is_empty() {
+            return Ok(None);
+        }
+        self.run_until_interrupted(&plan.application, async {
+            let (mut display, start) = (Progress::default(), Instant::now());
+            loop {
+                let result = self.admin.unready_pod(plan).await;
+                if result == Ok(None) || start.elapsed() > RECOVERY_TIMEOUT {
+                    return result;
+                }
+                display.update("waiting for the pods that were not Ready before", None);
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        })
+    }
+
+    fn run_until_interrupted<T>(
+        &self,
+        namespace: &str,
+        work: impl Future<Output = Result<T, Diagnostic>>,
+    ) -> Result<T, Diagnostic> {
         self.run(async {
             tokio::select! {
-                result = self.follow(ticket) => result,
+                result = work => result,
                 Ok(()) = tokio::signal::ctrl_c() => {
                     let error = diagnostic!(E_VOLUME_COMMAND::interrupted, namespace);
                     Err(error.with_exit(Exit::Interrupted))
@@ -144,20 +181,20 @@ impl Session {
 
     async fn follow(&self, ticket: &Ticket) -> Result<(), Diagnostic> {
         let (mut display, mut last_response) = (Progress::default(), Instant::now());
+        let mut attached_at = last_response;
         loop {
             match self.admin.poll(ticket).await {
                 Ok(State::Done) => return Ok(()),
                 Ok(State::Failed(error)) => return Err(error),
                 Ok(State::Running {
-                    step,
+                    operation,
                     progress,
-                    waiting_for,
                 }) => {
                     last_response = Instant::now();
-                    let mut text = step.describe().to_owned();
-                    if !waiting_for.is_empty() {
-                        text += &format!(": waiting for {}", waiting_for.join(", "));
+                    if operation.waiting_for_pods.is_none() {
+                        attached_at = last_response;
                     }
+                    let text = describe(&operation, attached_at.elapsed());
                     display.update(&text, progress.map(|it| (it.done, it.total)));
                 }
                 Err(error) if last_response.elapsed() > API_OUTAGE_TIMEOUT => return Err(error),
@@ -166,4 +203,22 @@ impl Session {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// `waited` is how long the operation has been waiting for its pods.
+fn describe(operation: &Operation, waited: Duration) -> String {
+    let mut text = operation.describe().to_owned();
+    if operation.undo_cause.is_some() || operation.error.is_some() {
+        text = format!("undoing the {}: {text}", operation.kind.name());
+    }
+    if !operation.waiting_for.is_empty() {
+        let nodes = Vec::from_iter(operation.waiting_for.iter().map(String::as_str));
+        text += &format!(": waiting for {}", nodes.join(", "));
+    } else if let Some(cause) = &operation.waiting_for_pods
+        && !cause.is_empty()
+        && waited > USUAL_START_TIME
+    {
+        text += &format!(": {cause}");
+    }
+    text
 }

@@ -38,12 +38,6 @@ impl When {
     }
 }
 
-/// Parses a time relative to the current one.
-pub fn parse(text: &str) -> Result<Timestamp, ParseTimeError> {
-    let seconds = parse_at(text.trim(), Timestamp::now().0);
-    seconds.map(Timestamp).ok_or(ParseTimeError)
-}
-
 /// Both times are in seconds since the Unix epoch.
 fn parse_at(text: &str, now: u64) -> Option<u64> {
     if let Some(age) = text.strip_suffix("ago") {

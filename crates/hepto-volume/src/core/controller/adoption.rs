@@ -38,9 +38,9 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         if !is_news || !keys.verify(reported) {
             continue;
         }
-        let entry = context.record.volumes.entry(id).or_insert_with(|| Entry {
-            assignment: reported.clone(),
-            manifest: view.found.get(&id).and_then(|it| it.manifest.clone()),
+        let entry = context.record.volumes.entry(id).or_insert_with(|| {
+            let manifest = view.found.get(&id).and_then(|found| found.manifest.clone());
+            Entry::new(reported.clone(), manifest)
         });
         let own = &mut entry.assignment;
         if reported.version == own.version && reported.signature != own.signature {

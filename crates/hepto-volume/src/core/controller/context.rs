@@ -1,18 +1,23 @@
 //! The input and the output of one reconciliation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-use hepto_kube::storage::{NewClaim, Pod};
+use hepto_diagnostic::Diagnostic;
+use hepto_kube::storage::{NewClaim, Pod, Readiness};
 
+use crate::core::checks::Pods;
 use crate::core::placement::World;
-use crate::model::{Record, Step, TaskId, VolumeId};
+use crate::model::{Record, Step, TaskId, Version, VolumeId};
 
 /// What the driver must do, in this order. It stops at the first failure.
 #[derive(Debug, Default)]
 pub struct Plan {
     /// Nothing could be decided without the pods.
     pub needs_pods: bool,
+    /// They must include [`Pods::scheduler`].
+    pub needs_scheduler: bool,
     /// Run them only after a linearizable read has shown that the record is unchanged.
     pub effects: Vec<Effect>,
     /// Write it with compare-and-swap, or delete the record if it has no volumes.
@@ -69,6 +74,27 @@ pub struct Timers {
     pub misplaced: Option<Duration>,
     /// The messages about invalid annotations that were published.
     pub published: BTreeSet<String>,
+    /// The API server's response to a request of the current step.
+    pub rejection: Option<hepto_kube::Error>,
+    /// The overall state of the pods that the current step waits for, and since when.
+    pub readiness: Option<(Readiness, Duration)>,
+    /// When to check [`Record::unready`] again.
+    pub next_readiness_check: Duration,
+    /// By primary: the last time at which it is known to have run the application.
+    pub alive_at: BTreeMap<String, Duration>,
+    /// By primary.
+    pub target_checks: BTreeMap<String, TargetCheck>,
+}
+
+/// Whether another node could run a primary's pods. It is cached, because it reads all pods.
+#[derive(Debug)]
+pub struct TargetCheck {
+    /// The assignments and the number of other volumes for which it holds.
+    pub inputs: (Vec<Version>, usize),
+    pub expires_at: Duration,
+    pub result: Result<(), Diagnostic>,
+    /// A pod also uses a claim that cannot leave the primary.
+    pub is_tied_to_primary: bool,
 }
 
 pub struct Context<'a> {
@@ -78,7 +104,7 @@ pub struct Context<'a> {
     pub old: &'a Record,
     /// The record to store. The caller raises the revisions.
     pub record: Record,
-    pub pods: Option<&'a [Pod]>,
+    pub pods: Option<&'a Pods>,
     pub timers: &'a mut Timers,
     pub ids: &'a mut Ids,
     pub plan: Plan,
@@ -86,12 +112,19 @@ pub struct Context<'a> {
 
 impl<'a> Context<'a> {
     /// Returns the pods, or requests them.
-    pub fn pods(&mut self) -> Option<&'a [Pod]> {
+    pub fn pods(&mut self) -> Option<&'a Pods> {
+        static NONE: LazyLock<Pods> = LazyLock::new(Pods::default);
         if !self.old.assignments().any(|it| it.volume.claim().is_some()) {
-            return Some(&[]);
+            return Some(&NONE);
         }
         self.plan.needs_pods = self.pods.is_none();
         self.pods
+    }
+
+    /// Like [`Context::pods`], for a check of where they can run.
+    pub fn pods_with_scheduler(&mut self) -> Option<&'a Pods> {
+        self.plan.needs_scheduler = true;
+        self.pods()
     }
 
     pub fn publish(

@@ -1,6 +1,6 @@
 //! Edits of the operation in progress and of its volumes.
 
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::Context;
 use crate::model::{Assignment, Finished, Operation, OperationKind, Step, VolumeId};
@@ -25,6 +25,7 @@ impl Context<'_> {
         self.edit_operation(|operation| {
             operation.step = step;
             operation.waiting_for.clear();
+            operation.waiting_for_pods = None;
         });
     }
 
@@ -42,7 +43,20 @@ impl Context<'_> {
         let Some(operation) = self.record.operation.take() else {
             return;
         };
-        let (error, name) = (operation.error.or(error), operation.kind.name());
+        let undone =
+            operation
+                .undo_cause
+                .map(|cause| match operation.error.as_ref().or(error.as_ref()) {
+                    Some(error) => {
+                        diagnostic!(E_VOLUME_FAILED::not_undone, cause, error = error.message())
+                    }
+                    None => diagnostic!(
+                        E_VOLUME_FAILED::undone,
+                        cause,
+                        operation = operation.kind.name()
+                    ),
+                });
+        let (error, name) = (undone.or(operation.error).or(error), operation.kind.name());
         for id in operation.volumes {
             self.publish_result(id, name, error.as_ref());
         }

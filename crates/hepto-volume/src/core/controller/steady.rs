@@ -6,25 +6,21 @@ use std::time::Duration;
 use hepto_diagnostic::diagnostic;
 
 use super::context::Context;
-use super::deleted;
-use crate::core::checks::Group;
+use super::{automatic_failover, deleted, repair};
+use crate::core::checks::by_primary;
 use crate::core::placement::World;
-use crate::model::{
-    Assignment, Branch, Destination, Entry, Lifecycle, LocalState, OperationKind, Phase,
-    RestorePoint, Source, Step,
-};
+use crate::core::readiness::shortfalls;
+use crate::model::{Assignment, Branch, Entry, Lifecycle, LocalState, Source};
 
-/// The watches of PersistentVolumes and of records may lag behind each other.
-const MISPLACEMENT_DELAY: Duration = Duration::from_secs(5);
-
-/// Returns how long after the last grant a primary is certainly fenced: the lease time, with
-/// margins for a slower clock and for the time that freezing takes.
-pub fn fence_time(lease: Duration) -> Duration {
-    lease + lease / 10 + Duration::from_secs(2)
-}
+/// Between checks of the pods that an operation has left not Ready.
+const READINESS_INTERVAL: Duration = Duration::from_secs(15);
 
 pub fn run(context: &mut Context, recipient: Option<&str>) {
-    if repair(context) || fail_over(context) {
+    if repair::run(context) || automatic_failover::run(context) {
+        return;
+    }
+    update_unready(context);
+    if context.plan.needs_pods {
         return;
     }
     add_volumes(context);
@@ -42,11 +38,16 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
         if let Some(found) = world.view.found.get(id) {
             entry.manifest.clone_from(&found.manifest);
         }
+        if let Some(claim) = world.view.claims.get(id) {
+            entry.template.clone_from(&claim.template);
+        }
         let assignment = &mut entry.assignment;
+        let check = context.timers.target_checks.get(&assignment.primary);
+        let can_leave = check.is_none_or(|check| !check.is_tied_to_primary);
         // A stale record must not overtake a change of the lease that only the primary knows of.
         if assignment.lease().is_none() || world.peers.report(&assignment.primary).is_some() {
             update_lifecycle(assignment, world);
-            update_policy(assignment, world, placements.remove(id));
+            update_policy(assignment, world, placements.remove(id), can_leave);
             update_from_reports(assignment, world);
             assignment.recipient = recipient.map(str::to_owned);
         }
@@ -61,109 +62,20 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
     publish_changes(context);
 }
 
-fn by_primary<'a>(
-    assignments: impl Iterator<Item = &'a Assignment>,
-) -> BTreeMap<&'a str, Vec<&'a Assignment>> {
-    let mut groups = BTreeMap::<_, Vec<_>>::new();
-    for assignment in assignments {
-        let group = groups.entry(assignment.primary.as_str());
-        group.or_default().push(assignment);
-    }
-    groups
-}
-
-/// Starts an operation for volumes that were adopted in the middle of one, or whose
-/// PersistentVolumes are not where their data is.
-fn repair(context: &mut Context) -> bool {
-    let (World { view, now, .. }, all) = (context.world, context.old.assignments());
-    let is_in_place = |it: &&Assignment| {
-        let task = it.restore.as_ref();
-        task.is_some_and(|task| task.destination == Destination::InPlace)
-    };
-    if let Some(assignment) = all.clone().find(is_in_place)
-        && let Some(task) = &assignment.restore
+fn update_unready(context: &mut Context) {
+    let World { view, now, .. } = context.world;
+    if context.record.unready.is_some()
+        && now.boot >= context.timers.next_readiness_check
+        && let Some(pods) = context.pods()
+        && let Some(mut unready) = context.record.unready.take()
     {
-        let kind = OperationKind::Restore {
-            point: RestorePoint::new(&task.from, &task.snapshot),
-            path: task.path.clone(),
-            is_rollback: false,
-        };
-        context.start(kind, Step::Restore, &[assignment]);
-        return true;
-    }
-    let closed = all.clone().filter(|it| it.version.phase != Phase::Active);
-    if let Some((_, group)) = by_primary(closed).pop_first() {
-        context.start(OperationKind::Repair, Step::Reopen, &group);
-        return true;
-    }
-    let is_misplaced = |it: &&Assignment| {
-        let has_manifest = context.old.volumes[&it.id()].manifest.is_some();
-        // An administrator may re-point or replace the PersistentVolume of an excluded claim.
-        let is_managed = has_manifest && view.exists(it.id()) && !view.is_excluded(it.id());
-        is_managed && view.attached_to(it.id()) != Some(&it.primary)
-    };
-    let Some((_, group)) = by_primary(all.filter(is_misplaced)).pop_first() else {
-        context.timers.misplaced = None;
-        return false;
-    };
-    let is_due = now.boot >= *context.timers.misplaced.get_or_insert(now.boot) + MISPLACEMENT_DELAY;
-    if is_due {
-        context.start(OperationKind::Repair, Step::Attach, &group);
-    }
-    is_due
-}
-
-/// Starts an automatic failover early enough that the lease has run out when the delay has passed.
-fn fail_over(context: &mut Context) -> bool {
-    let world = context.world;
-    let is_included = |it: &&Assignment| it.lifecycle == Lifecycle::Bound && it.interval.is_some();
-    for (primary, volumes) in by_primary(context.old.assignments().filter(is_included)) {
-        let peer = world.peers.0.get(primary).filter(|it| !it.is_refusing);
-        let last_contact = peer.and_then(|it| it.failing_since.and(it.last_contact));
-        let unreadable = volumes
-            .iter()
-            .filter_map(|it| peer?.unreadable_since.get(&it.id()).copied());
-        let last_healthy = unreadable.chain(last_contact).min();
-        let is_due = |it: &&Assignment| match (last_healthy, it.failover_delay.zip(it.lease())) {
-            (Some(contact), Some((delay, lease))) if it.is_lease_confirmed => {
-                world.now.boot + fence_time(lease) >= contact + delay
-            }
-            _ => false,
-        };
-        let group = Group {
-            world,
-            volumes: &volumes,
-        };
-        // The pods of one namespace may depend on each other, so all its volumes must agree.
-        if !volumes.iter().all(is_due) || group.check_failover(false).is_err() {
-            continue;
-        }
-        let Some(pods) = context.pods() else {
-            return true;
-        };
-        let (reason, note) = match group.failover_plan(None, false, pods) {
-            Ok(_) if last_contact.is_none() => {
-                let note = format!("{primary} cannot read a volume's directory");
-                ("FailoverStarted", note)
-            }
-            Ok(_) => ("FailoverStarted", format!("{primary} is unreachable")),
-            Err(error) => ("FailoverBlocked", error.message()),
-        };
-        let is_possible = reason == "FailoverStarted";
-        if is_possible || context.timers.published.insert(note.clone()) {
-            context.publish(volumes[0].id(), true, reason, &note);
-        }
-        if is_possible {
-            let kind = OperationKind::Failover {
-                to: None,
-                force: false,
-                is_automatic: true,
-            };
-            context.start(kind, Step::Start, &volumes);
-            return true;
+        context.timers.next_readiness_check = now.boot + READINESS_INTERVAL;
+        let exists = context.old.volumes.keys().any(|id| view.exists(*id));
+        if exists && let Some(worst) = shortfalls(&unready.expected, &pods.workloads).first() {
+            unready.cause = worst.describe();
+            context.record.unready = Some(unready);
         }
     }
-    false
 }
 
 fn add_volumes(context: &mut Context) {
@@ -177,10 +89,7 @@ fn add_volumes(context: &mut Context) {
             && peers.is_reachable(node)
             && peers.volume(node, *id).is_none()
         {
-            let entry = Entry {
-                assignment: Assignment::new(found.volume.clone(), node),
-                manifest: None,
-            };
+            let entry = Entry::new(Assignment::new(found.volume.clone(), node), None);
             context.record.volumes.insert(*id, entry);
         }
     }
@@ -204,7 +113,12 @@ fn update_lifecycle(assignment: &mut Assignment, World { view, peers, now }: Wor
     };
 }
 
-fn update_policy(assignment: &mut Assignment, world: World, nodes: Option<Vec<String>>) {
+fn update_policy(
+    assignment: &mut Assignment,
+    world: World,
+    nodes: Option<Vec<String>>,
+    can_leave: bool,
+) {
     let mut delay = assignment.failover_delay;
     if let Some(found) = world.view.found.get(&assignment.id()) {
         (assignment.interval, delay) = (found.policy.interval, found.policy.failover_delay);
@@ -214,8 +128,8 @@ fn update_policy(assignment: &mut Assignment, world: World, nodes: Option<Vec<St
         delay = None;
     }
     let nodes = nodes.unwrap_or_else(|| assignment.backup_nodes.clone());
-    // Without a backup node there is nothing to fail over to, and a fence would only do harm.
-    let delay = delay.filter(|_| !nodes.is_empty());
+    // Where no failover can follow, a fence would only do harm.
+    let delay = delay.filter(|_| can_leave && !nodes.is_empty());
     let peers = world.peers;
     if nodes == assignment.backup_nodes && delay == assignment.failover_delay {
         let report = peers.confirmed(&assignment.primary, assignment);

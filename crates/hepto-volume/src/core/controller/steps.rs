@@ -4,17 +4,21 @@
 //! |---|---|
 //! | backup | `Backup` |
 //! | move | `Backup`, `Prefetch` (both repeated if slow), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Install`, `Attach` |
-//! | restore in place | `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Reopen`, `Attach` |
+//! | restore in place | `Backup` (if backups are failing), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Reopen`, `Attach` |
 //! | restore of a directory | `FinalBackup`, `Restore` |
 //! | restore into a claim | `Restore`, `CreateClaim` |
 //! | failover | `Fence`, `Restore`, `Install`, `Detach`, `StopPods`, `Attach` |
 //!
 //! A failover deletes pods only after the switch, so that until then it can be aborted by thawing
 //! them. An operation that fails before the switch continues with `Reopen` and `Attach`.
+//! `Attach` ends when the pods are Ready. If they do not get there, a move or a restore starts over
+//! in the opposite direction.
 
 mod abort;
 mod failover;
 mod objects;
+mod ready;
+mod restore;
 mod transfer;
 
 use std::time::Duration;
@@ -22,11 +26,11 @@ use std::time::Duration;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::context::Context;
-use crate::core::checks::Group;
+use crate::core::checks::{Group, Pods};
 use crate::core::peers::Peers;
+use crate::core::readiness;
 use crate::model::{
-    Assignment, Cancel, Lifecycle, Operation, OperationKind, Phase, SnapshotKind, Step,
-    VolumeReport,
+    Assignment, Cancel, Lifecycle, LocalState, Operation, OperationKind, Phase, SnapshotKind, Step,
 };
 
 /// A step fails if a node that it needs is unreachable for this long.
@@ -47,14 +51,23 @@ struct Run<'c, 'a> {
 pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     let (world, old) = (context.world, context.old);
     let entries = operation.volumes.iter().map(|id| old.volumes.get(id));
-    let volumes: Vec<&Assignment> = entries.flatten().map(|it| &it.assignment).collect();
-    if volumes.is_empty() || volumes.iter().any(|it| it.primary != volumes[0].primary) {
+    let mut volumes: Vec<&Assignment> = entries.flatten().map(|entry| &entry.assignment).collect();
+    volumes.sort_by_key(|assignment| &assignment.primary);
+    let is_split = volumes
+        .iter()
+        .any(|other| other.primary != volumes[0].primary);
+    let may_be_split = matches!(
+        operation.kind,
+        OperationKind::Backup { .. } | OperationKind::Restore { .. }
+    );
+    if volumes.is_empty() || (is_split && !may_be_split) {
         return context.finish(Some(diagnostic!(E_VOLUME_FAILED::outdated)));
     }
     let key = (operation.id, operation.step);
     let timer = &mut context.timers.step;
     if timer.take_if(|(current, _)| *current != key).is_some() {
         context.timers.refused = None;
+        (context.timers.readiness, context.timers.rejection) = (None, None);
     }
     let since = timer.get_or_insert((key, world.now.boot)).1;
     context.timers.misplaced = None;
@@ -86,10 +99,24 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     }
 }
 
-impl Run<'_, '_> {
+impl<'c> Run<'c, '_> {
     fn step(&mut self) -> Result<(), Diagnostic> {
         if self.is_cancelled() {
             return Err(diagnostic!(E_VOLUME_CANCELLED));
+        }
+        if let Some(error) = self.context.timers.rejection.take()
+            && !self.is_past_return()
+        {
+            return Err(match self.operation.step {
+                Step::CreateClaim => {
+                    diagnostic!(
+                        E_VOLUME_FAILED::claim_rejected,
+                        error,
+                        name = self.new_volume_name()
+                    )
+                }
+                step => diagnostic!(E_VOLUME_FAILED::rejected, step = step.describe(), error),
+            });
         }
         match self.operation.step {
             Step::Start => self.start()?,
@@ -104,6 +131,7 @@ impl Run<'_, '_> {
             Step::CreateClaim => self.create_claim()?,
             Step::Install => self.install()?,
             Step::Reopen => self.reopen(),
+            Step::Attach if self.operation.waiting_for_pods.is_some() => self.await_pods(),
             Step::Attach => self.attach(),
         }
         Ok(())
@@ -128,32 +156,32 @@ impl Run<'_, '_> {
         if !nodes.all(|node| self.peers.is_polled_since(node, self.since)) {
             return Ok(());
         }
-        let Some(pods) = self.context.pods() else {
+        let Some(pods) = self.context.pods_with_scheduler() else {
             return Ok(());
         };
-        group.check(kind, pods)?;
+        match kind {
+            // The old node still has the data, so it needs no more space.
+            OperationKind::Move { to } if self.operation.undo_cause.is_some() => {
+                group.check_destination(to, pods, false)?;
+            }
+            _ => group.check(kind, pods)?,
+        }
+        self.record_expected_pods(pods);
         // An adopted assignment may still have the tasks of another operation.
         self.context
             .edit_volumes(|it| (it.backup, it.restore) = (None, None));
         match kind {
             OperationKind::Backup { force } => {
                 self.context.edit_volumes(|it| it.may_adopt |= *force);
-                self.request_backup(None, SnapshotKind::Regular, Step::Backup);
+                self.request_backup(SnapshotKind::Regular, Step::Backup, |volume| {
+                    volume.backup_nodes.clone()
+                });
             }
             OperationKind::Move { to } => {
-                let source = group.source(to)?;
-                self.request_backup(Some(source), SnapshotKind::Regular, Step::Backup);
+                self.request_backup_near(to, Step::Backup)?;
             }
-            OperationKind::Restore { .. } if group.volumes[0].volume.claim().is_some() => {
-                self.context.go_to(Step::Detach);
-            }
-            OperationKind::Restore { point, .. } if !self.peers.is_missing(group.volumes[0]) => {
-                let source = group.source(&point.node)?;
-                self.request_backup(Some(source), SnapshotKind::Safety, Step::FinalBackup);
-            }
-            OperationKind::Restore { .. } | OperationKind::RestoreInto { .. } => {
-                self.request_named_restore(kind);
-            }
+            OperationKind::Restore { points, .. } => self.start_restore(points)?,
+            OperationKind::RestoreInto { .. } => self.request_named_restore(kind),
             OperationKind::Failover { .. } => {
                 let revoke = |it: &mut Assignment| it.version.phase = Phase::Revoked;
                 self.context.edit_volumes(revoke);
@@ -164,18 +192,35 @@ impl Run<'_, '_> {
         Ok(())
     }
 
+    /// Call it just before the pods stop.
+    fn record_expected_pods(&mut self, pods: &Pods) {
+        let expected = if self.is_failover() {
+            readiness::ready_before_outage(self.group, &pods.workloads)
+        } else {
+            readiness::ready_pods(&pods.workloads)
+        };
+        if self.operation.undo_cause.is_none() {
+            self.context
+                .edit_operation(|operation| operation.expected = expected);
+        }
+    }
+
+    fn primaries(&self) -> Vec<&'c str> {
+        self.group.parts().map(|part| part.primary()).collect()
+    }
+
     /// Returns whether to check the preconditions again, because a node is unreachable or not Ready,
     /// or has not been polled by a new leader yet. A short outage must not fail an operation.
     fn should_retry(&mut self, error: &Diagnostic) -> bool {
         let (kind, group) = (&self.operation.kind, self.group);
-        let (target, primary) = match (kind, self.operation.step) {
+        let (targets, primaries) = match (kind, self.operation.step) {
             (OperationKind::Move { to }, Step::Start | Step::Prefetch | Step::StopPods) => {
-                (Some(to.as_str()), Some(group.primary()))
+                (vec![to.as_str()], self.primaries())
             }
-            (OperationKind::Restore { .. }, Step::Start | Step::StopPods) => {
-                (None, Some(group.primary()))
+            (OperationKind::Restore { .. }, Step::Start | Step::Backup | Step::StopPods) => {
+                (self.primaries(), self.primaries())
             }
-            (OperationKind::RestoreInto { .. }, Step::Start) => (None, None),
+            (OperationKind::RestoreInto { .. }, Step::Start) => (Vec::new(), Vec::new()),
             // A primary that was seen alive voids a person's confirmation that it is off.
             (
                 OperationKind::Failover {
@@ -184,12 +229,14 @@ impl Run<'_, '_> {
                     is_automatic: false,
                 },
                 Step::Start | Step::Fence,
-            ) if *force || !group.is_primary_healthy() => (to.as_deref(), None),
+            ) if *force || !group.is_primary_healthy() => {
+                (Vec::from_iter(to.as_deref()), Vec::new())
+            }
             _ => return false,
         };
-        let nodes = group.backup_nodes().chain(kind.nodes()).chain(primary);
+        let nodes = group.backup_nodes().chain(kind.nodes()).chain(primaries);
         let is_down = |node: &&str| {
-            let is_ready = target != Some(*node) || group.world.view.is_ready(node);
+            let is_ready = !targets.contains(node) || group.world.view.is_ready(node);
             !is_ready || !self.peers.is_reachable(node)
         };
         let down: Vec<String> = nodes.filter(is_down).map(str::to_owned).collect();
@@ -214,13 +261,12 @@ impl Run<'_, '_> {
         self.group.world.now.boot.saturating_sub(self.since)
     }
 
-    /// Returns whether `node` has stored every volume's assignment, and reports `condition`.
-    fn all_on(&self, node: &str, condition: impl Fn(&Assignment, &VolumeReport) -> bool) -> bool {
-        let holds = |it: &&Assignment| {
-            let report = self.peers.confirmed(node, it);
-            report.is_some_and(|report| condition(it, report))
-        };
-        self.group.volumes.iter().all(holds)
+    /// Returns whether each volume's primary has stored its assignment, and reports such a state.
+    fn are_all(&self, condition: impl Fn(LocalState) -> bool) -> bool {
+        self.group.volumes.iter().all(|assignment| {
+            let report = self.peers.confirmed(&assignment.primary, assignment);
+            report.is_some_and(|report| condition(report.state))
+        })
     }
 
     /// Records that the step needs `node`, if that is unreachable.
@@ -247,7 +293,7 @@ impl Run<'_, '_> {
     /// Waits for a job on a node.
     ///
     /// # Errors
-    /// Fails if the node stays unreachable, or the job keeps failing.
+    /// Fails if the node stays unreachable, or the job fails permanently or repeatedly.
     fn wait_for_job(&mut self, node: &str) -> Result<(), Diagnostic> {
         self.wait_for(node)?;
         // The node's backoff makes seven attempts take a minute. A person waits for a backup.
@@ -256,7 +302,8 @@ impl Run<'_, '_> {
         for assignment in self.group.volumes {
             let report = self.peers.confirmed(node, assignment);
             if let Some((attempts, error)) = report.and_then(|it| it.failure.as_ref())
-                && *attempts >= max_attempts
+                && (*attempts >= max_attempts
+                    || report.is_some_and(|report| report.is_failure_permanent))
             {
                 let step = self.operation.step.describe();
                 let error: String = error.chars().take(500).collect();
@@ -266,11 +313,15 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    fn check_stop_timeout(&self) -> Result<(), Diagnostic> {
-        let (node, timeout) = (self.group.primary(), STOP_TIMEOUT);
-        match self.elapsed() < timeout {
-            true => Ok(()),
-            false => Err(diagnostic!(E_VOLUME_FAILED::not_stopped, node, timeout)),
+    fn check_stop_timeout(&self, node: &str, user: &str) -> Result<(), Diagnostic> {
+        if self.elapsed() < STOP_TIMEOUT {
+            return Ok(());
         }
+        Err(diagnostic!(
+            E_VOLUME_FAILED::not_stopped,
+            user,
+            node,
+            timeout = STOP_TIMEOUT
+        ))
     }
 }

@@ -15,10 +15,7 @@ use crate::model::{
 /// Returns the record that follows one with this volume and operation.
 fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Record {
     let (id, application) = (volume.id, volume.application());
-    let entry = Entry {
-        assignment: Assignment::new(volume, "ceres"),
-        manifest: Some("saved".into()),
-    };
+    let entry = Entry::new(Assignment::new(volume, "ceres"), Some("saved".into()));
     let record = Record {
         volumes: [(id, entry)].into(),
         operation: Some(operation),
@@ -31,7 +28,12 @@ fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Reco
     cluster.records.insert(application.clone(), stored);
     let view = View::new(Arc::new(cluster));
     let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
-    let plan = controller.reconcile(&view, &application, Some(&[]), crate::system::now());
+    let plan = controller.reconcile(
+        &view,
+        &application,
+        Some(&Pods::default()),
+        crate::system::now(),
+    );
     plan.record.unwrap_or(record)
 }
 
@@ -46,6 +48,7 @@ fn cancelled_restore_does_not_roll_back_a_directory_that_is_in_use() {
     };
     let kind = OperationKind::Restore {
         point: RestorePoint::new("mars", "old"),
+        points: BTreeMap::new(),
         path: Some("photo.jpg".into()),
         is_rollback: false,
     };
@@ -102,10 +105,7 @@ fn claim_entry(uid: &str) -> Entry {
             class: "local-path".into(),
         },
     };
-    Entry {
-        assignment: Assignment::new(volume, "ceres"),
-        manifest: Some("saved".into()),
-    }
+    Entry::new(Assignment::new(volume, "ceres"), Some("saved".into()))
 }
 
 /// Returns the record after two reconciliations, a minute apart. ceres has all assignments.
@@ -135,9 +135,9 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
     };
     cluster.records.insert("blog".into(), stored);
     let view = View::new(Arc::new(cluster));
-    controller.reconcile(&view, "blog", Some(&[]), now);
+    controller.reconcile(&view, "blog", Some(&Pods::default()), now);
     now.boot += Duration::from_secs(60);
-    let plan = controller.reconcile(&view, "blog", Some(&[]), now);
+    let plan = controller.reconcile(&view, "blog", Some(&Pods::default()), now);
     plan.record.unwrap_or(record)
 }
 
@@ -185,6 +185,7 @@ fn oldest_deleted_claim_above_the_limit_is_discarded() {
 fn persistent_volume_of_an_excluded_claim_is_not_repaired() {
     let re_pointed = LocalVolume {
         node: Some("mars".into()),
+        path: "/storage/db".into(),
         ..LocalVolume::default()
     };
     for local in [Some(re_pointed), None] {
@@ -202,11 +203,31 @@ fn persistent_volume_of_an_excluded_claim_is_not_repaired() {
                 .extend(local.clone().map(|it| ("db".into(), it)));
             let record = reconcile_steady(cluster, vec![entry]);
             assert_eq!(record.operation.is_some(), is_repaired);
-            assert!(
-                record
-                    .assignments()
-                    .all(|it| it.interval.is_some() == is_repaired)
-            );
+            let assignment = record.assignments().next().unwrap();
+            if local.is_some() && !is_repaired {
+                assert_eq!(assignment.primary, "mars");
+            } else {
+                assert_eq!(assignment.interval.is_some(), is_repaired);
+            }
         }
     }
+}
+
+#[test]
+fn restore_of_format_1_is_rolled_back_to_its_safety_backup() {
+    let volume = claim_entry("db").assignment.volume;
+    let point = |snapshot| serde_json::json!({ "node": "mars", "snapshot": snapshot });
+    let operation = serde_json::json!({
+        "id": 1, "volumes": [volume.id], "step": "restore", "safety": point("safety"),
+        "kind": { "restore": { "point": point("old"), "path": null, "is_rollback": false } },
+        "cancel": "requested", "error": null, "waiting_for": [],
+    });
+    let record = reconcile(
+        Cluster::default(),
+        volume,
+        serde_json::from_value(operation).unwrap(),
+    );
+    let task = record.assignments().next().unwrap().restore.as_ref();
+    assert_eq!(task.unwrap().snapshot, "safety");
+    assert_eq!(record.lowest_format(), 1);
 }

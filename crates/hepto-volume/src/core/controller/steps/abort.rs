@@ -3,11 +3,11 @@
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
-use crate::model::{Cancel, Destination, OperationKind, Phase, Step};
+use crate::model::{Assignment, Cancel, Destination, OperationKind, Phase, Step};
 
 impl Run<'_, '_> {
     /// Returns whether the remaining steps only start the application.
-    fn is_past_return(&self) -> bool {
+    pub(super) fn is_past_return(&self) -> bool {
         match self.operation.step {
             Step::Install | Step::Reopen | Step::Attach => true,
             Step::Detach | Step::StopPods => self.is_failover(),
@@ -27,27 +27,27 @@ impl Run<'_, '_> {
     pub(super) fn abort(&mut self, error: Diagnostic) {
         let operation = self.operation;
         self.context.plan.effects.clear();
+        let cause = operation.error.as_ref().unwrap_or(&error).message();
         self.context
             .edit_operation(|it| it.error = it.error.take().or(Some(error)));
         let is_in_place = matches!(operation.kind, OperationKind::Restore { .. });
         // The pods of a directory of `node.data` keep running, so a rollback would erase whatever
         // they have written since the safety backup.
         let is_stopped = self.group.volumes[0].volume.claim().is_some();
-        let safety = operation.safety.clone().filter(|_| is_stopped);
-        match (operation.step, safety) {
+        let rollback = OperationKind::restore(operation.safety_points.clone(), None, true);
+        // A missing directory of a claim is restored completely or not at all.
+        let is_partial = |volume: &&&Assignment| !is_stopped || !self.peers.is_missing(volume);
+        let partial = self.group.volumes.iter().filter(is_partial);
+        let partial: Vec<_> = partial.map(|assignment| assignment.volume.name()).collect();
+        match (operation.step, rollback.filter(|_| is_stopped)) {
             (Step::Install, _) => self.leave_install(),
-            (Step::Restore, Some(point)) if !self.is_rollback() && !self.is_forced() => {
-                let kind = OperationKind::Restore {
-                    point,
-                    path: None,
-                    is_rollback: true,
-                };
+            (Step::Restore, Some(kind)) if !self.is_rollback() && !self.is_forced() => {
                 self.request_named_restore(&kind);
                 self.context.edit_operation(|it| it.kind = kind);
             }
-            (Step::Restore, _) if is_in_place => {
-                let volume = self.group.volumes[0].volume.name();
-                let error = diagnostic!(E_VOLUME_FAILED::partial, volume);
+            (Step::Restore, _) if is_in_place && !partial.is_empty() => {
+                let volumes = partial.join(", ");
+                let error = diagnostic!(E_VOLUME_FAILED::partial, volumes, cause);
                 self.context.edit_operation(|it| it.error = Some(error));
                 self.restart();
             }
@@ -66,8 +66,9 @@ impl Run<'_, '_> {
             (it.backup, it.restore) = (None, None);
             it.may_adopt &= !was_forced;
         });
-        match self.operation.step {
-            Step::Detach | Step::StopPods => self.context.go_to(Step::Attach),
+        match (self.operation.step, &self.operation.undo_cause) {
+            (Step::Detach | Step::StopPods, _) => self.context.go_to(Step::Attach),
+            (_, Some(cause)) => self.give_up_on_pods(cause.clone()),
             _ => self.context.finish(None),
         }
     }

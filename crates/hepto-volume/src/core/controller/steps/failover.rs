@@ -3,10 +3,9 @@
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
-use super::transfer::Points;
 use crate::core::checks;
-use crate::core::controller::steady::fence_time;
-use crate::model::{OperationKind, RestorePoint, Step};
+use crate::core::controller::automatic_failover::{fence_time, is_too_old};
+use crate::model::{OperationKind, RestorePoint, RestorePoints, Step};
 
 impl<'a> Run<'_, 'a> {
     /// Returns the target, whether the failover is forced, and whether it is automatic.
@@ -74,17 +73,17 @@ impl<'a> Run<'_, 'a> {
     /// Selects the target and the snapshots. The backup nodes accept no newer ones by now.
     fn select_backup(&mut self) -> Result<(), Diagnostic> {
         let (to, force, is_automatic) = self.options();
-        let Some(pods) = self.context.pods() else {
+        let Some(pods) = self.context.pods_with_scheduler() else {
             return Ok(());
         };
         let (node, points) = match self.group.failover_plan(to, force, pods) {
-            Ok(plan) => plan,
+            Ok(plan) if !is_too_old(&plan.1, self.operation.oldest_backup) => plan,
+            Err(error) if !is_automatic => return Err(error),
             // Giving up would leave the application offline until a person acts.
-            Err(_) if is_automatic => {
+            _ => {
                 self.note_if_failing(self.group.primary());
                 return Ok(());
             }
-            Err(error) => return Err(error),
         };
         self.request_staging(node, &restore_points(points), Step::Restore);
         Ok(())
@@ -94,7 +93,9 @@ impl<'a> Run<'_, 'a> {
     /// the one that has failed.
     fn fall_back(&mut self, target: &str) -> bool {
         let (to, force, _) = self.options();
-        let Some(points) = self.group.fallback_capture(to, force).map(restore_points) else {
+        let points = self.group.fallback_capture(to, force);
+        let points = points.filter(|points| !is_too_old(points, self.operation.oldest_backup));
+        let Some(points) = points.map(restore_points) else {
             return false;
         };
         let is_current = self.group.volumes.iter().all(|it| {
@@ -147,7 +148,7 @@ impl<'a> Run<'_, 'a> {
     }
 }
 
-fn restore_points(points: checks::Points) -> Points {
+fn restore_points(points: checks::Points) -> RestorePoints {
     let points = points.into_iter();
     points
         .map(|(id, (node, snapshot))| (id, RestorePoint::new(node, &snapshot.id)))

@@ -6,12 +6,12 @@ use hepto_kube::storage::{NewClaim, Pod};
 use super::Run;
 use crate::core::controller::context::Effect;
 use crate::model::{
-    Assignment, Cancel, Destination, LocalState, OperationKind, Phase, SnapshotKind, Source, Step,
+    Assignment, Cancel, Destination, LocalState, OperationKind, Phase, Source, Step,
 };
 
 impl Run<'_, '_> {
-    /// Returns the effects that would pin the PersistentVolumes of existing claims to `node`.
-    fn placements(&self, node: Option<&str>) -> Vec<Effect> {
+    /// Returns the effects that attach or detach the PersistentVolumes of existing claims.
+    fn placements(&self, is_attached: bool) -> Vec<Effect> {
         let view = self.group.world.view;
         let place = |it: &&Assignment| {
             let found = view.found.get(&it.id()).and_then(|it| it.manifest.clone());
@@ -19,7 +19,7 @@ impl Run<'_, '_> {
                 .manifest
                 .clone()
                 .or(found)?;
-            let node = node.map(str::to_owned);
+            let node = is_attached.then(|| it.primary.clone());
             let effect = Effect::Place { manifest, node };
             view.exists(it.id()).then_some(effect)
         };
@@ -33,7 +33,7 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn detach(&mut self) {
-        self.context.plan.effects = self.placements(None);
+        self.context.plan.effects = self.placements(false);
         // Kubernetes reports "Data on the volume is lost!" for each of these claims.
         let note = "the PersistentVolume is recreated to stop the pods; \
             ClaimLost warnings are expected, and no data is deleted";
@@ -55,50 +55,73 @@ impl Run<'_, '_> {
             self.context.go_to(Step::Attach);
             return Ok(());
         }
-        if !running.is_empty() {
-            self.wait_for(self.group.primary())?;
-            self.check_stop_timeout()?;
+        // A pod that bypasses the scheduler is replaced at once, but cannot mount a detached volume.
+        running.retain(|pod| pod.has_started || pod.pinned_to.is_none());
+        if let Some(Pod {
+            name,
+            node: Some(node),
+            ..
+        }) = running.first()
+        {
+            for primary in self.primaries() {
+                self.wait_for(primary)?;
+            }
+            self.check_stop_timeout(node, &format!("the pod {name}"))?;
             self.delete_pods(running.into_iter(), false);
             return Ok(());
         }
-        let task = self.group.volumes[0].restore.as_ref();
-        let (source, kind) = match (&self.operation.kind, task) {
-            (OperationKind::Restore { point, .. }, _) => {
-                (self.group.source(&point.node)?, SnapshotKind::Safety)
+        match (&self.operation.kind, &self.group.volumes[0].restore) {
+            (OperationKind::Restore { points, .. }, _) => {
+                self.request_safety_backup(points, Step::FinalBackup)?
             }
-            (_, Some(task)) => (self.group.source(&task.from)?, SnapshotKind::Regular),
+            (_, Some(task)) => self.request_backup_near(&task.from, Step::FinalBackup)?,
             (_, None) => return Err(diagnostic!(E_VOLUME_FAILED::outdated)),
-        };
+        }
         self.context
-            .edit_volumes(|it| it.version.phase = Phase::Stopped);
-        self.request_backup(Some(source), kind, Step::FinalBackup);
+            .edit_volumes(|assignment| assignment.version.phase = Phase::Stopped);
         Ok(())
     }
 
-    pub(super) fn attach(&mut self) {
-        let (view, primary) = (self.group.world.view, self.group.primary());
-        // A pod that finds its directory hidden starts only after the kubelet's backoff.
-        let is_ready = self.all_on(primary, |_, it| it.state != LocalState::Changing);
-        let is_waiting = self.operation.cancel == Cancel::No && self.elapsed().as_secs() < 15;
-        if !is_ready && is_waiting && !self.peers.is_failing(primary) {
-            return;
+    /// Returns whether the PersistentVolumes are attached. Otherwise it requests that.
+    pub(super) fn ensure_attached(&mut self) -> bool {
+        let (view, placements) = (self.group.world.view, self.placements(true));
+        let is_placed = |volume: &&Assignment| {
+            !view.exists(volume.id()) || view.attached_to(volume.id()) == Some(&volume.primary)
+        };
+        if placements.is_empty() || self.group.volumes.iter().all(is_placed) {
+            return true;
         }
-        let is_placed =
-            |it: &&Assignment| !view.exists(it.id()) || view.attached_to(it.id()) == Some(primary);
-        let placements = self.placements(Some(primary));
-        if !self.group.volumes.iter().all(is_placed) && !placements.is_empty() {
-            self.context.plan.effects = placements;
+        self.context.plan.effects = placements;
+        false
+    }
+
+    pub(super) fn attach(&mut self) {
+        // A pod that finds its directory hidden starts only after the kubelet's backoff.
+        let is_ready = self.are_all(|state| state != LocalState::Changing);
+        let is_waiting = self.operation.cancel == Cancel::No && self.elapsed().as_secs() < 15;
+        let is_online = !self.peers.is_failing(self.group.primary());
+        if (!is_ready && is_waiting && is_online) || !self.ensure_attached() {
             return;
         }
         let Some(pods) = self.context.pods() else {
             return;
         };
         // The cache may be stale, and a scheduler with a stale cache may have bound a pod elsewhere.
-        self.context.plan.effects = placements;
-        let users = self.group.users(pods).into_iter();
-        let strays = users.filter(|pod| pod.node.as_ref().is_some_and(|it| it != primary));
-        self.delete_pods(strays, true);
-        self.context.finish(None);
+        self.context.plan.effects = self.placements(true);
+        for part in self.group.parts() {
+            let bound = part
+                .users(pods)
+                .into_iter()
+                .filter(|pod| pod.node.is_some());
+            let is_stray = |pod: &&Pod| pod.node.as_deref() != Some(part.primary());
+            self.delete_pods(bound.clone().filter(is_stray), true);
+            // These have been failing to mount, and would wait out that backoff too.
+            self.delete_pods(
+                bound.filter(|pod| pod.pinned_to.is_some() && !pod.has_started),
+                false,
+            );
+        }
+        self.start_waiting_for_pods();
     }
 
     pub(super) fn create_claim(&mut self) -> Result<(), Diagnostic> {
@@ -117,6 +140,10 @@ impl Run<'_, '_> {
         else {
             return Err(diagnostic!(E_VOLUME_FAILED::outdated));
         };
+        let mut template = self.context.old.volumes[&assignment.id()].template.clone();
+        if self.group.world.view.exists(assignment.id()) {
+            template = template.for_copy();
+        }
         let cluster = &self.group.world.view.cluster;
         let mut claims = cluster.claims.values();
         match claims.find(|it| it.namespace == *namespace && it.name == *claim) {
@@ -142,6 +169,7 @@ impl Run<'_, '_> {
                     path: path.clone(),
                     capacity: capacity.clone(),
                     class: class.clone(),
+                    template,
                 })),
         }
         Ok(())

@@ -1,6 +1,5 @@
 //! The steps in which nodes back up, restore and install data.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -8,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Run;
 use crate::model::{
     Assignment, BackupTask, Cancel, Destination, LocalState, OperationKind, Phase, RestorePoint,
-    RestoreTask, SnapshotKind, Step, VolumeId,
+    RestorePoints, RestoreTask, SnapshotKind, Step,
 };
 
 /// After a longer `Backup` or `Prefetch`, a move repeats both. Otherwise the application would be
@@ -17,21 +16,31 @@ const MAX_PRE_COPY_STEP: Duration = Duration::from_secs(30);
 /// An application may write faster than its changes are copied.
 const MAX_REPETITIONS: u8 = 3;
 
-pub(super) type Points = BTreeMap<VolumeId, RestorePoint>;
-
 impl Run<'_, '_> {
-    /// Requests a backup to one node, or to all backup nodes.
-    pub(super) fn request_backup(&mut self, to: Option<&str>, kind: SnapshotKind, step: Step) {
+    /// Requests a backup of each volume to its `nodes`, if it has any.
+    pub(super) fn request_backup(
+        &mut self,
+        kind: SnapshotKind,
+        step: Step,
+        nodes: impl Fn(&Assignment) -> Vec<String>,
+    ) {
         let id = self.context.ids.next();
-        self.context.edit_volumes(|it| {
-            let nodes = to.map_or_else(|| it.backup_nodes.clone(), |node| vec![node.into()]);
-            it.backup = Some(BackupTask { id, nodes, kind });
+        self.context.edit_volumes(|assignment| {
+            let nodes = nodes(assignment);
+            assignment.backup = Some(BackupTask { id, nodes, kind });
         });
         self.context.go_to(step);
     }
 
+    /// Requests a move's backup, to the backup node that suits `node` best.
+    pub(super) fn request_backup_near(&mut self, node: &str, step: Step) -> Result<(), Diagnostic> {
+        let source = self.group.source(node)?;
+        self.request_backup(SnapshotKind::Regular, step, |_| vec![source.into()]);
+        Ok(())
+    }
+
     /// Requests restores into the staging directories on `node`.
-    pub(super) fn request_staging(&mut self, node: &str, points: &Points, step: Step) {
+    pub(super) fn request_staging(&mut self, node: &str, points: &RestorePoints, step: Step) {
         let id = self.context.ids.next();
         self.context.edit_volumes(|it| {
             it.restore = points.get(&it.id()).map(|point| RestoreTask {
@@ -46,66 +55,47 @@ impl Run<'_, '_> {
         self.context.go_to(step);
     }
 
-    /// Requests the restore that `kind` describes.
-    pub(super) fn request_named_restore(&mut self, kind: &OperationKind) {
-        let volume = &self.group.volumes[0].volume;
-        let (point, path, node, destination) = match kind {
-            OperationKind::Restore { point, path, .. } => {
-                (point, path, self.group.primary(), Destination::InPlace)
-            }
-            OperationKind::RestoreInto {
-                point,
-                path,
-                claim,
-                node,
-            } => {
-                // The provisioner's naming, from which `drain` and `uninstall` derive the claim.
-                let name = format!(
-                    "{}_{}_{claim}",
-                    self.new_volume_name(),
-                    volume.application()
-                );
-                let destination = Destination::NewDirectory(volume.path.with_file_name(name));
-                (point, path, node.as_str(), destination)
-            }
-            _ => return,
-        };
-        let task = RestoreTask {
-            id: self.context.ids.next(),
-            node: node.into(),
-            from: point.node.clone(),
-            snapshot: point.snapshot.clone(),
-            path: path.clone(),
-            destination,
-        };
-        self.context
-            .edit_volumes(|it| it.restore = Some(task.clone()));
-        self.context.go_to(Step::Restore);
-    }
-
-    pub(super) fn new_volume_name(&self) -> String {
-        format!("pvc-restored-{}", self.operation.id)
-    }
-
     /// Returns the snapshots once the requested backup is complete.
-    fn await_backup(&mut self) -> Result<Option<Points>, Diagnostic> {
-        let (primary, peers) = (self.group.primary(), self.peers);
-        let point = |it: &&Assignment| {
-            let state = peers.confirmed(primary, it)?.task(it.backup.as_ref()?.id)?;
-            let (node, snapshot) = state.snapshots.first_key_value()?;
-            (state.is_done).then(|| (it.id(), RestorePoint::new(node, snapshot)))
-        };
-        let points: Option<Points> = self.group.volumes.iter().map(point).collect();
-        if points.is_none() {
-            self.wait_for_job(primary)?;
-            if let Some(lost) = self.group.volumes.iter().find(|it| peers.is_missing(it))
-                && peers.confirmed(primary, lost).is_some()
-            {
-                let (volume, node) = (lost.volume.name(), primary);
-                return Err(diagnostic!(E_VOLUME_REFUSED::missing, volume, node));
+    fn await_backup(&mut self) -> Result<Option<RestorePoints>, Diagnostic> {
+        let (mut points, mut is_complete) = (RestorePoints::new(), true);
+        for assignment in self.group.volumes {
+            let node = &assignment.primary;
+            let report = self.peers.confirmed(node, assignment);
+            let state = assignment
+                .backup
+                .as_ref()
+                .and_then(|task| report?.task(task.id));
+            let snapshots = state
+                .filter(|state| state.is_done)
+                .map(|state| &state.snapshots);
+            if let Some((node, snapshot)) = snapshots.and_then(|all| all.first_key_value()) {
+                points.insert(assignment.id(), RestorePoint::new(node, snapshot));
+                continue;
             }
+            let is_missing = report.is_some() && self.peers.is_missing(assignment);
+            let volume = assignment.volume.name();
+            let task = assignment
+                .backup
+                .as_ref()
+                .filter(|task| !task.nodes.is_empty());
+            match (task, is_missing) {
+                (None, true) => continue,
+                // A restore must not overwrite it without a safety backup.
+                (None, false) if report.is_some() => {
+                    return Err(diagnostic!(
+                        E_VOLUME_FAILED::directory_returned,
+                        volume,
+                        node
+                    ));
+                }
+                (Some(_), true) => {
+                    return Err(diagnostic!(E_VOLUME_REFUSED::missing, volume, node));
+                }
+                (_, false) => self.wait_for_job(node)?,
+            }
+            is_complete = false;
         }
-        Ok(points)
+        Ok(is_complete.then_some(points))
     }
 
     /// Returns whether the requested restores are complete, and their sources know the assignment.
@@ -145,6 +135,13 @@ impl Run<'_, '_> {
                     .edit_operation(|it| it.is_backup_slow = is_slow);
                 self.request_staging(to, &points, Step::Prefetch);
             }
+            (Some(_), kind @ OperationKind::Restore { .. }) => {
+                if let Some(pods) = self.context.pods_with_scheduler() {
+                    self.group.check(kind, pods)?;
+                    self.record_expected_pods(pods);
+                    self.context.go_to(Step::Detach);
+                }
+            }
             (Some(_), _) => {
                 let clear = |it: &mut Assignment| (it.backup, it.may_adopt) = (None, false);
                 self.context.edit_volumes(clear);
@@ -157,19 +154,19 @@ impl Run<'_, '_> {
     pub(super) fn prefetch(&mut self) -> Result<(), Diagnostic> {
         // The copy may have taken hours, and the next step stops the application.
         if self.await_restore()?
-            && let Some(pods) = self.context.pods()
+            && let Some(pods) = self.context.pods_with_scheduler()
         {
             let OperationKind::Move { to } = &self.operation.kind else {
                 return Ok(());
             };
             self.group.check_reachable(self.group.primary())?;
             self.group.check_destination(to, pods, false)?;
+            self.record_expected_pods(pods);
             let is_slow = self.operation.is_backup_slow || self.elapsed() > MAX_PRE_COPY_STEP;
             match &self.group.volumes[0].restore {
                 Some(task) if is_slow && self.operation.repetitions < MAX_REPETITIONS => {
-                    let source = self.group.source(&task.from)?;
+                    self.request_backup_near(&task.from, Step::Backup)?;
                     self.context.edit_operation(|it| it.repetitions += 1);
-                    self.request_backup(Some(source), SnapshotKind::Regular, Step::Backup);
                 }
                 _ => self.context.go_to(Step::Detach),
             }
@@ -181,43 +178,29 @@ impl Run<'_, '_> {
         let Some(points) = self.await_backup()? else {
             let is_stopping = self.group.volumes[0].version.phase == Phase::Stopped;
             let is_open =
-                !self.all_on(self.group.primary(), |_, it| it.state == LocalState::Closed);
-            return match is_stopping && is_open && self.peers.is_reachable(self.group.primary()) {
-                true => self.check_stop_timeout(),
-                false => Ok(()),
-            };
+                !self.are_all(|state| matches!(state, LocalState::Closed | LocalState::Missing));
+            if is_stopping && is_open && self.peers.is_reachable(self.group.primary()) {
+                self.check_stop_timeout(&self.primaries().join(", "), "a process")?;
+            }
+            return Ok(());
         };
         if let OperationKind::Move { to } = &self.operation.kind {
             self.request_staging(to, &points, Step::Restore);
         } else {
-            let safety = points.into_values().next();
-            self.context.edit_operation(|it| it.safety = safety);
+            self.context.edit_operation(|operation| {
+                operation.safety = points.values().next().cloned();
+                operation.safety_points = points;
+            });
             self.request_named_restore(&self.operation.kind);
         }
         Ok(())
     }
 
-    /// A rollback never fails by itself: the application would start on a mix of old and new files,
-    /// and whatever interrupted the restore usually interrupts the rollback too. The node keeps
-    /// retrying, and `status` reports it.
-    fn await_rollback(&mut self) -> bool {
-        if self.is_restored() {
-            return true;
-        }
-        for task in self.restore_tasks() {
-            self.note_if_failing(&task.from);
-            if self.wait_for_job(&task.node).is_err() && !self.peers.is_failing(&task.from) {
-                self.context
-                    .edit_operation(|it| it.waiting_for.extend([task.node]));
-            }
-        }
-        false
-    }
-
     pub(super) fn restore(&mut self) -> Result<(), Diagnostic> {
-        let is_restored = match self.is_rollback() {
-            true => self.await_rollback(),
-            false => self.await_restore()?,
+        let is_restored = if self.is_rollback() {
+            self.await_rollback()?
+        } else {
+            self.await_restore()?
         };
         if !is_restored {
             return Ok(());
@@ -235,7 +218,7 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    /// Makes `to` the primary of the volumes that it has restored. This cannot be undone.
+    /// Makes `to` the primary of the volumes that it has restored. Only another move undoes it.
     pub(super) fn switch(&mut self, to: &str) {
         let (group, primary) = (self.group, self.group.primary());
         let nodes = group.world.backup_nodes(to, group.volumes);
@@ -256,7 +239,9 @@ impl Run<'_, '_> {
         });
         let moved = group.volumes.iter().filter(|it| it.restore.is_some());
         let moved = moved.map(|it| it.id()).collect();
-        self.context.edit_operation(|it| it.volumes = moved);
+        self.context.edit_operation(|operation| {
+            (operation.volumes, operation.moved_from) = (moved, Some(primary.into()))
+        });
         let note = format!("the primary changes from {primary} to {to}");
         for assignment in group.volumes.iter().filter(|it| it.restore.is_some()) {
             self.context
@@ -268,7 +253,7 @@ impl Run<'_, '_> {
     pub(super) fn install(&mut self) -> Result<(), Diagnostic> {
         let primary = self.group.primary();
         if self.operation.cancel != Cancel::No
-            || self.all_on(primary, |_, it| it.state != LocalState::Changing)
+            || self.are_all(|state| state != LocalState::Changing)
         {
             self.leave_install();
             return self.group.check_intact();

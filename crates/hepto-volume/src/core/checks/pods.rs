@@ -1,0 +1,98 @@
+//! Checks that the pods that an operation stops can start again.
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::{Pod, Scheduler, Workloads};
+
+use super::{Group, require};
+
+/// What is read from Kubernetes on demand, since watching all pods would cost memory and traffic.
+#[derive(Debug, Clone, Default)]
+pub struct Pods {
+    /// Of the application.
+    pub workloads: Workloads,
+    /// Empty unless a check has requested it.
+    pub scheduler: Scheduler,
+}
+
+impl Group<'_> {
+    /// Returns whether the pod uses one of the volumes.
+    pub fn is_used_by(&self, pod: &Pod) -> bool {
+        let mut claims = self
+            .volumes
+            .iter()
+            .filter_map(|assignment| assignment.volume.claim());
+        claims.any(|claim| pod.claims.contains(claim))
+    }
+
+    /// Returns the pods that use the volumes.
+    pub fn users<'p>(&self, pods: &'p Pods) -> Vec<&'p Pod> {
+        let all = pods.workloads.pods.iter();
+        all.filter(|pod| self.is_used_by(pod)).collect()
+    }
+
+    /// Checks that the pods that run on the primary now can start there again.
+    pub(super) fn check_restart(&self, pods: &Pods) -> Result<(), Diagnostic> {
+        let (node, mut users) = (self.primary(), self.users(pods));
+        users.retain(|pod| pod.node.is_some() && !pod.is_terminating);
+        let is_ready = users.is_empty() || self.world.view.is_ready(node);
+        require(is_ready, || diagnostic!(E_VOLUME_REFUSED::not_ready, node))?;
+        self.check_replacements(&users, pods, node)
+    }
+
+    /// Checks that the pods come back on `node` after they are deleted.
+    pub(super) fn check_pods(&self, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
+        if node != self.primary() {
+            self.check_nothing_stays(pods)?;
+        }
+        // On an offline node, a pod stays terminating. It stands for its replacement until that exists.
+        let all = self.users(pods);
+        let is_replaced = |pod: &Pod| {
+            let mut current = all.iter().filter(|other| !other.is_terminating);
+            pod.kind() == "Pod" || current.any(|other| other.workload == pod.workload)
+        };
+        let mut users = all.clone();
+        users.retain(|pod| !pod.is_terminating || !is_replaced(pod));
+        self.check_replacements(&users, pods, node)
+    }
+
+    /// Checks that no pod also uses a claim on the primary that is not in the group.
+    pub fn check_nothing_stays(&self, pods: &Pods) -> Result<(), Diagnostic> {
+        let (node, users) = (self.primary(), self.users(pods));
+        let staying = self
+            .others()
+            .filter(|found| found.node.as_deref() == Some(node));
+        for claim in staying.filter_map(|found| found.volume.claim()) {
+            if let Some(user) = users.iter().find(|pod| pod.claims.contains(claim)) {
+                let pod = self.qualified_name(user);
+                return Err(diagnostic!(E_VOLUME_REFUSED::left_behind, pod, claim, node));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_replacements(
+        &self,
+        users: &[&Pod],
+        pods: &Pods,
+        node: &str,
+    ) -> Result<(), Diagnostic> {
+        if let Some(user) = users.iter().find(|pod| pod.kind() == "Pod") {
+            let pod = self.qualified_name(user);
+            return Err(diagnostic!(E_VOLUME_REFUSED::bare_pod, pod));
+        }
+        if let Some((user, obstacle)) = pods.scheduler.obstacle(users, node) {
+            let pod = self.qualified_name(user);
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::unschedulable,
+                pod,
+                node,
+                obstacle
+            ));
+        }
+        Ok(())
+    }
+
+    fn qualified_name(&self, pod: &Pod) -> String {
+        format!("{}/{}", self.volumes[0].volume.application(), pod.name)
+    }
+}

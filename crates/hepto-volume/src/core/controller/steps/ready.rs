@@ -1,0 +1,165 @@
+//! The end of an operation: waits for the pods, and undoes it if they do not become Ready.
+
+use std::time::Duration;
+
+use hepto_diagnostic::diagnostic;
+use hepto_kube::storage::Readiness;
+
+use super::Run;
+use crate::core::readiness::{Shortfall, shortfalls};
+use crate::model::{Cancel, Operation, OperationKind, UnreadyPods};
+
+/// Without a readiness probe, a container is Ready until it crashes.
+const MIN_READY_TIME: Duration = Duration::from_secs(3);
+/// A pod is unschedulable until its claims are bound again, and an image pull may fail once.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the kubelet's backoff after five crashes, which a slow database may have caused.
+const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
+
+impl Run<'_, '_> {
+    pub(super) fn start_waiting_for_pods(&mut self) {
+        if self.operation.expected.is_empty() {
+            return self.context.finish(None);
+        }
+        self.context.edit_operation(|operation| {
+            operation.waiting_for_pods = Some(String::new());
+            // That request is fulfilled or too late. Another one ends the wait.
+            if operation.cancel == Cancel::Requested {
+                operation.cancel = Cancel::No;
+            }
+        });
+    }
+
+    pub(super) fn await_pods(&mut self) {
+        let (operation, world) = (self.operation, self.group.world);
+        let Some(pods) = self.context.pods() else {
+            return;
+        };
+        // A former leader's request may have detached a volume again.
+        if !self.ensure_attached() {
+            return;
+        }
+        let lacking = shortfalls(&operation.expected, &pods.workloads);
+        let readiness = self.overall_readiness(&lacking);
+        let timer = &mut self.context.timers.readiness;
+        timer.take_if(|(previous, _)| *previous != readiness);
+        let unchanged = world.now.boot - timer.get_or_insert((readiness, world.now.boot)).1;
+        let Some(cause) = lacking.first().map(Shortfall::describe) else {
+            if unchanged >= MIN_READY_TIME {
+                self.context.finish(None);
+            }
+            return;
+        };
+        let policies = operation
+            .volumes
+            .iter()
+            .filter_map(|id| world.view.policy(*id));
+        let timeout = policies.map(|policy| policy.ready_timeout).max();
+        let is_overdue = Some(self.elapsed()) >= timeout
+            || (readiness == Readiness::Blocked && unchanged >= BLOCKED_TIMEOUT)
+            || (readiness == Readiness::Crashing && unchanged >= CRASH_TIMEOUT);
+        let mut primaries = self.primaries().into_iter();
+        let interruption = match operation.cancel {
+            Cancel::No => primaries.find_map(|node| self.wait_for(node).err()),
+            _ => Some(diagnostic!(E_VOLUME_CANCELLED)),
+        };
+        if let Some(error) = interruption {
+            self.context
+                .edit_operation(|operation| _ = operation.error.get_or_insert(error));
+            self.give_up_on_pods(cause);
+        } else if !is_overdue {
+            self.context
+                .edit_operation(|operation| operation.waiting_for_pods = Some(cause));
+        } else if let Some(kind) = self.inverse(readiness) {
+            self.undo(kind, cause);
+        } else {
+            let application = self.context.application;
+            let error = match &operation.error {
+                Some(error) => diagnostic!(
+                    E_VOLUME_FAILED::also_not_ready,
+                    application,
+                    cause,
+                    error = error.message()
+                ),
+                None => diagnostic!(
+                    E_VOLUME_FAILED::not_ready,
+                    application,
+                    cause,
+                    nodes = self.primaries().join(", ")
+                ),
+            };
+            self.context
+                .edit_operation(|operation| operation.error = Some(error));
+            self.give_up_on_pods(cause);
+        }
+    }
+
+    /// A crash counts only if nothing else is still starting, since it may follow from that. Pods
+    /// that the operation has not stopped may be in a long backoff for the same reason.
+    fn overall_readiness(&self, lacking: &[Shortfall]) -> Readiness {
+        let states = lacking.iter().map(Shortfall::readiness);
+        let mut pods = lacking.iter().filter_map(|shortfall| shortfall.pod);
+        match (states.clone().min(), states.max()) {
+            (None, _) => Readiness::Ready,
+            (_, Some(Readiness::Blocked)) => Readiness::Blocked,
+            (Some(Readiness::Crashing), _) if pods.any(|pod| self.group.is_used_by(pod)) => {
+                Readiness::Crashing
+            }
+            _ => Readiness::Starting,
+        }
+    }
+
+    /// Returns the operation that brings back the state in which the pods were Ready.
+    fn inverse(&self, readiness: Readiness) -> Option<OperationKind> {
+        let operation = self.operation;
+        let has_safety = operation.safety_points.len() == operation.volumes.len();
+        match &operation.kind {
+            _ if operation.error.is_some() || operation.undo_cause.is_some() => None,
+            OperationKind::Move { .. } => Some(OperationKind::Move {
+                to: operation.moved_from.clone()?,
+            }),
+            // Other data would not help a pod that cannot even be created.
+            OperationKind::Restore { path, .. }
+                if has_safety && readiness != Readiness::Blocked =>
+            {
+                OperationKind::restore(operation.safety_points.clone(), path.clone(), false)
+            }
+            _ => None,
+        }
+    }
+
+    /// A pod may have written by now, so the inverse runs all its steps, with their backups.
+    fn undo(&mut self, kind: OperationKind, cause: String) {
+        let Operation {
+            id,
+            volumes,
+            expected,
+            ..
+        } = self.operation.clone();
+        // If only the target's home offers space, the data has to return through its own store.
+        self.context.edit_volumes(|assignment| {
+            if assignment.backup_nodes.is_empty() {
+                assignment.backup_nodes.push(assignment.primary.clone());
+            }
+        });
+        for volume in &volumes {
+            self.context
+                .publish(*volume, true, "VolumeOperationUndone", &cause);
+        }
+        self.context.record.operation = Some(Operation {
+            expected,
+            undo_cause: Some(cause),
+            ..Operation::new(id, kind, volumes)
+        });
+    }
+
+    /// Ends the operation. `status` reports the cause until the pods are Ready.
+    pub(super) fn give_up_on_pods(&mut self, cause: String) {
+        self.context.record.unready = Some(UnreadyPods {
+            operation: self.operation.kind.name().into(),
+            expected: self.operation.expected.clone(),
+            cause,
+        });
+        self.context.finish(None);
+    }
+}

@@ -1,0 +1,123 @@
+//! The parts of a restore that differ from a move: its safety backups, its tasks and its rollback.
+
+use std::collections::BTreeMap;
+
+use hepto_diagnostic::Diagnostic;
+
+use super::Run;
+use crate::core::checks::Group;
+use crate::model::{Destination, OperationKind, RestorePoints, RestoreTask, SnapshotKind, Step};
+
+/// Leaves room in a file name for the suffixes of fenced and former directories.
+const MAX_DIRECTORY_NAME: usize = 224;
+
+impl Run<'_, '_> {
+    pub(super) fn start_restore(&mut self, points: &RestorePoints) -> Result<(), Diagnostic> {
+        if self.group.volumes[0].volume.claim().is_none() {
+            return self.request_safety_backup(points, Step::FinalBackup);
+        }
+        // If the safety backup may fail or take long, that must show while the pods still run.
+        let is_doubtful = |part: Group| {
+            part.safety_node(points)
+                .is_ok_and(|node| part.is_backup_doubtful(node))
+        };
+        if self.group.parts().any(is_doubtful) {
+            return self.request_safety_backup(points, Step::Backup);
+        }
+        // By this empty task, the primary marks a backup that falls due from now on as triggered.
+        self.request_backup(SnapshotKind::Safety, Step::Detach, |_| Vec::new());
+        Ok(())
+    }
+
+    /// Requests a backup of each volume that still has its directory.
+    pub(super) fn request_safety_backup(
+        &mut self,
+        points: &RestorePoints,
+        step: Step,
+    ) -> Result<(), Diagnostic> {
+        let (peers, mut nodes) = (self.peers, BTreeMap::new());
+        for part in self.group.parts() {
+            nodes.insert(part.primary(), part.safety_node(points)?.to_owned());
+        }
+        self.request_backup(SnapshotKind::Safety, step, |volume| {
+            let node = nodes.get(volume.primary.as_str()).cloned();
+            Vec::from_iter(node.filter(|_| !peers.is_missing(volume)))
+        });
+        Ok(())
+    }
+
+    /// Requests the restores that `kind` describes.
+    pub(super) fn request_named_restore(&mut self, kind: &OperationKind) {
+        let (id, new_name) = (self.context.ids.next(), self.new_volume_name());
+        self.context.edit_volumes(|assignment| {
+            let volume = &assignment.volume;
+            let (point, path, node, destination) = match kind {
+                OperationKind::Restore { points, path, .. } => (
+                    points.get(&volume.id),
+                    path,
+                    &assignment.primary,
+                    Destination::InPlace,
+                ),
+                OperationKind::RestoreInto {
+                    point,
+                    path,
+                    claim,
+                    node,
+                } => {
+                    // The provisioner's naming, from which `drain` and `uninstall` derive the claim.
+                    let name = format!("{new_name}_{}_{claim}", volume.application());
+                    let name = name.get(..MAX_DIRECTORY_NAME).unwrap_or(&name);
+                    let directory = volume.path.with_file_name(name);
+                    (
+                        Some(point),
+                        path,
+                        node,
+                        Destination::NewDirectory(directory),
+                    )
+                }
+                _ => return,
+            };
+            assignment.restore = point.map(|point| RestoreTask {
+                id,
+                node: node.clone(),
+                from: point.node.clone(),
+                snapshot: point.snapshot.clone(),
+                path: path.clone(),
+                destination,
+            });
+        });
+        self.context.go_to(Step::Restore);
+    }
+
+    pub(super) fn new_volume_name(&self) -> String {
+        format!("pvc-restored-{}", self.operation.id)
+    }
+
+    /// Only a permanent error fails a rollback: the application would start on a mix of old and new
+    /// files, and whatever interrupted the restore usually interrupts the rollback too. The node
+    /// keeps retrying, and `status` reports it.
+    pub(super) fn await_rollback(&mut self) -> Result<bool, Diagnostic> {
+        if self.is_restored() {
+            return Ok(true);
+        }
+        for assignment in self.group.volumes {
+            let Some(task) = &assignment.restore else {
+                continue;
+            };
+            self.note_if_failing(&task.from);
+            let report = self.peers.confirmed(&task.node, assignment);
+            match self.wait_for_job(&task.node) {
+                Err(error) if report.is_some_and(|report| report.is_failure_permanent) => {
+                    return Err(error);
+                }
+                Err(_) if !self.peers.is_failing(&task.from) => {
+                    let node = task.node.clone();
+                    self.context
+                        .edit_operation(|operation| operation.waiting_for.extend([node]));
+                }
+                _ => {}
+            }
+        }
+        Ok(false)
+    }
+}

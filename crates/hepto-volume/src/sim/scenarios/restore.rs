@@ -1,0 +1,96 @@
+//! A restore changes exactly the volumes that it was given.
+
+use super::*;
+
+fn restore_both(world: &mut World) -> Command {
+    let points = std::iter::repeat_with(|| world.restore_points(2))
+        .flatten()
+        .next();
+    Command::Restore {
+        name: NAMESPACE.into(),
+        points: points.unwrap(),
+        path: None,
+        into: None,
+    }
+}
+
+#[test]
+fn namespace_is_restored_or_rolled_back_as_a_whole() {
+    for is_cancelled in [false, true] {
+        let mut world = steady("manual");
+        let command = restore_both(&mut world);
+        world.run(MINUTE);
+        let before = writes(&world, 0);
+        world.command(0, &command, 0).unwrap();
+        run_to(&mut world, Step::Restore);
+        assert_eq!(world.api.data.record.lowest_format(), 2);
+        while writes(&world, 0).len() >= before.len() {
+            world.run(10);
+        }
+        if is_cancelled {
+            world.cancel();
+        }
+        assert_eq!(
+            result(&mut world),
+            is_cancelled.then_some(Code::E_VOLUME_CANCELLED)
+        );
+        assert_eq!(writes(&world, 0), writes(&world, 1));
+        assert_eq!(writes(&world, 0).starts_with(&before), is_cancelled);
+        assert_eq!(world.api.data.record.lowest_format(), 1);
+        world.check_recovery();
+    }
+}
+
+#[test]
+fn lost_directory_is_restored_without_the_intact_one() {
+    let mut world = steady("manual");
+    let (command, id) = (restore(&mut world, None), volume_ids()[0]);
+    world.run(MINUTE);
+    let (lost, intact) = (
+        world.machines[CERES].disk(id).live.take(),
+        writes(&world, 1),
+    );
+    world.ledger.write_off(id, &lost.unwrap());
+    world.refresh(CERES);
+    assert_eq!(execute(&mut world, &command), None);
+    assert!(writes(&world, 1).starts_with(&intact));
+    world.check_recovery();
+}
+
+#[test]
+fn pod_keeps_running_if_no_node_has_room_for_the_safety_backup() {
+    let mut world = steady("manual");
+    let command = restore(&mut world, None);
+    for (machine, expected) in [(0, None), (PLUTO, Some(Code::E_VOLUME_FAILED))] {
+        world.machines[machine].disk(volume_ids()[0]).is_full = true;
+        world.refresh(machine);
+        let pod = world.machines[CERES].pod.clone();
+        assert_eq!(execute(&mut world, &command), expected);
+        assert_eq!(world.machines[CERES].pod == pod, expected.is_some());
+    }
+}
+
+#[test]
+fn only_a_deleted_claim_passes_on_its_labels() {
+    let long_name = "prometheus-kube-prometheus-stack-prometheus-db.prometheus-kube-prometheus-0";
+    for is_deleted in [false, true] {
+        let mut world = steady("manual");
+        let claim = world.api.data.cluster.claims.get_mut("db").unwrap();
+        claim.template.labels.insert("app".into(), "blog".into());
+        world.run(10 * SECOND);
+        world
+            .api
+            .data
+            .cluster
+            .claims
+            .retain(|name, _| name != "db" || !is_deleted);
+        for invalid in ["Data", "a..b", "a-.b", &"a".repeat(254)] {
+            let command = restore(&mut world, Some(invalid));
+            assert!(refusal(&mut world, &command).contains("not a valid name"));
+        }
+        let command = restore(&mut world, Some(long_name));
+        assert_eq!(execute(&mut world, &command), None);
+        let labels = &world.api.data.cluster.claims[long_name].template.labels;
+        assert_eq!(labels.contains_key("app"), is_deleted);
+    }
+}
