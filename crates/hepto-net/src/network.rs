@@ -1,5 +1,6 @@
 //! The lifecycle of a node's network.
 
+mod converge;
 mod nat;
 mod observe;
 mod retry;
@@ -21,7 +22,7 @@ use crate::host_offload::{self, HostOffload};
 use crate::namespace::{self, Netns};
 use crate::nat::{Host, Monitor, link_name};
 use crate::netlink::{self, Netlink};
-use crate::plan::{Action, Step, Subject, host_end, plan, validate_parent};
+use crate::plan::{Action, Step, Subject, host_end, plan};
 use crate::settings::{Settings, UplinkKind};
 use crate::stable_address;
 use crate::state::{Desired, HostLink, Observed, Parent, Tuning};
@@ -30,9 +31,6 @@ use crate::teardown;
 use crate::watch::{self, Event, ParentChange, Wake, Watch};
 pub use nat::NatState;
 use retry::Retry;
-
-/// One change can require another, as when removing an address also removes a route.
-const MAX_PASSES: usize = 3;
 
 /// A node's network. Runs on the main thread's runtime, in the host's namespace. Dropping it
 /// without [`Network::close`] leaves everything in place for the next run to adopt.
@@ -249,61 +247,6 @@ impl Network {
         self.ruleset = firewall::rules(&self.settings.firewall, &self.settings.overlay);
     }
 
-    /// Observes, plans and applies until the network is in the desired state. Idempotent.
-    ///
-    /// Independent parts are applied even if one fails: the overlay without the uplink, or one
-    /// address family without the other. Returns the first error; [`Network::diagnostics`] has all
-    /// of them, and [`Event::RetryDue`] signals when to retry.
-    pub async fn converge(&mut self) -> Result<Converged, Error> {
-        let result = self.try_to_converge().await;
-        let (converged, errors) = match result {
-            Ok((converged, errors)) => (Some(converged), errors),
-            Err(error) => (None, vec![error]),
-        };
-        self.diagnostics = errors.iter().map(Error::diagnostic).collect();
-        self.retry.record(errors.is_empty(), Instant::now());
-        first_error(errors)?;
-        Ok(converged.expect("without a failure there is a result"))
-    }
-
-    /// Returns the applied steps and the errors of the failed ones.
-    async fn try_to_converge(&mut self) -> Result<(Converged, Vec<Error>), Error> {
-        let mut done = Vec::new();
-        for pass in 0.. {
-            let mut desired = self.desired();
-            let observed = self.observe(&desired).await?;
-            let mut errors = self.drop_unsatisfiable(&mut desired, &observed).await?;
-            let steps = plan(&desired, &observed);
-            let finished = steps.is_empty() || pass == MAX_PASSES;
-            if finished {
-                if let Some(step) = steps.first() {
-                    log!(WARN, diagnostic!(W_NET_DRIFT::step_pending, count = MAX_PASSES), %step);
-                }
-                self.record_observation(&observed);
-                self.unapplied_steps = self.drift(&observed);
-                errors.extend(self.converge_nat(&observed).await);
-            } else {
-                self.retry_duplicates = false;
-                let failed = self.apply(&steps).await;
-                if failed.is_empty() {
-                    done.extend(steps);
-                    continue;
-                }
-                errors.extend(failed);
-                let observed = self.observe_links().await?;
-                self.record_observation(&observed);
-                self.unapplied_steps = self.drift(&observed);
-                errors.extend(self.converge_nat(&observed).await);
-            }
-            let converged = Converged {
-                uplink: self.uplink,
-                steps: done,
-            };
-            return Ok((converged, errors));
-        }
-        unreachable!("the passes are counted")
-    }
-
     /// Waits for the next external change. Cancel-safe. Fails only if the kernel closes a
     /// subscription.
     pub async fn event(&mut self) -> Result<Event, Error> {
@@ -432,38 +375,9 @@ impl Network {
         errors
     }
 
-    /// The errors of the last convergence; empty if it succeeded.
+    /// Why the last convergence did not reach the desired state; empty if it did.
     pub fn diagnostics(&self) -> &[Diagnostic] {
         &self.diagnostics
-    }
-
-    /// Removes from `desired` what the host's current state does not allow, and returns the
-    /// reasons.
-    async fn drop_unsatisfiable(
-        &self,
-        desired: &mut Desired,
-        observed: &Observed,
-    ) -> Result<Vec<Error>, Error> {
-        let host = stable_address::addresses_of(&self.host).await?;
-        let mut errors = stable_address::host_conflicts(&self.settings.uplink.addresses, &host);
-        let Some(uplink) = &mut desired.uplink else {
-            return Ok(errors);
-        };
-        for error in &errors {
-            if let Error::HostAddress { address, .. } = error {
-                uplink.remove_address(*address);
-            }
-        }
-        match validate_parent(uplink, observed) {
-            Ok(()) => {}
-            // An uplink with a smaller MTU is better than none.
-            Err(error @ Error::MtuAboveParent { .. }) => errors.push(error),
-            Err(error) => {
-                desired.uplink = None;
-                errors.push(error);
-            }
-        }
-        Ok(errors)
     }
 
     async fn apply(&mut self, steps: &[Step]) -> Vec<Error> {

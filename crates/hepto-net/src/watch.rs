@@ -52,7 +52,7 @@ pub enum Event {
     HostAddress(IpAddr),
     /// The overlay link was deleted or replaced; the tunnel must be recreated.
     OverlayGone,
-    /// The last convergence failed, and a retry is due.
+    /// The last convergence did not reach the desired state, and a retry is due.
     RetryDue,
 }
 

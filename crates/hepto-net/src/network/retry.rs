@@ -1,11 +1,13 @@
-//! Backoff for failed convergences. The kernel sends no notification when the cause goes away.
+//! Backoff for incomplete convergences. The kernel sends no notification when the cause goes away.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use crate::plan::Step;
+
 /// The delay after the first failure. It doubles with each further one, up to the maximum.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(10);
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
 
 /// The current backoff and the time of the next retry.
@@ -13,9 +15,22 @@ const MAX_BACKOFF: Duration = Duration::from_secs(600);
 pub(super) struct Retry {
     backoff: Duration,
     due: Option<Instant>,
+    /// The steps that the last convergence left undone.
+    remaining: Vec<Step>,
 }
 
 impl Retry {
+    /// Returns whether all these steps remained after the previous convergence too. A new one
+    /// resets the backoff, so that an unrelated permanent error does not delay its retry.
+    pub fn set_remaining(&mut self, steps: Vec<Step>) -> bool {
+        let is_repeated = steps.iter().all(|step| self.remaining.contains(step));
+        if !is_repeated {
+            *self = Retry::default();
+        }
+        self.remaining = steps;
+        is_repeated
+    }
+
     /// Records the result of a convergence.
     pub fn record(&mut self, succeeded: bool, now: Instant) {
         if succeeded {
@@ -43,6 +58,7 @@ impl Retry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::plan::{Action, Subject};
 
     #[test]
     fn backoff_doubles_and_resets_on_success() {
@@ -61,8 +77,26 @@ mod tests {
         };
         assert_eq!(
             [1, 2, 6, 20].map(&mut backoff_after),
-            [10, 20, 320, 600].map(Some)
+            [1, 2, 32, 600].map(Some)
         );
+    }
+
+    #[test]
+    fn new_step_does_not_inherit_the_backoff_of_a_permanent_error() {
+        let [permanent, new] = [Subject::Uplink, Subject::HostLink].map(|subject| Step {
+            subject,
+            action: Action::SetUp,
+        });
+        let (mut retry, mut now) = (Retry::default(), Instant::now());
+        for _ in 0..20 {
+            now = retry.due.unwrap_or(now);
+            retry.set_remaining(vec![permanent.clone()]);
+            retry.record(false, now);
+        }
+        assert_eq!(retry.due, Some(now + MAX_BACKOFF));
+        assert!(!retry.set_remaining(vec![permanent, new]));
+        retry.record(false, now);
+        assert_eq!(retry.due, Some(now + INITIAL_BACKOFF));
     }
 
     #[test]

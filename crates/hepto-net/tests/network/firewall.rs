@@ -401,7 +401,7 @@ pub fn hide_nft() -> String {
 }
 
 /// Finds a program in the sbin directories.
-fn program(name: &str) -> String {
+pub fn program(name: &str) -> String {
     let dirs = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
     let path = dirs
         .map(|dir| format!("{dir}/{name}"))

@@ -36,7 +36,7 @@ fn host() {
 }
 
 /// Starts a node on that host. As in production, the overlay is created before the uplink.
-async fn start() -> Network {
+pub async fn start() -> Network {
     host();
     let mut network = open(host_link_settings()).await;
     inside("ip tuntap add hepto0 mode tun");

@@ -8,6 +8,7 @@ mod advertisement;
 mod bandwidth;
 mod bridge;
 mod conflict;
+mod drift;
 mod firewall;
 mod host_link;
 mod ipvlan;
