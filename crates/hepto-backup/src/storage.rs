@@ -43,12 +43,24 @@ pub fn content_id(data: &[u8]) -> Id {
 #[derive(Debug, Clone)]
 pub struct Directory {
     root: PathBuf,
+    creates_root: bool,
 }
 
 impl Directory {
     /// Uses `root`, which is created with the first file.
     pub fn new(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into() }
+        Self {
+            root: root.into(),
+            creates_root: true,
+        }
+    }
+
+    /// Uses `root`, but never creates it, because its disk may have been unmounted.
+    pub(crate) fn existing(root: PathBuf) -> Self {
+        Self {
+            root,
+            creates_root: false,
+        }
     }
 
     /// Returns the repository's directory.
@@ -108,7 +120,9 @@ impl Storage for Directory {
     fn create(&self, kind: FileType, id: &Id, data: &[u8]) -> io::Result<()> {
         let path = self.path(kind, id);
         let parent = path.parent().unwrap_or(&self.root);
-        create_directory(parent)?;
+        if self.creates_root || self.root.exists() {
+            create_directory(parent)?;
+        }
         // restic ignores names that are not IDs.
         let temporary = parent.join(format!("tmp-{}", Id::random().to_hex().as_str()));
         let result = write_new(&temporary, data).and_then(|()| rename_new(&temporary, &path));
@@ -137,7 +151,12 @@ fn write_new(path: &Path, data: &[u8]) -> io::Result<()> {
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
         // NFS and older ZFS lack the flag. A hard link does not replace its target either.
-        Err(Errno::INVAL) => fs::hard_link(from, to).and_then(|()| fs::remove_file(from)),
+        Err(Errno::INVAL) => match fs::hard_link(from, to) {
+            Ok(()) => fs::remove_file(from),
+            // FUSE drivers for FAT and exFAT have neither. The store's lock excludes other writers.
+            Err(_) if !to.try_exists()? => fs::rename(from, to),
+            Err(error) => Err(error),
+        },
         result => Ok(result?),
     }
 }

@@ -10,6 +10,7 @@ mod commit;
 mod disk;
 mod error;
 mod health;
+mod inspect;
 mod layout;
 mod lifecycle;
 mod maintenance;

@@ -57,16 +57,30 @@ pub(super) fn sync_directory(path: &Path) -> Result<()> {
         .map_err(failed("sync", path))
 }
 
-/// Creates a directory and its missing ancestors.
+/// Creates a directory and its missing ancestors, but only inside a repository. After a lazy
+/// unmount, the repository would otherwise reappear on the disk below the mount point.
 pub(super) fn create_directory(path: &Path) -> Result<()> {
     if exists(path)? {
         return Ok(());
     }
+    if !path
+        .ancestors()
+        .any(|root| root.join("hepto/version").exists())
+    {
+        return Err(failed("create", path)(Errno::NOENT));
+    }
     create_directory(parent(path))?;
-    failpoint(true)
-        .and_then(|()| DirBuilder::new().recursive(true).mode(0o700).create(path))
-        .map_err(failed("create", path))?;
-    sync_directory(parent(path))
+    create_subdirectory(path)
+}
+
+/// Creates a directory whose parent exists.
+pub(super) fn create_subdirectory(path: &Path) -> Result<()> {
+    match failpoint(true).and_then(|()| DirBuilder::new().mode(0o700).create(path)) {
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => {
+            Err(failed("create", path)(error))
+        }
+        _ => sync_directory(parent(path)),
+    }
 }
 
 /// Creates or truncates a file.

@@ -58,8 +58,8 @@ pub(super) struct Layout {
 impl Layout {
     pub(super) fn new(root: PathBuf) -> Self {
         Self {
-            quarantine: Directory::new(root.join("hepto/quarantine")),
-            files: Directory::new(root),
+            quarantine: Directory::existing(root.join("hepto/quarantine")),
+            files: Directory::existing(root),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Creates and removes repositories. Both take effect with one rename.
 
-use super::error::StoreError;
+use std::io;
+
+use super::error::{StoreError, failed};
 use super::layout::{FORMAT, Layout, VolumeMetadata};
 use super::{Store, disk};
 use crate::id::Id;
@@ -11,6 +13,27 @@ const CREATING: &str = ".creating-";
 const REMOVING: &str = ".removing-";
 
 impl Store {
+    /// Tries the file operations that a repository needs, to detect a failed disk or an unsuitable file system.
+    pub fn probe(&self) -> Result<(), StoreError> {
+        let _lock = self.space.lock()?;
+        let root = self.space.directory.join(".hepto-probe");
+        let (draft, renamed) = (root.join("draft"), root.join("renamed"));
+        disk::remove_all(&root)?;
+        let run = || {
+            disk::create_subdirectory(&root)?;
+            disk::create_subdirectory(&draft)?;
+            disk::write(&draft.join("file"), b"old")?;
+            disk::write(&draft.join("file"), b"new")?;
+            disk::rename(&draft, &renamed)?;
+            if disk::read(&renamed.join("file"))?.as_deref() != Some(b"new") {
+                let error = io::Error::other("the file system loses the directory's contents");
+                return Err(failed("rename", &draft)(error));
+            }
+            Ok(())
+        };
+        run().and(disk::remove_all(&root))
+    }
+
     /// Creates a volume's repository, or updates its metadata. It writes nothing if nothing changed.
     ///
     /// `sealed_password` is the age file for a restore without a cluster; `None` keeps the current one.
@@ -47,6 +70,7 @@ impl Store {
         let draft = Layout::new(self.space.directory.join(format!("{CREATING}{volume}")));
         disk::remove_all(draft.root())?;
         self.space.admit(&lock)?;
+        disk::create_subdirectory(draft.root())?;
         // The directories that `restic init` creates, and the one that carries the write lock.
         for name in [
             "data",
@@ -54,9 +78,10 @@ impl Store {
             "keys",
             "locks",
             "snapshots",
+            "hepto",
             "hepto/quarantine",
         ] {
-            disk::create_directory(&draft.root().join(name))?;
+            disk::create_subdirectory(&draft.root().join(name))?;
         }
         describe(&draft)?;
         disk::write(&draft.path("epoch"), b"0\n")?;
