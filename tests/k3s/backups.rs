@@ -9,6 +9,7 @@ mod fixture;
 mod interruptions;
 mod lifecycle;
 mod operations;
+mod protection;
 mod restore;
 mod scope;
 mod selection;

@@ -13,6 +13,8 @@ pub enum Exit {
     NotReady = 3,
     /// 4: for `status --check`, the node is ready but cannot reach a running peer.
     Unreached = 4,
+    /// 5: for `status --check --strict`, the node reports a problem.
+    Problem = 5,
     /// 75: this node is already running.
     AlreadyRunning = 75,
     /// 77: permission denied.
@@ -41,6 +43,7 @@ mod tests {
             (Exit::Usage, 2),
             (Exit::NotReady, 3),
             (Exit::Unreached, 4),
+            (Exit::Problem, 5),
             (Exit::AlreadyRunning, 75),
             (Exit::NoPermission, 77),
             (Exit::BadConfig, 78),

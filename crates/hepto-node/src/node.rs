@@ -431,7 +431,8 @@ fn start_volumes(config: &Config, entry: Netns) -> Result<Option<Volumes>, Diagn
     if config.k3s.is_none() || config.network.firewall == FirewallMode::None {
         return Ok(None);
     }
-    Volumes::start(config, Arc::new(move || entry.enter())).map(Some)
+    let thresholds = limits::hard_thresholds(config);
+    Volumes::start(config, thresholds, Arc::new(move || entry.enter())).map(Some)
 }
 
 /// Exits like a crash: namespace, k3s and pods keep running for the next start to adopt. A failure

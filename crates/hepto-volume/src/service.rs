@@ -5,6 +5,7 @@
 //! a thread of its own. All of them are in the node's network namespace and share one `State`. A
 //! node without volumes only waits for connections.
 
+mod backup_disk;
 mod cancel;
 mod control;
 mod controller;
@@ -13,6 +14,7 @@ mod dispatch;
 mod jobs;
 mod listener;
 mod main_loop;
+mod quantity;
 mod repositories;
 mod runner;
 mod schedule;
@@ -21,6 +23,7 @@ mod settings;
 mod shared;
 mod state;
 mod state_file;
+mod store_monitor;
 #[cfg(test)]
 mod tests;
 mod writers;
@@ -59,11 +62,17 @@ pub struct Volumes {
 impl Volumes {
     /// Starts the service. Call it before the sandbox starts, so that [`enforce_fences`] knows the
     /// leases. A busy port or an unreadable state is reported by [`Volumes::problems`].
+    /// `eviction_thresholds` is the value of the kubelet's `--eviction-hard`.
     ///
     /// # Errors
     /// Fails only if the thread cannot be started.
-    pub fn start(config: &Config, enter: Enter) -> Result<Volumes, Diagnostic> {
-        let mut volumes = Volumes::with_settings(Settings::new(config), enter.clone())?;
+    pub fn start(
+        config: &Config,
+        eviction_thresholds: String,
+        enter: Enter,
+    ) -> Result<Volumes, Diagnostic> {
+        let settings = Settings::new(config, eviction_thresholds);
+        let mut volumes = Volumes::with_settings(settings, enter.clone())?;
         volumes.controller = Controller::new(config, volumes.shared.directory.clone(), enter);
         Ok(volumes)
     }

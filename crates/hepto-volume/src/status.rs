@@ -1,6 +1,9 @@
 //! The state of each volume, for `status`, `volume list`, the page and the metrics.
 
+mod backup;
 mod summary;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,6 +23,8 @@ pub struct Status {
     pub volumes: Vec<VolumeStatus>,
     /// The operations in progress.
     pub operations: Vec<OperationStatus>,
+    /// The bound claims that are not excluded but cannot be backed up, as `NAMESPACE/CLAIM`.
+    pub uncovered: Vec<String>,
     /// For `status`.
     pub problems: Vec<Diagnostic>,
 }
@@ -28,9 +33,9 @@ pub struct Status {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Protection {
-    /// Every backup node has a recent backup.
+    /// Every backup node has a recent, intact and crash-consistent backup of the live directory.
     Protected,
-    /// It has a backup, but one is late or missing.
+    /// It has a backup, but is not protected.
     Degraded,
     /// It has no backup.
     Unprotected,

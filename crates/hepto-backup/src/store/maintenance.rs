@@ -12,7 +12,7 @@ use super::mark::Marks;
 use super::retention::retain;
 use super::space::Purpose;
 use super::writer::Unlocked;
-use super::{catalog, prune, scrub, trash, verify};
+use super::{catalog, inspect, prune, trash, verify};
 use crate::id::{FileType, Id};
 use crate::repository::PACK_BYTES;
 
@@ -115,7 +115,7 @@ fn run_steps(
             &checkpoint::protected_packs(layout, now)?,
         )?;
     }
-    let files = scrub::count_files(layout)?;
+    let files = inspect::count_files(layout)?;
     Health::update(layout, |health| {
         health.expected_files = files;
         health.maintained = Some(now);

@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 
 use super::error::Result;
 use super::health::Health;
+use super::inspect::count_files;
 use super::layout::{Layout, list};
 use super::verify::rotate;
 use crate::error::Error;
@@ -45,12 +46,6 @@ pub(super) fn run(layout: &Layout, now: u64) -> Result<u64> {
         }
     })?;
     Ok(damaged)
-}
-
-/// Counts the files that only maintenance deletes.
-pub(super) fn count_files(layout: &Layout) -> Result<u64> {
-    let count = |kind| list(&layout.files, kind).map(|files| files.len() as u64);
-    Ok(count(FileType::Pack)? + count(FileType::Index)?)
 }
 
 fn is_damaged(layout: &Layout, kind: FileType, id: &Id) -> Result<bool> {

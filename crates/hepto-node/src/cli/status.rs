@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::Args;
-use hepto_diagnostic::{Exit, Text};
+use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
 
 use super::{Target, print};
 use crate::control::{Request, Response};
-use crate::status::{LimitsStatus, Status, peers_text};
+use crate::status::{LimitsStatus, Status, VolumeState, peers_text};
 use crate::target;
 
 /// Refresh interval of `status --watch`.
@@ -28,8 +28,11 @@ pub struct StatusArgs {
     /// Exit with 3 if the node is not ready, and with 4 if it cannot reach a running node
     #[arg(long)]
     pub check: bool,
+    /// With --check, also exit with 5 if there is any other problem, or a volume is not protected
+    #[arg(long, requires = "check")]
+    pub strict: bool,
     /// Refresh every second until Ctrl-C; if the output is not a terminal, print only on changes
-    #[arg(long, conflicts_with_all = ["json", "check"])]
+    #[arg(long, conflicts_with_all = ["json", "check", "strict"])]
     pub watch: bool,
 }
 
@@ -56,11 +59,33 @@ pub fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
         false => status.text(),
     };
     print(text.as_bytes())?;
-    Ok(match args.check {
-        true if !status.ready => Exit::NotReady.into(),
-        true if status.has_connectivity_problem() => Exit::Unreached.into(),
-        _ => ExitCode::SUCCESS,
-    })
+    let failure = check(&status, args.strict).filter(|_| args.check);
+    Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
+}
+
+/// Returns the exit code of a failed `--check`.
+fn check(status: &Status, is_strict: bool) -> Option<Exit> {
+    if !status.ready {
+        Some(Exit::NotReady)
+    } else if status.has_connectivity_problem() {
+        Some(Exit::Unreached)
+    } else {
+        (is_strict && has_problem(status)).then_some(Exit::Problem)
+    }
+}
+
+/// Hints may be permanent, so they do not count, except that of a volume without a backup node.
+fn has_problem(status: &Status) -> bool {
+    let mut codes = status.problems.iter().map(Diagnostic::code);
+    let mut volumes = status.volumes.iter().flat_map(|status| &status.volumes);
+    // A backup node lists a late backup without a problem. A former one lists no backups.
+    codes.any(|code| !code.is_hint() || code == Code::W_VOLUME_NO_SPACE)
+        || volumes.any(|volume| {
+            matches!(
+                volume.state,
+                VolumeState::Unprotected | VolumeState::Degraded
+            ) && !volume.backups.is_empty()
+        })
 }
 
 /// Reprints the status until interrupted or stdout is closed. Continues if the node stops, since it
@@ -159,8 +184,34 @@ pub(super) fn request_with_retry(target: &Target, request: Request) -> anyhow::R
 
 #[cfg(test)]
 mod tests {
+    use hepto_diagnostic::diagnostic;
+
     use super::*;
-    use crate::status::tests::sample;
+    use crate::status::tests::{sample, sample_volumes};
+
+    #[test]
+    fn only_strict_check_fails_on_problems_and_unprotected_volumes() {
+        let no_space = diagnostic!(W_VOLUME_NO_SPACE, volumes = "blog/data");
+        let down = diagnostic!(W_NET_PARENT_DOWN, interface = "eth0");
+        for (problems, volumes, expected) in [
+            (vec![], None, None),
+            (vec![diagnostic!(W_NODE_DRAINED)], None, None),
+            (vec![no_space], None, Some(Exit::Problem)),
+            (vec![down], None, Some(Exit::Problem)),
+            (vec![], Some(sample_volumes()), Some(Exit::Problem)),
+        ] {
+            let mut status = Status {
+                ready: true,
+                problems,
+                volumes,
+                ..sample()
+            };
+            assert_eq!(check(&status, false), None);
+            assert_eq!(check(&status, true), expected, "{:?}", status.problems);
+            status.ready = false;
+            assert_eq!(check(&status, true), Some(Exit::NotReady));
+        }
+    }
 
     #[test]
     fn watch_ignores_timers_and_counters() {

@@ -15,6 +15,7 @@ use hepto_sandbox as sandbox;
 use crate::status::{LimitStatus, LimitsStatus, RateStatus, ShapingStatus};
 pub use cpu_usage::CpuUsage;
 pub use disk::DiskMonitor;
+pub use eviction::hard_thresholds;
 pub use memory_pressure::MemoryPressure;
 use reserve::Machine;
 

@@ -17,6 +17,9 @@ pub struct VolumesStatus {
     pub volumes: Vec<VolumeStatus>,
     /// The operations in progress.
     pub operations: Vec<OperationStatus>,
+    /// The claims that cannot be backed up, such as those of another storage class, unless they are excluded.
+    #[serde(default)]
+    pub uncovered: Vec<String>,
     /// This node as a backup node; `null` if it offers no space and stores no backups.
     pub store: Option<StoreStatus>,
 }
@@ -58,9 +61,9 @@ pub struct VolumeStatus {
 pub enum VolumeState {
     /// It has no backup.
     Unprotected,
-    /// It has a backup, but one is late or missing.
+    /// It has a backup, but is not protected.
     Degraded,
-    /// Every backup node has a recent backup.
+    /// Every backup node has a recent, intact and crash-consistent backup of the live directory.
     Protected,
     /// An annotation disables its backups.
     Excluded,
@@ -304,6 +307,7 @@ pub(crate) mod tests {
                 volume("wiki/data", VolumeState::Unprotected, &[None]),
             ],
             operations: Vec::new(),
+            uncovered: Vec::new(),
             store: Some(StoreStatus {
                 offered: 200 << 30,
                 used: 31 << 30,

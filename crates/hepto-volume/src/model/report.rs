@@ -38,6 +38,12 @@ pub struct VolumeFacts {
     pub first_backups: BTreeMap<String, Progress>,
     /// On a backup node: it has refused data for lack of space, and has committed no backup since.
     pub is_full: bool,
+    /// On a backup node: the disk of `backup.directory` is missing, or accepts no writes.
+    pub is_store_unavailable: bool,
+    /// On a backup node: the repository has damage that may affect its newest snapshot.
+    pub is_damaged: bool,
+    /// On a backup node: all snapshots disappeared from the repository within the last day.
+    pub has_lost_history: bool,
     /// The repository on this node.
     pub repository: Option<Repository>,
     /// Of the current task, over all backup nodes.

@@ -1,15 +1,16 @@
 //! The service's main thread: waits for connections, changes and deadlines.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use hepto_diagnostic::{diagnostic, log};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::dispatch::Dispatcher;
 use super::listener::Listener;
 use super::shared::Shared;
 use super::state::State;
-use super::{control, repositories};
+use super::{control, repositories, store_monitor};
 use crate::guard::pods;
 use crate::host::boot_time;
 use crate::model::Assignment;
@@ -27,6 +28,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub fn run(shared: &Arc<Shared>) {
     let mut inherited = process::inherited_workers();
     repositories::scan(shared);
+    // Dropping the sender stops the monitor.
+    let (_monitor, stop) = mpsc::channel();
+    let store = &shared.settings.store;
+    if (store.offered > 0 || store.directory.exists())
+        && let Err(error) = shared.spawn(move |shared| store_monitor::run(shared, &stop))
+    {
+        return log!(ERROR, diagnostic!(E_BACKUP_THREAD, error));
+    }
     let (mut listener, mut dispatcher) = (Listener::default(), Dispatcher::new(shared));
     while !shared.is_stopping() {
         process::reap(&mut inherited);

@@ -2,31 +2,94 @@
 //!
 //! The store may be on a slow disk, so it is never accessed while the state is locked.
 
+use std::sync::MutexGuard;
+
 use hepto_backup::{CatalogEntry, StoreError, VolumeMetadata};
 use hepto_base::Timestamp;
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::backup_disk::{BackupDisk, Identity, Unavailable};
+use super::quantity::parse_quantity;
 use super::shared::{Shared, lock};
-use super::state::Subject;
+use super::state::{State, Subject};
 use crate::clock::correct_catalog;
 use crate::core::node::Job;
-use crate::identity::create_private_directory;
 use crate::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, Source, VolumeId};
 use crate::system::now;
 
 /// The number of regular snapshots in a report.
 const NEWEST: usize = 4;
+/// For how long the loss of a history is reported.
+const LOSS_REPORT_SECONDS: u64 = 24 * 3600;
+
+/// Fails unless the backup disk is mounted and accepts writes. `probe` also writes to it, which
+/// detects an unplugged disk whose files are still cached.
+pub fn require_writable(shared: &Shared, probe: bool) -> Result<(), Diagnostic> {
+    check_disk(shared, &lock(&shared.metadata), probe).map_err(|error| error.diagnostic)
+}
+
+/// Fails unless the backup disk is mounted.
+pub fn require_readable(shared: &Shared) -> Result<(), Diagnostic> {
+    check_readable(shared, &lock(&shared.metadata))
+}
+
+fn check_readable(shared: &Shared, metadata: &MutexGuard<()>) -> Result<(), Diagnostic> {
+    match check_disk(shared, metadata, false) {
+        Err(error) if !error.is_readable => Err(error.diagnostic),
+        _ => Ok(()),
+    }
+}
+
+/// Checks the backup disk, and publishes any change.
+fn check_disk(shared: &Shared, _metadata: &MutexGuard<()>, probe: bool) -> Result<(), Unavailable> {
+    let (settings, state) = (&shared.settings, shared.state());
+    let assignments = state.node.assignments();
+    let assigned = assignments.filter(|assignment| is_assigned(shared, assignment));
+    let assigned: Vec<_> = assigned.map(Assignment::id).collect();
+    let previous = state.disk.clone();
+    drop(state);
+    let disk = BackupDisk(settings);
+    let identity = disk.identify(&assigned);
+    let is_replacement = identity == Ok(Identity::Replacement);
+    let probe = probe || is_replacement || previous != Some(Ok(()));
+    let result = identity.and_then(|_| disk.check_writable(probe));
+    if is_replacement || previous.as_ref() != Some(&result) {
+        shared.update(|state| {
+            if is_replacement {
+                state.histories.clear();
+                state.is_unsaved = true;
+            }
+            state.set_disk(result.clone());
+        });
+    }
+    result
+}
+
+fn is_assigned(shared: &Shared, assignment: &Assignment) -> bool {
+    assignment.is_backup_node(&shared.settings.name) && !assignment.is_purged()
+}
+
+/// Returns the volumes of all assignments.
+pub fn known_volumes(shared: &Shared) -> Vec<VolumeId> {
+    shared
+        .state()
+        .node
+        .assignments()
+        .map(Assignment::id)
+        .collect()
+}
 
 /// Finds the repositories, also those on a disk from another machine, and brings them up to date.
 pub fn scan(shared: &Shared) {
     let (settings, store) = (&shared.settings, shared.settings.store.open());
     let directory = &settings.store.directory;
-    // A directory elsewhere is never created, because its disk may be unmounted.
-    if settings.store.offered > 0 && directory.parent() == Some(&settings.node_directory) {
-        // A failure shows when the first repository is created.
-        let _ = create_private_directory(directory);
-    }
-    let names = store.volumes();
+    let is_readable = require_readable(shared).is_ok();
+    shared.state().is_scan_due = false;
+    let names = if is_readable {
+        store.volumes()
+    } else {
+        Ok(Vec::new())
+    };
     for name in names.iter().flatten() {
         let stored = store.info(name).ok().map(|info| info.metadata.extra);
         let assignment = stored.and_then(|it| serde_json::from_value::<Assignment>(it).ok());
@@ -38,13 +101,7 @@ pub fn scan(shared: &Shared) {
         .err()
         .map(|error| diagnostic!(W_BACKUP_STORE::directory, path = directory.display(), error));
     shared.update(|state| state.set_problem(Subject::Store, problem));
-    let volumes: Vec<_> = shared
-        .state()
-        .node
-        .assignments()
-        .map(Assignment::id)
-        .collect();
-    for volume in volumes {
+    for volume in known_volumes(shared) {
         // It is reported as a problem.
         let _ = reconcile(shared, volume);
     }
@@ -53,6 +110,11 @@ pub fn scan(shared: &Shared) {
 /// Creates or updates a volume's repository, if this node has one or should have one.
 pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
     let writing = lock(&shared.metadata);
+    if let Err(error) = check_disk(shared, &writing, false) {
+        drop(writing);
+        refresh(shared, volume);
+        return Err(error.diagnostic.message());
+    }
     let state = shared.state();
     let Some(assignment) = state.node.assignment(volume).cloned() else {
         return Ok(());
@@ -64,7 +126,7 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
     let is_obsolete = state.node.jobs(now()).contains(&deletion);
     drop(state);
     let (store, id) = (shared.settings.store.open(), volume.to_string());
-    let is_assigned = assignment.is_backup_node(&shared.settings.name) && !assignment.is_purged();
+    let is_assigned = is_assigned(shared, &assignment);
     let mut result = Ok(());
     if is_assigned || (!is_obsolete && shared.settings.store.directory.join(&id).exists()) {
         let created = store.create(&id, &metadata(&assignment), recovery_key.as_deref());
@@ -111,61 +173,129 @@ fn metadata(assignment: &Assignment) -> VolumeMetadata {
     }
 }
 
-/// Converts a Kubernetes quantity, such as `10Gi`, to bytes.
-fn parse_quantity(text: &str) -> Option<u64> {
-    if let Ok(bytes) = text.parse::<f64>() {
-        return Some(bytes as u64);
+/// Like [`refresh`], but first checks whether the repository has lost files.
+pub fn inspect(shared: &Shared, volume: VolumeId) {
+    let store = shared.settings.store.open();
+    if require_writable(shared, false).is_ok()
+        && let Err(error) = store.detect_lost_files(&volume.to_string())
+    {
+        tracing::debug!(%volume, %error, "cannot count the files of a repository");
     }
-    let (text, base) = text
-        .strip_suffix('i')
-        .map_or((text, 1000.0), |it| (it, 1024.0));
-    let (number, prefix) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let exponent = "KMGTPE"
-        .find(&prefix.to_uppercase())
-        .filter(|_| prefix != "m")?;
-    Some((number.parse::<f64>().ok()? * f64::powi(base, exponent as i32 + 1)) as u64)
+    refresh(shared, volume);
 }
 
 /// Updates the facts about a repository and about the store's space.
 pub fn refresh(shared: &Shared, volume: VolumeId) {
     // Otherwise an older listing could replace a newer one.
-    let _reading = lock(&shared.metadata);
-    let (store, id) = (shared.settings.store.open(), volume.to_string());
-    let contents = store
-        .info(&id)
-        .and_then(|info| Ok((info, correct_catalog(store.catalog(&id)?))));
-    let used = store.usage().map(|usage| usage.used);
-    let (mut repository, mut damage) = (None, None);
-    if let Ok((info, catalog)) = contents {
-        let of_kind = |kind| {
-            let entries = catalog.iter().rev().map(|it| (it.damaged, snapshot(it)));
-            entries.filter(move |(_, snapshot)| snapshot.kind == kind)
-        };
-        let good = of_kind(SnapshotKind::Regular).filter(|(is_damaged, _)| !is_damaged);
-        repository = Some(Repository {
-            size: info.used,
-            newest: good.map(|(_, it)| it).take(NEWEST).collect(),
-            diverged: of_kind(SnapshotKind::Diverged).map(|(_, it)| it).collect(),
-        });
-        let count = catalog.iter().filter(|entry| entry.damaged).count();
-        let volume = info.metadata.name;
-        damage = match (count, info.health.damaged_files) {
-            (0, 0) => None,
-            // A scrub cannot determine which snapshots use a damaged file.
-            (0, _) => Some(diagnostic!(W_BACKUP_DAMAGED, volume, count = "≥ 1")),
-            _ => Some(diagnostic!(W_BACKUP_DAMAGED, volume, count)),
-        };
-    }
+    let reading = lock(&shared.metadata);
+    let store = shared.settings.store.open();
+    let is_readable = || check_readable(shared, &reading).is_ok();
+    let result = is_readable().then(|| (read_contents(shared, volume), store.usage()));
+    // A disk that was unmounted meanwhile looks empty.
+    let Some((contents, usage)) = result.filter(|_| is_readable()) else {
+        let is_offered = shared.settings.store.offered > 0;
+        return shared.update(|state| state.facts(volume).is_store_unavailable = is_offered);
+    };
     shared.update(|state| {
-        state.node.facts.used = used.unwrap_or(state.node.facts.used);
-        state.facts(volume).repository = repository;
-        state.set_problem(Subject::Damage(volume), damage);
+        let assignment = state.node.assignment(volume);
+        let is_assigned = assignment.is_some_and(|assignment| is_assigned(shared, assignment));
+        let name = assignment.map(|assignment| assignment.volume.name());
+        let contents = contents.unwrap_or_else(|error| {
+            let path = shared.settings.store.directory.join(volume.to_string());
+            let (volume, path) = (name.unwrap_or_default(), path.display());
+            Contents {
+                is_damaged: true,
+                problem: Some(diagnostic!(W_BACKUP_UNUSABLE, volume, path, error)),
+                ..Contents::default()
+            }
+        });
+        if !is_assigned {
+            state.is_unsaved |= state.histories.remove(&volume).is_some();
+        } else if contents.problem.is_none() {
+            let repository = contents.repository.as_ref();
+            track_history(
+                state,
+                volume,
+                repository.is_some_and(|found| !found.newest.is_empty()),
+            );
+        }
+        state.node.facts.used = usage.map_or(state.node.facts.used, |usage| usage.used);
+        let lost_at = state
+            .histories
+            .get(&volume)
+            .and_then(|history| history.lost_at);
+        let is_writable = state.disk == Some(Ok(()));
+        let facts = state.facts(volume);
+        facts.repository = contents.repository;
+        facts.is_damaged = contents.is_damaged;
+        facts.is_store_unavailable = !is_writable;
+        facts.has_lost_history =
+            lost_at.is_some_and(|time| time.0.abs_diff(now().wall.0) < LOSS_REPORT_SECONDS);
+        state.set_problem(Subject::Damage(volume), contents.problem);
     });
+}
+
+/// Records when a repository that had backups no longer has any. Retention never causes that.
+fn track_history(state: &mut State, volume: VolumeId, has_backups: bool) {
+    let history = state.histories.entry(volume).or_default();
+    if history.has_backups != has_backups {
+        history.has_backups = has_backups;
+        history.lost_at = (!has_backups).then(|| now().wall).or(history.lost_at);
+        state.is_unsaved = true;
+    }
+}
+
+/// What the store has of one volume.
+#[derive(Default)]
+struct Contents {
+    repository: Option<Repository>,
+    /// The newest snapshot may be incomplete.
+    is_damaged: bool,
+    problem: Option<Diagnostic>,
+}
+
+fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreError> {
+    let (store, id) = (shared.settings.store.open(), volume.to_string());
+    let info = match store.info(&id) {
+        Err(StoreError::UnknownVolume(_))
+            if !shared.settings.store.directory.join(&id).exists() =>
+        {
+            return Ok(Contents::default());
+        }
+        info => info?,
+    };
+    store.check_keys(&id)?;
+    let catalog = correct_catalog(store.catalog(&id)?);
+    let of_kind = |kind| catalog.iter().rev().filter(move |entry| entry.kind == kind);
+    let good = of_kind(SnapshotKind::Regular).filter(|entry| !entry.damaged);
+    let count = catalog.iter().filter(|entry| entry.damaged).count();
+    let is_suspect = info.health.suspect || info.health.damaged_files > 0;
+    let volume = info.metadata.name;
+    let problem = match count {
+        // Only maintenance can determine which snapshots use a damaged file.
+        0 => is_suspect.then(|| diagnostic!(W_BACKUP_DAMAGED, volume, count = "≥ 1")),
+        _ => Some(diagnostic!(W_BACKUP_DAMAGED, volume, count)),
+    };
+    let newest = of_kind(SnapshotKind::Regular).next();
+    Ok(Contents {
+        repository: Some(Repository {
+            size: info.used,
+            newest: good.map(snapshot).take(NEWEST).collect(),
+            diverged: of_kind(SnapshotKind::Diverged).map(snapshot).collect(),
+        }),
+        is_damaged: is_suspect || newest.is_some_and(|entry| entry.damaged),
+        problem,
+    })
 }
 
 /// Returns the snapshots that can be restored.
 pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>, String> {
-    match shared.settings.store.open().catalog(&volume.to_string()) {
+    let (store, id) = (shared.settings.store.open(), volume.to_string());
+    match require_readable(shared) {
+        Err(_) if shared.settings.store.offered == 0 => return Ok(Vec::new()),
+        result => result.map_err(|error| error.message())?,
+    }
+    match store.check_keys(&id).and_then(|()| store.catalog(&id)) {
         Ok(catalog) => Ok(correct_catalog(catalog)
             .iter()
             .filter(|it| !it.damaged)
@@ -189,17 +319,5 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         size: entry.size,
         data_size: entry.data_size,
         files: entry.files,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quantities_are_converted_to_bytes() {
-        let parsed = ["10Gi", "1.5M", "2k", "1e3", "500m", "", "é"].map(parse_quantity);
-        let valid = [10 << 30, 1_500_000, 2000, 1000].map(Some);
-        assert_eq!((&parsed[..4], &parsed[4..]), (&valid[..], &[None; 3][..]));
     }
 }

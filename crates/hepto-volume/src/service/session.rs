@@ -15,7 +15,7 @@ use super::shared::Shared;
 use super::state::Subject;
 use super::writers::Permit;
 use crate::core::node::Access;
-use crate::model::Snapshot;
+use crate::model::{Snapshot, SnapshotKind};
 use crate::wire::Error;
 use crate::wire::connection::{Connection, KEEPALIVE_INTERVAL};
 use crate::wire::frame::Kind;
@@ -37,8 +37,14 @@ pub fn serve(
     let append = open.append.as_ref();
     let access = append.map_or(Access::Read, |it| Access::Append(it.kind, it.epoch));
     let wanted = (open.volume, access);
+    // Before the session is registered, because the loss of the disk cancels all sessions.
+    let disk = match append {
+        Some(_) => repositories::require_writable(shared, false),
+        None => repositories::require_readable(shared),
+    };
     let permit = Permit::acquire(shared, (peer, cancel), wanted, &mut keepalive(connection));
     let permit = permit.map_err(Error::Rejected)?;
+    disk.map_err(|error| Error::Rejected(error.message()))?;
     let Some(append) = append else {
         return serve_reads(&permit, connection);
     };
@@ -49,6 +55,10 @@ pub fn serve(
         is_full: false,
     };
     let result = upload.serve(connection);
+    if !matches!(result, Ok(true)) {
+        // The disk may be the cause. If so, this reports it as a problem.
+        let _ = repositories::require_writable(shared, true);
+    }
     if upload.is_full || matches!(result, Ok(true)) {
         // The client does not wait for maintenance.
         let _ = connection.socket().shutdown(Shutdown::Write);
@@ -141,7 +151,7 @@ impl Upload<'_> {
         drop(session);
         let result = commit.map(|commit| self.commit(connection, commit));
         // Before the response, so that any later report has the snapshot.
-        repositories::refresh(shared, volume);
+        repositories::inspect(shared, volume);
         match result? {
             Ok(snapshot) => connection.send(Kind::Repository, &snapshot).map(|()| true),
             Err(reason) => connection.send_error(&reason).map(|()| false),
@@ -157,6 +167,11 @@ impl Upload<'_> {
             password,
         } = self.append;
         let reconciled = repositories::reconcile(shared, volume);
+        repositories::inspect(shared, volume);
+        self.authorize().map_err(Error::Rejected)?;
+        if *kind == SnapshotKind::Regular {
+            self.permit.repair(password, &mut keepalive(connection));
+        }
         if store.needs_checkpoint(&id).unwrap_or(false) {
             let operation = Operation::Checkpoint(volume, password.clone());
             // Without it, the primary only sends some data again.
@@ -218,6 +233,7 @@ impl Upload<'_> {
     fn authorize(&self) -> Result<(), String> {
         let (shared, volume) = (self.permit.shared, self.permit.volume);
         let access = Access::Append(self.append.kind, self.append.epoch);
+        repositories::require_writable(shared, false).map_err(|error| error.message())?;
         let state = shared.state();
         state.authorize(&shared.settings, self.peer, volume, access)
     }

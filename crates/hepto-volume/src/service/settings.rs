@@ -30,6 +30,8 @@ pub struct Settings {
     pub data: Vec<PathBuf>,
     /// `backup.include`.
     pub include: Vec<PathBuf>,
+    /// The value of the kubelet's `--eviction-hard`.
+    pub eviction_thresholds: String,
     pub launcher: Launcher,
     pub limits: CaptureLimits,
     /// Replaces the node's sandbox in tests.
@@ -37,7 +39,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    pub fn new(config: &Config) -> Settings {
+    pub fn new(config: &Config, eviction_thresholds: String) -> Settings {
         let masters = config.cluster.masters.iter();
         Settings {
             name: config.node.name.to_string(),
@@ -52,6 +54,7 @@ impl Settings {
             volumes: VOLUMES.into(),
             data: config.node.data.clone(),
             include: config.backup.include.clone(),
+            eviction_thresholds,
             launcher: Launcher::default(),
             limits: CaptureLimits::default(),
             sandbox: None,

@@ -8,10 +8,12 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 
+use super::backup_disk::Unavailable;
 use super::cancel::Cancel;
+use super::quantity::available_before_eviction;
 use super::schedule::Schedule;
 use super::settings::Settings;
-use super::state_file::{self, Stored};
+use super::state_file::{self, HistoryState, Stored};
 use crate::core::node::{Access, Capture, Gate, Job, Node};
 use crate::guard::{self, Rule, Table};
 use crate::host::Sandbox;
@@ -72,6 +74,8 @@ pub enum Subject {
     Guard,
     /// The backups of an application to a node.
     Backup(String, String),
+    /// The disk of `backup.directory`.
+    Disk,
     /// The store as a whole.
     Store,
     Repository(VolumeId),
@@ -86,6 +90,12 @@ pub struct State {
     pub schedule: Schedule,
     /// See [`Stored::evicting`].
     pub evicting: BTreeSet<PathBuf>,
+    /// See [`Stored::histories`].
+    pub histories: BTreeMap<VolumeId, HistoryState>,
+    /// The result of the last check of the backup disk.
+    pub disk: Option<Result<(), Unavailable>>,
+    /// That result has changed since the repositories were listed.
+    pub is_scan_due: bool,
     /// The state on disk is out of date.
     pub is_unsaved: bool,
     pub sandbox: Option<Sandbox>,
@@ -124,6 +134,9 @@ impl State {
             node,
             schedule: stored.schedule,
             evicting: stored.evicting,
+            histories: stored.histories,
+            disk: None,
+            is_scan_due: false,
             is_unsaved: false,
             sandbox: None,
             needs_guard: false,
@@ -157,6 +170,25 @@ impl State {
         }
     }
 
+    /// Records a change of the backup disk. Without the disk, the node has no repositories.
+    pub fn set_disk(&mut self, disk: Result<(), Unavailable>) {
+        let error = disk.as_ref().err();
+        let is_gone = error.is_some_and(|error| !error.is_readable);
+        let reported = error.filter(|_| self.node.facts.offered > 0);
+        self.set_problem(
+            Subject::Disk,
+            reported.map(|error| error.diagnostic.clone()),
+        );
+        for facts in self.node.facts.volumes.values_mut() {
+            facts.is_store_unavailable = reported.is_some();
+            facts.repository.take_if(|_| is_gone);
+        }
+        for session in self.sessions.iter().filter(|_| is_gone) {
+            session.cancel.cancel();
+        }
+        (self.disk, self.is_scan_due) = (Some(disk), true);
+    }
+
     pub fn facts(&mut self, volume: VolumeId) -> &mut VolumeFacts {
         self.node.facts.volumes.entry(volume).or_default()
     }
@@ -172,7 +204,11 @@ impl State {
         // local-path creates its directory with the first volume.
         let mut candidates = volumes.ancestors().take(2);
         let disk = candidates.find_map(|it| rustix::fs::statvfs(it).ok());
-        self.node.facts.available = disk.map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+        self.node.facts.available = disk.map(|disk| {
+            let [size, free] =
+                [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+            available_before_eviction(&settings.eviction_thresholds, size, free)
+        });
         let check = self.node.assignments().filter_map(|assignment| {
             if assignment.primary != settings.name {
                 return Some((assignment.id(), Ok(true)));
@@ -245,6 +281,7 @@ impl State {
             schedule: self.schedule.clone(),
             sent: sent.map(|(id, facts)| (*id, facts.sent.clone())).collect(),
             evicting: self.evicting.clone(),
+            histories: self.histories.clone(),
         };
         let directory = settings.state_directory();
         let error = state_file::save(&directory, &stored).err();

@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use hepto_base::atomic_file;
+use hepto_base::{Timestamp, atomic_file};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -34,6 +34,17 @@ pub struct Stored {
     pub sent: BTreeMap<VolumeId, BTreeMap<String, Snapshot>>,
     /// The directories that were set aside and that pods may still have mounted.
     pub evicting: BTreeSet<PathBuf>,
+    /// For the volumes of which this node is a backup node.
+    pub histories: BTreeMap<VolumeId, HistoryState>,
+}
+
+/// What a backup node remembers about a repository, in order to notice its loss.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HistoryState {
+    pub has_backups: bool,
+    /// When its backups last disappeared.
+    pub lost_at: Option<Timestamp>,
 }
 
 /// Returns the ID of the current boot, or an empty string.

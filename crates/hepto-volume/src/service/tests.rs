@@ -3,7 +3,9 @@
 
 mod access;
 mod backups;
+mod disks;
 mod fences;
+mod protection;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -72,6 +74,8 @@ struct Cluster {
     directory: TempDir,
     /// Separates the addresses of tests that run at the same time.
     subnet: [u8; 2],
+    /// `backup.directory`, relative to a node's directory.
+    store: &'static str,
     password: Password,
     assignment: Assignment,
 }
@@ -94,6 +98,7 @@ impl Cluster {
         let cluster = Cluster {
             directory: tempfile::tempdir().unwrap(),
             subnet: [a.max(1), b],
+            store: "backups",
             password: Password::generate(),
             assignment,
         };
@@ -134,13 +139,14 @@ impl Cluster {
             node_directory: self.directory.path().join(node),
             run_directory: self.path(node, "run"),
             store: StoreSettings {
-                directory: self.path(node, "backups"),
+                directory: self.path(node, self.store),
                 offered: 16 << 20,
                 reserve: Some(0),
             },
             volumes: "/volumes".into(),
             data: Vec::new(),
             include: Vec::new(),
+            eviction_thresholds: String::new(),
             launcher: launcher(),
             limits: CaptureLimits {
                 settle_time: Duration::from_millis(50),

@@ -112,6 +112,25 @@ impl<'a> Permit<'a> {
         result
     }
 
+    /// Removes lost data from the index of a damaged repository. Otherwise the primary would not
+    /// upload that data again, and its next backup would be incomplete too.
+    pub fn repair(&self, password: &Password, tick: &mut dyn FnMut()) {
+        let (shared, volume) = (self.shared, self.volume);
+        let info = shared.settings.store.open().info(&volume.to_string());
+        let state = shared.state();
+        let backoff = state.maintenance_backoff.get(&volume);
+        let assignment = state.node.assignment(volume);
+        let is_due = info.is_ok_and(|info| info.health.suspect)
+            && backoff.is_none_or(|until| boot_time() >= *until)
+            && assignment.is_some_and(|assignment| assignment.restore.is_none());
+        drop(state);
+        let operation = Operation::Maintain(volume, password.clone());
+        if is_due && let Err(error) = self.verify::<MaintenanceReport>(operation, tick) {
+            // The repository is still reported as damaged.
+            tracing::info!(%volume, error, "cannot repair a backup repository");
+        }
+    }
+
     /// Runs maintenance if it is due or the store is full. A backup node has the password only
     /// after a session. If another repository is being maintained, the next session tries again.
     pub fn maintain(&self, password: &Password, is_full: bool) {
@@ -150,6 +169,9 @@ impl<'a> Permit<'a> {
     /// Scrubs a repository if its maintenance is overdue. That takes the place of maintenance, and
     /// yields like it. If the node is busy, the next call tries again.
     pub fn scrub(shared: &'a Shared, volume: VolumeId, cancel: &'a Cancel) {
+        if repositories::require_writable(shared, false).is_err() {
+            return;
+        }
         let Ok(info) = shared.settings.store.open().info(&volume.to_string()) else {
             return;
         };

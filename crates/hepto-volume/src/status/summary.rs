@@ -1,18 +1,16 @@
 //! Computes the status from the records and the reports.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::diagnostic;
 
-use super::{BackupStatus, OperationStatus, Protection, Status, VolumeStatus};
+use super::backup::Backup;
+use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
 use crate::core::view::View;
-use crate::model::{Assignment, Lifecycle, LocalState, Phase, Report, Snapshot};
+use crate::model::{Assignment, Lifecycle, LocalState, Phase, Report};
 
-/// A backup is late after two intervals and this, which covers a short transfer.
-const GRACE: Duration = Duration::from_secs(120);
 /// Limits the length of a message.
 const MAX_NAMES: usize = 5;
 
@@ -21,7 +19,9 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
     let mut summary = Summary::new(peers, now);
     let assignments = view.assignments().map(|it| (it.id(), it));
     let assignments: BTreeMap<_, _> = assignments.collect();
-    assignments.values().for_each(|it| summary.add(it, true));
+    for assignment in assignments.values() {
+        summary.add(assignment, is_repointed(view, assignment), true);
+    }
     let (mut old_nodes, mut problems) = (BTreeSet::new(), Vec::new());
     for (id, found) in &view.found {
         problems.extend(found.policy.problems.iter().cloned());
@@ -34,7 +34,7 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
             let mut assignment = Assignment::new(found.volume.clone(), node);
             (assignment.version.epoch, assignment.interval) = (0, found.policy.interval);
             // Where space is offered, the cause is the node, or the assignment is imminent.
-            summary.add(&assignment, !view.is_in_use());
+            summary.add(&assignment, false, !view.is_in_use());
         }
     }
     problems.extend(
@@ -45,6 +45,11 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
     let unreadable = view.unreadable.iter();
     problems.extend(unreadable.map(|application| diagnostic!(W_VOLUME_RECORD, application)));
     let mut status = summary.finish();
+    status.uncovered = uncovered_claims(view);
+    if !status.uncovered.is_empty() {
+        let volumes = abbreviate(status.uncovered.clone());
+        problems.push(diagnostic!(W_VOLUME_UNCOVERED, volumes));
+    }
     for (application, record) in &view.records {
         let Some(current) = &record.operation else {
             continue;
@@ -64,6 +69,50 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
     status
 }
 
+/// An operation replaces PersistentVolumes, so they say nothing until it ends.
+fn has_operation(view: &View, application: &str) -> bool {
+    let record = view.records.get(application);
+    record.is_some_and(|record| record.operation.is_some())
+}
+
+/// Returns whether the claim uses another directory than the one that is backed up.
+fn is_repointed(view: &View, assignment: &Assignment) -> bool {
+    let (id, found) = (assignment.id(), view.found.get(&assignment.id()));
+    let is_elsewhere = match found {
+        Some(found) if found.volume.path != assignment.volume.path => return true,
+        Some(found) => found
+            .node
+            .as_ref()
+            .is_some_and(|node| *node != assignment.primary),
+        None => view.exists(id),
+    };
+    is_elsewhere && !has_operation(view, &assignment.volume.application())
+}
+
+fn uncovered_claims(view: &View) -> Vec<String> {
+    let uncovered = view.claims.iter().filter(|(id, claim)| {
+        let is_assigned = || view.assignments().any(|assignment| assignment.id() == **id);
+        let is_covered = view
+            .found
+            .get(id)
+            .is_some_and(|found| found.node.is_some() || is_assigned());
+        claim.volume_name.is_some()
+            && !is_covered
+            && !view.is_excluded(**id)
+            && !has_operation(view, &claim.namespace)
+    });
+    let names = uncovered.map(|(_, claim)| format!("{}/{}", claim.namespace, claim.name));
+    Vec::from_iter(names.collect::<BTreeSet<_>>())
+}
+
+fn abbreviate(mut names: Vec<String>) -> String {
+    names.sort();
+    if names.len() > MAX_NAMES {
+        names.splice(MAX_NAMES.., ["…".to_owned()]);
+    }
+    names.join(", ")
+}
+
 /// Returns the status of the volumes in which `node` has a role, from its own report. It lists the
 /// backups that the node has sent or received, and the problems of the data that it owns.
 pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
@@ -80,7 +129,11 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
             assignment.backup_nodes.retain(|it| it == node);
         }
         if is_primary || volume.holds_data || !assignment.backup_nodes.is_empty() {
-            summary.add(&assignment, is_primary || !volume.diverged.is_empty());
+            summary.add(
+                &assignment,
+                false,
+                is_primary || !volume.diverged.is_empty(),
+            );
         }
     }
     summary.finish()
@@ -104,48 +157,27 @@ impl<'a> Summary<'a> {
         }
     }
 
-    /// A backup node's own report decides. Without one, the primary knows what it has sent.
-    fn newest_on(&self, node: &str, assignment: &Assignment) -> Option<Snapshot> {
-        let (peers, id) = (self.peers, assignment.id());
-        let stored = peers.volume(node, id).and_then(|it| it.newest().first());
-        let sent = peers.volume(&assignment.primary, id);
-        let sent = sent.and_then(|it| it.facts.sent.get(node));
-        let sent = sent.filter(|_| !peers.is_reachable(node));
-        let known = stored.into_iter().chain(sent);
-        known.max_by_key(|it| it.age_key()).cloned()
-    }
-
-    /// Returns the age of a snapshot that is late.
-    fn lateness(&self, snapshot: &Snapshot, assignment: &Assignment) -> Option<Duration> {
-        let age = Duration::from_secs(snapshot.time.until(self.now));
-        (age > assignment.interval? * 2 + GRACE).then_some(age)
-    }
-
-    fn add(&mut self, assignment: &Assignment, lists_problems: bool) {
+    fn add(&mut self, assignment: &Assignment, is_repointed: bool, lists_problems: bool) {
         if assignment.is_purged() {
             return;
         }
-        let primary = self.peers.volume(&assignment.primary, assignment.id());
-        let primary = primary.filter(|_| self.peers.is_reachable(&assignment.primary));
-        let backup = |node: &String| {
-            let newest = self.newest_on(node, assignment);
-            let progress = primary.and_then(|it| it.facts.first_backups.get(node).copied());
-            BackupStatus {
-                node: node.clone(),
-                progress: progress.filter(|it| it.total > 0 && newest.is_none()),
-                newest,
-            }
-        };
-        let backups: Vec<_> = assignment.backup_nodes.iter().map(backup).collect();
-        let current = backups.iter().map(|it| it.newest.as_ref());
-        let all = current
-            .clone()
-            .flatten()
-            .chain(self.peers.newest(assignment.id()));
-        let newest = all.max_by_key(|it| it.age_key()).cloned();
-        let is_recent = |it: &Snapshot| self.lateness(it, assignment).is_none();
-        let is_complete =
-            !backups.is_empty() && current.clone().all(|it| it.is_some_and(is_recent));
+        let (peers, id) = (self.peers, assignment.id());
+        let on_nodes = assignment.backup_nodes.iter().map(|node| Backup {
+            peers,
+            assignment,
+            node,
+            is_repointed,
+        });
+        let on_nodes: Vec<_> = on_nodes.collect();
+        let backups: Vec<_> = on_nodes.iter().map(Backup::status).collect();
+        let current = backups.iter().filter_map(|backup| backup.newest.as_ref());
+        let all = current.chain(peers.newest(id));
+        let newest = all.max_by_key(|snapshot| snapshot.age_key()).cloned();
+        let is_complete = !backups.is_empty()
+            && !peers.is_missing(assignment)
+            && on_nodes
+                .iter()
+                .all(|backup| backup.problem(self.now).is_none());
         let protection = match assignment.lifecycle {
             Lifecycle::Bound if assignment.interval.is_none() => Protection::Excluded,
             Lifecycle::Bound if newest.is_none() => Protection::Unprotected,
@@ -173,12 +205,19 @@ impl<'a> Summary<'a> {
             expires: assignment.expiry(),
         };
         if lists_problems {
-            self.add_problems(assignment, &status);
+            self.add_problems(assignment, &status, &on_nodes);
+        }
+        for (node, _) in peers
+            .holders(id)
+            .filter(|(_, report)| report.facts.has_lost_history)
+        {
+            let problem = diagnostic!(W_BACKUP_LOST, volume = status.name, node);
+            self.status.problems.push(problem);
         }
         self.status.volumes.push(status);
     }
 
-    fn add_problems(&mut self, assignment: &Assignment, status: &VolumeStatus) {
+    fn add_problems(&mut self, assignment: &Assignment, status: &VolumeStatus, backups: &[Backup]) {
         let (volume, primary, id) = (&status.name, &status.primary, status.id);
         let diverged = status.diverged.iter();
         let diverged = diverged.map(|node| diagnostic!(W_VOLUME_DIVERGED, volume, node));
@@ -204,25 +243,10 @@ impl<'a> Summary<'a> {
             _ if status.backups.is_empty() => self.unplaced.push(volume.clone()),
             Protection::Unprotected => {
                 problems.push(diagnostic!(W_VOLUME_NO_BACKUP, volume, node = primary));
+                problems.extend(backups.iter().filter_map(Backup::store_problem));
             }
             Protection::Degraded => {
-                for BackupStatus { node, newest, .. } in &status.backups {
-                    match newest.as_ref().map(|it| self.lateness(it, assignment)) {
-                        None => {
-                            problems.push(diagnostic!(W_VOLUME_LATE::none, node, volume, primary))
-                        }
-                        Some(Some(age)) => {
-                            problems.push(diagnostic!(
-                                W_VOLUME_LATE::old,
-                                volume,
-                                primary,
-                                node,
-                                age
-                            ));
-                        }
-                        Some(None) => {}
-                    }
-                }
+                problems.extend(backups.iter().filter_map(|backup| backup.problem(self.now)));
             }
         }
         self.status.problems.extend(problems);
@@ -232,11 +256,7 @@ impl<'a> Summary<'a> {
         let order = |it: &VolumeStatus| (it.name.clone(), it.protection == Protection::Deleted);
         self.status.volumes.sort_by_key(order);
         if !self.unplaced.is_empty() {
-            self.unplaced.sort();
-            if self.unplaced.len() > MAX_NAMES {
-                self.unplaced.splice(MAX_NAMES.., ["…".to_owned()]);
-            }
-            let volumes = self.unplaced.join(", ");
+            let volumes = abbreviate(self.unplaced);
             self.status
                 .problems
                 .push(diagnostic!(W_VOLUME_NO_SPACE, volumes));

@@ -41,6 +41,9 @@ pub fn text(status: &VolumesStatus) -> String {
             notes.push(format!("to select the deleted {name}, use its ID: {id}"));
         }
     }
+    notes.extend(status.uncovered.iter().map(|name| {
+        format!("{name} has NO BACKUP: its PersistentVolume is not from the local-path provisioner")
+    }));
     notes.extend(status.operations.iter().map(|operation| operation.text()));
     let store = status.store.iter();
     notes.extend(store.map(|store| format!("backup space on this node: {}", store.text())));
@@ -66,7 +69,9 @@ mod tests {
         status.volumes[3].expires = Some("2027-01-25T12:00:00Z".into());
         let progress = serde_json::json!({ "done": 1 << 30, "total": 3_u64 << 30 });
         status.volumes[4].backups[0].progress = serde_json::from_value(progress).unwrap();
+        status.uncovered.push("media/nfs".into());
         let text = text(&status);
+        assert!(text.contains("\nmedia/nfs has NO BACKUP"));
         assert!(text.contains("happy in progress (1.0 GiB of 3.0 GiB)\n"));
         assert!(text.contains("deleted old/data expire at 2027-01-25T12:00:00Z\n"));
     }

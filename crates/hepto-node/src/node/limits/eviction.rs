@@ -41,6 +41,23 @@ pub(super) fn arguments(config: &Config) -> Vec<String> {
     arguments
 }
 
+/// The value of kubelet's `eviction-hard`. It is valid before `disk.img` is created.
+pub fn hard_thresholds(config: &Config) -> String {
+    let arguments = config.k3s.as_ref().map_or(&[][..], |k3s| &k3s.args);
+    let image_size = disk::image_size(&config.node_directory());
+    select_thresholds(arguments, config.limits.disk.or(image_size))
+}
+
+fn select_thresholds(k3s_arguments: &[String], limit: Option<u64>) -> String {
+    let mut arguments = k3s_arguments.iter().rev();
+    let by_operator = arguments.find_map(|argument| argument.split_once("eviction-hard="));
+    match (by_operator, limit) {
+        (Some((_, value)), _) => value.to_owned(),
+        (None, Some(limit)) => format!("nodefs.available<{}", threshold(limit)),
+        (None, None) => format!("nodefs.available<{DEFAULT_THRESHOLD_PERCENT}%"),
+    }
+}
+
 /// Whether `k3s.args` mentions a kubelet flag.
 pub(super) fn is_set_by_operator(config: &Config, flag: &str) -> bool {
     let mut arguments = config.k3s.iter().flat_map(|k3s| &k3s.args);
@@ -75,6 +92,15 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
     const GIB: u64 = 1 << 30;
+
+    #[test]
+    fn thresholds_come_from_the_operator_or_the_limit_or_k3s() {
+        let arguments = ["--kubelet-arg=eviction-hard=nodefs.available<1Gi".to_owned()];
+        let limit = Some(200 * GIB);
+        assert_eq!(select_thresholds(&arguments, limit), "nodefs.available<1Gi");
+        assert_eq!(select_thresholds(&[], limit), "nodefs.available<536870912");
+        assert_eq!(select_thresholds(&[], None), "nodefs.available<5%");
+    }
 
     #[test]
     fn threshold_is_a_capped_share_of_the_limit() {

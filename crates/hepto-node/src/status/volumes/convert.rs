@@ -21,6 +21,7 @@ impl VolumesStatus {
         VolumesStatus {
             volumes: status.volumes.iter().map(|it| volume(it, now)).collect(),
             operations: status.operations.iter().map(operation).collect(),
+            uncovered: status.uncovered.clone(),
             store,
         }
     }

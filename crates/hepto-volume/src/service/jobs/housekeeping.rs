@@ -18,7 +18,7 @@ impl Context<'_> {
         let (shared, settings) = (self.0.shared, &self.0.shared.settings);
         if names(&settings.store.directory)
             .iter()
-            .any(|it| it.starts_with('.'))
+            .any(|it| it.starts_with(".removing-"))
         {
             self.0.store::<()>(Operation::FinishRemovals, &mut || ())?;
         }

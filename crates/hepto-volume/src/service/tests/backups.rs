@@ -23,7 +23,12 @@ fn first_backup(cluster: &mut Cluster) -> Snapshot {
     report.facts.sent["happy"].clone()
 }
 
-fn restore(cluster: &mut Cluster, node: &str, snapshot: &str, destination: Destination) -> TaskId {
+pub fn restore(
+    cluster: &mut Cluster,
+    node: &str,
+    snapshot: &str,
+    destination: Destination,
+) -> TaskId {
     let id = TaskId(crate::system::random());
     let task = RestoreTask {
         id,
@@ -255,7 +260,7 @@ fn first_backup_reports_its_progress_until_it_is_committed() {
 }
 
 /// Returns the path of the largest pack in a node's repository.
-fn largest_pack(cluster: &Cluster, node: &str) -> PathBuf {
+pub fn largest_pack(cluster: &Cluster, node: &str) -> PathBuf {
     let repository = cluster
         .path(node, "backups")
         .join(cluster.assignment.id().to_string());
@@ -265,7 +270,7 @@ fn largest_pack(cluster: &Cluster, node: &str) -> PathBuf {
 }
 
 /// Writes a file that does not compress, and returns its contents.
-fn write_large_file(cluster: &Cluster) -> Vec<u8> {
+pub fn write_large_file(cluster: &Cluster) -> Vec<u8> {
     let words = std::iter::repeat_with(|| crate::system::random().to_le_bytes());
     let contents: Vec<u8> = words.take(32 << 10).flatten().collect();
     fs::write(cluster.data("sleepy").join("large"), &contents).unwrap();

@@ -1,0 +1,39 @@
+//! Notices changes of the backup disk and its repositories between backups. It has its own thread,
+//! because a failing disk can block for minutes.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+use super::repositories;
+use super::shared::Shared;
+
+/// A check reads only what the kernel has cached.
+const INTERVAL: Duration = Duration::from_secs(3);
+/// One check in this many includes the directories of the packs.
+const PACK_CHECK_PERIOD: usize = 10;
+
+/// Runs until the sender of `stop` is dropped.
+pub fn run(shared: &Shared, stop: &Receiver<()>) {
+    let (store, mut known) = (shared.settings.store.open(), BTreeMap::new());
+    for round in (0..PACK_CHECK_PERIOD).cycle() {
+        if stop.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return;
+        }
+        if repositories::require_readable(shared).is_err() {
+            continue;
+        }
+        if shared.state().is_scan_due {
+            repositories::scan(shared);
+        }
+        let (volumes, with_packs) = (repositories::known_volumes(shared), round == 0);
+        known.retain(|(volume, _), _| volumes.contains(volume));
+        for volume in volumes {
+            let times = store.modification_times(&volume.to_string(), with_packs);
+            if known.get(&(volume, with_packs)) != Some(&times) {
+                known.insert((volume, with_packs), times);
+                repositories::inspect(shared, volume);
+            }
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! Each test changes one thing about a protected volume.
+
+use std::sync::Arc;
+
+use hepto_diagnostic::Code;
+use hepto_kube::storage::{Claim, Cluster, LocalVolume, StoredRecord};
+use serde_json::json;
+
+use super::Protection::{Degraded, Protected, Unprotected};
+use super::*;
+use crate::core::node::{Node, Saved};
+use crate::core::peers::Peers;
+use crate::core::view::View;
+use crate::model::{Assignment, LocalState, Record, Repository, TaskId, VolumeReport};
+
+const DEGRADED: Code = Code::W_VOLUME_DEGRADED;
+
+struct Fixture {
+    objects: Cluster,
+    assignment: Assignment,
+    peers: Peers,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let mut objects = Cluster::default();
+        objects.claims.insert("uid".into(), bound_claim("data"));
+        let volume = LocalVolume {
+            node: Some("sleepy".into()),
+            path: "/volumes/data".into(),
+            ..LocalVolume::default()
+        };
+        objects.volumes.insert("uid".into(), volume);
+        let (id, found) = View::new(Arc::new(objects.clone()))
+            .found
+            .pop_first()
+            .unwrap();
+        let assignment = Assignment {
+            backup_nodes: vec!["happy".into(), "dopey".into()],
+            interval: found.policy.interval,
+            has_backup: true,
+            is_replicated: true,
+            ..Assignment::new(found.volume, "sleepy")
+        };
+        let repository: Repository = serde_json::from_value(json!({ "newest": [{
+            "id": "", "capture": "", "time": Timestamp(1000), "epoch": 1, "primary": "sleepy",
+            "kind": "regular", "is_consistent": true, "size": 1, "files": 1,
+        }] }))
+        .unwrap();
+        let mut peers = Peers::default();
+        for name in assignment.participants() {
+            let mut node = Node::new(name, Saved::default(), true, 0);
+            node.recover(assignment.clone());
+            let facts = node.facts.volumes.entry(id).or_default();
+            facts.repository = assignment.is_backup_node(name).then(|| repository.clone());
+            peers.0.entry(name.into()).or_default().report =
+                Some(node.report(crate::system::now()));
+        }
+        let fixture = Fixture {
+            objects,
+            assignment,
+            peers,
+        };
+        fixture.assert(Protected, &[]);
+        fixture
+    }
+
+    fn report(&mut self, node: &str) -> &mut VolumeReport {
+        let report = self.peers.0.get_mut(node).unwrap().report.as_mut().unwrap();
+        report.volumes.get_mut(&self.assignment.id()).unwrap()
+    }
+
+    fn newest(&mut self, node: &str) -> &mut Snapshot {
+        &mut self.report(node).facts.repository.as_mut().unwrap().newest[0]
+    }
+
+    #[track_caller]
+    fn assert(&self, protection: Protection, codes: &[Code]) -> Status {
+        let (mut objects, mut record) = (self.objects.clone(), json!(Record::default()));
+        record["volumes"][self.assignment.id().to_string()] =
+            json!({ "assignment": self.assignment });
+        let (version, json) = ("1".into(), record.to_string());
+        objects
+            .records
+            .insert("blog".into(), StoredRecord { version, json });
+        let status = cluster(&View::new(Arc::new(objects)), &self.peers, Timestamp(1010));
+        let found: Vec<_> = status.problems.iter().map(Diagnostic::code).collect();
+        assert_eq!(
+            (status.volumes[0].protection, &found[..]),
+            (protection, codes)
+        );
+        status
+    }
+}
+
+fn bound_claim(name: &str) -> Claim {
+    Claim {
+        namespace: "blog".into(),
+        name: name.into(),
+        volume_name: Some(format!("pv-{name}")),
+        ..Claim::default()
+    }
+}
+
+#[test]
+fn recent_backup_on_a_faulty_node_does_not_protect() {
+    let changes: [fn(&mut Fixture); 4] = [
+        |fixture| fixture.report("happy").facts.is_store_unavailable = true,
+        |fixture| fixture.report("happy").facts.is_damaged = true,
+        |fixture| fixture.report("happy").facts.is_full = true,
+        |fixture| fixture.newest("happy").is_consistent = false,
+    ];
+    for change in changes {
+        let mut fixture = Fixture::new();
+        change(&mut fixture);
+        let status = fixture.assert(Degraded, &[DEGRADED]);
+        assert!(status.problems[0].message().contains("happy"));
+    }
+}
+
+#[test]
+fn volume_without_backups_names_the_causes() {
+    let mut fixture = Fixture::new();
+    for node in ["happy", "dopey"] {
+        fixture.report(node).facts.repository = None;
+    }
+    fixture.report("happy").facts.is_store_unavailable = true;
+    fixture.report("dopey").facts.has_lost_history = true;
+    fixture.assert(
+        Unprotected,
+        &[Code::W_VOLUME_NO_BACKUP, DEGRADED, Code::W_BACKUP_LOST],
+    );
+}
+
+#[test]
+fn missing_directory_is_not_protected() {
+    let mut fixture = Fixture::new();
+    fixture.report("sleepy").state = LocalState::Missing;
+    fixture.assert(Degraded, &[Code::W_VOLUME_MISSING]);
+}
+
+#[test]
+fn repointed_volume_is_protected_once_each_node_has_the_new_directory() {
+    let mut fixture = Fixture::new();
+    fixture.objects.volumes.get_mut("uid").unwrap().path = "/volumes/copy".into();
+    fixture.assert(Degraded, &[DEGRADED; 2]);
+    let assignment = &mut fixture.assignment;
+    (assignment.volume.path, assignment.version.epoch) = ("/volumes/copy".into(), 2);
+    (assignment.has_backup, assignment.is_replicated) = (false, false);
+    fixture.assert(Degraded, &[DEGRADED; 2]);
+    fixture.newest("happy").epoch = 2;
+    fixture.assignment.has_backup = true;
+    fixture.assert(Degraded, &[DEGRADED]);
+    fixture.newest("dopey").epoch = 2;
+    fixture.assert(Protected, &[]);
+}
+
+#[test]
+fn final_backup_of_a_move_protects_the_new_directory() {
+    let mut fixture = Fixture::new();
+    let assignment = &mut fixture.assignment;
+    (assignment.handover, assignment.version.epoch) = (Some(TaskId(1)), 2);
+    (assignment.has_backup, assignment.is_replicated) = (false, false);
+    fixture.assert(Protected, &[]);
+}
+
+#[test]
+fn volume_on_another_node_or_of_another_kind_is_not_protected() {
+    let mut fixture = Fixture::new();
+    fixture.objects.volumes.get_mut("uid").unwrap().node = Some("happy".into());
+    fixture.assert(Degraded, &[DEGRADED; 2]);
+    fixture.objects.volumes.clear();
+    fixture.assert(Degraded, &[DEGRADED, DEGRADED, Code::W_VOLUME_UNCOVERED]);
+}
+
+#[test]
+fn uncovered_claim_is_reported_unless_it_is_pending_or_excluded() {
+    let mut fixture = Fixture::new();
+    let [nfs, shared, mut pending, mut cache] =
+        ["nfs", "shared", "pending", "cache"].map(bound_claim);
+    pending.volume_name = None;
+    cache.annotations = [("hepto-node/backup".into(), "false".into())].into();
+    let claims = [nfs, shared, pending, cache].map(|claim| (claim.name.clone(), claim));
+    fixture.objects.claims.extend(claims);
+    // local-path pins a volume on a shared file system to no node.
+    fixture
+        .objects
+        .volumes
+        .insert("shared".into(), LocalVolume::default());
+    let status = fixture.assert(Protected, &[Code::W_VOLUME_UNCOVERED]);
+    assert_eq!(status.uncovered, ["blog/nfs", "blog/shared"]);
+}
