@@ -79,13 +79,18 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     if node.is_master() {
         match Session::open(&node).and_then(|session| Ok(session.volumes()?)) {
             Ok(current) => {
-                (status.volumes, status.operations) = (current.volumes, current.operations)
+                (status.volumes, status.operations) = (current.volumes, current.operations);
+                status.uncovered = current.uncovered;
             }
             Err(error) => eprintln!("warning: this list may be outdated or incomplete: {error:#}"),
         }
     }
     if let Some(namespace) = &args.namespace {
-        names::namespace(&status, namespace)?;
+        let prefix = format!("{namespace}/");
+        status.uncovered.retain(|name| name.starts_with(&prefix));
+        if status.uncovered.is_empty() {
+            names::namespace(&status, namespace)?;
+        }
         status.volumes.retain(|it| it.namespace() == namespace);
         status.operations.retain(|it| it.namespace == *namespace);
     }

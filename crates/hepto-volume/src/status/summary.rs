@@ -51,6 +51,7 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
         problems.push(diagnostic!(W_VOLUME_UNCOVERED, volumes));
     }
     for (application, record) in &view.records {
+        problems.extend(record.problems(application));
         let Some(current) = &record.operation else {
             continue;
         };
