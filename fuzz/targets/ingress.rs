@@ -2,7 +2,7 @@
 //! and on an ingress node. Each line of the input is one datagram.
 #![no_main]
 
-use hepto_ddns::{Ipv4, Network, Provider, Record, Settings};
+use hepto_ddns::{Ipv4, Network, Provider, Receipt, Record, Settings};
 use hepto_fuzz as _;
 use hepto_ingress::{Action, Admission, CheckResult, Checker, Ingress, Inputs, Lookup};
 use hepto_ingress::{Member, Message, Setup, State};
@@ -51,7 +51,7 @@ fn perform(ingress: &mut Ingress, action: Action, now: u64) {
                 (update.target.ipv4, update.target.ipv6),
                 (Some(Ipv4::Source), None)
             );
-            ingress.on_update(slot, update, Ok(None), now);
+            ingress.on_update(slot, update, Ok(Receipt::Success), now);
         }
     }
 }
@@ -66,6 +66,7 @@ fn setup() -> Setup {
             url: "https://dns.example/".into(),
             username: None,
             families: None,
+            combine_addresses: false,
         }),
         token_version: 0,
     }
@@ -79,6 +80,7 @@ fn inputs() -> Inputs {
             ..Network::default()
         },
         is_behind_cgnat: false,
+        node_name: None,
         members: vec![Member {
             name: PEER.into(),
             is_live: true,

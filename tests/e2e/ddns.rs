@@ -2,6 +2,7 @@
 
 pub mod provider;
 
+use std::fs;
 use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -57,6 +58,21 @@ fn anchor(lab: &Lab, provider: &Provider, token: &str, nat: bool) -> (Router, No
     (router, node)
 }
 
+/// Replaces `old` in the config file of a stopped node.
+fn edit_config(node: &Node, old: &str, new: &str) {
+    let config = fs::read_to_string(&node.config).expect("the config");
+    assert!(config.contains(old), "{config}");
+    fs::write(&node.config, config.replace(old, new)).expect("the config");
+}
+
+/// Removes IPv4 from the uplink of a stopped node. Its host keeps IPv4, for the resolver.
+pub fn remove_ipv4(node: &Node) {
+    edit_config(node, &format!("\"{}/24\", ", node.spec.uplink[0]), "");
+    let [ipv4, ipv6] = node.spec.gateways;
+    edit_config(node, &format!("\"{ipv4}\", "), "");
+    edit_config(node, &ipv4.to_string(), &ipv6.to_string());
+}
+
 fn wait_for_address(node: &Node, provider: &Provider, address: Ipv4Addr) {
     within(LONG, "the name has the address", || {
         let status = node.status()?;
@@ -65,10 +81,10 @@ fn wait_for_address(node: &Node, provider: &Provider, address: Ipv4Addr) {
         let error = || format!("{ddns} {}", status["problems"]);
         is_current.then_some(()).ok_or_else(error)
     });
-    assert_eq!(provider.state().record, Some(address));
+    assert_eq!(provider.state().record(), Some(address));
 }
 
-fn wait_for_problem(node: &Node, code: &str) {
+pub fn wait_for_problem(node: &Node, code: &str) {
     within(LONG, code, || {
         let problems = node.status()?["problems"].to_string();
         problems.contains(code).then_some(()).ok_or(problems)
@@ -151,5 +167,44 @@ fn hanging_provider_does_not_block_the_node() {
         provider.state().hangs = false;
         output(&mars, "reload");
         wait_for_address(&mars, &provider, public(1));
+    });
+}
+
+#[test]
+fn error_text_with_http_200_is_not_up_to_date() {
+    isolated_for(seconds(600), || {
+        let lab = new_lab();
+        let provider = Provider::start(&lab);
+        provider.state().records.insert(NAME.into(), public(99));
+        provider.state().error_text = Some("ERROR: Unable to locate this record");
+        let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);
+        edit_config(&mars, "\"ovh\"", "\"url\"");
+        edit_config(
+            &mars,
+            "/nic/update",
+            "/nic/update?system=dyndns&hostname={name}",
+        );
+        mars.start();
+        wait_for_problem(&mars, "W-DDNS-UPDATE");
+        assert_eq!(
+            mars.status().expect("a status")["ddns"]["up_to_date"],
+            false
+        );
+        provider.state().error_text = None;
+        lab.secret("ddns.token", TOKEN);
+        wait_for_address(&mars, &provider, public(1));
+    });
+}
+
+#[test]
+fn ipv6_only_node_reports_a_provider_without_ipv6() {
+    isolated_for(seconds(600), || {
+        let lab = new_lab();
+        let provider = Provider::start(&lab);
+        let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);
+        edit_config(&mars, "families = [\"ipv4\"]", "");
+        remove_ipv4(&mars);
+        mars.start();
+        wait_for_problem(&mars, "W-DDNS-IPV6-ONLY");
     });
 }

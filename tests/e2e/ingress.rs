@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, within};
+use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, until, within};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
 use crate::ddns::provider::{HOST, NAME, Provider, TOKEN, USERNAME};
-use crate::ddns::{node_behind_nat, public};
+use crate::ddns::{node_behind_nat, public, remove_ipv4, wait_for_problem};
 use crate::{TIMEOUT, new_lab, seconds};
 
 const CHECK_ID: &str = "0123456789abcdef0123456789abcdef";
@@ -50,10 +50,14 @@ fn home(lab: &Lab, number: u8, name: &str) -> (Router, Node) {
 }
 
 fn start_ingress_node(node: &mut Node, provider: &Provider) {
-    opt(node, "opt-in");
     let url = format!("https://{HOST}/nic/update");
     let dns = json!({ "provider": "ovh", "url": url, "username": USERNAME });
-    let settings = json!({ "names": [NAME], "check_id": CHECK_ID, "dns": dns });
+    start_with_names(node, provider, &[NAME], &dns);
+}
+
+fn start_with_names(node: &mut Node, provider: &Provider, names: &[&str], dns: &Value) {
+    opt(node, "opt-in");
+    let settings = json!({ "names": names, "check_id": CHECK_ID, "dns": dns });
     let setup = json!({ "settings": settings, "token": TOKEN });
     node.claim();
     fs::write(setup_file(node), setup.to_string()).expect("the cached setup");
@@ -135,7 +139,7 @@ fn node_is_checked_from_another_home_and_publishes_its_address() {
         venus.start();
         start_ingress_node(&mut mars, &provider);
         wait_for_role(&mars, 1, "venus", "active");
-        assert_eq!(provider.state().record, Some(public(1)));
+        assert_eq!(provider.state().record(), Some(public(1)));
         assert_eq!(venus.status().expect("a status")["ingress"], Value::Null);
         let diagnose = String::from_utf8_lossy(&mars.cli(&["diagnose"]).stdout).into_owned();
         assert!(diagnose.contains("(active)"), "{diagnose}");
@@ -161,7 +165,7 @@ fn standby_takes_over_when_the_active_home_goes_offline() {
         let (_router, mut venus) = home(&lab, 2, "venus");
         start_ingress_node(&mut mars, &provider);
         within(LONG, "mars publishes its address without a checker", || {
-            provider.state().record.ok_or("no record")
+            provider.state().record().ok_or("no record")
         });
         start_ingress_node(&mut venus, &provider);
         wait_for_role(&venus, 2, "mars", "standby");
@@ -170,13 +174,70 @@ fn standby_takes_over_when_the_active_home_goes_offline() {
         let (_, time) = within(LONG, "the name moves", || {
             provider
                 .state()
-                .record
+                .record()
                 .filter(|it| *it == public(2))
                 .ok_or("not yet")
         });
         println!("the name moved after {time:?}");
         router.restore_family("ip");
         wait_for_role(&mars, 1, "venus", "standby");
-        assert_eq!(provider.state().record, Some(public(2)));
+        assert_eq!(provider.state().record(), Some(public(2)));
+    });
+}
+
+#[test]
+#[ignore = "waits for minutes: make test-slow"]
+fn takeover_stays_within_the_rate_limit_of_a_desec_zone() {
+    isolated_for(seconds(1200), || {
+        let lab = new_lab();
+        let provider = Provider::start(&lab);
+        let (router, mut mars) = home(&lab, 1, "mars");
+        let (_router, mut venus) = home(&lab, 2, "venus");
+        let (url, token_file) = (format!("https://{HOST}/"), lab.secret("ddns.token", TOKEN));
+        let config = fs::read_to_string(&venus.config).expect("the config");
+        let config = format!(
+            "{config}\n[ddns]\nname = 'venus.provider.example'\nprovider = 'desec'\n\
+             url = {url:?}\ntoken_file = {token_file:?}\nfamilies = ['ipv4']\n"
+        );
+        fs::write(&venus.config, config).expect("the config");
+        let names = ["web.provider.example", "provider.example"];
+        let dns = json!({ "provider": "desec", "url": url });
+        let wait_for_names = |number| {
+            within(LONG, "both names have the address", || {
+                let records = &provider.state().records;
+                let has_moved = names
+                    .iter()
+                    .all(|name| records.get(*name) == Some(&public(number)));
+                has_moved.then_some(()).ok_or(format!("{records:?}"))
+            })
+        };
+        start_with_names(&mut mars, &provider, &names, &dns);
+        wait_for_names(1);
+        start_with_names(&mut venus, &provider, &names, &dns);
+        wait_for_role(&venus, 2, "mars", "standby");
+        until(2 * LONG, "venus has its name, and the zone is idle", || {
+            venus
+                .status()
+                .is_ok_and(|status| status["ddns"]["up_to_date"] == true)
+                && provider.state().limits.time_until_idle().is_zero()
+        });
+
+        provider.state().limits.throttled = 0;
+        router.drop_family("ip");
+        println!("both names moved after {:?}", wait_for_names(2).1);
+        let limits = &provider.state().limits;
+        assert_eq!((limits.throttled, limits.early_requests), (0, 0));
+    });
+}
+
+#[test]
+fn ipv6_only_node_reports_a_provider_without_ipv6() {
+    isolated_for(seconds(600), || {
+        let lab = new_lab();
+        let provider = Provider::start(&lab);
+        let (_router, mut mars) = node_behind_nat(&lab, 1, "mars", |spec| spec);
+        remove_ipv4(&mars);
+        start_ingress_node(&mut mars, &provider);
+        wait_for_problem(&mars, "W-DDNS-IPV6-ONLY");
     });
 }

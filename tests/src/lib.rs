@@ -12,6 +12,7 @@
 mod advertisement;
 mod capture;
 mod certificate;
+mod desec;
 mod dns_server;
 mod etcd_database;
 mod filter;
@@ -42,6 +43,7 @@ mod wait;
 pub use advertisement::advertise_prefix;
 pub use capture::{Capture, Datagram};
 pub use certificate::write_certificate;
+pub use desec::{DesecLimits, DesecRefusal};
 pub use dns_server::serve_dns;
 pub use etcd_database::write_etcd_database;
 pub use filter::Filter;

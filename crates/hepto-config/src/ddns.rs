@@ -48,6 +48,8 @@ pub(crate) struct ShownDdns {
     url: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     families: Option<Vec<&'static str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    combine_addresses: Option<bool>,
 }
 
 impl From<&Ddns> for ShownDdns {
@@ -59,6 +61,7 @@ impl From<&Ddns> for ShownDdns {
             token_file: ddns.token_file.clone(),
             username: settings.username.clone(),
             url: settings.url.clone(),
+            combine_addresses: settings.combine_addresses.then_some(true),
             families: settings.families.map(|families| {
                 let ipv4 = families.ipv4.then_some("ipv4").into_iter();
                 ipv4.chain(families.ipv6.then_some("ipv6")).collect()

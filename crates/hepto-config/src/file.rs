@@ -246,6 +246,8 @@ pub struct DdnsSection {
     pub url: Option<Text>,
     /// The address families to publish: `ipv4`, `ipv6`.
     pub families: Option<Spanned<Vec<String>>>,
+    /// If `true`, one request has both addresses. For `dyndns2` and `url`.
+    pub combine_addresses: Option<Spanned<bool>>,
 }
 
 /// `[ingress]`: whether visitors reach the cluster's websites through this node.

@@ -22,6 +22,12 @@ impl Families {
     pub(crate) const fn new(ipv4: bool, ipv6: bool) -> Families {
         Families { ipv4, ipv6 }
     }
+
+    /// The families among `names`, which are `ipv4` and `ipv6`.
+    pub fn from_names(names: &[String]) -> Families {
+        let has = |family| names.iter().any(|name| name == family);
+        Families::new(has("ipv4"), has("ipv6"))
+    }
 }
 
 /// The IPv4 address to publish.

@@ -1,7 +1,7 @@
 //! The blocking HTTPS client.
 
 use std::io::{self, Read};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -16,8 +16,8 @@ use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
 
 use crate::address::Update;
 use crate::failure::Failure;
-use crate::request::{Request, requests};
-use crate::response::{Response, interpret, parse_retry_after};
+use crate::request::{Request, exchange};
+use crate::response::{Receipt, Response, parse_retry_after};
 use crate::settings::Settings;
 
 /// Limit for one request, from connecting to the end of the response.
@@ -40,15 +40,17 @@ impl<'a> Client<'a> {
     /// # Errors
     /// If the name does not resolve.
     pub fn resolve(settings: &'a Settings) -> Result<Self, Failure> {
-        // Placeholders are not valid in a URI, and come after the host.
-        let prefix = settings.url.split('{').next().unwrap_or_default();
-        let uri: Uri = prefix.parse().map_err(|_| invalid_request())?;
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let servers = (&*absolute(host), uri.port_u16().unwrap_or(443))
+        let (host, port) = settings.server().ok_or_else(invalid_request)?;
+        let servers = (&*absolute(&host), port)
             .to_socket_addrs()
             .map_err(|error| Failure::Io(format!("{host}: {error}")))?
             .collect();
         Ok(Client { settings, servers })
+    }
+
+    /// Whether the provider has no IPv6 address, like OVH. DNS64 gives it one.
+    pub fn is_ipv4_only(&self) -> bool {
+        self.servers.iter().all(SocketAddr::is_ipv4)
     }
 
     /// Whether the provider accepts a TCP connection from the calling thread's network namespace.
@@ -59,8 +61,7 @@ impl<'a> Client<'a> {
         servers.any(|server| TcpStream::connect_timeout(server, timeout / 2).is_ok())
     }
 
-    /// Sends an update from the calling thread's network namespace. Returns the published IPv4
-    /// address if the provider names it.
+    /// Sends an update from the calling thread's network namespace.
     ///
     /// # Errors
     /// The first failure; later requests of the update are not sent.
@@ -70,13 +71,10 @@ impl<'a> Client<'a> {
         token: &str,
         roots: &RootCerts,
         timeout: Duration,
-    ) -> Result<Option<Ipv4Addr>, Failure> {
-        let mut published = None;
-        for request in requests(self.settings, token, update) {
-            let response = self.send(&request, roots, timeout).map_err(convert_error)?;
-            published = interpret(self.settings.provider, &response)?.or(published);
-        }
-        Ok(published)
+    ) -> Result<Receipt, Failure> {
+        exchange(self.settings, token, update, |request| {
+            self.send(request, roots, timeout).map_err(convert_error)
+        })
     }
 
     fn send(
@@ -207,7 +205,7 @@ mod tests {
     fn update(
         (settings, roots): (Settings, RootCerts),
         timeout: Duration,
-    ) -> Result<Option<Ipv4Addr>, Failure> {
+    ) -> Result<Receipt, Failure> {
         let target = Target {
             ipv4: Some(Ipv4::Source),
             ipv6: None,
@@ -222,7 +220,10 @@ mod tests {
     #[test]
     fn body_and_retry_after_are_read() {
         let good = serve("HTTP/1.1 200 OK\r\nContent-Length: 14\r\n\r\ngood 192.0.2.1");
-        assert_eq!(update(good, LONG), Ok(Some([192, 0, 2, 1].into())));
+        assert_eq!(
+            update(good, LONG),
+            Ok(Receipt::Address([192, 0, 2, 1].into()))
+        );
         let limited = serve("HTTP/1.1 429 X\r\nRetry-After: 77\r\nContent-Length: 0\r\n\r\n");
         assert_eq!(update(limited, LONG), Err(Failure::RateLimited(Some(77))));
     }

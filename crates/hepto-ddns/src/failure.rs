@@ -14,6 +14,8 @@ const OUTAGE_DELAY: u64 = 1800;
 const REFUSAL_DELAY: u64 = 3600;
 /// For a rate limit without `Retry-After`.
 const RATE_LIMIT_DELAY: u64 = 600;
+/// Consecutive retries that wait only for `Retry-After`.
+const PROMPT_RETRIES: u32 = 2;
 /// Bounds `Retry-After`, so that one bad header cannot stop the updates for good.
 const MAX_RETRY_AFTER: u64 = 86_400;
 
@@ -23,7 +25,8 @@ const MAX_RETRY_AFTER: u64 = 86_400;
 pub enum Failure {
     /// The protocol forbids a retry until the user has acted. Holds the dyndns2 return code.
     Rejected(String),
-    /// A refusal that does not show whether it is permanent: `KO`, or an HTTP client error.
+    /// A refusal that does not show whether it is permanent: `KO`, an error message, or an HTTP
+    /// client error.
     Refused(String),
     /// HTTP 429, or another error with `Retry-After`. Holds that header in seconds.
     RateLimited(Option<u64>),
@@ -43,7 +46,12 @@ impl Failure {
         let backoff = (MIN_BACKOFF << count.saturating_sub(1).min(8)).min(MAX_BACKOFF);
         match self {
             Failure::Rejected(_) | Failure::Refused(_) => REFUSAL_DELAY,
-            Failure::RateLimited(Some(seconds)) => (*seconds).clamp(backoff, MAX_RETRY_AFTER),
+            Failure::RateLimited(Some(seconds)) => {
+                // A takeover may be waiting, so only repeated responses cause a backoff.
+                let min = if count > PROMPT_RETRIES { backoff } else { 0 };
+                // One more second, because the clock is rounded down.
+                (*seconds).clamp(min, MAX_RETRY_AFTER) + 1
+            }
             Failure::RateLimited(None) => RATE_LIMIT_DELAY,
             Failure::Unavailable => OUTAGE_DELAY,
             Failure::Unexpected(_) | Failure::Timeout | Failure::Io(_) => backoff,
@@ -53,6 +61,14 @@ impl Failure {
     /// Whether the provider demands the delay, whatever the credentials.
     pub(crate) fn is_throttling(&self) -> bool {
         matches!(self, Failure::RateLimited(_) | Failure::Unavailable)
+    }
+
+    /// Whether a request with the same token for another name could succeed.
+    pub fn may_concern_a_name(&self) -> bool {
+        match self {
+            Failure::Rejected(code) => code == "nohost",
+            failure => matches!(failure, Failure::Refused(_)),
+        }
     }
 
     /// Describes the failure. `file` is the token file, quoted for a shell.

@@ -8,13 +8,18 @@
 mod address;
 mod client;
 mod failure;
+mod node_name;
 mod request;
 mod response;
 mod settings;
 mod updater;
+mod usage;
 
 pub use address::{Families, Ipv4, Network, Record, Target, Update};
 pub use client::{Client, REQUEST_TIMEOUT};
 pub use failure::Failure;
+pub use node_name::NodeName;
+pub use response::Receipt;
 pub use settings::{Provider, Settings, check_url, is_valid_name, is_valid_token};
 pub use updater::{Action, State, Updater};
+pub use usage::Usage;

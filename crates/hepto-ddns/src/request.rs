@@ -1,4 +1,4 @@
-//! Builds the HTTP requests of an update.
+//! The HTTP requests of an update, and their sequence.
 //!
 //! Sources: `docs/dyndns/update-api.rst` in desec-io/desec-stack, OVHcloud's DynHost guide, and
 //! DuckDNS's HTTP API specification.
@@ -8,6 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::address::{Ipv4, Target, Update};
+use crate::failure::Failure;
+use crate::response::{Receipt, Response, interpret};
 use crate::settings::{Provider, Settings};
 
 /// A GET request. It has no `Debug`, because the URL or the header contains the token.
@@ -18,8 +20,40 @@ pub(crate) struct Request {
     pub needs_ipv4: bool,
 }
 
+/// Performs an update with `send`, and stops at the first failure.
+pub(crate) fn exchange(
+    settings: &Settings,
+    token: &str,
+    update: Update,
+    mut send: impl FnMut(&Request) -> Result<Response, Failure>,
+) -> Result<Receipt, Failure> {
+    let mut publish = |ipv4, ipv6| {
+        let target = Target { ipv4, ipv6 };
+        let mut receipt = Receipt::Unknown;
+        for request in requests(settings, token, Update { target, ..update }) {
+            let next = interpret(settings.provider, &send(&request)?)?;
+            receipt = next
+                .ipv4()
+                .or(receipt.ipv4())
+                .map_or(next, Receipt::Address);
+        }
+        Ok(receipt)
+    };
+    let Target { ipv4, ipv6 } = update.target;
+    if !settings.combine_addresses || ipv4 != Some(Ipv4::Source) || ipv6.is_none() {
+        return publish(ipv4, ipv6);
+    }
+    // A combined request must contain the NAT's address, for which only the provider is trusted.
+    // If it does not name the address, IPv6 is left out, so that the A record stays.
+    let receipt = publish(ipv4, None)?;
+    if let Some(address) = receipt.ipv4() {
+        publish(Some(Ipv4::Address(address)), ipv6)?;
+    }
+    Ok(receipt)
+}
+
 /// Returns the requests to send, in order.
-pub(crate) fn requests(settings: &Settings, token: &str, update: Update) -> Vec<Request> {
+fn requests(settings: &Settings, token: &str, update: Update) -> Vec<Request> {
     let Target { ipv4, ipv6 } = update.target;
     let authorization = match (settings.provider, &settings.username) {
         (Provider::Desec, _) => Some(Zeroizing::new(format!("Token {token}"))),
@@ -77,7 +111,7 @@ fn expand(template: &str, name: &str, token: &str, target: Target) -> Zeroizing<
         text.replace("{name}", name)
             .replace("{ipv4}", &ipv4)
             .replace("{ipv6}", &ipv6)
-            .replace("{ip}", if ipv6.is_empty() { &ipv4 } else { &ipv6 })
+            .replace("{ip}", format!("{ipv4},{ipv6}").trim_matches(','))
     };
     let (path, query) = template.split_once('?').unwrap_or((template, ""));
     let parameter = |parameter: &str| {

@@ -4,6 +4,8 @@
 use std::net::Ipv4Addr;
 use std::time::SystemTime;
 
+use serde::{Deserialize, Serialize};
+
 use crate::failure::Failure;
 use crate::settings::Provider;
 
@@ -11,6 +13,46 @@ use crate::settings::Provider;
 const FATAL_CODES: [&str; 9] = [
     "badauth", "nohost", "notfqdn", "numhost", "abuse", "badagent", "badsys", "!donator", "!yours",
 ];
+
+/// Words that start an error message, or are the value of a status field.
+const ERROR_WORDS: [&str; 11] = [
+    "error",
+    "err",
+    "fail",
+    "failed",
+    "failure",
+    "invalid",
+    "denied",
+    "forbidden",
+    "unauthorized",
+    "badip",
+    "badparam",
+];
+const SUCCESS_WORDS: [&str; 6] = ["good", "nochg", "ok", "success", "updated", "unchanged"];
+/// deSEC omits `Retry-After` only if requests were concurrent, which passes at once.
+const CONFLICT_DELAY: u64 = 5;
+
+/// What a response without an error reveals about the update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Receipt {
+    /// The provider has published this IPv4 address.
+    Address(Ipv4Addr),
+    /// The provider reports success.
+    Success,
+    /// The body has an unknown format, and may be an error message.
+    Unknown,
+}
+
+impl Receipt {
+    /// The published IPv4 address, if the response names it.
+    pub fn ipv4(self) -> Option<Ipv4Addr> {
+        match self {
+            Receipt::Address(address) => Some(address),
+            Receipt::Success | Receipt::Unknown => None,
+        }
+    }
+}
 
 /// The relevant parts of an HTTP response.
 pub(crate) struct Response {
@@ -20,16 +62,15 @@ pub(crate) struct Response {
     pub body: String,
 }
 
-/// Returns the published IPv4 address, if the response names it.
-pub(crate) fn interpret(
-    provider: Provider,
-    response: &Response,
-) -> Result<Option<Ipv4Addr>, Failure> {
+pub(crate) fn interpret(provider: Provider, response: &Response) -> Result<Receipt, Failure> {
     let body = response.body.trim_start_matches('\u{feff}');
-    let mut words = body.split_whitespace();
+    let mut words = body.split_whitespace().flat_map(|word| word.split(','));
     let code = words.next().unwrap_or_default().to_ascii_lowercase();
     let code = code.trim_end_matches(':');
     match (response.status, code) {
+        (429, _) if provider == Provider::Desec => Err(Failure::RateLimited(
+            response.retry_after.or(Some(CONFLICT_DELAY)),
+        )),
         (429, _) => Err(Failure::RateLimited(response.retry_after)),
         _ if FATAL_CODES.contains(&code) => Err(Failure::Rejected(code.to_owned())),
         (401, _) => Err(Failure::Rejected("badauth".to_owned())),
@@ -41,13 +82,45 @@ pub(crate) fn interpret(
         (200..=299, "good" | "nochg" | "ok") => match words.find_map(|word| word.parse().ok()) {
             // In dyndns2 this address means that the request was ignored.
             Some(Ipv4Addr::LOCALHOST) => Err(Failure::Refused("good 127.0.0.1".to_owned())),
-            address => Ok(address),
+            address => Ok(address.map_or(Receipt::Success, Receipt::Address)),
         },
-        // Update URLs have no common format. The check of the record detects a false success.
-        (200..=299, _) if provider == Provider::Url => Ok(None),
+        (status @ 200..=299, _) => match reports_success(body) {
+            Some(false) => Err(Failure::Refused(format!("HTTP {status}: error"))),
+            Some(true) if provider.is_generic() => Ok(Receipt::Success),
+            None if provider == Provider::Url && code.is_empty() => Ok(Receipt::Success),
+            None if provider == Provider::Url => Ok(Receipt::Unknown),
+            _ => Err(Failure::Unexpected(status)),
+        },
         (status @ 400..=499, _) if status != 408 => Err(Failure::Refused(format!("HTTP {status}"))),
         (status, _) => Err(Failure::Unexpected(status)),
     }
+}
+
+/// Recognizes common results in text, JSON and XML. A false error would stop a working setup, so
+/// anything doubtful is `None`, and is left to the check of the record.
+fn reports_success(body: &str) -> Option<bool> {
+    let body = body.trim_start().to_ascii_lowercase();
+    let words = body.split(|c: char| !c.is_ascii_alphanumeric());
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let meaning = |word: &str| {
+        let is_success = SUCCESS_WORDS.contains(&word);
+        (is_success || ERROR_WORDS.contains(&word)).then_some(is_success)
+    };
+    let field = |pair: &[&str]| match *pair {
+        ["success" | "ok", value] => value.parse().ok(),
+        ["status" | "result", value] => meaning(value),
+        // Namecheap.
+        ["errcount", count] => count.parse().ok().map(|count: u32| count == 0),
+        _ => None,
+    };
+    words.windows(2).find_map(field).or(match words[..] {
+        // FreeDNS.
+        ["error", "address", .., "has", "not", "changed"] => Some(true),
+        // The first word is the name of a field.
+        _ if body.starts_with(['{', '[', '<']) => None,
+        [] | [_, "0" | "none" | "false", ..] | [_, "code", "0", ..] => None,
+        ["address" | "addresses", word, ..] | [word, ..] => meaning(word),
+    })
 }
 
 /// Parses `Retry-After` (RFC 9110 §10.2.3): seconds, or a date in the IMF-fixdate format.
@@ -71,8 +144,8 @@ mod tests {
 
     use super::*;
 
-    type Outcome = Result<Option<Ipv4Addr>, Failure>;
-    const PUBLISHED: Outcome = Ok(Some(Ipv4Addr::new(192, 0, 2, 1)));
+    type Outcome = Result<Receipt, Failure>;
+    const PUBLISHED: Outcome = Ok(Receipt::Address(Ipv4Addr::new(192, 0, 2, 1)));
 
     fn check(provider: Provider, cases: &[(u16, Option<u64>, &str, Outcome)]) {
         for (status, retry_after, body, expected) in cases.iter().cloned() {
@@ -96,13 +169,13 @@ mod tests {
     #[test]
     fn desec_responses() {
         let cases = [
-            (200, None, "good", Ok(None)),
+            (200, None, "good", Ok(Receipt::Success)),
             (401, None, "badauth", rejected("badauth")),
             (401, None, "Invalid token.", rejected("badauth")),
             (404, None, "nohost", rejected("nohost")),
             (400, None, "{}", refused("HTTP 400")),
             (429, Some(50), "", Err(Failure::RateLimited(Some(50)))),
-            (429, None, "", Err(Failure::RateLimited(None))),
+            (429, None, "", Err(Failure::RateLimited(Some(5)))),
             (503, Some(9), "", Err(Failure::RateLimited(Some(9)))),
             (502, None, "<html>", Err(Failure::Unexpected(502))),
         ];
@@ -114,7 +187,9 @@ mod tests {
         let cases = [
             (200, None, "good 192.0.2.1\n", PUBLISHED),
             (200, None, "nochg 192.0.2.1\r\n", PUBLISHED),
-            (200, None, "good 2001:db8::1", Ok(None)),
+            (200, None, "good 192.0.2.1,2001:db8::1", PUBLISHED),
+            (429, None, "", Err(Failure::RateLimited(None))),
+            (200, None, "good 2001:db8::1", Ok(Receipt::Success)),
             (200, None, "good 127.0.0.1", refused("good 127.0.0.1")),
             (200, None, "nohost\n", rejected("nohost")),
             (200, None, "badsys", rejected("badsys")),
@@ -131,9 +206,14 @@ mod tests {
     #[test]
     fn duckdns_responses() {
         let cases = [
-            (200, None, "OK", Ok(None)),
+            (200, None, "OK", Ok(Receipt::Success)),
             (200, None, "OK\n192.0.2.1\n\nUPDATED", PUBLISHED),
-            (200, None, "OK\n\n2001:db8::1\nNOCHANGE", Ok(None)),
+            (
+                200,
+                None,
+                "OK\n\n2001:db8::1\nNOCHANGE",
+                Ok(Receipt::Success),
+            ),
             (200, None, "KO", refused("KO")),
         ];
         check(Provider::DuckDns, &cases);
@@ -142,12 +222,45 @@ mod tests {
     #[test]
     fn update_url_succeeds_unless_it_reports_an_error() {
         let cases = [
-            (200, None, "addresses updated", Ok(None)),
-            (204, None, "", Ok(None)),
+            (200, None, "addresses updated", Ok(Receipt::Success)),
+            (204, None, "", Ok(Receipt::Success)),
             (200, None, "badauth", rejected("badauth")),
             (403, None, "bad token abc", refused("HTTP 403")),
         ];
         check(Provider::Url, &cases);
+    }
+
+    #[test]
+    fn body_of_http_200_is_an_error_only_if_that_is_certain() {
+        let errors = [
+            "ERROR: Unable to locate this record",
+            "Error: wrong key, so the record has not changed",
+            "Invalid token s3cret",
+            r#"{"success": false}"#,
+            r#"{"id":1,"status":"ERROR"}"#,
+            "<response><ErrCount>1</ErrCount></response>",
+        ];
+        let successes = [
+            "ERROR: Address 192.0.2.1 has not changed.",
+            "Updated a.example to 192.0.2.1 in 0.029 seconds",
+            r#"{"errors":[],"success":true}"#,
+            "<response><ErrCount>0</ErrCount><errors /></response>",
+        ];
+        let unknown = [
+            "Jeton inconnu",
+            "Updated 0 hosts",
+            "error=0",
+            r#"{"error":""}"#,
+        ];
+        for (bodies, expected) in [
+            (&errors[..], refused("HTTP 200: error")),
+            (&successes[..], Ok(Receipt::Success)),
+            (&unknown[..], Ok(Receipt::Unknown)),
+        ] {
+            for body in bodies {
+                check(Provider::Url, &[(200, None, body, expected.clone())]);
+            }
+        }
     }
 
     #[test]

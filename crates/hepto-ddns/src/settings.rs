@@ -7,6 +7,8 @@ use ureq::http::Uri;
 
 use crate::address::Families;
 
+const HOUR: u64 = 3600;
+const DAY: u64 = 24 * HOUR;
 const PLACEHOLDERS: [&str; 5] = ["{name}", "{token}", "{ip}", "{ipv4}", "{ipv6}"];
 
 /// The update protocol.
@@ -18,7 +20,7 @@ pub enum Provider {
     Ovh,
     /// DuckDNS, which can only remove both families together.
     DuckDns,
-    /// Any dyndns2 server: one address per request, and no removal.
+    /// Any dyndns2 server: by default one address per request, and no removal.
     Dyndns2,
     /// A URL with placeholders.
     Url,
@@ -60,12 +62,22 @@ impl Provider {
         matches!(self, Provider::Desec | Provider::DuckDns)
     }
 
+    /// Whether this is a protocol of many services, whose behavior is not known.
+    pub fn is_generic(self) -> bool {
+        matches!(self, Provider::Dyndns2 | Provider::Url)
+    }
+
+    /// Whether all names of a zone share one rate limit, and one request can update several.
+    pub fn has_zone_limit(self) -> bool {
+        self == Provider::Desec
+    }
+
     /// The backoff, in seconds, between updates that may change nothing. Some dyndns2 providers
     /// count those as abuse, so an unknown one gets few.
     pub(crate) fn probe_interval(self) -> RangeInclusive<u64> {
         match self {
             Provider::Desec | Provider::Ovh | Provider::DuckDns => 30..=600,
-            Provider::Dyndns2 | Provider::Url => 600..=6 * 3600,
+            Provider::Dyndns2 | Provider::Url => 600..=6 * HOUR,
         }
     }
 }
@@ -73,7 +85,8 @@ impl Provider {
 /// The name to update and its provider. Contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
-    /// A name that [`is_valid_name`] accepts.
+    /// A name that [`is_valid_name`] accepts. With [`Provider::has_zone_limit`], a
+    /// [`Client`](crate::Client) takes several, separated by commas.
     pub name: String,
     /// The update protocol.
     pub provider: Provider,
@@ -83,6 +96,9 @@ pub struct Settings {
     pub username: Option<String>,
     /// The families to publish; `None` for all that are public.
     pub families: Option<Families>,
+    /// Whether to send both addresses in one request. Dyn and INWX erase the record of a family
+    /// that a request lacks, whereas Hurricane Electric refuses a list.
+    pub combine_addresses: bool,
 }
 
 impl Settings {
@@ -97,9 +113,46 @@ impl Settings {
                 let ipv6 = has("{ipv6}");
                 vec![Families::new(has("{ipv4}") || !ipv6, ipv6)]
             }
+            Provider::Dyndns2 | Provider::Url if self.combine_addresses => vec![Families::BOTH],
             Provider::Ovh | Provider::Dyndns2 | Provider::Url => {
                 vec![Families::IPV4, Families::IPV6]
             }
+        }
+    }
+
+    /// Identifies the provider and the scopes that a saved state applies to. It is stored, so its
+    /// value for existing settings must not change.
+    pub fn state_key(&self) -> String {
+        let username = self.username.as_deref().unwrap_or_default();
+        let suffix = if self.combine_addresses {
+            " combined"
+        } else {
+            ""
+        };
+        format!("{} {} {username}{suffix}", self.provider.name(), self.url)
+    }
+
+    /// The provider's host name or address, and its port.
+    pub(crate) fn server(&self) -> Option<(String, u16)> {
+        // Placeholders are not valid in a URI, and come after the host.
+        let uri: Uri = self.url.split('{').next()?.parse().ok()?;
+        let host = uri.host()?.trim_matches(['[', ']']).to_ascii_lowercase();
+        Some((host, uri.port_u16().unwrap_or(443)))
+    }
+
+    /// Seconds after which an unchanged address is sent again, so that the name does not expire.
+    pub(crate) fn refresh_interval(&self) -> u64 {
+        let (host, _) = self.server().unwrap_or_default();
+        if is_in_zone(&host, "dy.fi") {
+            // Its specification requires an update after five to six days.
+            5 * DAY + 12 * HOUR
+        } else if self.provider.is_generic() {
+            // Dyn's abuse policy permits an unchanged update every 28 days, to prevent expiry.
+            28 * DAY + HOUR
+        } else {
+            // deSEC schedules a name under dedyn.io for deletion after 183 days without an update
+            // (`scavenge-unused.py`). Weekly updates also reveal a revoked token early.
+            7 * DAY
         }
     }
 }
@@ -114,6 +167,12 @@ pub fn is_valid_name(name: &str) -> bool {
     };
     let has_tld = (name.rsplit_once('.')).is_some_and(|(_, last)| last.parse::<u64>().is_err());
     name.len() <= 253 && has_tld && name.split('.').all(is_label)
+}
+
+/// Whether `name` is `zone` or one of its subdomains.
+pub(crate) fn is_in_zone(name: &str, zone: &str) -> bool {
+    let prefix = name.strip_suffix(zone);
+    prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('.'))
 }
 
 /// Whether `token` is a single line of text.
@@ -164,6 +223,7 @@ impl Settings {
             url: url.into(),
             username: None,
             families: None,
+            combine_addresses: false,
         }
     }
 }

@@ -1,35 +1,32 @@
 //! Decides when to update the name. All times are seconds on a clock that never goes back, also
 //! across restarts.
 //!
-//! An update has one of three reasons:
+//! An update has one of four reasons:
 //! - a *change* of the node's addresses;
 //! - a *probe*: behind NAT, the public address may have changed, and only the provider can tell;
-//! - a *repair*: DNS returns other addresses than those that were published.
+//! - a *repair*: DNS returns other addresses than those that were published;
+//! - a *refresh*: providers delete names that get no updates.
 
+mod rate_limit;
 mod shared_name;
+mod verification;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Families, Ipv4, Network, Record, Target, Update};
 use crate::failure::Failure;
+use crate::response::Receipt;
 use crate::settings::{Provider, Settings};
+use rate_limit::SharedLimit;
+use verification::LOOKUP_INTERVAL;
 
 /// Time for which a reason must persist before it causes an update.
 const SETTLE_TIME: u64 = 5;
 /// Time for which a family must be gone before an update is sent only to remove it.
 const REMOVAL_DELAY: u64 = 300;
-/// At most two updates start within this window. deSEC allows two in 120 s.
-const RATE_WINDOW: u64 = 125;
-/// Time after an update during which resolvers may return the old record; the usual TTL is 60 s.
-const PROPAGATION_TIME: u64 = 90;
-const LOOKUP_INTERVAL: u64 = 1800;
-/// Time for which the record must differ before it is repaired.
-const DRIFT_TIME: u64 = 300;
 /// Backoff between repairs, so that two clients that share a name do not make it flap.
 const MIN_REPAIR_INTERVAL: u64 = 3600;
 const MAX_REPAIR_INTERVAL: u64 = 86_400;
@@ -55,6 +52,8 @@ pub struct State {
     ipv4: Option<Ipv4Addr>,
     /// Whether `ipv4` was learned after the last update. deSEC's response does not name it.
     is_ipv4_confirmed: bool,
+    /// The response to the last accepted update. Earlier releases did not store it.
+    receipt: Option<Receipt>,
     updated_at: Option<u64>,
     /// The start of the last two updates, oldest first.
     attempts: [Option<u64>; 2],
@@ -73,7 +72,10 @@ pub struct State {
 /// The state machine for the families that one update covers.
 #[derive(Debug)]
 pub struct Updater {
+    name: String,
     provider: Provider,
+    refresh_interval: u64,
+    limit: SharedLimit,
     scope: Families,
     enabled: Families,
     state: State,
@@ -83,10 +85,13 @@ pub struct Updater {
     /// The reported addresses that an update has already taken into account.
     handled_reports: BTreeSet<Ipv4Addr>,
     probe_wanted_since: Option<u64>,
+    /// The result of the last conclusive lookup, and its time.
     record: Option<Record>,
+    record_at: u64,
     lookup_at: u64,
     mismatch_since: Option<u64>,
-    has_drifted: bool,
+    /// Whether a lookup has returned the addresses since they last changed.
+    has_matched: bool,
     is_address_polling: bool,
 }
 
@@ -94,7 +99,10 @@ impl Updater {
     /// Creates the updater for one of [`Settings::scopes`].
     pub fn new(settings: &Settings, scope: Families, state: State) -> Updater {
         let wanted = settings.families.unwrap_or(Families::BOTH);
-        Updater {
+        let mut updater = Updater {
+            name: settings.name.clone(),
+            refresh_interval: settings.refresh_interval(),
+            limit: SharedLimit::new(settings),
             provider: settings.provider,
             scope,
             enabled: Families::new(scope.ipv4 && wanted.ipv4, scope.ipv6 && wanted.ipv6),
@@ -105,17 +113,25 @@ impl Updater {
             handled_reports: BTreeSet::new(),
             probe_wanted_since: None,
             record: None,
+            record_at: 0,
             lookup_at: 0,
             mismatch_since: None,
-            has_drifted: false,
+            has_matched: false,
             is_address_polling: true,
+        };
+        // Earlier releases took any record for the result of a request to an update URL.
+        if settings.provider == Provider::Url
+            && updater.is_ipv4_unnamed()
+            && updater.state.receipt.is_none()
+        {
+            updater.state.receipt = Some(Receipt::Unknown);
+            (updater.state.ipv4, updater.state.is_ipv4_confirmed) = (None, false);
         }
+        updater
     }
 
-    /// Takes the current network and returns the action that is due. A new `token_version` permits
-    /// a retry after a rejection.
-    pub fn poll(&mut self, network: &Network, token_version: u64, now: u64) -> Option<Action> {
-        self.refresh(network, token_version, now);
+    /// Returns the action that is due.
+    pub(crate) fn start_action(&mut self, now: u64) -> Option<Action> {
         if now >= self.lookup_at {
             self.lookup_at = now + LOOKUP_INTERVAL;
             return Some(Action::Lookup);
@@ -123,16 +139,19 @@ impl Updater {
         self.start_update(now).map(Action::Update)
     }
 
-    /// Like [`Updater::poll`], but starts no action.
-    pub fn refresh(&mut self, network: &Network, token_version: u64, now: u64) {
-        if std::mem::replace(&mut self.state.token_version, token_version) != token_version
-            && self
-                .state
+    /// Takes the current network. A new `token_version` permits a retry after a rejection.
+    pub fn set_inputs(&mut self, network: &Network, token_version: u64, now: u64) {
+        let state = &mut self.state;
+        if std::mem::replace(&mut state.token_version, token_version) != token_version {
+            // The provider may have refused the old token without a recognizable error.
+            state.repair_interval = 0;
+            if state
                 .failure
-                .take_if(|it| !it.is_throttling())
+                .take_if(|failure| !failure.is_throttling())
                 .is_some()
-        {
-            (self.state.retry_at, self.state.failure_count) = (0, 0);
+            {
+                (state.retry_at, state.failure_count) = (0, 0);
+            }
         }
         self.observe(network, now);
     }
@@ -148,7 +167,7 @@ impl Updater {
         let has_other_reports = network.reported != self.network.reported;
         self.network.clone_from(network);
         (self.handled_reports).retain(|it| network.reported.contains(it));
-        let has_new_report = network.reported.iter().any(|it| self.is_new_report(*it));
+        let has_new_report = self.has_new_report();
         let is_watched =
             !self.is_address_polling || (network.has_remote_peer && !network.reported.is_empty());
         if target.ipv4 == Some(Ipv4::Source) && (has_new_report || !is_watched) {
@@ -177,6 +196,12 @@ impl Updater {
         (addresses().find(has_new_prefix))
             .or(current.filter(|it| network.ipv6.contains(it)))
             .or_else(|| addresses().next())
+    }
+
+    fn has_new_report(&self) -> bool {
+        let mut reported = self.network.reported.iter();
+        self.target.ipv4 == Some(Ipv4::Source)
+            && reported.any(|address| self.is_new_report(*address))
     }
 
     fn is_new_report(&self, address: Ipv4Addr) -> bool {
@@ -212,51 +237,83 @@ impl Updater {
         self.provider.can_remove_family() && now >= self.target_since + REMOVAL_DELAY
     }
 
-    fn start_update(&mut self, now: u64) -> Option<Update> {
-        let (is_change, target) = (self.has_change(now), self.delayed_target(now));
-        let is_blocked = self.is_blocked(now);
-        let state = &mut self.state;
-        if is_blocked || self.target.is_empty() || now < self.target_since + SETTLE_TIME {
+    fn is_probe_due(&self, now: u64) -> bool {
+        let Some(since) = self.probe_wanted_since else {
+            return false;
+        };
+        let probe_at = self.state.updated_at.unwrap_or(0) + self.state.probe_interval;
+        now >= probe_at.max(since + SETTLE_TIME)
+            && (self.has_new_report() || self.has_spare_request(since, now))
+    }
+
+    fn is_repair_due(&self, now: u64) -> bool {
+        // Restoring the AAAA record would erase the A record, which more clients need.
+        let erases_ipv4 = self.scope == Families::IPV6
+            && self.network.ipv4.is_some()
+            && self.erased_family().is_some();
+        let repair_at = self.state.repaired_at + self.state.repair_interval;
+        self.has_drifted() && now >= repair_at && !erases_ipv4
+    }
+
+    fn is_refresh_due(&self, now: u64) -> bool {
+        let due_at = self.state.updated_at.unwrap_or(now) + self.refresh_interval;
+        // A refresh must not remove a family that is only briefly gone.
+        now >= self.target_since + REMOVAL_DELAY && self.has_spare_request(due_at, now)
+    }
+
+    /// Returns the update that is due, for a caller that resolves the name on its own schedule.
+    pub fn start_update(&mut self, now: u64) -> Option<Update> {
+        if self.target.is_empty() || now < self.blocked_until().max(self.target_since + SETTLE_TIME)
+        {
             return None;
         }
-        let probe_at = state.updated_at.unwrap_or(0) + state.probe_interval;
-        let is_probe =
-            (self.probe_wanted_since).is_some_and(|since| now >= probe_at.max(since + SETTLE_TIME));
-        let repair_at = state.repaired_at + state.repair_interval;
-        let is_repair = !is_change && self.has_drifted && now >= repair_at;
-        if !is_change && !is_probe && !is_repair {
+        let is_due = self.has_change(now)
+            || self.is_probe_due(now)
+            || self.is_repair_due(now)
+            || self.is_refresh_due(now);
+        if !is_due {
             // The reason for a failed probe has gone.
-            (state.failure, state.failure_count) = (None, 0);
+            (self.state.failure, self.state.failure_count) = (None, 0);
             return None;
         }
-        if is_repair {
-            let is_repeated = now < repair_at + MAX_REPAIR_INTERVAL;
-            let doubled = state.repair_interval * 2 * u64::from(is_repeated);
-            state.repair_interval = doubled.clamp(MIN_REPAIR_INTERVAL, MAX_REPAIR_INTERVAL);
-            state.repaired_at = now;
-        }
-        state.is_dirty = is_change || is_repair;
-        state.attempts = [state.attempts[1], Some(now)];
-        let published = state.published.unwrap_or_default();
+        self.start_attempt(now);
+        let (target, published) = (self.delayed_target(now), self.state.published);
+        let is_record_fresh = published.is_none() || self.record_at >= self.propagated_at();
+        let published = published.unwrap_or_default();
         let removes_family = (target.ipv4.is_none() && published.ipv4.is_some())
             || (target.ipv6.is_none() && published.ipv6.is_some())
-            || (state.is_dirty && self.extra_address(target).is_some());
+            || (self.state.is_dirty && is_record_fresh && self.extra_address(target).is_some());
         Some(Update {
             target,
             removes_family,
         })
     }
 
+    fn start_attempt(&mut self, now: u64) {
+        let is_change = self.has_change(now);
+        let is_repair = !is_change && self.is_repair_due(now);
+        if is_change || self.has_new_report() {
+            (self.mismatch_since, self.has_matched) = (None, false);
+        }
+        let state = &mut self.state;
+        if is_repair {
+            let is_repeated = now < state.repaired_at + state.repair_interval + MAX_REPAIR_INTERVAL;
+            let doubled = state.repair_interval * 2 * u64::from(is_repeated);
+            state.repair_interval = doubled.clamp(MIN_REPAIR_INTERVAL, MAX_REPAIR_INTERVAL);
+            state.repaired_at = now;
+        }
+        state.is_dirty = is_change || is_repair;
+        state.attempts = [state.attempts[1], Some(now)];
+    }
+
     /// Takes the result of [`Action::Update`].
-    pub fn on_update(
-        &mut self,
-        update: Update,
-        result: Result<Option<Ipv4Addr>, Failure>,
-        now: u64,
-    ) {
+    pub fn on_update(&mut self, update: Update, result: Result<Receipt, Failure>, now: u64) {
+        if matches!(result, Err(Failure::RateLimited(_))) {
+            self.discard_attempt();
+        }
         let state = &mut self.state;
         let named = match result {
-            Ok(named) => named,
+            Ok(receipt) => state.receipt.insert(receipt).ipv4(),
             Err(failure) => {
                 state.failure_count = state.failure_count.saturating_add(1);
                 state.retry_at = now + failure.delay(state.failure_count);
@@ -270,55 +327,18 @@ impl Updater {
             None => (None, true),
         };
         let range = self.provider.probe_interval();
-        let doubled = state.probe_interval * 2 * u64::from(!state.is_dirty);
+        let is_change = state.is_dirty && state.published != Some(update.target);
+        let doubled = state.probe_interval * 2 * u64::from(!is_change);
         state.probe_interval = doubled.clamp(*range.start(), *range.end());
         (state.published, state.updated_at) = (Some(update.target), Some(now));
         (state.is_dirty, state.failure, state.failure_count) = (false, None, 0);
         self.handled_reports.clone_from(&self.network.reported);
-        (self.record, self.mismatch_since, self.has_drifted) = (None, None, false);
-        self.lookup_at = now + PROPAGATION_TIME;
+        self.lookup_at = now + SETTLE_TIME;
     }
 
-    /// Takes the result of [`Action::Lookup`]; `None` if it was inconclusive.
-    pub fn on_lookup(&mut self, record: Option<Record>, now: u64) {
-        let propagated_at = self.state.updated_at.map_or(0, |at| at + PROPAGATION_TIME);
-        let has_propagated = now >= propagated_at;
-        if !has_propagated {
-            self.lookup_at = propagated_at;
-        }
-        let Some(record) = record else { return };
-        if let [address] = record.ipv4[..]
-            && !self.state.is_ipv4_confirmed
-            && self.state.published.is_some()
-        {
-            let is_reported =
-                self.network.reported.contains(&address) && self.is_new_report(address);
-            if has_propagated || is_reported {
-                (self.state.ipv4, self.state.is_ipv4_confirmed) = (Some(address), true);
-            }
-        }
-        if !has_propagated {
-            return;
-        }
-        let has_ipv4 = self.target.ipv4.is_none()
-            || (self.state.ipv4).is_some_and(|address| record.ipv4 == [address]);
-        let has_ipv6 = (self.target.ipv6).is_none_or(|address| record.ipv6 == [address]);
-        self.record = Some(record);
-        let has_extra = self.may_remove(now) && self.extra_address(self.target).is_some();
-        if self.target.is_empty() || self.has_change(now) || (has_ipv4 && has_ipv6 && !has_extra) {
-            (self.mismatch_since, self.has_drifted) = (None, false);
-            return;
-        }
-        self.has_drifted = now >= *self.mismatch_since.get_or_insert(now) + DRIFT_TIME;
-        self.lookup_at = now + DRIFT_TIME;
-    }
-
-    /// An address in the record whose family `target` lacks.
-    fn extra_address(&self, target: Target) -> Option<IpAddr> {
-        let record = self.record.as_ref()?;
-        let ipv4 = (record.ipv4.first()).filter(|_| self.scope.ipv4 && target.ipv4.is_none());
-        let ipv6 = (record.ipv6.first()).filter(|_| self.scope.ipv6 && target.ipv6.is_none());
-        (ipv4.map(|it| IpAddr::V4(*it))).or(ipv6.map(|it| IpAddr::V6(*it)))
+    /// The families that this updater publishes if the node has them.
+    pub fn families(&self) -> Families {
+        self.enabled
     }
 
     /// The state to save whenever it changes.
@@ -331,14 +351,6 @@ impl Updater {
         !self.target.is_empty()
     }
 
-    /// Whether the provider has accepted the node's addresses, and nothing suggests otherwise.
-    pub fn is_current(&self, now: u64) -> bool {
-        self.has_address()
-            && !self.has_change(now)
-            && !self.has_drifted
-            && self.state.failure.is_none()
-    }
-
     /// The known published addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         let ipv6 = self.state.published.and_then(|it| it.ipv6);
@@ -348,21 +360,6 @@ impl Updater {
     /// The time of the last successful update.
     pub fn updated_at(&self) -> Option<u64> {
         self.state.updated_at
-    }
-
-    /// The current problem. `token_file` is quoted for a shell.
-    pub fn problem(&self, name: &str, token_file: &str, now: u64) -> Option<Diagnostic> {
-        let state = &self.state;
-        if let Some(failure) = state.failure.as_ref().filter(|_| self.has_address()) {
-            let window_end = state.attempts[0].map_or(0, |at| at + RATE_WINDOW);
-            let delay = state.retry_at.max(window_end).saturating_sub(now);
-            return Some(failure.diagnostic(name, token_file, Duration::from_secs(delay)));
-        }
-        if self.has_drifted && now < state.repaired_at + state.repair_interval {
-            return Some(diagnostic!(W_DDNS_DRIFT, name));
-        }
-        let address = self.extra_address(self.target)?;
-        (!self.provider.can_remove_family()).then(|| diagnostic!(W_DDNS_STALE, name, address))
     }
 }
 

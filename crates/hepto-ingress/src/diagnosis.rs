@@ -187,6 +187,12 @@ pub(crate) fn dns_problems(
     let failures = (names.slots.iter()).filter_map(|slot| update_problem(slot, is_needed));
     let mut problems: Vec<Diagnostic> = failures.collect();
     problems.dedup();
+    for slot in names.slots.iter().filter(|_| failover.is_active()) {
+        if let Some(family) = slot.updater.erased_family() {
+            let name = &slot.settings.name;
+            problems.push(diagnostic!(W_INGRESS_DNS::erased, name, family));
+        }
+    }
     let provider = names.slots.first().map(|it| it.settings.provider);
     // A standby leaves the records to the active node.
     let is_responsible = provider.is_none() || failover.is_active();

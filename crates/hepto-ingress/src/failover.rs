@@ -33,6 +33,8 @@ const TAKEOVER_DELAY: u64 = 45;
 const SHORT_TAKEOVER_DELAY: u64 = 15;
 /// Added for each standby with a higher priority, so that its announcement arrives first.
 const RANK_DELAY: u64 = 12;
+/// The checks for a takeover start this long before the provider permits its update.
+const PREPARATION_TIME: u64 = 60;
 const MIN_HOLD_DOWN: u64 = 1800;
 const MAX_HOLD_DOWN: u64 = 86_400;
 /// After a longer gap between lookups, a change says nothing about whether its writer is alive.
@@ -68,8 +70,8 @@ pub(crate) struct Context<'a> {
     pub members: &'a [Member],
     pub peers: &'a Peers,
     pub is_resolved: bool,
-    /// The provider's limits permit an update.
-    pub can_update: bool,
+    /// When the provider's limits permit an update; `None` if there is nothing to publish.
+    pub blocked_until: Option<u64>,
 }
 
 /// The result of [`Failover::poll`].
@@ -95,6 +97,8 @@ pub(crate) struct Failover {
     announced: Vec<IpAddr>,
     /// When a peer last announced itself, or else when this node started.
     contact_at: u64,
+    /// When the provider's limits last forbade an update.
+    blocked_at: u64,
 }
 
 impl Failover {
@@ -107,6 +111,7 @@ impl Failover {
             looked_up_at: None,
             announced: Vec::new(),
             contact_at: now,
+            blocked_at: 0,
         }
     }
 
@@ -133,7 +138,10 @@ impl Failover {
                 ..Decision::default()
             };
         }
-        let may_take_over = context.can_update && self.delayed_until(now).is_none();
+        let may_take_over = self.may_take_over(context.blocked_until, now);
+        if context.blocked_until.is_some_and(|at| now < at) {
+            self.blocked_at = now;
+        }
         // A name that works only over IPv6 is worth a move to a node with IPv4.
         let is_relevant = |it: &IpAddr| it.is_ipv4() || !offer.is_ipv4_verified;
         let addresses = record.into_iter().flat_map(Record::addresses);
@@ -152,7 +160,9 @@ impl Failover {
         self.is_taking_over = (may_take_over || was_taking_over)
             && self.monitor.has_failed(now)
             && (is_certain || self.monitor.serves_a_site())
-            && self.monitor.unserved_time(now) >= delay + rank_delay;
+            && self.monitor.unserved_time(now) >= delay + rank_delay
+// Standbys that wait for the same rate limit keep their order.
+&& now >= self.blocked_at + rank_delay;
         let is_candidate = checks.is_some() && may_take_over;
         Decision {
             checks_provider: is_candidate,
@@ -262,6 +272,12 @@ impl Failover {
 
     fn end_hold_down(&mut self) {
         (self.state.hold_down_until, self.state.hold_down) = (0, 0);
+    }
+
+    /// Whether this node could take over now or soon. See [`Context::blocked_until`].
+    pub fn may_take_over(&self, blocked_until: Option<u64>, now: u64) -> bool {
+        blocked_until.is_some_and(|at| at <= now + PREPARATION_TIME)
+            && self.delayed_until(now).is_none()
     }
 
     /// The end of the time in which this node does not take over.

@@ -132,6 +132,14 @@ impl Health {
         self.ipv4.verified().is_some_and(is_valid)
     }
 
+    /// Whether the home is known to have another IPv4 address than this one, which it once had.
+    pub fn is_outdated(&self, address: IpAddr) -> bool {
+        let reported = &self.network.reported;
+        matches!(address, IpAddr::V4(ipv4) if !reported.is_empty() && !reported.contains(&ipv4))
+            && self.network.ipv4 == Some(Ipv4::Source)
+            && self.ipv4.verified() != Some(address)
+    }
+
     /// `supported` are the families that the provider can update.
     pub fn offer(&self, supported: Families, now: u64) -> Offer {
         let mut addresses = self.ipv4.candidates.clone();

@@ -1,9 +1,9 @@
 //! The state machine of an ingress node. It connects the node's health, its peers, the failover
 //! and the names.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use hepto_ddns::{Failure, Network, Settings, Update};
+use hepto_ddns::{Failure, Network, Receipt, Settings, Update, Usage};
 use hepto_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +39,8 @@ pub struct Inputs {
     pub is_behind_cgnat: bool,
     /// The other nodes.
     pub members: Vec<Member>,
+    /// The use of a rate limit by this node's own name.
+    pub node_name: Option<Usage>,
 }
 
 /// Work for the caller. Actions may run concurrently.
@@ -58,9 +60,9 @@ pub enum Action {
     Lookup,
     /// Save the state, send the update, then call [`Ingress::on_update`] with `slot`.
     Update {
-        /// Identifies the name and its families.
+        /// Identifies the first of the names, and its families.
         slot: usize,
-        /// The name and the provider.
+        /// The names and the provider.
         settings: Settings,
         /// The addresses.
         update: Update,
@@ -94,10 +96,7 @@ impl Ingress {
     /// Creates the state machine of the node `name` from its saved state.
     pub fn new(name: &str, setup: &Setup, mut state: State, now: u64) -> Self {
         let provider = setup.provider.as_ref();
-        let endpoint = provider.map(|it| {
-            let username = it.username.as_deref().unwrap_or_default();
-            format!(" {} {} {username}", it.provider.name(), it.url)
-        });
+        let endpoint = provider.map(|settings| format!(" {}", settings.state_key()));
         let dns_settings = setup.names.join(",") + &endpoint.unwrap_or_default();
         if state.dns_settings != dns_settings {
             (state.failover, state.updaters) = Default::default();
@@ -129,8 +128,10 @@ impl Ingress {
         );
         actions.extend(self.names.start_lookup(now).then_some(Action::Lookup));
         self.offer = self.health.offer(self.names.families(), now);
+        let others = self.peers.usage(now).chain(inputs.node_name.clone());
+        self.names.set_shared_usage(&Vec::from_iter(others), now);
         self.poll_dns(&inputs.members, &mut actions, now);
-        let announcement = self.announcement(now);
+        let announcement = self.announcement(inputs, now);
         if self.peers.start_announcement(&announcement, now) {
             let message = Message::Announce(announcement);
             let live = inputs.members.iter().filter(|it| it.is_live);
@@ -146,7 +147,7 @@ impl Ingress {
             members,
             peers: &self.peers,
             is_resolved: self.names.is_resolved(now),
-            can_update: self.names.can_update(now),
+            blocked_until: self.names.blocked_until(),
         };
         let decision = self.failover.poll(&context, now);
         actions.extend(decision.checks.into_iter().map(|it| self.check_action(it)));
@@ -160,15 +161,15 @@ impl Ingress {
         let network = self.health.publishable(&self.offer);
         let may_update = self.failover.is_active() || self.failover.is_taking_over();
         let may_poll = self.failover.may_poll_address(now) || self.health.ipv4.is_failing();
-        if let Some((slot, update)) = self.names.poll(&network, may_update, may_poll, now) {
-            let settings = self.names.slots[slot].settings.clone();
+        if let Some((slot, settings, update)) = self.names.poll(&network, may_update, may_poll, now)
+        {
             actions.push(Action::Update {
                 slot,
                 settings,
                 update,
             });
         }
-        let mut known = self.addresses();
+        let mut known = self.valid_addresses();
         if !self.failover.is_active() {
             known.extend(self.peers.addresses());
         }
@@ -195,6 +196,13 @@ impl Ingress {
         addresses
     }
 
+    /// Without a published address that remains only because an update had no effect.
+    fn valid_addresses(&self) -> Vec<IpAddr> {
+        let mut addresses = self.addresses();
+        addresses.retain(|address| !self.health.is_outdated(*address));
+        addresses
+    }
+
     fn is_serving(&self) -> bool {
         let record = self.names.names.first().and_then(|it| it.record.as_ref());
         self.failover.is_active()
@@ -202,9 +210,8 @@ impl Ingress {
             && (!self.names.has_failed() || record.is_some_and(|it| points_to(it, &self.offer)))
     }
 
-    fn announcement(&self, now: u64) -> Announcement {
-        let can_take_over =
-            self.names.can_update(now) && self.failover.delayed_until(now).is_none();
+    fn announcement(&self, inputs: &Inputs, now: u64) -> Announcement {
+        let can_take_over = self.failover.may_take_over(self.names.blocked_until(), now);
         Announcement {
             addresses: self.addresses(),
             is_active: self.failover.is_active(),
@@ -216,6 +223,7 @@ impl Ingress {
                 0
             },
             update_age: self.failover.update_age(now),
+            zone: self.names.zone_usage(inputs.node_name.as_ref(), now),
         }
     }
 
@@ -271,14 +279,22 @@ impl Ingress {
         &mut self,
         slot: usize,
         update: Update,
-        result: Result<Option<Ipv4Addr>, Failure>,
+        result: Result<Receipt, Failure>,
         now: u64,
     ) {
-        if let Ok(named) = result {
+        if let Ok(receipt) = result {
+            let named = receipt.ipv4();
             let is_first_name = self.names.slots[slot].name == 0;
             (self.failover).on_update(is_first_name, update.target, named, &self.offer, now);
         }
-        self.names.on_update(slot, update, result, now);
+        self.names.on_update(update, &result, now);
+    }
+
+    /// The use of the provider's rate limits by the names, and by the other ingress nodes.
+    pub fn usage(&self, now: u64) -> Vec<Usage> {
+        let mut usages = self.names.usage(now);
+        usages.extend(self.peers.usage(now));
+        usages
     }
 
     /// The state to save whenever it changes.
@@ -314,14 +330,14 @@ impl Ingress {
 
     /// The names and their records.
     pub fn names(&self, now: u64) -> Vec<NameReport> {
-        diagnosis::names(&self.names, &self.addresses(), now)
+        diagnosis::names(&self.names, &self.valid_addresses(), now)
     }
 
     /// The current problems, each with its cause and its fix.
     pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
         let mut problems = diagnosis::health_problems(&self.health, now);
         let (names, offer) = (&self.names, &self.offer);
-        let own = self.addresses();
+        let own = self.valid_addresses();
         problems.extend(diagnosis::dns_problems(
             names,
             &self.failover,

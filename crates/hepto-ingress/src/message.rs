@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use hepto_ddns::Usage;
 use serde::{Deserialize, Serialize};
 
 /// Fits into the smallest tunnel MTU.
@@ -43,6 +44,9 @@ pub struct Announcement {
     pub priority: u8,
     /// Seconds since the active node last updated the first name.
     pub update_age: Option<u64>,
+    /// The node's use of the first name's zone, if the provider's rate limit is per zone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<Usage>,
 }
 
 /// A datagram.
@@ -116,6 +120,7 @@ mod tests {
             r#"{"response":{"address":"2001:db8::1","result":"reachable"}}"#,
             r#"{"response":{"address":"192.0.2.1","result":{"other_device":443}}}"#,
             r#"{"announce":{"addresses":["192.0.2.1"],"is_active":true,"is_serving":true,"has_ipv4":true,"priority":7,"update_age":3}}"#,
+            r#"{"announce":{"addresses":[],"is_active":false,"is_serving":false,"has_ipv4":true,"priority":7,"update_age":null,"zone":{"bucket":"a.dedyn.io","request_ages":[3],"retry_after":9}}}"#,
         ] {
             let message = Message::decode(text.as_bytes()).expect(text);
             assert_eq!(message.encode(), text.as_bytes());
@@ -148,6 +153,11 @@ mod tests {
             Message::Announce(Announcement {
                 addresses: vec![Ipv6Addr::from_bits(u128::MAX).into(); count],
                 update_age: Some(u64::MAX),
+                zone: Some(Usage {
+                    bucket: "a".repeat(253),
+                    request_ages: vec![124; 4],
+                    retry_after: 86_401,
+                }),
                 ..Announcement::default()
             })
         };

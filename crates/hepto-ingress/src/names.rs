@@ -1,9 +1,10 @@
 //! The records of the names, and their updaters from `hepto-ddns`, which obey the provider's
 //! limits.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
-use hepto_ddns::{Action, Failure, Families, Network, Record, Settings, State, Update, Updater};
+use hepto_ddns::{Failure, Families, Network, Receipt, Record, Settings, State};
+use hepto_ddns::{Update, Updater, Usage};
 
 /// Below the TTL, so that a change is seen soon after the resolver's cache expires.
 const LOOKUP_INTERVAL: u64 = 10;
@@ -38,13 +39,25 @@ pub(crate) struct Slot {
     pub updater: Updater,
 }
 
+impl Slot {
+    /// Names with the same value share a request. One that was refused is retried alone.
+    fn batch_zone(&self) -> Option<&str> {
+        let is_refused = self
+            .updater
+            .failure()
+            .is_some_and(Failure::may_concern_a_name);
+        self.updater.zone().filter(|_| !is_refused)
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Names {
     pub names: Vec<Name>,
     /// Those of the first name come first. Empty without a provider.
     pub slots: Vec<Slot>,
     token_version: u64,
-    is_updating: bool,
+    /// The slots that the running update covers, in order.
+    updating: Vec<usize>,
     /// `None` while a lookup is running.
     next_lookup_at: Option<u64>,
     /// When the resolver last responded; `None` if the last lookup failed.
@@ -80,7 +93,7 @@ impl Names {
             names: names.iter().map(name).collect(),
             slots,
             token_version,
-            is_updating: false,
+            updating: Vec::new(),
             next_lookup_at: Some(0),
             resolved_at: None,
         }
@@ -91,13 +104,11 @@ impl Names {
         states.cloned().collect()
     }
 
-    /// The families that the provider can update.
+    /// The families that are selected, and that the provider can update.
     pub fn families(&self) -> Families {
-        let scopes = self.slots.first().map(|it| it.settings.scopes());
-        let scopes = scopes.unwrap_or_default();
         Families {
-            ipv4: scopes.iter().any(|it| it.ipv4),
-            ipv6: scopes.iter().any(|it| it.ipv6),
+            ipv4: self.slots.iter().any(|slot| slot.updater.families().ipv4),
+            ipv6: self.slots.iter().any(|slot| slot.updater.families().ipv6),
         }
     }
 
@@ -145,49 +156,113 @@ impl Names {
         }
     }
 
-    /// Passes the network to the updaters. If `may_update`, returns a due update and its slot.
+    /// Passes the network to the updaters. If `may_update`, returns a due update, its first slot,
+    /// and settings with all the names that it covers.
     pub fn poll(
         &mut self,
         network: &Network,
         may_update: bool,
         may_poll_address: bool,
         now: u64,
-    ) -> Option<(usize, Update)> {
-        let is_allowed =
-            may_update && !self.is_updating && self.is_resolved(now) && !self.is_throttled(now);
+    ) -> Option<(usize, Settings, Update)> {
         for slot in &mut self.slots {
             slot.updater.set_address_polling(may_poll_address);
-            slot.updater.refresh(network, self.token_version, now);
+            slot.updater.set_inputs(network, self.token_version, now);
         }
-        let slots = self.slots.iter_mut().enumerate();
-        for (index, slot) in slots.filter(|_| is_allowed) {
-            // The records are always recent, so the updater's own lookups are not needed.
-            let record = self.names[slot.name].record.clone();
-            slot.updater.on_lookup(record, now);
-            let action = slot.updater.poll(network, self.token_version, now);
-            if let Some(Action::Update(update)) = action {
-                self.is_updating = true;
-                return Some((index, update));
+        let is_ready = self.updating.is_empty() && self.is_resolved(now);
+        if !may_update || !is_ready || now < self.throttled_until() {
+            return None;
+        }
+        for slot in &mut self.slots {
+            slot.updater
+                .on_lookup(self.names[slot.name].record.clone(), now);
+        }
+        let mut slots = self.slots.iter_mut().enumerate();
+        let (due, update) =
+            slots.find_map(|(index, slot)| Some((index, slot.updater.start_update(now)?)))?;
+        let zone = self.slots[due].batch_zone().map(str::to_owned);
+        let mut names = Vec::new();
+        for (index, slot) in self.slots.iter_mut().enumerate() {
+            let is_in_batch = zone.is_some() && slot.batch_zone() == zone.as_deref();
+            if index == due || (is_in_batch && slot.updater.join_update(update, now)) {
+                self.updating.push(index);
+                names.push(slot.settings.name.clone());
             }
         }
-        None
+        let settings = Settings {
+            name: names.join(","),
+            ..self.slots[due].settings.clone()
+        };
+        Some((self.updating[0], settings, update))
     }
 
-    pub fn on_update(
-        &mut self,
-        slot: usize,
-        update: Update,
-        result: Result<Option<Ipv4Addr>, Failure>,
-        now: u64,
-    ) {
-        self.is_updating = false;
-        self.slots[slot].updater.on_update(update, result, now);
+    /// Takes the result of the running update.
+    pub fn on_update(&mut self, update: Update, result: &Result<Receipt, Failure>, now: u64) {
+        let batch = std::mem::take(&mut self.updating);
+        // One bad name fails a whole request, and so do names of several zones.
+        let may_blame_a_name = result.as_ref().is_err_and(Failure::may_concern_a_name);
+        let is_split = may_blame_a_name && self.split(&batch);
+        for index in batch {
+            let updater = &mut self.slots[index].updater;
+            if is_split {
+                updater.discard_attempt();
+            } else {
+                updater.on_update(update, result.clone(), now);
+            }
+        }
     }
 
-    /// A rate limit or an outage applies to all names. A rejection does not: OVH has credentials
-    /// per name.
-    fn is_throttled(&self, now: u64) -> bool {
-        self.slots.iter().any(|it| it.updater.is_throttled(now))
+    /// Narrows the presumed zones of a batch until they differ. Returns whether they do.
+    fn split(&mut self, batch: &[usize]) -> bool {
+        let mut has_narrowed = batch.len() > 1;
+        while std::mem::take(&mut has_narrowed) {
+            for index in batch {
+                has_narrowed |= self.slots[*index].updater.narrow_zone();
+            }
+            let zone = |index: &usize| self.slots[*index].updater.zone();
+            if batch.iter().any(|index| zone(index) != zone(&batch[0])) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// A demanded delay applies to all names. A rejection does not: OVH has credentials per name.
+    fn throttled_until(&self) -> u64 {
+        let times = self.slots.iter().map(|slot| slot.updater.throttled_until());
+        times.max().unwrap_or(0)
+    }
+
+    /// The use of each rate limit, starting with that of the first name.
+    pub fn usage(&self, now: u64) -> Vec<Usage> {
+        let mut usages: Vec<Usage> = Vec::new();
+        for slot in &self.slots {
+            let mut usage = slot.updater.usage(now);
+            usage.retry_after = self.throttled_until().saturating_sub(now);
+            // The names of a zone are in the same requests.
+            if usages.iter().all(|other| other.bucket != usage.bucket) {
+                usages.push(usage);
+            }
+        }
+        usages
+    }
+
+    /// This node's use of the first name's zone, if the limit is per zone.
+    pub fn zone_usage(&self, node_name: Option<&Usage>, now: u64) -> Option<Usage> {
+        let first = &self.slots.first()?.updater;
+        first.zone()?;
+        let mut usage = self.usage(now).into_iter().next()?;
+        if let Some(other) = node_name.filter(|other| first.shares_limit(other)) {
+            usage.merge(other);
+        }
+        Some(usage)
+    }
+
+    /// Takes the usage of the provider's other clients.
+    pub fn set_shared_usage(&mut self, others: &[Usage], now: u64) {
+        for slot in &mut self.slots {
+            slot.updater.set_shared_usage(others, now);
+        }
     }
 
     /// The updater of the first name's preferred family.
@@ -196,9 +271,10 @@ impl Names {
         updaters.find(|it| it.has_address())
     }
 
-    /// Whether the provider's limits permit an update of the first name.
-    pub fn can_update(&self, now: u64) -> bool {
-        !self.is_throttled(now) && self.primary().is_some_and(|it| !it.is_blocked(now))
+    /// The time from which the provider's limits permit an update of the first name; `None` if
+    /// there is nothing to publish.
+    pub fn blocked_until(&self) -> Option<u64> {
+        Some(self.primary()?.blocked_until().max(self.throttled_until()))
     }
 
     /// Whether the last update of the first name failed.

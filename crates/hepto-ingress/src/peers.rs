@@ -4,20 +4,26 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use hepto_ddns::Usage;
+
 use crate::message::Announcement;
 
 const ANNOUNCE_INTERVAL: u64 = 10;
 /// Tolerates the loss of one announcement.
 const PEER_TIMEOUT: u64 = 25;
+/// Max time for which peers can delay this node's updates, so that a faulty one cannot stop them.
+const MAX_BUSY_TIME: u64 = 600;
 
 /// The other ingress nodes that are connected.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     /// The last announcement of each, with the time of its arrival.
     received: BTreeMap<String, (Announcement, u64)>,
-    /// The last own announcement, without its age.
+    /// The last own announcement, without its times.
     sent: Announcement,
     next_announcement_at: u64,
+    /// When no peer last used the zone's rate limit.
+    idle_at: u64,
 }
 
 impl Peers {
@@ -29,14 +35,31 @@ impl Peers {
 
     pub fn expire(&mut self, now: u64) {
         self.received.retain(|_, (_, at)| now < *at + PEER_TIMEOUT);
+        if self
+            .announcements()
+            .flat_map(|peer| &peer.zone)
+            .all(Usage::is_idle)
+        {
+            self.idle_at = now;
+        }
+    }
+
+    /// The peers' use of the zone's rate limit.
+    pub fn usage(&self, now: u64) -> impl Iterator<Item = Usage> {
+        let is_trusted = now < self.idle_at + MAX_BUSY_TIME;
+        let received = self.received.values().filter(move |_| is_trusted);
+        received
+            .filter_map(move |(peer, at)| Some(peer.zone.as_ref()?.after(now.saturating_sub(*at))))
     }
 
     /// Whether to send `own` now.
     pub fn start_announcement(&mut self, own: &Announcement, now: u64) -> bool {
-        let own = Announcement {
-            update_age: None,
-            ..own.clone()
-        };
+        let mut own = own.clone();
+        own.update_age = None;
+        if let Some(usage) = &mut own.zone {
+            usage.request_ages.fill(0);
+            usage.retry_after = usage.retry_after.min(1);
+        }
         let is_due = own != self.sent || now >= self.next_announcement_at;
         if is_due {
             (self.sent, self.next_announcement_at) = (own, now + ANNOUNCE_INTERVAL);
@@ -62,5 +85,28 @@ impl Peers {
 
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
         self.announcements().flat_map(|it| it.addresses.clone())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_cannot_delay_updates_forever() {
+        let zone = Some(Usage {
+            retry_after: u64::MAX,
+            ..Usage::default()
+        });
+        let announcement = Announcement {
+            zone,
+            ..Announcement::default()
+        };
+        let mut peers = Peers::default();
+        for now in 0..2 * MAX_BUSY_TIME {
+            peers.on_announcement("venus", announcement.clone(), now);
+            peers.expire(now);
+            assert_eq!(peers.usage(now).count(), usize::from(now < MAX_BUSY_TIME));
+        }
     }
 }

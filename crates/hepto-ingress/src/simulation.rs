@@ -9,6 +9,7 @@ mod network;
 mod outages;
 mod partitions;
 mod providers;
+mod rate_limits;
 mod world;
 
 use std::ops::Range;

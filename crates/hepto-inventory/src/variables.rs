@@ -63,6 +63,12 @@ pub const VARIABLES: &[(&str, &str, &str, Kind)] = &[
     ("ddns_username", "ddns", "username", Kind::Text),
     ("ddns_url", "ddns", "url", Kind::Text),
     ("ddns_families", "ddns", "families", Kind::List),
+    (
+        "ddns_combine_addresses",
+        "ddns",
+        "combine_addresses",
+        Kind::Bool,
+    ),
     ("snapshot_every", "snapshot", "every", Kind::Text),
     ("snapshot_recipient", "snapshot", "recipient", Kind::Text),
     ("snapshot_keep", "snapshot", "keep", Kind::Integer),

@@ -6,12 +6,12 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_tests::{DNS_ROOTS, Namespaces};
+use hepto_tests::{DNS_ROOTS, DesecLimits, Namespaces};
 
 use super::https::Request;
 use super::process::{Daemon, output};
@@ -34,6 +34,7 @@ pub struct Dns {
     space: Arc<Namespaces>,
     server: IpAddr,
     updates: Mutex<Vec<Update>>,
+    limits: Mutex<DesecLimits>,
     _daemons: [Daemon; 2],
 }
 
@@ -78,6 +79,7 @@ impl Dns {
             space,
             server,
             updates: Mutex::default(),
+            limits: Mutex::default(),
             _daemons: [knot, unbound],
         }
     }
@@ -118,15 +120,35 @@ impl Dns {
         of_name.cloned().collect()
     }
 
+    /// The provider's rate limits, and how the clients have treated them.
+    fn limits(&self) -> MutexGuard<'_, DesecLimits> {
+        self.limits.lock().expect("no thread panicked")
+    }
+
+    /// Waits until no past update counts against the rate limit.
+    pub fn wait_for_rate_limit(&self) {
+        let time = self.limits().time_until_idle();
+        std::thread::sleep(time);
+    }
+
+    /// Returns the number of requests that came before the client's `Retry-After` had passed.
+    pub fn early_requests(&self) -> usize {
+        self.limits().early_requests
+    }
+
     /// Handles a dyndns2 request, with deSEC's `myipv4` and `myipv6`: an empty parameter removes
     /// the record, and without one the client's address is used.
-    pub fn handle_update(&self, request: &Request) -> (u16, Vec<u8>) {
+    pub fn handle_update(&self, request: &Request) -> (u16, String, Vec<u8>) {
         if token(request).as_deref() != Some(DNS_TOKEN) {
-            return (401, b"badauth".into());
+            return (401, String::new(), b"badauth".into());
         }
-        let Some(name) = request.parameter("hostname") else {
-            return (404, b"nohost".into());
+        let Some(names) = request.parameter("hostname") else {
+            return (404, String::new(), b"nohost".into());
         };
+        if let Err(refusal) = self.limits().admit(names, request.client) {
+            println!("DNS update from {}: {names} {refusal:?}", request.client);
+            return (refusal.status, refusal.headers, Vec::new());
+        }
         let address = |parameter: &str, is_ipv4: bool| {
             let is_of_family = |address: &IpAddr| address.is_ipv4() == is_ipv4;
             match request.parameter(parameter).or(request.parameter("myip")) {
@@ -137,14 +159,16 @@ impl Dns {
         let addresses = [address("myipv4", true), address("myipv6", false)];
         let addresses: Vec<IpAddr> = addresses.into_iter().flatten().collect();
         let mut updates = self.updates.lock().expect("no thread panicked");
-        self.set_addresses(name, &addresses);
-        println!("DNS update from {}: {name} {addresses:?}", request.client);
-        updates.push(Update {
-            time: Instant::now(),
-            name: name.to_owned(),
-            addresses,
-        });
-        (200, b"good".into())
+        for name in names.split(',') {
+            self.set_addresses(name, &addresses);
+            println!("DNS update from {}: {name} {addresses:?}", request.client);
+            updates.push(Update {
+                time: Instant::now(),
+                name: name.to_owned(),
+                addresses: addresses.clone(),
+            });
+        }
+        (200, String::new(), b"good".into())
     }
 }
 

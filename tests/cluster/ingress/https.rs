@@ -63,8 +63,8 @@ impl Request {
     }
 }
 
-/// Returns the status code and the body of the response.
-pub type Handler = dyn Fn(&Request) -> (u16, Vec<u8>) + Send + Sync;
+/// Returns the status code, further header lines and the body of the response.
+pub type Handler = dyn Fn(&Request) -> (u16, String, Vec<u8>) + Send + Sync;
 
 /// Serves until the test process exits.
 pub fn serve(listener: TcpListener, identity: &Identity, handler: Arc<Handler>) {
@@ -93,14 +93,14 @@ fn respond(stream: TcpStream, config: Arc<ServerConfig>, handler: &Handler) -> i
     let mut stream = StreamOwned::new(connection, stream);
     let headers = read_head(&mut BufReader::new(&mut stream))?;
     let target = headers.first().and_then(|line| line.split(' ').nth(1));
-    let (status, body) = handler(&Request {
+    let (status, extra, body) = handler(&Request {
         client,
         target: target.ok_or(io::ErrorKind::UnexpectedEof)?.to_owned(),
         headers,
     });
     let length = body.len();
     let head = format!("HTTP/1.1 {status} -\r\nContent-Length: {length}\r\nConnection: close\r\n");
-    stream.write_all(&[head.as_bytes(), b"\r\n", &body].concat())?;
+    stream.write_all(&[head.as_bytes(), extra.as_bytes(), b"\r\n", &body].concat())?;
     stream.conn.send_close_notify();
     stream.flush()
 }

@@ -85,7 +85,9 @@ impl Services {
                 return provider.handle_update(request);
             }
             let file = charts.get(&format!("https://{host}{}", request.path()));
-            file.map_or((404, Vec::new()), |file| (200, file.clone()))
+            file.map_or((404, String::new(), Vec::new()), |file| {
+                (200, String::new(), file.clone())
+            })
         });
         for address in ADDRESSES {
             let listener = space.run(|| TcpListener::bind((address, 443)));

@@ -1,5 +1,7 @@
-//! A dynamic DNS provider in the lab: a dyndns2 endpoint over HTTPS, and a DNS server.
+//! A dynamic DNS provider in the lab: the endpoints of OVH and deSEC, and a DNS server. Like
+//! OVH, it has no IPv6 address.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
 use std::path::PathBuf;
@@ -8,7 +10,7 @@ use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_tests::Lab;
+use hepto_tests::{DesecLimits, Lab};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
@@ -22,12 +24,60 @@ pub const TOKEN: &str = "correct-horse-battery-staple";
 
 #[derive(Default)]
 pub struct State {
-    pub record: Option<Ipv4Addr>,
+    pub records: BTreeMap<String, Ipv4Addr>,
+    pub limits: DesecLimits,
+    /// If set, every request gets this body with HTTP status 200, and changes nothing.
+    pub error_text: Option<&'static str>,
     /// The number of requests with wrong credentials.
     pub rejected: usize,
     /// Whether to accept connections and never respond.
     pub hangs: bool,
     pub hanging: Vec<TcpStream>,
+}
+
+impl State {
+    /// The address of [`NAME`].
+    pub fn record(&self) -> Option<Ipv4Addr> {
+        self.records.get(NAME).copied()
+    }
+
+    /// Returns the status, further header lines and the body. Names get the source address.
+    fn respond(&mut self, head: &[String], source: Ipv4Addr) -> (u16, String, String) {
+        let plain = |status, body: &str| (status, String::new(), body.to_owned());
+        if let Some(text) = self.error_text {
+            return plain(200, text);
+        }
+        let target = head
+            .first()
+            .and_then(|line| line.split(' ').nth(1))
+            .unwrap_or_default();
+        let desec_names = target
+            .strip_prefix("/?hostname=")
+            .and_then(|rest| rest.strip_suffix("&myipv6="));
+        let credentials = if desec_names.is_some() {
+            format!("Token {TOKEN}")
+        } else if target == format!("/nic/update?system=dyndns&hostname={NAME}") {
+            format!("Basic {}", STANDARD.encode(format!("{USERNAME}:{TOKEN}")))
+        } else {
+            return plain(400, "badsys");
+        };
+        if !head.iter().any(|line| line.ends_with(&credentials)) {
+            self.rejected += 1;
+            return plain(401, "badauth");
+        }
+        let Some(names) = desec_names else {
+            self.records.insert(NAME.into(), source);
+            return plain(200, &format!("good {source}"));
+        };
+        let admission = self.limits.admit(names, source.into());
+        println!("update of {names} from {source}: {admission:?}");
+        if let Err(refusal) = admission {
+            return (refusal.status, refusal.headers, String::new());
+        }
+        self.records
+            .extend(names.split(',').map(|name| (name.into(), source)));
+        plain(200, "good")
+    }
 }
 
 pub struct Provider {
@@ -55,8 +105,7 @@ impl Provider {
         let zone = state.clone();
         serve_names(space, &ADDRESS.to_string(), move |name| match name {
             HOST => Some(ADDRESS),
-            NAME => zone.lock().expect("no panic").record,
-            _ => None,
+            _ => zone.lock().expect("no panic").records.get(name).copied(),
         });
         let listener = space.run(|| TcpListener::bind((ADDRESS, 443)));
         let listener = listener.expect("the namespace").expect("a port");
@@ -78,7 +127,7 @@ impl Provider {
     }
 }
 
-/// Handles one request. Without `myip`, the name gets the request's source address.
+/// Handles one request.
 fn serve(stream: TcpStream, config: Arc<ServerConfig>, state: &Mutex<State>) -> io::Result<()> {
     let state = || state.lock().expect("no panic");
     if state().hangs {
@@ -92,21 +141,11 @@ fn serve(stream: TcpStream, config: Arc<ServerConfig>, state: &Mutex<State>) -> 
     let mut stream = StreamOwned::new(connection, stream);
     let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let credentials = format!("Basic {}", STANDARD.encode(format!("{USERNAME}:{TOKEN}")));
-    let expected = format!("GET /nic/update?system=dyndns&hostname={NAME} HTTP/1.1");
-    let (status, body) = if head.first() != Some(&expected) {
-        ("400 Bad Request", "badsys".to_owned())
-    } else if head.iter().any(|line| line.ends_with(&credentials)) {
-        state().record = Some(source);
-        ("200 OK", format!("good {source}"))
-    } else {
-        state().rejected += 1;
-        ("401 Unauthorized", "badauth".to_owned())
-    };
+    let (status, headers, body) = state().respond(&head, source);
     let length = body.len();
     write!(
         stream,
-        "HTTP/1.1 {status}\r\nContent-Length: {length}\r\n\r\n{body}"
+        "HTTP/1.1 {status} -\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
     )?;
     stream.flush()
 }

@@ -21,6 +21,7 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
         username: None,
         url: None,
         families: None,
+        combine_addresses: None,
     } = section
     {
         return Some(None);
@@ -35,6 +36,8 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
         Some(list) => families(list, checker).map(Some),
         None => Some(None),
     };
+    let combine_addresses =
+        provider.and_then(|provider| combine_addresses(section, provider, checker));
     let token_text = checker.required("ddns", "token_file", section.token_file.as_ref())?;
     let ddns = Ddns {
         token_file: token_file(token_text, file, checker)?,
@@ -44,6 +47,7 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
             url: url?,
             username: username?,
             families: families?,
+            combine_addresses: combine_addresses?,
         },
     };
     // Not fatal for a node that has run: a lost token must not stop its pods.
@@ -135,10 +139,28 @@ fn families(list: &Spanned<Vec<String>>, checker: &mut Checker<'_>) -> Option<Fa
         checker.report_at(list.span(), diagnostic!(E_DDNS_SETTING::families));
         return None;
     }
-    Some(Families {
-        ipv4: names.iter().any(|name| name == "ipv4"),
-        ipv6: names.iter().any(|name| name == "ipv6"),
-    })
+    Some(Families::from_names(names))
+}
+
+fn combine_addresses(
+    section: &DdnsSection,
+    provider: Provider,
+    checker: &mut Checker<'_>,
+) -> Option<bool> {
+    let enabled = section
+        .combine_addresses
+        .as_ref()
+        .filter(|value| *value.get_ref());
+    if let Some(value) = enabled.filter(|_| !provider.is_generic()) {
+        let diagnostic = diagnostic!(
+            E_DDNS_SETTING::combine_addresses,
+            setting = "ddns.combine_addresses",
+            provider = provider.name()
+        );
+        checker.report_at(value.span(), diagnostic);
+        return None;
+    }
+    Some(enabled.is_some())
 }
 
 fn token_file(text: &Text, file: &File, checker: &mut Checker<'_>) -> Option<PathBuf> {

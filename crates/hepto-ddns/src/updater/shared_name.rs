@@ -1,7 +1,7 @@
 //! Support for a name that several nodes take turns to update. The caller decides whose turn it is.
 
-use super::{RATE_WINDOW, Updater};
-use crate::address::Record;
+use super::Updater;
+use crate::address::{Record, Update};
 use crate::failure::Failure;
 
 impl Updater {
@@ -10,7 +10,7 @@ impl Updater {
     pub fn invalidate(&mut self, record: Option<Record>) {
         (self.state.published, self.state.is_dirty) = (None, true);
         (self.state.ipv4, self.state.is_ipv4_confirmed) = (None, false);
-        (self.record, self.mismatch_since, self.has_drifted) = (record, None, false);
+        (self.record, self.mismatch_since) = (record, None);
     }
 
     /// Sets whether to send periodic probes while no peer would report a change of the NAT's
@@ -19,16 +19,14 @@ impl Updater {
         self.is_address_polling = is_enabled;
     }
 
-    /// Whether a failure or the rate limit forbids an update now.
-    pub fn is_blocked(&self, now: u64) -> bool {
-        matches!(self.state.failure, Some(Failure::Rejected(_)))
-            || now < self.state.retry_at
-            || self.state.attempts[0].is_some_and(|at| now < at + RATE_WINDOW)
-    }
-
-    /// Whether the provider has demanded a delay that has not passed yet.
-    pub fn is_throttled(&self, now: u64) -> bool {
-        now < self.state.retry_at && self.failure().is_some_and(Failure::is_throttling)
+    /// Takes part in an update that another name has started, if it suits this one. The caller
+    /// then reports the result to both.
+    pub fn join_update(&mut self, update: Update, now: u64) -> bool {
+        let joins = now >= self.blocked_until() && self.delayed_target(now) == update.target;
+        if joins {
+            self.start_attempt(now);
+        }
+        joins
     }
 
     /// The failure of the last update.

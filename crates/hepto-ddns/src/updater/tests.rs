@@ -1,8 +1,17 @@
 //! Runs the updater against a simulated provider, with simulated time.
 
-use hepto_diagnostic::Code;
+mod families;
+mod limits;
+mod server;
+mod verification;
 
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+
+use super::verification::DRIFT_TIME;
 use super::*;
+use crate::request::exchange;
+use crate::{NodeName, Usage};
+use server::Server;
 
 const DAY: u64 = 86_400;
 const FIRST: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 1);
@@ -14,11 +23,15 @@ fn ipv6(prefix: u16, host: u16) -> Ipv6Addr {
 
 struct Simulation {
     settings: Settings,
-    updater: Updater,
+    name: NodeName,
     network: Network,
     /// The source address that the provider sees.
     source: Ipv4Addr,
-    record: Record,
+    server: Server,
+    has_resolver: bool,
+    ingress: Vec<Usage>,
+    /// Seconds between polls.
+    step: u64,
     failure: Option<Failure>,
     token_version: u64,
     now: u64,
@@ -26,11 +39,16 @@ struct Simulation {
 }
 
 impl Simulation {
-    /// A dual-stack node behind NAT, with a peer that reports its address.
+    /// A dual-stack node behind NAT, with a peer that reports its address. It publishes one scope.
     fn new(provider: Provider) -> Self {
-        let settings = Settings::example(provider);
+        let mut settings = Settings::example(provider);
+        settings.families = Some(settings.scopes()[0]);
+        Simulation::with_settings(settings)
+    }
+
+    fn with_settings(settings: Settings) -> Self {
         Simulation {
-            updater: Updater::new(&settings, settings.scopes()[0], State::default()),
+            name: NodeName::new(&settings, |_| State::default()),
             settings,
             network: Network {
                 ipv4: Some(Ipv4::Source),
@@ -39,7 +57,10 @@ impl Simulation {
                 has_remote_peer: true,
             },
             source: FIRST,
-            record: Record::default(),
+            server: Server::default(),
+            has_resolver: true,
+            ingress: Vec::new(),
+            step: 5,
             failure: None,
             token_version: 1,
             now: 1_000_000,
@@ -51,7 +72,7 @@ impl Simulation {
     fn settled(provider: Provider) -> Self {
         let mut simulation = Simulation::new(provider);
         assert_eq!(simulation.run(3600), 1);
-        assert!(simulation.updater.is_current(simulation.now));
+        assert!(simulation.is_current());
         simulation
     }
 
@@ -59,49 +80,57 @@ impl Simulation {
     fn run(&mut self, seconds: u64) -> usize {
         let (before, end) = (self.updates.len(), self.now + seconds);
         while self.now < end {
-            match (self.updater).poll(&self.network, self.token_version, self.now) {
-                Some(Action::Lookup) => self.updater.on_lookup(Some(self.record.clone()), self.now),
-                Some(Action::Update(update)) => {
-                    self.updates.push((self.now, update));
+            let now = self.now;
+            while let Some((index, action)) =
+                self.name
+                    .poll(&self.network, &self.ingress, self.token_version, now)
+            {
+                if let Action::Update(update) = action {
+                    self.updates.push((now, update));
                     let result = self.apply(update);
-                    self.updater.on_update(update, result, self.now);
+                    self.name.updaters[index].on_update(update, result, now);
+                } else {
+                    let record = self.has_resolver.then(|| self.server.record.clone());
+                    self.name.updaters[index].on_lookup(record, now);
                 }
-                None => {}
             }
-            self.now += 5;
+            self.now += self.step;
         }
-        let is_allowed = |three: &[(u64, Update)]| three[2].0 - three[0].0 > 120;
-        assert!(self.updates.windows(3).all(is_allowed), "deSEC's limit");
+        if self.settings.provider == Provider::Desec {
+            let is_allowed = |three: &[(u64, Update)]| three[2].0 - three[0].0 > 120;
+            assert!(self.updates.windows(3).all(is_allowed), "deSEC's limit");
+        }
         self.updates.len() - before
     }
 
-    fn apply(&mut self, update: Update) -> Result<Option<Ipv4Addr>, Failure> {
+    fn apply(&mut self, update: Update) -> Result<Receipt, Failure> {
         self.failure.clone().map_or(Ok(()), Err)?;
-        let provider = self.settings.provider;
-        if provider == Provider::Desec || (provider == Provider::DuckDns && update.removes_family) {
-            self.record = Record::default();
-        }
-        let address = update.target.ipv4.map(|ipv4| match ipv4 {
-            Ipv4::Address(address) => address,
-            Ipv4::Source => self.source,
-        });
-        if let Some(address) = address {
-            self.record.ipv4 = vec![address];
-        }
-        if let Some(address) = update.target.ipv6 {
-            self.record.ipv6 = vec![address];
-        }
-        Ok(address.filter(|_| provider != Provider::Desec))
+        exchange(&self.settings, "token", update, |request| {
+            Ok(self
+                .server
+                .handle(self.settings.provider, &request.url, self.source))
+        })
     }
 
     fn restart(&mut self) {
-        let state = self.updater.state().clone();
-        self.updater = Updater::new(&self.settings, self.updater.scope, state);
+        self.name = NodeName::new(&self.settings, |index| {
+            self.name.updaters[index].state().clone()
+        });
+    }
+
+    fn is_current(&self) -> bool {
+        self.name.is_current(self.now)
+    }
+
+    fn diagnostic(&self) -> Option<Diagnostic> {
+        self.name
+            .updaters
+            .iter()
+            .find_map(|updater| updater.problem("file", self.now))
     }
 
     fn problem(&self) -> Option<Code> {
-        let problem = self.updater.problem("name", "file", self.now);
-        problem.map(|problem| problem.code())
+        self.diagnostic().map(|problem| problem.code())
     }
 }
 
@@ -109,7 +138,7 @@ impl Simulation {
 fn unchanged_addresses_cause_no_update_even_after_a_restart() {
     for provider in Provider::ALL {
         let mut sim = Simulation::settled(provider);
-        assert_eq!(sim.updater.addresses().next(), Some(FIRST.into()));
+        assert_eq!(sim.name.updaters[0].addresses().next(), Some(FIRST.into()));
         assert_eq!(sim.run(DAY), 0);
         sim.restart();
         assert_eq!(sim.run(DAY), 0);
@@ -123,7 +152,7 @@ fn reported_change_causes_one_update() {
         let mut sim = Simulation::settled(provider);
         (sim.source, sim.network.reported) = (SECOND, [SECOND].into());
         assert_eq!(sim.run(15), 1);
-        assert_eq!(sim.record.ipv4, [SECOND]);
+        assert_eq!(sim.server.record.ipv4, [SECOND]);
         assert_eq!(sim.run(DAY), 0);
     }
 }
@@ -143,7 +172,7 @@ fn false_reports_are_never_published_and_cause_few_updates() {
     for host in 10..=250 {
         sim.network.reported = [Ipv4Addr::new(198, 51, 100, host)].into();
         sim.run(30);
-        assert_eq!(sim.record.ipv4, [FIRST]);
+        assert_eq!(sim.server.record.ipv4, [FIRST]);
     }
     assert!(sim.updates.len() < 20, "{}", sim.updates.len());
 }
@@ -154,11 +183,11 @@ fn isolated_node_probes_with_backoff() {
         let mut sim = Simulation::settled(provider);
         (sim.source, sim.network.has_remote_peer) = (SECOND, false);
         assert_eq!(sim.run(15), 1);
-        assert_eq!(sim.record.ipv4, [SECOND]);
+        assert_eq!(sim.server.record.ipv4, [SECOND]);
         assert!((4..max_per_day).contains(&sim.run(DAY)));
         sim.source = FIRST;
         sim.run(provider.probe_interval().end() + 10);
-        assert_eq!(sim.record.ipv4, [FIRST]);
+        assert_eq!(sim.server.record.ipv4, [FIRST]);
     }
 }
 
@@ -168,7 +197,7 @@ fn isolated_node_with_a_public_address_does_not_probe() {
     sim.network.ipv4 = Some(Ipv4::Address(SECOND));
     sim.network.has_remote_peer = false;
     assert_eq!(sim.run(DAY), 1);
-    assert_eq!(sim.record.ipv4, [SECOND]);
+    assert_eq!(sim.server.record.ipv4, [SECOND]);
 }
 
 #[test]
@@ -185,10 +214,13 @@ fn family_is_removed_only_after_a_delay() {
         sim.network.ipv6.clear();
         sim.network.has_remote_peer = false;
         assert_eq!(sim.run(20), 1);
-        assert_eq!(sim.record.ipv6, [ipv6(1, 1)]);
+        assert_eq!(sim.server.record.ipv6, [ipv6(1, 1)]);
         sim.network.has_remote_peer = true;
         assert_eq!(sim.run(DAY), 1);
-        assert_eq!((sim.record.ipv4.len(), sim.record.ipv6.len()), (1, 0));
+        assert_eq!(
+            (sim.server.record.ipv4.len(), sim.server.record.ipv6.len()),
+            (1, 0)
+        );
     }
 }
 
@@ -197,7 +229,7 @@ fn offline_node_leaves_the_name_alone() {
     let mut sim = Simulation::settled(Provider::Desec);
     sim.network = Network::default();
     assert_eq!(sim.run(DAY), 0);
-    assert!(!sim.updater.is_current(sim.now));
+    assert!(!sim.is_current());
 }
 
 #[test]
@@ -211,11 +243,14 @@ fn record_that_cannot_be_removed_is_reported() {
 #[test]
 fn disabled_family_is_removed_from_an_existing_record() {
     let mut sim = Simulation::new(Provider::DuckDns);
-    sim.record.ipv4 = vec![SECOND];
+    sim.server.record.ipv4 = vec![SECOND];
     sim.settings.families = Some(Families::IPV6);
     sim.restart();
     assert_eq!(sim.run(DAY), 1);
-    assert_eq!((sim.record.ipv4.len(), sim.record.ipv6.len()), (0, 1));
+    assert_eq!(
+        (sim.server.record.ipv4.len(), sim.server.record.ipv6.len()),
+        (0, 1)
+    );
 }
 
 #[test]
@@ -227,23 +262,28 @@ fn ipv6_address_changes_only_with_the_prefix() {
     assert_eq!(sim.run(3600), 1);
     sim.restart();
     assert_eq!(sim.run(3600), 0);
-    assert_eq!(sim.record.ipv6, [ipv6(2, 1)]);
+    assert_eq!(sim.server.record.ipv6, [ipv6(2, 1)]);
 }
 
 #[test]
 fn drift_is_repaired_with_backoff() {
     let mut sim = Simulation::settled(Provider::Desec);
-    sim.record = Record::default();
+    sim.server.record = Record::default();
     assert_eq!(sim.run(LOOKUP_INTERVAL + DRIFT_TIME + 600), 1);
-    assert_eq!(sim.record.ipv4, [FIRST]);
+    assert_eq!(sim.server.record.ipv4, [FIRST]);
     // Another client keeps overwriting the record.
     let mut repairs = 0;
     for _ in 0..DAY / 200 {
-        sim.record.ipv6 = vec![ipv6(9, 9)];
+        sim.server.record.ipv6 = vec![ipv6(9, 9)];
         repairs += sim.run(200);
     }
     assert!((2..=5).contains(&repairs), "{repairs}");
-    assert_eq!(sim.problem(), Some(Code::W_DDNS_DRIFT));
+    sim.run(600);
+    let name = &sim.settings.name;
+    assert_eq!(
+        sim.diagnostic(),
+        Some(diagnostic!(W_DDNS_DRIFT::overwritten, name))
+    );
 }
 
 #[test]
@@ -286,5 +326,5 @@ fn transient_failures_are_retried_with_backoff() {
     assert!((12..=16).contains(&sim.run(3600)));
     sim.failure = None;
     assert_eq!(sim.run(305), 1);
-    assert!(sim.updater.is_current(sim.now));
+    assert!(sim.is_current());
 }

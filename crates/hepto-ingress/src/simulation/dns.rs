@@ -1,29 +1,46 @@
 //! The simulated DNS provider and caching resolvers.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
-use hepto_ddns::{Failure, Ipv4, Provider, Record, Update};
+use hepto_ddns::{Failure, Ipv4, Provider, Receipt, Record, Update};
 
-pub const NAMES: [&str; 2] = ["web.example.org", "example.org"];
+/// deSEC accepts two requests per domain in this time, and does not count those that it throttles.
+const DESEC_WINDOW: u64 = 120;
 
 /// A request that reached the provider.
 #[derive(Debug)]
 pub struct Request {
     pub at: u64,
     pub node: usize,
-    pub slot: usize,
+    /// Separated by commas.
+    pub names: String,
 }
 
 #[derive(Debug)]
 pub struct Zone {
     pub provider: Provider,
     pub ttl: u64,
-    /// One for each of [`NAMES`].
-    pub records: [Record; 2],
+    /// The domains of the account.
+    pub domains: Vec<&'static str>,
+    /// The ingress names, and a record for each.
+    pub names: Vec<String>,
+    pub records: Vec<Record>,
+    /// The records of the nodes' own names.
+    pub node_records: BTreeMap<String, Record>,
     /// The response to all updates.
     pub failure: Option<Failure>,
+    /// Responds with HTTP 200 and an unknown text, and changes nothing.
+    pub ignores: bool,
+    /// Like Dyn: a request erases the record of the family that it lacks.
+    pub erases: bool,
     pub is_online: bool,
     pub requests: Vec<Request>,
+    /// The times of the requests that count against the limit of each domain.
+    pub history: BTreeMap<&'static str, Vec<u64>>,
+    /// For each HTTP 429: the node, the domain, and the times between which it must not retry.
+    pub throttled: Vec<(usize, &'static str, Range<u64>)>,
     /// The nodes that changed the first name, in order.
     pub writers: Vec<usize>,
 }
@@ -33,64 +50,109 @@ impl Zone {
         Zone {
             provider,
             ttl: 60,
-            records: Default::default(),
+            domains: vec!["example.org"],
+            names: Vec::new(),
+            records: Vec::new(),
+            node_records: BTreeMap::new(),
             failure: None,
+            ignores: false,
+            erases: provider == Provider::Desec,
             is_online: true,
             requests: Vec::new(),
+            history: BTreeMap::new(),
+            throttled: Vec::new(),
             writers: Vec::new(),
         }
     }
 
-    /// Applies an update. Panics if a node exceeds deSEC's limit of two updates in 120 s.
+    /// Applies an update. Panics if a node ignores a `Retry-After`.
     pub fn update(
         &mut self,
         request: Request,
-        name: &str,
         update: Update,
         source: Ipv4Addr,
-    ) -> Result<Option<Ipv4Addr>, Failure> {
-        let is_recent = |it: &&Request| {
-            (it.node, it.slot) == (request.node, request.slot) && request.at < it.at + 120
-        };
-        assert!(
-            self.requests.iter().filter(is_recent).count() < 2,
-            "{request:?}"
-        );
-        let node = request.node;
+    ) -> Result<Receipt, Failure> {
+        let (node, at, names) = (request.node, request.at, request.names.clone());
         self.requests.push(request);
-        if let Some(failure) = &self.failure {
-            return Err(failure.clone());
+        self.failure.clone().map_or(Ok(()), Err)?;
+        if self.provider == Provider::Desec {
+            self.throttle(node, self.domain(&names)?, at)?;
+        } else {
+            assert!(!names.contains(','), "{names}");
         }
-        let index = NAMES.iter().position(|it| *it == name).unwrap();
-        let record = &mut self.records[index];
-        let before = record.clone();
-        if self.provider == Provider::Desec
-            || (self.provider == Provider::DuckDns && update.removes_family)
-        {
-            *record = Record::default();
+        if self.ignores {
+            return Ok(Receipt::Unknown);
         }
-        let ipv4 = update.target.ipv4.map(|it| match it {
+        let ipv4 = update.target.ipv4.map(|ipv4| match ipv4 {
             Ipv4::Address(address) => address,
             Ipv4::Source => source,
         });
-        record.ipv4 = ipv4.map_or(record.ipv4.clone(), |it| vec![it]);
-        record.ipv6 = (update.target.ipv6).map_or(record.ipv6.clone(), |it| vec![it]);
-        if index == 0 && *record != before {
+        let before = self.records[0].clone();
+        let erases = self.erases || (self.provider == Provider::DuckDns && update.removes_family);
+        for name in names.split(',') {
+            let record = match self.names.iter().position(|known| known == name) {
+                Some(index) => &mut self.records[index],
+                None => self.node_records.entry(name.into()).or_default(),
+            };
+            if erases || ipv4.is_some() {
+                record.ipv4 = Vec::from_iter(ipv4);
+            }
+            if erases || update.target.ipv6.is_some() {
+                record.ipv6 = Vec::from_iter(update.target.ipv6);
+            }
+        }
+        if self.records[0] != before {
             self.writers.push(node);
         }
-        Ok(ipv4.filter(|_| self.provider != Provider::Desec))
+        let named = ipv4.filter(|_| self.provider != Provider::Desec);
+        Ok(named.map_or(Receipt::Success, Receipt::Address))
+    }
+
+    /// deSEC requires that all names are in one domain of the account.
+    fn domain(&self, names: &str) -> Result<&'static str, Failure> {
+        let domain_of = |name: &str| {
+            let parents = self
+                .domains
+                .iter()
+                .filter(|domain| format!(".{name}").ends_with(&format!(".{domain}")));
+            parents.copied().max_by_key(|domain| domain.len())
+        };
+        let domains: Option<Vec<_>> = names.split(',').map(domain_of).collect();
+        let mut domains = domains.ok_or(Failure::Rejected("nohost".into()))?;
+        domains.dedup();
+        match domains[..] {
+            [domain] => Ok(domain),
+            _ => Err(Failure::Refused("HTTP 400".into())),
+        }
+    }
+
+    fn throttle(&mut self, node: usize, domain: &'static str, now: u64) -> Result<(), Failure> {
+        for (client, limited, delay) in &self.throttled {
+            let is_early = (*client, *limited) == (node, domain) && delay.contains(&now);
+            assert!(!is_early, "request before Retry-After: {self:?}");
+        }
+        let history = self.history.entry(domain).or_default();
+        history.retain(|at| now < at + DESEC_WINDOW);
+        if let [oldest, _] = history[..] {
+            let retry_at = oldest + DESEC_WINDOW;
+            // The response takes a second.
+            self.throttled.push((node, domain, now + 1..retry_at));
+            return Err(Failure::RateLimited(Some(retry_at - now)));
+        }
+        history.push(now);
+        Ok(())
     }
 }
 
 #[derive(Debug, Default)]
 pub struct Resolver {
     /// The records and their expiry.
-    cache: Option<([Record; 2], u64)>,
+    cache: Option<(Vec<Record>, u64)>,
 }
 
 impl Resolver {
     /// Without a connection, it responds only until the cache expires.
-    pub fn resolve(&mut self, zone: &Zone, is_online: bool, now: u64) -> Option<[Record; 2]> {
+    pub fn resolve(&mut self, zone: &Zone, is_online: bool, now: u64) -> Option<Vec<Record>> {
         self.cache.take_if(|(_, expiry)| now >= *expiry);
         if self.cache.is_none() && is_online {
             self.cache = Some((zone.records.clone(), now + zone.ttl));

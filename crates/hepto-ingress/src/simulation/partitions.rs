@@ -147,8 +147,9 @@ fn moves_in_a_long_partition_become_rare() {
     world.settle();
     isolate_all(&mut world);
     assert_eq!(world.run(8 * HOUR), 0);
-    // Each node's hold-downs last 0.5, 1, 2 and 4 hours.
-    assert!(world.moves().len() <= 8, "{}", world.moves());
+    // Each node's hold-downs last 0.5, 1, 2 and 4 hours, which permits seven moves. Two more follow
+    // if a probe undoes a takeover that the resolver has not revealed yet.
+    assert!(world.moves().len() <= 9, "{}", world.moves());
 }
 
 #[test]

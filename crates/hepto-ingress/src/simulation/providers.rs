@@ -1,6 +1,6 @@
 //! Providers' capabilities, limits and errors, and resolvers' caches.
 
-use hepto_ddns::{Failure, Provider};
+use hepto_ddns::{Failure, Families, Provider, Record};
 use hepto_diagnostic::Code;
 
 use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_with};
@@ -42,7 +42,7 @@ fn rejection_is_not_retried_until_the_token_changes() {
         world.run(600);
         world.start(1);
         world.run(HOUR + 100);
-        assert!(matches!(world.zone.requests.len(), 1 | 2), "once per name");
+        assert_eq!(world.zone.requests.len(), 1);
         assert!(world.codes(1).contains(&Code::W_INGRESS_DNS_UPDATE));
         (world.zone.failure, world.setup.token_version) = (None, 2);
         world.start(1);
@@ -114,8 +114,92 @@ fn long_ttl_delays_visitors_but_causes_no_further_moves() {
 #[test]
 fn deleted_record_is_restored() {
     simulate("A B", |world| {
-        world.zone.records = Default::default();
+        world.zone.records.fill(Record::default());
         world.assert_recovers(600);
         assert_eq!(world.moves(), "");
     });
+}
+
+#[test]
+fn active_node_refreshes_all_names_with_one_request_a_week() {
+    let mut world = World::new(Provider::Desec, "A B", 0);
+    world.settle();
+    // One hour of each day.
+    for _ in 0..8 {
+        world.now += 23 * HOUR;
+        (0..2).for_each(|node| world.start(node));
+        assert_eq!(world.run(HOUR), 0);
+    }
+    let requests = world
+        .zone
+        .requests
+        .iter()
+        .map(|request| (request.node, request.names.as_str()));
+    assert_eq!(
+        Vec::from_iter(requests),
+        [(0, "web.example.org,example.org")]
+    );
+}
+
+#[test]
+fn update_without_effect_is_reported_and_repeated() {
+    for (layout, node) in [("A b", 0), ("A B c", 1)] {
+        simulate_with(
+            Provider::Url,
+            layout,
+            |_| {},
+            |world| {
+                world.run(600);
+                world.zone.ignores = true;
+                world.internet.homes[0].lease += 1;
+                world.internet.homes[0].is_online = node == 0;
+                world.run(600);
+                assert!(world.codes(node).contains(&Code::W_INGRESS_DNS));
+                assert!(
+                    world
+                        .ingress(node)
+                        .names(world.now)
+                        .iter()
+                        .all(|name| !name.points_here)
+                );
+                world.zone.ignores = false;
+                world.assert_recovers(HOUR);
+            },
+        );
+    }
+}
+
+#[test]
+fn erased_a_record_is_restored_and_reported() {
+    let configure = |world: &mut World| world.zone.erases = true;
+    simulate_with(Provider::Dyndns2, "A B", configure, |world| {
+        world.run(HOUR / 2);
+        assert_eq!(world.zone.records[0].ipv4, [world.internet.ipv4(0)]);
+        assert_eq!(
+            (world.codes(0), world.moves()),
+            (vec![Code::W_INGRESS_DNS], "".into())
+        );
+    });
+}
+
+#[test]
+fn combined_addresses_or_one_family_suit_a_provider_that_erases() {
+    for (ipv4, ipv6) in [(true, true), (true, false), (false, true)] {
+        let configure = |world: &mut World| {
+            world.zone.erases = true;
+            world.settings().families = Some(Families { ipv4, ipv6 });
+            world.settings().combine_addresses = ipv4 && ipv6;
+        };
+        simulate_with(Provider::Dyndns2, "A B c", configure, |world| {
+            world.internet.homes[0].is_online = false;
+            world.assert_recovers(MAX_OUTAGE);
+            assert_eq!((world.run(600), world.codes(1)), (0, vec![]));
+            for record in &world.zone.records {
+                assert_eq!(
+                    [record.ipv4.len(), record.ipv6.len()],
+                    [ipv4, ipv6].map(usize::from)
+                );
+            }
+        });
+    }
 }

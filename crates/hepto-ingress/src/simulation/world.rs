@@ -1,16 +1,17 @@
 //! Runs the nodes, and plays the mesh, the driver and a visitor.
 
 mod mesh;
+mod node_name;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use hepto_ddns::{Failure, Provider, Settings};
+use hepto_ddns::{Failure, NodeName, Provider, Record, Settings, Usage};
 use hepto_diagnostic::Code;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 
-use super::dns::{NAMES, Request, Resolver, Zone};
+use super::dns::{Request, Resolver, Zone};
 use super::network::{Forward, Home, Internet, Machine};
 use crate::{Action, Admission, CheckResult, Checker, DnsRole, FamilyState, Ingress};
 use crate::{Lookup, Message, Setup};
@@ -25,6 +26,8 @@ struct Node {
     name: String,
     is_running: bool,
     ingress: Option<Ingress>,
+    own_name: Option<(String, NodeName)>,
+    announced_zone: Option<Usage>,
     /// The state file.
     saved: Option<String>,
     checker: Checker,
@@ -41,6 +44,8 @@ pub struct World {
     pub internet: Internet,
     pub zone: Zone,
     pub setup: Setup,
+    /// Announcements lack the zone's usage, as between nodes of different releases.
+    pub omits_usage: bool,
     nodes: Vec<Node>,
     rng: ChaCha8Rng,
     /// The addresses that a visitor's resolver may return, and when each was last in the zone.
@@ -78,14 +83,16 @@ impl World {
             url: "https://dns.example/".into(),
             username: None,
             families: None,
+            combine_addresses: false,
         };
-        World {
+        let mut world = World {
+            omits_usage: false,
             now: 1_000_000,
             internet,
             zone: Zone::new(provider),
             setup: Setup {
                 check_id: "0".repeat(32),
-                names: NAMES.map(String::from).into(),
+                names: Vec::new(),
                 provider: Some(settings),
                 token_version: 1,
             },
@@ -93,7 +100,19 @@ impl World {
             rng: ChaCha8Rng::seed_from_u64(seed),
             cached: BTreeMap::new(),
             last_failure: 0,
-        }
+        };
+        world.set_names(&["web.example.org", "example.org"]);
+        world
+    }
+
+    pub fn set_names(&mut self, names: &[&str]) {
+        self.setup.names = names.iter().map(ToString::to_string).collect();
+        self.zone.names = self.setup.names.clone();
+        self.zone.records = vec![Record::default(); names.len()];
+    }
+
+    pub fn settings(&mut self) -> &mut Settings {
+        self.setup.provider.as_mut().unwrap()
     }
 
     pub fn random(&mut self, bound: u64) -> u64 {
@@ -117,6 +136,7 @@ impl World {
         self.run(time);
         self.zone.requests.clear();
         self.zone.writers.clear();
+        self.zone.throttled.clear();
     }
 
     /// Starts or restarts a node from its state file.
@@ -181,6 +201,7 @@ impl World {
         for (_, event) in due.collect::<Vec<_>>() {
             event(self);
         }
+        self.poll_node_name(index);
         let Some(mut ingress) = self.nodes[index].ingress.take() else {
             return;
         };
@@ -250,18 +271,21 @@ impl World {
             }
             Action::Lookup => {
                 let records = self.nodes[node].resolver.resolve(&self.zone, is_online, at);
-                let lookups =
-                    records.map_or([Lookup::Failed, Lookup::Failed], |it| it.map(Lookup::Found));
-                self.complete(node, 1, move |it, now| it.on_lookup(lookups.into(), now));
+                let lookups = match records {
+                    Some(records) => records.into_iter().map(Lookup::Found).collect(),
+                    None => vec![Lookup::Failed; self.setup.names.len()],
+                };
+                self.complete(node, 1, move |it, now| it.on_lookup(lookups, now));
             }
             Action::Update {
                 slot,
                 settings,
                 update,
             } => {
-                let (request, source) = (Request { at, node, slot }, self.internet.ipv4(home));
+                let names = settings.name;
+                let (request, source) = (Request { at, node, names }, self.internet.ipv4(home));
                 let (result, delay) = match has_provider {
-                    true => (self.zone.update(request, &settings.name, update, source), 1),
+                    true => (self.zone.update(request, update, source), 1),
                     false => (Err(Failure::Timeout), 30),
                 };
                 self.complete(node, delay, move |it, now| {
@@ -284,7 +308,15 @@ impl World {
         self.later(to, delay, move |world| world.receive(to, &from, message));
     }
 
-    fn receive(&mut self, node: usize, from: &str, message: Message) {
+    fn receive(&mut self, node: usize, from: &str, mut message: Message) {
+        if let Message::Announce(announcement) = &mut message {
+            announcement.zone.take_if(|_| self.omits_usage);
+            self.nodes[node].announced_zone =
+                announcement.zone.clone().map(|Usage { bucket, .. }| Usage {
+                    bucket,
+                    ..Usage::default()
+                });
+        }
         let Message::Request { address, check_id } = message else {
             if let Some(ingress) = &mut self.nodes[node].ingress {
                 ingress.on_message(from, message, self.now);
@@ -309,7 +341,7 @@ impl World {
         }
     }
 
-    fn ingress(&self, node: usize) -> &Ingress {
+    pub fn ingress(&self, node: usize) -> &Ingress {
         self.nodes[node].ingress.as_ref().unwrap()
     }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use hepto_config::Config;
 use hepto_config::secret::quote;
-use hepto_ddns::{Action, Failure, Updater};
+use hepto_ddns::{Action, Failure, NodeName, Updater, Usage};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_mesh_io::driver::{Command, Mesh, Report};
 use hepto_net::Netns;
@@ -36,7 +36,7 @@ pub struct Ddns {
     config: hepto_config::Ddns,
     netns: Netns,
     store: Store,
-    updaters: Vec<Updater>,
+    name: NodeName,
     /// The running action and the index of its updater.
     task: Option<(usize, Action, JoinHandle<TaskResult>)>,
     mesh_view: MeshView,
@@ -44,6 +44,8 @@ pub struct Ddns {
     /// When the last report was requested, and the number of connected peers at that time.
     last_report: Option<(Instant, usize)>,
     is_behind_cgnat: bool,
+    is_ipv6_only: bool,
+    is_provider_ipv4_only: bool,
     started: Instant,
 }
 
@@ -52,10 +54,8 @@ impl Ddns {
     pub fn new(config: &Config, netns: Netns) -> Option<Self> {
         let ddns = config.ddns.clone()?;
         let store = Store::open(&config.node_directory(), &ddns.settings);
-        let scopes = ddns.settings.scopes().into_iter().enumerate();
-        let updater = |(index, scope)| Updater::new(&ddns.settings, scope, store.state(index));
         Some(Ddns {
-            updaters: scopes.map(updater).collect(),
+            name: NodeName::new(&ddns.settings, |index| store.state(index)),
             config: ddns,
             netns,
             store,
@@ -64,13 +64,24 @@ impl Ddns {
             pending_report: None,
             last_report: None,
             is_behind_cgnat: false,
+            is_ipv6_only: false,
+            is_provider_ipv4_only: false,
             started: Instant::now(),
         })
     }
 
     /// Collects the result of the running action, and starts the next one that is due. `own` are
-    /// the uplink's addresses, and `connected` is the number of connected peers.
-    pub fn poll(&mut self, own: &[IpAddr], mappings: &[Outcome], mesh: &Mesh, connected: usize) {
+    /// the uplink's addresses, `connected` is the number of connected peers, and `ingress` is the
+    /// use of rate limits by the ingress names.
+    pub fn poll(
+        &mut self,
+        own: &[IpAddr],
+        mappings: &[Outcome],
+        mesh: &Mesh,
+        connected: usize,
+        ingress: &[Usage],
+    ) {
+        self.is_ipv6_only = network::is_ipv6_only(own);
         self.refresh_mesh_view(own, mesh, connected);
         if let Some((index, action, thread)) = self.task.take_if(|task| task.2.is_finished()) {
             let result = thread.join().ok();
@@ -80,9 +91,10 @@ impl Ddns {
         let is_pending = |it: &Outcome| it.route.own.is_ipv4() && it.state == MappingState::Pending;
         let is_waiting = mappings.iter().any(is_pending) && self.started.elapsed() < STARTUP_TIME;
         if self.task.is_none() && !is_waiting {
-            self.start_due_action(own, mappings);
+            self.start_due_action(own, mappings, ingress);
         }
-        self.store.save(self.updaters.iter().map(Updater::state));
+        self.store
+            .save(self.name.updaters.iter().map(Updater::state));
     }
 
     fn refresh_mesh_view(&mut self, own: &[IpAddr], mesh: &Mesh, connected: usize) {
@@ -100,7 +112,7 @@ impl Ddns {
         }
     }
 
-    fn start_due_action(&mut self, own: &[IpAddr], mappings: &[Outcome]) {
+    fn start_due_action(&mut self, own: &[IpAddr], mappings: &[Outcome], ingress: &[Usage]) {
         let is_automatic = self.config.settings.families.is_none();
         self.is_behind_cgnat = is_automatic && network::is_behind_cgnat(own, mappings);
         let network = network::network(own, mappings, &self.mesh_view, self.is_behind_cgnat);
@@ -108,10 +120,7 @@ impl Ddns {
         let (seconds, nanoseconds) = modified.unwrap_or_default();
         let token_version = ((seconds << 30) | nanoseconds).cast_unsigned();
         let now = self.store.now();
-        let mut updaters = self.updaters.iter_mut().enumerate();
-        let Some((index, action)) = updaters.find_map(|(index, updater)| {
-            Some((index, updater.poll(&network, token_version, now)?))
-        }) else {
+        let Some((index, action)) = self.name.poll(&network, ingress, token_version, now) else {
             return;
         };
         let (config, netns) = (self.config.clone(), self.netns.clone());
@@ -125,12 +134,12 @@ impl Ddns {
     /// `result` is `None` if the thread did not start, or panicked.
     fn finish(&mut self, index: usize, action: Action, result: Option<TaskResult>) {
         let (now, name) = (self.store.now(), &self.config.settings.name);
-        let (updater, file) = (&mut self.updaters[index], quote(&self.config.token_file));
-        let before = updater.problem(name, &file, now).map(|it| it.code());
+        let before: Vec<_> = self.problems().iter().map(Diagnostic::code).collect();
+        let updater = &mut self.name.updaters[index];
         match (action, result) {
             (Action::Update(update), Some(TaskResult::Update(result))) => {
                 if result.is_ok() {
-                    tracing::info!(%name, "updated the DNS name");
+                    tracing::info!(%name, "sent an update of the DNS name");
                 }
                 updater.on_update(update, result, now);
             }
@@ -138,24 +147,38 @@ impl Ddns {
                 let failure = Failure::Io("the update thread failed".to_owned());
                 updater.on_update(update, Err(failure), now);
             }
-            (Action::Lookup, Some(TaskResult::Lookup(record))) => updater.on_lookup(record, now),
+            (
+                Action::Lookup,
+                Some(TaskResult::Lookup {
+                    record,
+                    is_provider_ipv4_only,
+                }),
+            ) => {
+                self.is_provider_ipv4_only = is_provider_ipv4_only;
+                updater.on_lookup(record, now);
+            }
             (Action::Lookup, _) => updater.on_lookup(None, now),
         }
-        let problem = updater.problem(name, &file, now);
-        if let Some(problem) = problem.filter(|it| Some(it.code()) != before) {
-            problem.log();
-        }
+        let problems = self.problems();
+        let new = problems
+            .iter()
+            .filter(|problem| !before.contains(&problem.code()));
+        new.for_each(Diagnostic::log);
+    }
+
+    /// This name's use of the provider's rate limit.
+    pub fn usage(&self) -> Usage {
+        self.name.usage(self.store.now())
     }
 
     /// The section of `status`.
     pub fn status(&self) -> DdnsStatus {
-        let (now, updaters) = (self.store.now(), &self.updaters);
-        let mut active = updaters.iter().filter(|it| it.has_address()).peekable();
+        let (now, updaters) = (self.store.now(), &self.name.updaters);
         let updated_at = updaters.iter().filter_map(Updater::updated_at).max();
         DdnsStatus {
             name: self.config.settings.name.clone(),
             provider: self.config.settings.provider.name().to_owned(),
-            up_to_date: active.peek().is_some() && active.all(|it| it.is_current(now)),
+            up_to_date: self.name.is_current(now),
             addresses: updaters.iter().flat_map(Updater::addresses).collect(),
             update_age_s: updated_at.map(|at| now.saturating_sub(at)),
         }
@@ -164,14 +187,17 @@ impl Ddns {
     /// The current problems.
     pub fn problems(&self) -> Vec<Diagnostic> {
         let (now, name) = (self.store.now(), &self.config.settings.name);
+        if self.is_ipv6_only && self.is_provider_ipv4_only {
+            return vec![diagnostic!(W_DDNS_IPV6_ONLY, name)];
+        }
         let file = quote(&self.config.token_file);
-        let problem = |updater: &Updater| updater.problem(name, &file, now);
-        let mut problems: Vec<Diagnostic> = self.updaters.iter().filter_map(problem).collect();
+        let problem = |updater: &Updater| updater.problem(&file, now);
+        let mut problems: Vec<Diagnostic> = self.name.updaters.iter().filter_map(problem).collect();
         problems.dedup();
         if self.is_behind_cgnat {
             problems.push(diagnostic!(W_DDNS_CGNAT, name));
         }
-        let has_address = self.updaters.iter().any(Updater::has_address);
+        let has_address = self.name.updaters.iter().any(Updater::has_address);
         if !has_address && self.started.elapsed() > NO_ADDRESS_DELAY {
             problems.push(diagnostic!(W_DDNS_NO_ADDRESS, name));
         }

@@ -12,6 +12,7 @@ use std::net::IpAddr;
 use std::time::{Instant, UNIX_EPOCH};
 
 use hepto_config::Config;
+use hepto_ddns::Usage;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_ingress::{Admission, CheckResult, Checker, Message};
 use hepto_kube::ingress::{Delivery, HostCertificate};
@@ -36,6 +37,8 @@ pub struct Environment<'a> {
     pub port: &'a PortMapping,
     /// The number of connected peers.
     pub connected: usize,
+    /// The use of a rate limit by the name in `[ddns]`.
+    pub node_name: Option<Usage>,
 }
 
 /// The ingress checks and DNS updates of a running node.
@@ -137,7 +140,9 @@ impl IngressService {
                 port,
                 ..
             } = *environment;
-            let inputs = self.members.inputs(uplink, port);
+            let inputs = self
+                .members
+                .inputs(uplink, port, environment.node_name.clone());
             outgoing.extend(own.poll(&inputs, overlay[0], &self.hosts, &mut self.store));
             if own.has_started_to_fail() {
                 // A router that has restarted has lost its mappings.
@@ -173,6 +178,19 @@ impl IngressService {
                 let result = CheckResult::Inconclusive;
                 Some((from, Message::Response { address, result }))
             }
+        }
+    }
+
+    /// The use of rate limits by the ingress names. Other nodes than ingress nodes know only the
+    /// zone.
+    pub fn usage(&self) -> Vec<Usage> {
+        match (&self.own, self.socket.announced_zone.clone()) {
+            (Some(own), _) => own.usage(self.store.now()),
+            (None, Some(bucket)) => vec![Usage {
+                bucket,
+                ..Usage::default()
+            }],
+            (None, None) => Vec::new(),
         }
     }
 

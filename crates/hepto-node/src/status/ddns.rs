@@ -14,7 +14,7 @@ pub struct DdnsStatus {
     pub name: String,
     /// `ddns.provider`.
     pub provider: String,
-    /// Whether the provider has accepted the node's addresses and DNS does not contradict them.
+    /// Whether a recent DNS lookup has returned the node's addresses, and no update is pending.
     pub up_to_date: bool,
     /// The published addresses. Behind NAT, the IPv4 address may appear only after a DNS lookup.
     pub addresses: Vec<IpAddr>,

@@ -50,6 +50,21 @@ fn settings_are_parsed_and_shown() {
 }
 
 #[test]
+fn only_generic_providers_combine_addresses() {
+    let lines = format!("{VALID}\ncombine_addresses = true");
+    assert_eq!(
+        codes(&with_ddns(&lines, SECRET, 0o600)),
+        [Code::E_DDNS_SETTING]
+    );
+    let lines = lines.replace("desec", "dyndns2") + "\nusername = 'a'\nurl = 'https://a.example/'";
+    let mut fixture = with_ddns(&lines, SECRET, 0o600);
+    let (config, _) = fixture.check().expect("valid");
+    fixture.text = EffectiveConfig::new(&config).to_toml().expect("TOML");
+    let shown = fixture.check().expect("valid").0.ddns.expect("a section");
+    assert!(shown.settings.combine_addresses);
+}
+
+#[test]
 fn invalid_settings_are_rejected_without_showing_the_token() {
     let provider = "provider = \"desec\"";
     for (old, new, code) in [

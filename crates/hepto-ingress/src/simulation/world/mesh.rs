@@ -61,6 +61,10 @@ impl World {
             },
             is_behind_cgnat: self.internet.homes[self.home(index)].is_behind_cgnat,
             members,
+            node_name: self.nodes[index]
+                .own_name
+                .as_ref()
+                .map(|(_, client)| client.usage(self.now)),
         }
     }
 }

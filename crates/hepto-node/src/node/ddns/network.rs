@@ -59,6 +59,11 @@ pub fn is_behind_cgnat(own: &[IpAddr], mappings: &[Outcome]) -> bool {
         && (own.iter().any(is_shared) || mappings.iter().any(is_double_nat))
 }
 
+/// Whether the uplink has a public IPv6 address, and no IPv4 address at all.
+pub fn is_ipv6_only(own: &[IpAddr]) -> bool {
+    public_ipv6(own).next().is_some() && !own.iter().any(IpAddr::is_ipv4)
+}
+
 /// Builds the updater's input. `own` are the uplink's addresses, which in NAT mode are the host's.
 pub fn network(
     own: &[IpAddr],

@@ -32,15 +32,7 @@ impl Store {
     /// Reads the file. It is ignored if it is damaged or was written for other settings.
     pub fn open(directory: &Path, settings: &Settings) -> Self {
         let path = directory.join(FILE);
-        let Settings {
-            name,
-            provider,
-            url,
-            username,
-            families: _,
-        } = settings;
-        let username = username.as_deref().unwrap_or_default();
-        let settings = format!("{name} {} {url} {username}", provider.name());
+        let settings = format!("{} {}", settings.name, settings.state_key());
         let saved = fs::read(&path).ok();
         let saved = saved.and_then(|bytes| serde_json::from_slice::<Contents>(&bytes).ok());
         let contents = saved.filter(|it| it.settings == settings);
@@ -96,6 +88,7 @@ mod tests {
                 url: "https://dns.example/".into(),
                 username: None,
                 families: None,
+                combine_addresses: false,
             };
             Store::open(directory.path(), &settings)
         };

@@ -1,11 +1,11 @@
 //! The blocking work of the dynamic DNS client.
 
 use std::fmt::Display;
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, ToSocketAddrs};
 
 use hepto_base::host_name::absolute;
 use hepto_config::Ddns;
-use hepto_ddns::{Action, Client, Failure, REQUEST_TIMEOUT, Record, Settings, Update};
+use hepto_ddns::{Action, Client, Failure, REQUEST_TIMEOUT, Receipt, Record, Update};
 use hepto_net::Netns;
 use hepto_portmap::is_public;
 
@@ -13,19 +13,28 @@ use super::network::{public_ipv4, public_ipv6};
 
 /// The result of an [`Action`].
 pub(super) enum TaskResult {
-    Update(Result<Option<Ipv4Addr>, Failure>),
-    Lookup(Option<Record>),
+    Update(Result<Receipt, Failure>),
+    Lookup {
+        record: Option<Record>,
+        is_provider_ipv4_only: bool,
+    },
 }
 
 /// Performs an action. The calling thread may end up in the node's namespace.
 pub(super) fn run(action: Action, config: &Ddns, netns: &Netns) -> TaskResult {
     match action {
         Action::Update(update) => TaskResult::Update(send(update, config, netns)),
-        Action::Lookup => TaskResult::Lookup(lookup(&config.settings)),
+        Action::Lookup => {
+            let client = Client::resolve(&config.settings);
+            TaskResult::Lookup {
+                record: lookup(&config.settings.name, client.is_ok()),
+                is_provider_ipv4_only: client.is_ok_and(|client| client.is_ipv4_only()),
+            }
+        }
     }
 }
 
-fn send(update: Update, config: &Ddns, netns: &Netns) -> Result<Option<Ipv4Addr>, Failure> {
+fn send(update: Update, config: &Ddns, netns: &Netns) -> Result<Receipt, Failure> {
     let (token, _) = config.read_token().map_err(|it| failure(it.message()))?;
     let roots = hepto_k3s::acquire::roots(None).map_err(failure)?;
     // The host's resolver may listen on the host's loopback interface.
@@ -40,10 +49,10 @@ fn failure(error: impl Display) -> Failure {
 }
 
 /// Resolves the name. Returns `None` if the result says nothing about the public record.
-fn lookup(settings: &Settings) -> Option<Record> {
-    let Ok(addresses) = (&*absolute(&settings.name), 0).to_socket_addrs() else {
+fn lookup(name: &str, has_resolver: bool) -> Option<Record> {
+    let Ok(addresses) = (&*absolute(name), 0).to_socket_addrs() else {
         // The standard library does not distinguish a missing record from an unreachable resolver.
-        return Client::resolve(settings).ok().map(|_| Record::default());
+        return has_resolver.then(Record::default);
     };
     let mut addresses: Vec<IpAddr> = addresses.map(|it| it.ip()).collect();
     addresses.sort_unstable();

@@ -6,7 +6,8 @@ impl EventLoop<'_> {
     pub(super) fn poll_ddns(&mut self) {
         if let Some(ddns) = &mut self.ddns {
             let (own, mappings) = (self.core.usable(), self.parts.port.outcomes());
-            ddns.poll(own, &mappings, self.parts.mesh, self.core.reachable().0);
+            let (connected, ingress) = (self.core.reachable().0, self.ingress.usage());
+            ddns.poll(own, &mappings, self.parts.mesh, connected, &ingress);
         }
     }
 }

@@ -18,6 +18,7 @@ impl EventLoop<'_> {
             mesh: self.parts.mesh,
             port: self.parts.port,
             connected: self.core.reachable().0,
+            node_name: self.ddns.as_ref().map(|ddns| ddns.usage()),
         });
         let Some(kube) = self.parts.workload.kube() else {
             return;

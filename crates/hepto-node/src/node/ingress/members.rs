@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use hepto_ddns::Usage;
 use hepto_ingress::{Inputs, Member};
 use hepto_mesh::core;
 use hepto_mesh_io::driver::{Command, Mesh, Report};
@@ -91,10 +92,16 @@ impl Members {
         Some(*address)
     }
 
-    pub fn inputs(&self, uplink: &[IpAddr], port: &PortMapping) -> Inputs {
+    pub fn inputs(
+        &self,
+        uplink: &[IpAddr],
+        port: &PortMapping,
+        node_name: Option<Usage>,
+    ) -> Inputs {
         let mut mappings = port.outcomes();
         mappings.extend(port.web_outcomes().into_iter().map(|it| it.outcome));
         Inputs {
+            node_name,
             // Behind a second router the ports may be forwarded anyway, which a check shows.
             network: network::network(uplink, &mappings, &self.view, false),
             is_behind_cgnat: network::is_behind_cgnat(uplink, &mappings)

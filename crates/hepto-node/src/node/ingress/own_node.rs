@@ -1,11 +1,11 @@
 //! Runs the state machine of an ingress node for one version of the cluster's setup.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use blake2::{Blake2s256, Digest};
-use hepto_ddns::{Failure, Provider, Settings};
-use hepto_diagnostic::{Code, Diagnostic};
+use hepto_ddns::{Failure, Provider, Receipt, Settings, Usage};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_ingress::{Action, CheckResult, DnsRole, FamilyState, Ingress, Inputs, Lookup, Message};
 use hepto_kube::ingress::Setup;
 use hepto_net::Netns;
@@ -20,8 +20,11 @@ enum Output {
     Check(CheckResult),
     Provider(bool),
     Sites(Option<bool>),
-    Lookup(Vec<Lookup>),
-    Update(Result<Option<Ipv4Addr>, Failure>),
+    Lookup {
+        lookups: Vec<Lookup>,
+        lacks_ipv4: bool,
+    },
+    Update(Result<Receipt, Failure>),
 }
 
 pub(super) struct OwnNode {
@@ -31,6 +34,9 @@ pub(super) struct OwnNode {
     ingress: Ingress,
     tasks: Tasks<Action, Output>,
     was_failing: bool,
+    is_ipv6_only: bool,
+    /// The node has only IPv6, and the provider only IPv4.
+    lacks_ipv4: bool,
     /// What was last logged.
     logged_role: Option<DnsRole>,
     logged_codes: Vec<Code>,
@@ -46,6 +52,8 @@ impl OwnNode {
             netns,
             tasks: Tasks::default(),
             was_failing: false,
+            is_ipv6_only: false,
+            lacks_ipv4: false,
             logged_role: None,
             logged_codes: Vec::new(),
         }
@@ -69,6 +77,7 @@ impl OwnNode {
         store: &mut Store,
     ) -> Vec<(String, Message)> {
         let now = store.now();
+        self.is_ipv6_only = inputs.network.ipv4.is_none() && !inputs.network.ipv6.is_empty();
         for (action, output) in self.tasks.take_finished() {
             self.finish(action, output, now);
         }
@@ -92,6 +101,7 @@ impl OwnNode {
             self.provider.clone(),
             self.netns.clone(),
         );
+        let is_ipv6_only = self.is_ipv6_only;
         let work: Box<dyn FnOnce() -> Output + Send> = match action.clone() {
             Action::Send(to, message) => return Some((to, message)),
             Action::CheckLocal => Box::new(move || {
@@ -109,11 +119,11 @@ impl OwnNode {
             }
             Action::Lookup => Box::new(move || {
                 let names = setup.settings.names.iter();
-                Output::Lookup(
-                    names
-                        .map(|it| task::lookup(it, provider.as_ref()))
-                        .collect(),
-                )
+                let provider = provider.as_ref();
+                Output::Lookup {
+                    lookups: names.map(|name| task::lookup(name, provider)).collect(),
+                    lacks_ipv4: is_ipv6_only && provider.is_some_and(task::is_ipv4_only),
+                }
             }),
             Action::Update {
                 settings, update, ..
@@ -142,7 +152,16 @@ impl OwnNode {
             }
             (_, Some(Output::Provider(is_reachable))) => ingress.on_provider_check(is_reachable),
             (_, Some(Output::Sites(Some(is_served)))) => ingress.on_site_check(is_served),
-            (_, Some(Output::Lookup(lookups))) => ingress.on_lookup(lookups, now),
+            (
+                _,
+                Some(Output::Lookup {
+                    lookups,
+                    lacks_ipv4,
+                }),
+            ) => {
+                self.lacks_ipv4 = lacks_ipv4;
+                ingress.on_lookup(lookups, now);
+            }
             (Action::Lookup, _) => ingress.on_lookup(Vec::new(), now),
             (
                 Action::Update {
@@ -174,7 +193,7 @@ impl OwnNode {
                 "the ingress node's DNS role has changed"
             );
         }
-        let problems = self.ingress.problems(now);
+        let problems = self.problems(now);
         let new = problems
             .iter()
             .filter(|it| !self.logged_codes.contains(&it.code()));
@@ -211,7 +230,21 @@ impl OwnNode {
     }
 
     pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
-        self.ingress.problems(now)
+        let name = self
+            .setup
+            .settings
+            .names
+            .first()
+            .filter(|_| self.lacks_ipv4);
+        let unreachable = name.map(|name| diagnostic!(W_DDNS_IPV6_ONLY, name));
+        unreachable
+            .into_iter()
+            .chain(self.ingress.problems(now))
+            .collect()
+    }
+
+    pub fn usage(&self, now: u64) -> Vec<Usage> {
+        self.ingress.usage(now)
     }
 }
 
@@ -226,6 +259,7 @@ fn convert(setup: &Setup) -> hepto_ingress::Setup {
             url: dns.url.clone(),
             username: dns.username.clone(),
             families: None,
+            combine_addresses: false,
         })
     });
     let json = Zeroizing::new(serde_json::to_vec(setup).expect("the setup has only string keys"));

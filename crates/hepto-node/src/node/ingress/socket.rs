@@ -21,6 +21,8 @@ pub(super) struct Socket {
     /// The last attempt to bind: its address, its time and its result.
     bound: Option<(IpAddr, Instant, io::Result<UdpSocket>)>,
     messages: Vec<(IpAddr, Message)>,
+    /// The zone of the ingress names, according to the last announcement that had one.
+    pub announced_zone: Option<String>,
 }
 
 impl Socket {
@@ -29,6 +31,7 @@ impl Socket {
             netns,
             bound: None,
             messages: Vec::new(),
+            announced_zone: None,
         }
     }
 
@@ -56,12 +59,18 @@ impl Socket {
                 break;
             };
             // A pod's datagram is masqueraded to its node's address, but cannot get this port.
-            let is_wanted = |it: &Message| {
-                source.port() == INGRESS_CHECK_PORT
-                    && (is_ingress_node || matches!(it, Message::Request { .. }))
+            let is_from_node = source.port() == INGRESS_CHECK_PORT;
+            let Some(message) = Message::decode(&buffer[..length]).filter(|_| is_from_node) else {
+                continue;
             };
-            let message = Message::decode(&buffer[..length]).filter(is_wanted);
-            self.messages.extend(message.map(|it| (source.ip(), it)));
+            if let Message::Announce(announcement) = &message
+                && let Some(usage) = &announcement.zone
+            {
+                self.announced_zone = Some(usage.bucket.clone());
+            }
+            if is_ingress_node || matches!(message, Message::Request { .. }) {
+                self.messages.push((source.ip(), message));
+            }
         }
     }
 

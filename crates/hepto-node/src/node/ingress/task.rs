@@ -2,12 +2,12 @@
 //! namespace.
 
 use std::fmt::Display;
-use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs};
+use std::net::{IpAddr, ToSocketAddrs};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use hepto_base::host_name::absolute;
-use hepto_ddns::{Client, Failure, REQUEST_TIMEOUT, Record, Settings, Update};
+use hepto_ddns::{Client, Failure, REQUEST_TIMEOUT, Receipt, Record, Settings, Update};
 use hepto_ingress::{CheckResult, Lookup, http};
 use hepto_kube::ingress::{check_path, parse_check_response};
 use hepto_net::Netns;
@@ -74,12 +74,16 @@ pub(super) fn check_provider(settings: &Settings, netns: &Netns) -> bool {
     connect(settings, netns).is_ok_and(|client| client.can_connect(CONNECT_TIMEOUT))
 }
 
+pub(super) fn is_ipv4_only(settings: &Settings) -> bool {
+    Client::resolve(settings).is_ok_and(|client| client.is_ipv4_only())
+}
+
 pub(super) fn update(
     settings: &Settings,
     update: Update,
     token: &str,
     netns: &Netns,
-) -> Result<Option<Ipv4Addr>, Failure> {
+) -> Result<Receipt, Failure> {
     let roots = hepto_k3s::acquire::roots(None).map_err(failure)?;
     connect(settings, netns)?.update(update, token, &roots, REQUEST_TIMEOUT)
 }

@@ -33,6 +33,7 @@ hepto_variables:
   - ddns_username
   - ddns_url
   - ddns_families
+  - ddns_combine_addresses
   - snapshot_every
   - snapshot_recipient
   - snapshot_keep
