@@ -7,7 +7,9 @@
 #                                   HEPTO_K3S_NEXT another version, to which the cluster is upgraded; HEPTO_CALM is for
 #                                   how many seconds several masters are watched for needless elections (60), and
 #                                   HEPTO_ROUND_TRIP how far apart their homes are, milliseconds (100);
-#                                   HEPTO_NODE is another hepto-node to test, such as a release build
+#                                   HEPTO_NODE is another hepto-node to test, such as a release build;
+#                                   HEPTO_GITEA is a Gitea binary (by default from the PATH, or else from conda-forge), and
+#                                   HEPTO_INCIDENTS selects scenarios (see tests/cluster/replication/incidents.rs)
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh apps
 #                                   what people install on it: the folder has MetalLB's images too
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh ingress
@@ -57,9 +59,24 @@ programs=(gcc:"gcc libc6-dev" iptables:iptables)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != ingress ] ||
     programs+=(curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
-[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic)
+[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs)
 [ -x "$built/go/bin/go" ] || programs+=(go:golang-go)
 scripts/toolchain.sh "${programs[@]}" >/dev/null
+
+# Debian has no Gitea.
+if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
+    if [ -z "${HEPTO_GITEA:-}" ] && ! HEPTO_GITEA=$(PATH=$PATH:$built/gitea/bin command -v gitea); then
+        conda=$(command -v micromamba || command -v conda) ||
+            fail "Gitea is missing; set HEPTO_GITEA to a binary from https://dl.gitea.com, or install micromamba"
+        "$conda" create --quiet --yes --prefix "$built/gitea" --override-channels --channel conda-forge --no-deps gitea=1.25
+        HEPTO_GITEA=$built/gitea/bin/gitea
+    fi
+    [ -x "$HEPTO_GITEA" ] || fail "HEPTO_GITEA=$HEPTO_GITEA is not an executable; check the path, or run chmod +x"
+    HEPTO_GITEA=$(realpath "$HEPTO_GITEA") HEPTO_K3S_IMAGES=$(realpath "$HEPTO_K3S_IMAGES")
+    export HEPTO_GITEA
+elif [ "$kind" = k3s ]; then
+    say "HEPTO_K3S_IMAGES is not set: the tests with Gitea and the local-path provisioner will NOT RUN"
+fi
 
 # Go 1.21 and later fetch by themselves the version that go.mod asks for. Debian 12's is older: it fetches that version as
 # the module that it is, checked by Go's own checksum database.

@@ -103,6 +103,17 @@ impl Cluster {
         &self.nodes[0]
     }
 
+    pub fn node(&self, name: &str) -> &Node {
+        let found = self.nodes.iter().find(|node| node.name() == name);
+        found.expect("a node of the cluster")
+    }
+
+    pub fn node_mut(&mut self, name: &str) -> &mut Node {
+        let mut nodes = self.nodes.iter_mut();
+        let found = nodes.find(|node| node.name() == name);
+        found.expect("a node of the cluster")
+    }
+
     /// Starts all nodes at once and waits until they are Ready.
     ///
     /// # Panics
@@ -284,6 +295,12 @@ pub fn cluster_id(nodes: &[Node]) -> Result<String, String> {
 /// On timeout, with the last error.
 pub fn retry_or_panic<T>(what: &str, poll: impl FnMut() -> Result<T, String>) -> (T, Duration) {
     retry(TIMEOUT, poll).unwrap_or_else(|error| panic!("{what}: {error}"))
+}
+
+/// Like [`retry`] with the default timeout, for `anyhow` errors.
+pub fn eventually<T>(mut poll: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let result = retry(TIMEOUT, || poll().map_err(|error| format!("{error:#}")));
+    result.map(|(value, _)| value).map_err(anyhow::Error::msg)
 }
 
 /// Polls until the result is `Ok`. Returns the value and the elapsed time, or the last error on

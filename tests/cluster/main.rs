@@ -14,6 +14,7 @@ mod disk_full;
 mod disk_pressure;
 mod etcd;
 mod firewall;
+mod gitea;
 mod host;
 mod idle;
 mod ingress;
@@ -36,6 +37,7 @@ mod rollback;
 mod server_settings;
 mod shared_host;
 mod small;
+mod terminal;
 mod traffic;
 mod upgrade;
 mod volumes;
@@ -315,6 +317,24 @@ fn volume_of_the_local_path_provisioner() {
     isolated_for(TEST_TIMEOUT, || {
         let mut report = Report::new("A volume of the local-path provisioner");
         replication::provisioner::check(&mut report);
+        report.finish();
+    });
+}
+
+#[test]
+fn volume_guide_with_gitea() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut report = Report::new("The volume guide with Gitea and PostgreSQL");
+        replication::guide::check(&mut report);
+        report.finish();
+    });
+}
+
+#[test]
+fn volume_incidents_with_gitea() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut report = Report::new("Mistakes and faults with Gitea and PostgreSQL");
+        replication::incidents::check(&mut report);
         report.finish();
     });
 }

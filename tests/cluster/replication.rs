@@ -7,7 +7,9 @@
 pub mod automatic;
 mod database;
 pub mod first_backup;
-mod homes;
+pub mod guide;
+pub mod homes;
+pub mod incidents;
 pub mod interruptions;
 pub mod provisioner;
 pub mod relocation;

@@ -40,6 +40,15 @@ impl Report {
         }
     }
 
+    /// Like [`Report::check`], for a step whose only observation is its duration.
+    pub fn step(&mut self, what: &str, run: impl FnOnce() -> anyhow::Result<()>) {
+        let start = Instant::now();
+        self.check(what, || {
+            run().map_err(|error| format!("{error:#}"))?;
+            Ok(format!("{:.1} s", start.elapsed().as_secs_f64()))
+        });
+    }
+
     /// Records a measurement, or a check that would have panicked on failure.
     pub fn record(&mut self, what: &str, observed: &str) {
         // A table row is a single line, but command output contains newlines.

@@ -13,6 +13,7 @@ mod protection;
 mod restore;
 mod scope;
 mod selection;
+mod sequences;
 mod stand_in;
 mod steps;
 mod switchover;

@@ -5,7 +5,10 @@ use std::process::Command;
 
 use hepto_tests::{Node, NodeSpec, stdout};
 
-use crate::cluster::{Cluster, json as get, program_under_test, retry_or_panic, wait_for_state};
+use crate::cluster::{
+    Cluster, K3S_IMAGES_ENV, json as get, program_under_test, retry_or_panic, wait_for_state,
+};
+use crate::report::Report;
 
 const LAYOUT: [(u8, &str); 3] = [(1, "mars"), (2, "venus"), (3, "pluto")];
 const UNUSED_ADD_ONS: &str = "traefik,servicelb,coredns,metrics-server";
@@ -17,8 +20,23 @@ pub enum Provisioner {
     Disabled,
 }
 
+/// Returns whether the provisioner's images are available. If not, reports the test as not run.
+pub fn require_images(report: &mut Report) -> bool {
+    let has_images = std::env::var_os(K3S_IMAGES_ENV).is_some();
+    if !has_images {
+        let reason = format!("{K3S_IMAGES_ENV} is not set");
+        report.record("NOT RUN: requires the images of k3s", &reason);
+    }
+    has_images
+}
+
 /// Starts the nodes, and returns before they are ready.
 pub fn start(provisioner: Provisioner) -> Cluster {
+    start_with(provisioner, |spec| spec.with("backup", "space = \"8G\""))
+}
+
+/// Like [`start`], but the nodes offer space only if `settings` adds it.
+pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
     let mut generate = Command::new(program_under_test());
     generate.args(["keys", "generate", "operator", "--out"]);
     let recipient = stdout(generate.arg(snapshot_key())).expect("generate a key");
@@ -31,7 +49,7 @@ pub fn start(provisioner: Provisioner) -> Cluster {
     let disks = LAYOUT.map(|(_, name)| mount_disk(&directory.join(format!("disk-of-{name}"))));
     let mut cluster = Cluster::with_layout(&LAYOUT, |number, spec| {
         let storage = disks[usize::from(number) - 1].clone();
-        let spec = NodeSpec { storage, ..spec }.with("backup", "space = \"8G\"");
+        let spec = settings(NodeSpec { storage, ..spec });
         let spec = spec.with("snapshot", recipient.trim());
         let spec = spec.with("snapshot", "every = \"never\"");
         match number {

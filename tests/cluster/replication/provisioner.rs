@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::homes::{self, Provisioner};
 use super::shop::seconds;
-use crate::cluster::{Cluster, K3S_IMAGES_ENV, retry};
+use crate::cluster::{Cluster, retry};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 
@@ -22,9 +22,8 @@ const HELPER_POD: &str = r"jsonpath={.data.helperPod\.yaml}";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    if std::env::var_os(K3S_IMAGES_ENV).is_none() {
-        let reason = format!("{K3S_IMAGES_ENV} is not set");
-        return report.record("NOT RUN: requires the images of k3s", &reason);
+    if !homes::require_images(report) {
+        return;
     }
     let mut cluster = homes::start(Provisioner::Enabled);
     homes::wait_until_ready(&cluster);

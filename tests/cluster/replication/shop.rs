@@ -118,14 +118,11 @@ impl Shop {
     }
 
     pub fn node(&self, name: &str) -> &Node {
-        let found = self.cluster.nodes.iter().find(|node| node.name() == name);
-        found.expect("a node of the cluster")
+        self.cluster.node(name)
     }
 
     pub fn node_mut(&mut self, name: &str) -> &mut Node {
-        let mut nodes = self.cluster.nodes.iter_mut();
-        let found = nodes.find(|node| node.name() == name);
-        found.expect("a node of the cluster")
+        self.cluster.node_mut(name)
     }
 
     pub fn limit_uploads(&self, is_limited: bool) {
