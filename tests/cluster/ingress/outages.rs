@@ -44,12 +44,14 @@ pub fn other_home_offline(site: &Site, homes: &Homes, home: usize) -> Result<Str
 /// Disconnects the home that the record points to.
 pub fn active_home_offline(site: &Site, homes: &Homes, home: usize) -> Result<String, String> {
     activate(site, homes, home)?;
+    site.services.dns.wait_for_rate_limit();
     let _outage = Outage::offline(&site.cluster.lab, home);
     measure_downtime(site, &site.visitor.watch(URL))
 }
 
 pub fn address_change(site: &Site, homes: &Homes) -> Result<String, String> {
     activate(site, homes, VENUS)?;
+    site.services.dns.wait_for_rate_limit();
     homes.change_address(VENUS);
     let result = measure_downtime(site, &site.visitor.watch(URL))?;
     Ok(format!("{result}; the record is {:?}", site.published()))
@@ -57,6 +59,7 @@ pub fn address_change(site: &Site, homes: &Homes) -> Result<String, String> {
 
 pub fn prefix_change(site: &Site, homes: &Homes) -> Result<String, String> {
     activate(site, homes, VENUS)?;
+    site.services.dns.wait_for_rate_limit();
     let watch = site.visitor.watch(URL);
     homes.change_prefix(&site.cluster.lab, &site.cluster.nodes[VENUS])?;
     let result = measure_downtime(site, &watch)?;
@@ -118,6 +121,8 @@ fn measure_downtime(site: &Site, watch: &Watch) -> Result<String, String> {
         summary.downtime().as_secs_f64(),
         updated.as_secs_f64()
     );
+    let early = site.services.dns.early_requests();
+    ensure(early == 0, format!("{early} requests before Retry-After"))?;
     let worst = summary.downtime().max(updated + TTL);
     ensure(within_limit(worst, MAX_DOWNTIME).is_ok(), result)
 }

@@ -72,6 +72,12 @@ pub struct Dns {
     pub url: String,
     /// The user name for HTTP Basic authentication.
     pub username: Option<String>,
+    /// The address families to publish, `ipv4` and `ipv6`; empty for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub families: Vec<String>,
+    /// Whether one request has both addresses.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub combine_addresses: bool,
 }
 
 /// The account at an ACME certificate authority.

@@ -68,6 +68,13 @@ pub struct EnableArgs {
     /// Instead of a provider: a file with an update URL that includes its secret, or - for stdin
     #[arg(long, value_name = "FILE", conflicts_with_all = ["provider", "token_file"])]
     pub update_url_file: Option<PathBuf>,
+    /// The address families to publish in DNS, separated by commas
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = ["ipv4", "ipv6"])]
+    pub families: Option<Vec<String>>,
+    /// Send both addresses in one request, for a dyndns2 or url provider that erases one address
+    /// family when it updates the other
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub combine_addresses: Option<bool>,
     /// Stop updating DNS and delete the token, for example to use external-dns
     #[arg(long, conflicts_with_all = ["provider", "token_file", "update_url_file"])]
     pub no_dns_updates: bool,

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use hepto_config::text_file;
-use hepto_ddns::{Provider, check_url, is_valid_name, is_valid_token};
+use hepto_ddns::{Families, Provider, Settings, check_url, is_valid_name, is_valid_token};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::ingress::{Chart, Dns, Setup, Token};
 use rustix::termios::{self, LocalModes, OptionalActions};
@@ -23,6 +23,8 @@ pub struct Options {
     names: Option<Vec<String>>,
     email: Option<String>,
     dns: Option<Option<Dns>>,
+    families: Option<Vec<String>>,
+    combine_addresses: Option<bool>,
     token: Option<Token>,
     acme_server: Option<Server>,
     chart_repo: Option<Server>,
@@ -63,6 +65,8 @@ impl Options {
             names: (!names.is_empty()).then_some(names),
             email: args.email.as_deref().map(parse_email).transpose()?,
             dns: (args.provider.map(|it| provider(it, args).map(Some))).transpose()?,
+            families: args.families.clone(),
+            combine_addresses: args.combine_addresses,
             token: None,
             acme_server: acme.transpose()?,
             chart_repo: repo.transpose()?,
@@ -85,15 +89,14 @@ impl Options {
     /// Returns `setup` with these options.
     ///
     /// # Errors
-    /// `E-INGRESS-OPTION` if the names, the provider and the token do not fit together.
+    /// `E-INGRESS-OPTION` if the names, the provider and the token do not fit together, and
+    /// `E-DDNS-SETTING` if the provider does not support an option.
     pub fn apply(&self, mut setup: Setup) -> Result<Setup, Diagnostic> {
         let settings = &mut setup.settings;
         if let Some(names) = &self.names {
             settings.names.clone_from(names);
         }
-        if let Some(dns) = &self.dns {
-            settings.dns.clone_from(dns);
-        }
+        settings.dns = self.apply_dns(settings.dns.take())?;
         if let Some(token) = &self.token {
             setup.token = token.clone();
         }
@@ -118,6 +121,53 @@ impl Options {
         }
         Ok(setup)
     }
+
+    fn apply_dns(&self, stored: Option<Dns>) -> Result<Option<Dns>, Diagnostic> {
+        let Some(mut dns) = self.dns.as_ref().unwrap_or(&stored).clone() else {
+            if self.families.is_some() || self.combine_addresses == Some(true) {
+                return Err(diagnostic!(E_DDNS_SETTING::no_provider));
+            }
+            return Ok(None);
+        };
+        let stored = stored.unwrap_or_default();
+        let was_combined = stored.combine_addresses && stored.provider == dns.provider;
+        dns.combine_addresses = self.combine_addresses.unwrap_or(was_combined);
+        dns.families = self.families.clone().unwrap_or(stored.families);
+        check_families(&dns)?;
+        Ok(Some(dns))
+    }
+}
+
+fn check_families(dns: &Dns) -> Result<(), Diagnostic> {
+    // A later release may have stored another provider.
+    let Some(provider) = Provider::ALL
+        .into_iter()
+        .find(|known| known.name() == dns.provider)
+    else {
+        return Ok(());
+    };
+    if dns.combine_addresses && !provider.is_generic() {
+        let (setting, provider) = ("--combine-addresses", provider.name());
+        return Err(diagnostic!(
+            E_DDNS_SETTING::combine_addresses,
+            setting,
+            provider
+        ));
+    }
+    let settings = Settings {
+        name: String::new(),
+        provider,
+        url: dns.url.clone(),
+        username: None,
+        families: None,
+        combine_addresses: dns.combine_addresses,
+    };
+    let wanted = Families::from_names(&dns.families);
+    let is_wanted = |scope: &Families| (scope.ipv4 && wanted.ipv4) || (scope.ipv6 && wanted.ipv6);
+    if !dns.families.is_empty() && !settings.scopes().iter().any(is_wanted) {
+        return Err(diagnostic!(E_DDNS_SETTING::unsupported_families));
+    }
+    Ok(())
 }
 
 fn chart_versions(args: &EnableArgs) -> Result<Vec<(Chart, Option<String>)>, Diagnostic> {
@@ -188,6 +238,7 @@ fn provider(kind: Provider, args: &EnableArgs) -> Result<Dns, Diagnostic> {
         provider: provider.into(),
         url: url.into(),
         username: args.username.clone(),
+        ..Dns::default()
     })
 }
 
@@ -309,6 +360,41 @@ mod tests {
         assert_eq!((settings.acme.server, settings.acme.ca), (None, None));
         assert_eq!(settings.chart_repo, None);
         assert_eq!(settings.names, first.settings.names);
+    }
+
+    #[test]
+    fn family_options_are_kept_and_must_suit_the_provider() {
+        let url = "a.org --update-url-file @https://dns.example/?token=x";
+        let desec = "a.org --provider desec --token-file @x";
+        let first = enable(&Setup::default(), &format!("{url}&ip={{ip}}")).expect("a URL");
+        let set = enable(&first, "--families ipv4 --combine-addresses a.org").expect("options");
+        for (line, families, is_combined) in [
+            ("", "ipv4", true),
+            (url, "ipv4", true),
+            (desec, "ipv4", false),
+            (
+                "--families ipv4,ipv6 --combine-addresses=false",
+                "ipv4,ipv6",
+                false,
+            ),
+        ] {
+            let dns = enable(&set, line).expect(line).settings.dns.expect(line);
+            assert_eq!(dns.families.join(","), families, "{line}");
+            assert_eq!(dns.combine_addresses, is_combined, "{line}");
+        }
+        for line in [
+            "--families ipv4",
+            "--combine-addresses",
+            &format!("{desec} --combine-addresses"),
+            &format!("{url} --families ipv6"),
+        ] {
+            let error = enable(&Setup::default(), line).expect_err(line);
+            assert_eq!(
+                error.code(),
+                hepto_diagnostic::Code::E_DDNS_SETTING,
+                "{line}"
+            );
+        }
     }
 
     #[test]

@@ -34,6 +34,7 @@ pub fn split(url: &str) -> Option<(Dns, Token)> {
         provider,
         url,
         username,
+        ..Dns::default()
     };
     Some((dns, Token::new(token)))
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use blake2::{Blake2s256, Digest};
-use hepto_ddns::{Failure, Provider, Receipt, Settings, Usage};
+use hepto_ddns::{Failure, Families, Provider, Receipt, Settings, Usage};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_ingress::{Action, CheckResult, DnsRole, FamilyState, Ingress, Inputs, Lookup, Message};
 use hepto_kube::ingress::Setup;
@@ -258,8 +258,8 @@ fn convert(setup: &Setup) -> hepto_ingress::Setup {
                 .find(|it| it.name() == dns.provider)?,
             url: dns.url.clone(),
             username: dns.username.clone(),
-            families: None,
-            combine_addresses: false,
+            families: (!dns.families.is_empty()).then(|| Families::from_names(&dns.families)),
+            combine_addresses: dns.combine_addresses,
         })
     });
     let json = Zeroizing::new(serde_json::to_vec(setup).expect("the setup has only string keys"));

@@ -65,7 +65,7 @@ fn overview() -> Overview {
             dns: Some(Dns {
                 provider: "url".into(),
                 url: "https://dns.example/s3cret?key={token}".into(),
-                username: None,
+                ..Dns::default()
             }),
             ..Settings::default()
         }),
