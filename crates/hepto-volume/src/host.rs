@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hepto_sandbox::NodeCgroups;
 use hepto_sandbox::disk::path_via_init;
+use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
 /// A running sandbox, as seen from the host. With `limits.disk`, volumes are only visible in it.
@@ -45,5 +46,5 @@ impl Sandbox {
 
 /// Returns the time since boot. It includes suspend, and all processes share it.
 pub fn boot_time() -> Duration {
-    crate::system::now().boot
+    Duration::try_from(clock_gettime(ClockId::Boottime)).expect("CLOCK_BOOTTIME is not negative")
 }
