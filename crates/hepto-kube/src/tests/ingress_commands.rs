@@ -34,7 +34,7 @@ pub fn run_controllers(cluster: &Cluster) {
             "status": { "numberReady": 9, "updatedNumberScheduled": 9, "availableReplicas": 1 },
         });
         loop {
-            pass(10).await;
+            pass(3).await;
             if !cluster.get(ISSUER).is_null() {
                 let ready = json!({ "type": "Ready", "status": "True" });
                 cluster.patch(ISSUER, json!({ "status": { "conditions": [ready] } }));
@@ -257,7 +257,7 @@ async fn enable_outlasts_an_unready_webhook_and_an_api_restart_but_not_a_rejecti
 /// The second administrator starts at every point of the first one's run.
 #[tokio::test(start_paused = true)]
 async fn concurrent_commands_leave_the_objects_matching_the_last_write() {
-    for (offset, second) in (0..40).flat_map(|it| [(it, Some("a")), (it, Some("bb")), (it, None)]) {
+    for (offset, second) in (0..50).flat_map(|it| [(it, Some("a")), (it, Some("bb")), (it, None)]) {
         let cluster = start();
         cluster.inject(api("mars"), Fault::Delay(Duration::from_millis(10)));
         cluster.inject(api("venus"), Fault::Delay(Duration::from_millis(1)));

@@ -117,7 +117,7 @@ async fn enable_retries_a_failed_release_once() {
     let (cluster, _nodes) = start();
     put_revision(&cluster, 1, "failed");
     let fail_again = async {
-        pass(5).await;
+        pass(1).await;
         put_revision(&cluster, 1, "failed");
     };
     let error = tokio::join!(enable(&cluster, ""), fail_again)
