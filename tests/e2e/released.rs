@@ -118,6 +118,7 @@ fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
             let joined = machine.join(&token, &[&["--interface", LAN], &uplink[..]].concat());
             let key = read_key(&machine.file("labo.overlay.key"));
             assert_eq!(key.trim(), rotated, "{}", joined.text);
+            fs::remove_dir_all(lab.directory.join("bashful")).expect("remove the new node");
             for node in &mut nodes {
                 assert!(node.stop(TIMEOUT).success(), "{}", node.log());
             }

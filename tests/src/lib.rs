@@ -60,7 +60,9 @@ pub use onboarding::{DNS_ROOTS, Families, Lan, Machine, Outcome};
 pub use pod::{PODS, Pod};
 pub use processes::{PodFreezer, is_guard_running, poll_fast};
 pub use provider::{Addressing, Provider, Server};
-pub use released::{read_list, releases, releases_with, unpack, unpack_storage};
+pub use released::{
+    assert_preserved, read_json, read_list, releases, releases_with, unpack, unpack_storage,
+};
 pub use restic::{RepositoryCopy, files_under, stdout};
 pub use router::Router;
 pub use schema::{schema, validate, validate_with};

@@ -4,6 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde::Serialize;
+use serde_json::{Value, json};
+
 /// Returns the directories of all releases.
 ///
 /// # Panics
@@ -49,6 +52,40 @@ pub fn read_list(release: &Path, list: &str) -> Vec<String> {
     let lines: Vec<String> = text.lines().map(str::to_owned).collect();
     assert!(!lines.is_empty(), "{} is empty", path.display());
     lines
+}
+
+/// Reads a JSON file in `directory`.
+///
+/// # Panics
+/// If the file is missing or invalid.
+#[must_use]
+pub fn read_json(directory: &Path, name: &str) -> Value {
+    serde_json::from_str(&read_list(directory, name).concat()).expect(name)
+}
+
+/// Checks that `parsed` serializes to everything in `released`, and possibly further keys. Parsing
+/// alone would not detect a renamed field that has a default.
+///
+/// # Panics
+/// If a value is lost or has changed.
+pub fn assert_preserved(released: &Value, parsed: &impl Serialize) {
+    assert_contains(&json!(parsed), released, "");
+}
+
+fn assert_contains(current: &Value, released: &Value, path: &str) {
+    match (current, released) {
+        (Value::Object(_), Value::Object(fields)) => {
+            for (key, value) in fields {
+                assert_contains(&current[key], value, &format!("{path}/{key}"));
+            }
+        }
+        (Value::Array(current), Value::Array(items)) if current.len() == items.len() => {
+            for (index, item) in items.iter().enumerate() {
+                assert_contains(&current[index], item, &format!("{path}/{index}"));
+            }
+        }
+        _ => assert_eq!(current, released, "{path}"),
+    }
 }
 
 /// Extracts the storage of a release's node into `storage`.

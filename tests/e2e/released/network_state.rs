@@ -6,9 +6,11 @@ use std::path::Path;
 use std::process::Command;
 
 use hepto_tests::{
-    Addressing, Home, Inventory, LAN, Node, NodeSpec, Provider, isolated, releases_with, stdout,
-    until, within,
+    Addressing, Home, Inventory, LAN, Node, NodeSpec, Provider, assert_preserved, isolated,
+    read_json, releases_with, stdout, until, within,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::ddns::node_behind_nat;
@@ -22,18 +24,36 @@ username = "mars"
 families = ["ipv4"]"#;
 const PUBLISHED_ADDRESS: &str = "203.0.113.1";
 
-/// Starts the node with these files of a release, and returns a section of its first status.
-fn first_status(node: &mut Node, release: &Path, files: &[&str], section: &str) -> Value {
+fn assert_round_trips<T: DeserializeOwned + Serialize>(released: &Value) {
+    assert_preserved(
+        released,
+        &T::deserialize(released).expect("a valid fixture"),
+    );
+}
+
+#[test]
+fn dynamic_dns_and_ingress_files_are_read_without_loss() {
+    for release in releases_with("stored/ingress.json") {
+        let read = |name| read_json(&release.join("stored"), name);
+        assert_round_trips::<Vec<hepto_ddns::State>>(&read("ddns.json")["states"]);
+        assert_round_trips::<hepto_ingress::State>(&read("ingress.json")["state"]);
+        assert_round_trips::<hepto_kube::ingress::Setup>(&read("ingress-setup.json"));
+    }
+}
+
+/// Runs the node with these files of a release until its status has a value at `pointer`. Returns
+/// that status.
+fn run_until_reported(node: &mut Node, release: &Path, files: &[&str], pointer: &str) -> Value {
     node.claim();
     for name in files {
         let target = node.spec.storage.join(node.name()).join(name);
         fs::copy(release.join("stored").join(name), target).expect("copy the fixture");
     }
     node.start();
-    let (status, _) = within(TIMEOUT, "the node responds", || {
+    let (status, _) = within(TIMEOUT, pointer, || {
         let status = node.status()?;
-        let found = status.get(section).filter(|value| !value.is_null());
-        found.cloned().ok_or(status.to_string())
+        let found = status.pointer(pointer).filter(|value| !value.is_null());
+        found.map(|_| status.clone()).ok_or(status.to_string())
     });
     assert!(node.stop(TIMEOUT).success(), "{}", node.log());
     status
@@ -50,29 +70,33 @@ fn last_dns_update_is_remembered() {
         let (_router, mut mars) =
             node_behind_nat(&lab, 1, "mars", |spec| spec.with("ddns", &settings));
         for release in releases_with("stored/ddns.json") {
-            let status = first_status(&mut mars, &release, &["ddns.json"], "ddns");
-            assert_eq!(status["addresses"], json!([PUBLISHED_ADDRESS]), "{status}");
-            assert!(status["update_age_s"].is_u64(), "{status}");
+            let status =
+                run_until_reported(&mut mars, &release, &["ddns.json"], "/ddns/update_age_s");
+            assert_eq!(status["ddns"]["addresses"], json!([PUBLISHED_ADDRESS]));
         }
     });
 }
 
 #[test]
-fn active_ingress_node_stays_active() {
+fn ingress_node_remembers_its_setup_and_its_takeover() {
     isolated(|| {
         let lab = new_lab();
         let (_router, mut mars) = node_behind_nat(&lab, 1, "mars", |spec| spec);
         let config = fs::read_to_string(&mars.config).unwrap();
         fs::write(&mars.config, config + "[ingress]\nenabled = true\n").unwrap();
         for release in releases_with("stored/ingress.json") {
-            let status = first_status(
-                &mut mars,
-                &release,
-                &["ingress.json", "ingress-setup.json"],
-                "ingress",
+            let files = ["ingress.json", "ingress-setup.json"];
+            // The node has saved its state by the time it reports an address.
+            let status = run_until_reported(&mut mars, &release, &files, "/ingress/ipv6/address");
+            assert_eq!(
+                status["ingress"]["names"][0]["name"],
+                "mars.provider.example"
             );
-            assert_eq!(status["dns"], "active", "{status}");
-            assert_eq!(status["names"][0]["name"], "mars.provider.example");
+            let directories = [release.join("stored"), mars.spec.storage.join("mars")];
+            let [released, saved] = directories.map(|directory| read_json(&directory, files[0]));
+            for pointer in ["/state/failover/takeovers", "/state/updaters/0/updated_at"] {
+                assert_preserved(released.pointer(pointer).unwrap(), &saved.pointer(pointer));
+            }
         }
     });
 }

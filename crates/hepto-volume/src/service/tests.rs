@@ -6,6 +6,7 @@ mod backups;
 mod disks;
 mod fences;
 mod protection;
+mod released;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use hepto_tests::{Node, isolated_for, read_list, releases_with, unpack_storage, within};
+use hepto_tests::{Node, isolated_for, read_json, releases_with, unpack_storage, within};
 use serde_json::{Value, json};
 
 use super::assert_files;
@@ -15,7 +15,7 @@ use crate::common::node_path;
 const BACKUP_NODES: [&str; 2] = ["mars", "venus"];
 
 fn read_array(fixture: &Path, name: &str) -> Vec<Value> {
-    serde_json::from_str(&read_list(fixture, name).concat()).expect("a JSON array")
+    serde_json::from_value(read_json(fixture, name)).expect("a JSON array")
 }
 
 /// Writes objects to a stopped stand-in's datastore. The API would assign new UIDs, from which the
