@@ -48,6 +48,17 @@ fn final_backup(cluster: &mut Cluster, kind: SnapshotKind) -> (TaskId, String) {
     (id, report.task(id).unwrap().snapshots["happy"].clone())
 }
 
+fn in_place_task(id: TaskId, snapshot: String) -> RestoreTask {
+    RestoreTask {
+        id,
+        node: "sleepy".into(),
+        from: "happy".into(),
+        snapshot,
+        path: None,
+        destination: Destination::InPlace,
+    }
+}
+
 fn reopen(cluster: &mut Cluster) -> VolumeReport {
     cluster.assign(&BOTH, |assignment| {
         assignment.version.epoch += 1;
@@ -130,14 +141,7 @@ fn damaged_backup_fails_permanently_and_status_names_the_file_after_the_rollback
             .contains("/large")
     );
 
-    let task = RestoreTask {
-        id: TaskId(2),
-        node: "sleepy".into(),
-        from: "happy".into(),
-        snapshot: first,
-        path: None,
-        destination: Destination::InPlace,
-    };
+    let task = in_place_task(TaskId(2), first);
     cluster.assign(&BOTH, |assignment| assignment.restore = Some(task));
     let report = cluster.wait_for_report("sleepy", |report| report.failure.is_some());
     assert!(report.is_failure_permanent);
@@ -262,4 +266,64 @@ fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() 
         nodes.into_iter().for_each(stop);
     };
     hepto_backup::with_depth_resources(test).unwrap();
+}
+
+#[test]
+fn as_root_immutable_directory_is_restored_although_it_cannot_be_hidden() {
+    use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    let (first, data) = (first_backup(&mut cluster).id, cluster.data("sleepy"));
+    let directory = fs::File::open(&data).unwrap();
+    let flags = ioctl_getflags(&directory).unwrap();
+    ioctl_setflags(&directory, flags | IFlags::IMMUTABLE).unwrap();
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+        fs::write(data.join("file"), "later").unwrap();
+        assert_eq!(check(&cluster, &first, None), Ok(false));
+        final_backup(&mut cluster, SnapshotKind::Safety);
+        restore(&mut cluster, "sleepy", &first, Destination::InPlace);
+        reopen(&mut cluster);
+    }));
+    ioctl_setflags(&directory, flags).unwrap();
+    result.unwrap();
+    assert_eq!(read(&data), "first");
+    assert_eq!(problem(&nodes[1], Code::E_BACKUP_FENCE), None);
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn intact_and_lost_claim_are_restored_by_one_task() {
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    let (template, id) = (cluster.assignment.clone(), TaskId(7));
+    let parent = cluster.path("sleepy", "init/root/volumes");
+    let claims = ["intact", "lost"].map(|name| {
+        fs::create_dir(parent.join(name)).unwrap();
+        fs::write(parent.join(name).join("file"), name).unwrap();
+        cluster.assignment = template.clone();
+        cluster.assignment.volume.id = VolumeId::of_claim(name);
+        cluster.assignment.volume.path.set_file_name(name);
+        (
+            name,
+            first_backup(&mut cluster).id,
+            cluster.assignment.clone(),
+        )
+    });
+    fs::write(parent.join("intact/file"), "later").unwrap();
+    fs::remove_dir_all(parent.join("lost")).unwrap();
+    let claims = claims.map(|(name, snapshot, assignment)| {
+        cluster.assignment = assignment;
+        cluster.assign(&BOTH, |assignment| {
+            assignment.version.phase = Phase::Stopped;
+            assignment.restore = Some(in_place_task(id, snapshot));
+        });
+        (name, cluster.assignment.clone())
+    });
+    for (name, assignment) in claims {
+        cluster.assignment = assignment;
+        cluster.wait_for_report("sleepy", |report| report.task(id).is_some());
+        reopen(&mut cluster);
+        assert_eq!(read(&parent.join(name)), name);
+    }
+    nodes.into_iter().for_each(stop);
 }
