@@ -1,16 +1,12 @@
 //! The clocks and the randomness that the cores take as input.
 
-use std::time::Duration;
-
-use rustix::time::{ClockId, clock_gettime};
-
+use crate::host::boot_time;
 use crate::model::Now;
 
 /// Returns the boot time and the cluster time.
 pub fn now() -> Now {
-    let boot = Duration::try_from(clock_gettime(ClockId::Boottime));
     Now {
-        boot: boot.expect("CLOCK_BOOTTIME is not negative"),
+        boot: boot_time(),
         wall: crate::clock::now(),
     }
 }
@@ -19,5 +15,5 @@ pub fn now() -> Now {
 pub fn random() -> u64 {
     use std::hash::{BuildHasher, RandomState};
     // The standard library takes the hasher's key from the kernel.
-    RandomState::new().hash_one(now().boot)
+    RandomState::new().hash_one(boot_time())
 }

@@ -41,8 +41,10 @@ fn consecutive_restores_use_the_same_backup() {
         write_all("better");
         cluster.run("backup blog");
         write_all("damaged");
-        cluster.run("restore blog/data --yes");
-        assert_eq!(read(&cluster, DATA, "one"), "better");
+        cluster.run("restore blog --yes");
+        for (volume, file) in files {
+            assert_eq!(read(&cluster, volume, file), "better", "{file}");
+        }
         cluster.stop();
     });
 }

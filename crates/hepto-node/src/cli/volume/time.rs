@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::time::UNIX_EPOCH;
 
 use hepto_base::Timestamp;
+use hepto_base::units::parse_duration;
 
 const DAY: u64 = 24 * 3600;
 /// No time zone is further from UTC.
@@ -41,7 +42,7 @@ impl When {
 /// Both times are in seconds since the Unix epoch.
 fn parse_at(text: &str, now: u64) -> Option<u64> {
     if let Some(age) = text.strip_suffix("ago") {
-        return now.checked_sub(humantime::parse_duration(age.trim()).ok()?.as_secs());
+        return now.checked_sub(parse_duration(age).ok()?.as_secs());
     }
     // Only now, because a duration's "M" is months and its "m" minutes.
     let text = &*text.to_lowercase();
