@@ -125,7 +125,11 @@ fn inventory_import_produces_the_released_settings() {
         let configs: Vec<String> = files.filter(|name| name.ends_with(".toml")).collect();
         assert!(configs.len() >= 3, "{configs:?}");
         for node in configs {
-            let released = settings(&read(&release.join("imported").join(&node)));
+            let mut released = settings(&read(&release.join("imported").join(&node)));
+            // This host names no version of k3s, and so gets each release's default.
+            if node == "dopey.toml" {
+                released.remove("k3s.version");
+            }
             let current = settings(&read(&out.join(&node)));
             assert!(released.len() > 15, "{released:?}");
             for (setting, value) in released {
