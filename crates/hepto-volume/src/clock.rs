@@ -233,14 +233,17 @@ mod tests {
 
     #[test]
     fn master_decides_between_the_backup_node_and_the_primary() {
-        let line = include_bytes!("../../../fuzz/seeds/repository/catalog");
+        let line = serde_json::json!({
+            "snapshot": "cd".repeat(32), "time": 0, "captured": 0, "epoch": 1, "primary": "venus",
+            "capture_id": "1", "kind": "regular", "consistent": true, "size": 1, "files": 1,
+        });
         for wrong in WRONG {
             for (own, primary) in [(wrong, RIGHT), (RIGHT, wrong)] {
-                let mut catalog = hepto_backup::decode_catalog(line);
+                let mut catalog = hepto_backup::decode_catalog(line.to_string().as_bytes());
                 (catalog[0].time, catalog[0].captured) = (own, primary);
                 let mut node = Clock::default();
                 node.follow(polled(&[RIGHT]).master_time(at(0, RIGHT)), at(0, own));
-                node.correct(&mut catalog[..1], at(9000, own + 9000));
+                node.correct(&mut catalog, at(9000, own + 9000));
                 assert_eq!(catalog[0].time, RIGHT, "{own} {primary}");
             }
         }

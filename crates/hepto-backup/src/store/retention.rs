@@ -27,10 +27,7 @@ pub fn retain(entries: &[CatalogEntry]) -> BTreeSet<usize> {
         .map(|entry| [entry.time, entry.captured])
         .collect();
     let mut corrected = entries.to_vec();
-    for (entry, time) in corrected
-        .iter_mut()
-        .zip(usable_readings(&readings, u64::MAX))
-    {
+    for (entry, time) in corrected.iter_mut().zip(usable_readings(&readings, None)) {
         entry.time = time.unwrap_or(entry.time);
     }
     &retain_by_time(entries) | &retain_by_time(&corrected)

@@ -15,7 +15,7 @@ pub const MAX_CLOCK_LEAD: u64 = 24 * 3600;
 /// `readings` is in order of arrival, with the more trusted reading of each snapshot first. A snapshot without a usable
 /// reading is placed between its neighbours. All times are in seconds since the Unix epoch.
 pub fn ordered_times(readings: &[[u64; 2]], now: u64) -> Vec<u64> {
-    let usable = usable_readings(readings, now);
+    let usable = usable_readings(readings, Some(now));
     let known = |position: usize| Some((position as u64, usable[position]?));
     let estimate = |position: usize| {
         let before = (0..=position).rev().find_map(known);
@@ -42,12 +42,16 @@ struct Link {
     previous: Option<usize>,
 }
 
-/// Returns the reading of each snapshot that belongs to the best series.
-pub(super) fn usable_readings(readings: &[[u64; 2]], now: u64) -> Vec<Option<u64>> {
-    let is_plausible = |time: &u64| (EARLIEST..=now.saturating_add(CLOCK_TOLERANCE)).contains(time);
+/// Returns the reading of each snapshot that belongs to the best series. Without `now`, only the order counts.
+pub(super) fn usable_readings(readings: &[[u64; 2]], now: Option<u64>) -> Vec<Option<u64>> {
+    let is_plausible = |time: &u64| {
+        now.is_some_and(|now| (EARLIEST..=now.saturating_add(CLOCK_TOLERANCE)).contains(time))
+    };
     // If even the newest snapshot is in the future, `now` may be what is wrong.
-    let limit = match readings.last() {
-        Some(newest) if newest.iter().all(is_plausible) => now.saturating_add(MAX_CLOCK_LEAD),
+    let limit = match readings.last().zip(now) {
+        Some((newest, now)) if newest.iter().all(is_plausible) => {
+            now.saturating_add(MAX_CLOCK_LEAD)
+        }
         _ => u64::MAX,
     };
     let best = |links: &[Link], until: u64| {
