@@ -133,7 +133,8 @@ impl Api {
                     uid: new.name.clone(),
                     volume_name: Some(new.volume_name),
                     template: new.template,
-                    ..Claim::default()
+                    // The model has no volume for it.
+                    annotations: [("hepto-node/backup".into(), "false".into())].into(),
                 };
                 self.data.cluster.claims.entry(new.name).or_insert(claim);
             }
