@@ -15,6 +15,7 @@ const MIN_SAMPLE_TIME: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub struct Progress {
     step: String,
+    obstacle: Option<String>,
     bar: Option<ProgressBar>,
     transfer: Option<Transfer>,
 }
@@ -44,9 +45,23 @@ impl Progress {
         bar.set_style(ProgressStyle::with_template(template).expect("the templates are valid"));
     }
 
+    /// Reports what the current step is waiting for. On a terminal, it disappears with the step.
+    pub fn set_obstacle(&mut self, obstacle: Option<String>) {
+        if obstacle == self.obstacle {
+            return;
+        }
+        match (&self.bar, &obstacle) {
+            (Some(bar), Some(text)) => bar.set_message(format!("{}: {text}", self.step)),
+            (Some(bar), None) => bar.set_message(self.step.clone()),
+            (None, Some(text)) => eprintln!("{}; so far: {text}", self.step),
+            (None, None) => {}
+        }
+        self.obstacle = obstacle;
+    }
+
     fn begin(&mut self, step: &str) {
         self.end_step();
-        self.transfer = None;
+        (self.transfer, self.obstacle) = (None, None);
         step.clone_into(&mut self.step);
         if !io::stderr().is_terminal() {
             return eprintln!("{step}");

@@ -194,8 +194,9 @@ impl Session {
                     if operation.waiting_for_pods.is_none() {
                         attached_at = last_response;
                     }
-                    let text = describe(&operation, attached_at.elapsed());
-                    display.update(&text, progress.map(|it| (it.done, it.total)));
+                    let bytes = progress.map(|progress| (progress.done, progress.total));
+                    display.update(&describe(&operation), bytes);
+                    display.set_obstacle(obstacle(&operation, attached_at.elapsed()));
                 }
                 Err(error) if last_response.elapsed() > API_OUTAGE_TIMEOUT => return Err(error),
                 Err(_) => display.update("waiting for the API server", None),
@@ -205,20 +206,23 @@ impl Session {
     }
 }
 
-/// `waited` is how long the operation has been waiting for its pods.
-fn describe(operation: &Operation, waited: Duration) -> String {
-    let mut text = operation.describe().to_owned();
+fn describe(operation: &Operation) -> String {
     if operation.undo_cause.is_some() || operation.error.is_some() {
-        text = format!("undoing the {}: {text}", operation.kind.name());
+        return format!(
+            "undoing the {}: {}",
+            operation.kind.name(),
+            operation.describe()
+        );
     }
+    operation.describe().into()
+}
+
+/// `waited` is how long the operation has been waiting for its pods.
+fn obstacle(operation: &Operation, waited: Duration) -> Option<String> {
     if !operation.waiting_for.is_empty() {
         let nodes = Vec::from_iter(operation.waiting_for.iter().map(String::as_str));
-        text += &format!(": waiting for {}", nodes.join(", "));
-    } else if let Some(cause) = &operation.waiting_for_pods
-        && !cause.is_empty()
-        && waited > USUAL_START_TIME
-    {
-        text += &format!(": {cause}");
+        return Some(format!("waiting for {}", nodes.join(", ")));
     }
-    text
+    let cause = operation.waiting_for_pods.clone();
+    cause.filter(|cause| !cause.is_empty() && waited > USUAL_START_TIME)
 }

@@ -26,11 +26,15 @@ pub fn of(plan: &Plan) -> Vec<String> {
         OperationKind::Restore { point, path: None, .. } => {
             let id = point.snapshot.get(..8).unwrap_or(&point.snapshot);
             // With several volumes, the person has already named the namespace.
-            let command = (plan.volumes.len() == 1 && newer.is_some()).then(|| {
+            let command = (plan.volumes.len() == 1).then(|| {
                 format!(" To restore all from one instant: hepto-node volume restore {application} --snapshot {id}")
             });
             let command = command.unwrap_or_default();
-            vec![list(&|_| true).map(|others| differ_in_age(&volumes, &others) + &command)]
+            let excluded = list(&|other| !other.is_included);
+            vec![
+                newer.map(|others| differ_in_age(&volumes, &others) + &command),
+                excluded.map(|others| format!("Claims without backups stay unchanged: {others}.")),
+            ]
         }
         OperationKind::Failover { .. } => {
             let time = rfc3339(plan.backup_times.map_or(0, |(_, time)| time.0));
