@@ -39,7 +39,10 @@ fn check_copy_and_restore(master: Version, agents: Version) {
             .ok_or(status.to_string())
     });
     let name = original.file_name().expect("a file name");
-    let copy = node_path(cluster.node("venus"), "snapshots").join(name);
+    let on_agent = node_path(cluster.node("venus"), "snapshots").join(name);
+    // The agent's disk is not mounted in the master's home.
+    let copy = cluster.lab.directory.join(name);
+    fs::copy(on_agent, &copy).expect("copy the snapshot");
     assert_eq!(sha256(&copy), sha256(original));
 
     assert!(cluster.node_mut("mars").stop(OPERATION_TIMEOUT).success());
