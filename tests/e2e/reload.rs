@@ -536,7 +536,7 @@ fn changed_network_mode_needs_a_restart() {
         until(TIMEOUT, "the node runs in NAT mode", || {
             venus
                 .status()
-                .is_ok_and(|status| status["network"]["mode"] == "nat")
+                .is_ok_and(|status| status["network"]["uplink"]["kind"] == "nat")
         });
     });
 }
