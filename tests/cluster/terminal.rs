@@ -14,6 +14,7 @@ use crate::cluster::{eventually, program_under_test};
 
 pub const PROMPT: &str = "[y/N] ";
 const ERASE_LINE: &str = "\x1b[2K";
+const CURSOR_UP: &str = "\x1b[1A";
 
 /// The result of a script.
 #[derive(Debug)]
@@ -74,7 +75,7 @@ pub fn try_run(node: &Node, script: &str) -> Result<Transcript> {
         }
     }
     let status = child.wait()?;
-    let text = render(&String::from_utf8_lossy(&output));
+    let text = render(&String::from_utf8_lossy(&output).replace(CURSOR_UP, ""));
     println!("{text}({status} after {:.1?})", start.elapsed());
     let exit_code = status.code();
     Ok(Transcript { exit_code, text })

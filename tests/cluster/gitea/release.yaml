@@ -53,7 +53,7 @@ spec:
                 echo 'host all all all trust' >>"$PGDATA/pg_hba.conf"
               fi
               chmod 700 "$PGDATA"
-              exec /tmp/bin/postgres -h '*' -k /tmp -c shared_buffers=16MB
+              exec /tmp/bin/postgres -h '*' -k /tmp -c shared_buffers=16MB -c jit=off
           # The official image also requests a fast shutdown, with its stop signal.
           lifecycle:
             preStop:
@@ -63,7 +63,7 @@ spec:
             periodSeconds: 3
             timeoutSeconds: 10
           resources:
-            requests: {memory: 256Mi}
+            requests: {cpu: 250m, memory: 256Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
@@ -160,7 +160,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 10
           resources:
-            requests: {memory: 256Mi}
+            requests: {cpu: 250m, memory: 256Mi}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: app, mountPath: /app, readOnly: true}
