@@ -172,7 +172,7 @@ impl Sequence {
             Step::MistypedPath => {
                 let uid = self.pod()["metadata"]["uid"].take();
                 let command = format!("restore {name} --path {ROOT}/typo --yes");
-                self.cluster.assert_refused(&command, "E-VOLUME");
+                self.cluster.assert_refused(&command, "E-BACKUP-RESTORE");
                 assert_eq!(self.pod()["metadata"]["uid"], uid, "the pod was restarted");
             }
             Step::Move => {
