@@ -55,6 +55,8 @@ pub struct Alternatives {
     pub skipped: Vec<Point>,
     /// If the selected backup is the first after a restore: the last one before that restore.
     pub before_restore: Option<Point>,
+    /// [`Selector::Newest`] has selected a backup that may be from a release which marks none.
+    pub may_be_triggered: bool,
 }
 
 /// Merges the nodes' snapshots, each list in order of arrival, into one list, newest first.
@@ -306,6 +308,8 @@ fn alternatives(history: &[Point], selected: &Point, selector: &Selector) -> Alt
         ..Alternatives::default()
     };
     if *selector == Selector::Newest {
+        // The mark and this field were introduced together.
+        alternatives.may_be_triggered = selected.1.data_size.is_none();
         alternatives.skipped = newer
             .filter(|point| point.1.is_triggered())
             .cloned()

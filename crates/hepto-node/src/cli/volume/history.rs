@@ -197,6 +197,11 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
             summary(before)
         ));
     }
+    if alternatives.may_be_triggered {
+        let warning = "  warning: an older release made or stored this backup, so an earlier restore \
+                       may have triggered it. Check its time; --snapshot selects another.";
+        lines.push(warning.to_owned());
+    }
     if !point.1.is_consistent {
         lines.push(
             "  This is a live copy: pods were writing, so a database in it may be unusable."
@@ -249,7 +254,7 @@ mod tests {
                 kind: SnapshotKind::Regular,
                 is_consistent: capture != "b1",
                 size: 0,
-                data_size: None,
+                data_size: (capture != "b1").then_some(0),
                 files: 0,
             };
             ("happy".to_owned(), snapshot)
