@@ -10,6 +10,7 @@ mod outages;
 mod partitions;
 mod providers;
 mod rate_limits;
+mod upgrades;
 mod world;
 
 use std::ops::Range;

@@ -139,6 +139,10 @@ impl World {
         self.zone.throttled.clear();
     }
 
+    pub fn set_state_file(&mut self, node: usize, json: String) {
+        self.nodes[node].saved = Some(json);
+    }
+
     /// Starts or restarts a node from its state file.
     pub fn start(&mut self, index: usize) {
         self.stop(index);

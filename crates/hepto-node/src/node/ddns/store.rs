@@ -74,9 +74,49 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use hepto_ddns::Provider;
+    use hepto_ddns::{Action, Ipv4, Network, NodeName, Provider, Record};
 
     use super::*;
+
+    /// As release d45c194 writes it. It took the address from DNS without verifying it.
+    const RELEASED: &str = r#"{"settings":"a.example url https://dns.example/{token} ",
+        "saved_at":1091,"states":[{"published":{"ipv4":"source","ipv6":null},"ipv4":"192.0.2.1",
+        "is_ipv4_confirmed":true,"updated_at":1001,"attempts":[null,1000],"is_dirty":false,
+        "failure":null,"failure_count":0,"retry_at":0,"token_version":1,"probe_interval":600,
+        "repair_interval":0,"repaired_at":0}]}"#;
+
+    #[test]
+    fn released_state_is_restored_and_verified() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(FILE), RELEASED).unwrap();
+        let settings = Settings {
+            name: "a.example".into(),
+            provider: Provider::Url,
+            url: "https://dns.example/{token}".into(),
+            username: None,
+            families: None,
+            combine_addresses: false,
+        };
+        let store = Store::open(directory.path(), &settings);
+        let address = |host| std::net::Ipv4Addr::new(192, 0, 2, host);
+        for (reported, is_current) in [(Some(1), true), (Some(2), false), (None, false)] {
+            let mut name = NodeName::new(&settings, |index| store.state(index));
+            let network = Network {
+                ipv4: Some(Ipv4::Source),
+                reported: reported.map(address).into_iter().collect(),
+                has_remote_peer: true,
+                ..Network::default()
+            };
+            assert_eq!(name.poll(&network, &[], 1, 2000), Some((0, Action::Lookup)));
+            let record = Record {
+                ipv4: vec![address(1)],
+                ipv6: Vec::new(),
+            };
+            name.updaters[0].on_lookup(Some(record), 2000);
+            assert_eq!(name.is_current(2000), is_current, "{reported:?}");
+            assert_eq!(name.poll(&network, &[], 1, 2010).is_none(), is_current);
+        }
+    }
 
     #[test]
     fn state_is_restored_only_for_the_same_settings() {
