@@ -10,6 +10,7 @@ mod certificates;
 mod cluster;
 mod cordon;
 mod coredns;
+mod damaged_files;
 mod disk_full;
 mod disk_pressure;
 mod etcd;
