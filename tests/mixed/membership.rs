@@ -6,8 +6,8 @@ use std::time::Instant;
 use hepto_tests::{Lab, Node, isolated_for, replace_file, until};
 
 use crate::{
-    PROGRAM, TIMEOUT, current_binary, install_path, released_binary, released_enforces, reload,
-    start_with,
+    PROGRAM, TIMEOUT, current_binary, install_path, released_binary, released_enforces,
+    released_has_command, reload, start_with,
 };
 
 /// Runs an administrator's command with the node's installed program; returns its standard error.
@@ -25,6 +25,11 @@ fn run(node: &Node, args: &[&str]) -> Result<String, String> {
     } else {
         Err(text)
     }
+}
+
+/// Whether the earlier release makes and confirms decisions as this one does.
+fn released_confirms() -> bool {
+    released_has_command(&["cluster", "confirm"])
 }
 
 fn has_peer(node: &Node, name: &str) -> bool {
@@ -57,11 +62,18 @@ fn revoke_reports_whether_an_earlier_release_enforces_it() {
         let lab = Lab::new(PROGRAM);
         let nodes = start(&lab, 1);
         let output = run(&nodes[0], &["node", "revoke", "doc"]).expect("it is stored");
+        let confirmed = if released_confirms() {
+            "happy, sleepy"
+        } else {
+            "happy"
+        };
         assert!(
-            output.contains("enforced on this node and on: happy\n"),
+            output.contains(&format!("enforced on this node and on: {confirmed}\n")),
             "{output}"
         );
-        if released_enforces() {
+        if released_confirms() {
+            assert!(!has_peer(&nodes[1], "doc"));
+        } else if released_enforces() {
             assert!(output.contains("not confirmed by: sleepy."), "{output}");
         } else {
             assert!(output.contains("NOT enforced on: sleepy."), "{output}");
@@ -81,9 +93,11 @@ fn decisions_hold_across_an_upgrade_and_a_rollback_of_the_master() {
         let lab = Lab::new(PROGRAM);
         let nodes = start(&lab, 0);
         let (master, path) = (&nodes[0], install_path(&lab, &nodes[0]));
-        let refused =
-            run(master, &["node", "revoke", "doc"]).expect_err("the node is not reloaded");
-        assert!(refused.contains("E-CONTROL-OLD"), "{refused}");
+        if !released_confirms() {
+            let refused =
+                run(master, &["node", "revoke", "doc"]).expect_err("the node is not reloaded");
+            assert!(refused.contains("E-CONTROL-OLD"), "{refused}");
+        }
         if released_enforces() {
             replace_file(&path, &released_binary());
             run(master, &["node", "revoke", "doc"]).expect("the earlier release revokes");
