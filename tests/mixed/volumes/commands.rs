@@ -41,7 +41,16 @@ fn check_restores(versions: [Version; 3]) {
     until(OPERATION_TIMEOUT, "another backup follows", || {
         newest() != saved
     });
-    cluster.run("restore blog/media --path note --yes");
+    let mut restore = "restore blog/media --path note".to_owned();
+    if matches!(versions[1], Released) {
+        // Such a primary may not mark that backup as triggered, so the command must warn.
+        let saved = &saved.as_str().expect("an ID")[..8];
+        let prompt = cluster.master().volume(&restore).expect_err("unconfirmed");
+        let is_selected = prompt.contains(&format!("snapshot {saved}"));
+        assert!(is_selected || prompt.contains("older release"), "{prompt}");
+        restore += &format!(" --snapshot {saved}");
+    }
+    cluster.run(&format!("{restore} --yes"));
     assert_eq!(cluster.notes(), ["saved"; 2]);
     cluster.assert_nothing_lost("venus");
 
