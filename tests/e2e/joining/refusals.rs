@@ -38,7 +38,8 @@ fn revocation_cancels_the_invitation_of_a_replacement() {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.2");
-        let [old, new] = [2, 3].map(|host| lan.machine(lab, host, Families::Ipv4));
+        let other_lan = Lan::new(lab, 3, "192.168.3");
+        let [old, new] = [&lan, &other_lan].map(|lan| lan.machine(lab, 2, Families::Ipv4));
         old.join(&mars.invite("sleepy"), &[]).assert(0, &[]);
         let token = mars.invite("sleepy");
         let (success, text) = admin(&mars.node, &["node", "revoke", "sleepy", "--yes"]);
