@@ -18,7 +18,6 @@ use std::process::ExitCode;
 
 use hepto_diagnostic::Exit;
 use hepto_volume::admin::{Command, Plan};
-use hepto_volume::clock;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -162,9 +161,9 @@ fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let (to, force) = (args.to.clone(), args.force);
     let command = Command::Failover { name, to, force };
     execute(&session, "failover", command, &args.operation, |plan| {
-        let age_s = plan.backup_times.map(|(time, _)| time.until(clock::now()));
+        let time = plan.backup_times.map(|(oldest, _)| oldest);
         let to = plan.target.as_deref();
-        Some(confirm::failover(&plan.volumes, &plan.primary, to, age_s))
+        Some(confirm::failover(&plan.volumes, &plan.primary, to, time))
     })
 }
 

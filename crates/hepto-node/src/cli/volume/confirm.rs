@@ -2,11 +2,13 @@
 
 use std::io::{self, BufRead, IsTerminal};
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Exit, diagnostic};
 use hepto_volume::admin::Plan;
+use hepto_volume::clock;
 use hepto_volume::model::OperationKind;
 
-use crate::status::format::duration;
+use crate::status::format::{duration, rfc3339};
 use crate::status::{VolumeState, VolumeStatus};
 
 /// Prints `description`, and returns whether to proceed.
@@ -68,9 +70,20 @@ pub fn switchover(volumes: &[String], from: &str, to: &str) -> String {
     )
 }
 
-/// Describes a failover from the backup that is `age_s` seconds old.
-pub fn failover(volumes: &[String], from: &str, to: Option<&str>, age_s: Option<u64>) -> String {
-    let age = age_s.map_or_else(String::new, |age| format!(", from {} ago", duration(age)));
+/// Describes a failover from the backup of this `time`.
+pub fn failover(
+    volumes: &[String],
+    from: &str,
+    to: Option<&str>,
+    time: Option<Timestamp>,
+) -> String {
+    let age = time.map_or_else(String::new, |time| {
+        format!(
+            ", of {} ({} ago)",
+            rfc3339(time.0),
+            duration(time.until(clock::now()))
+        )
+    });
     format!(
         "These volumes fail over from {from} to {}: {}.\nThey start from their newest backup{age}. \
          Later writes are MISSING there; if {from} returns, they are kept as a diverged copy.\n\

@@ -1,6 +1,6 @@
 //! Edits of the operation in progress and of its volumes.
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::context::Context;
 use crate::model::{Assignment, Finished, Operation, OperationKind, Step, VolumeId};
@@ -47,6 +47,7 @@ impl Context<'_> {
             operation
                 .undo_cause
                 .map(|cause| match operation.error.as_ref().or(error.as_ref()) {
+                    Some(error) if error.code() == Code::E_VOLUME_CANCELLED => error.clone(),
                     Some(error) => {
                         diagnostic!(E_VOLUME_FAILED::not_undone, cause, error = error.message())
                     }

@@ -70,15 +70,16 @@ fn pod_that_stays_down_is_reported_until_it_is_ready() {
 }
 
 #[test]
-fn cancel_ends_the_wait_and_keeps_the_move() {
+fn cancel_during_the_wait_moves_the_application_back() {
     let mut world = steady("manual");
     fail_except_on_ceres(&mut world);
     world.command(0, &move_to("venus"), 0).unwrap();
     world.run(2 * MINUTE);
     world.cancel();
     assert_eq!(result(&mut world), Some(Code::E_VOLUME_CANCELLED));
-    assert_eq!(world.primary(), index("venus"));
-    assert!(problems(&mut world).contains(&Code::W_VOLUME_NOT_READY));
+    assert_eq!(world.primary(), CERES);
+    assert!(is_pod_ready(&world));
+    world.check_recovery();
 }
 
 #[test]

@@ -27,9 +27,15 @@ impl Run<'_, '_> {
     pub(super) fn abort(&mut self, error: Diagnostic) {
         let operation = self.operation;
         self.context.plan.effects.clear();
-        let cause = operation.error.as_ref().unwrap_or(&error).message();
+        // The first error counts, but a failed undo matters more than the cancellation that began it.
+        let first = operation
+            .error
+            .clone()
+            .filter(|_| operation.undo_cause.is_none());
+        let error = first.unwrap_or(error);
+        let cause = error.message();
         self.context
-            .edit_operation(|it| it.error = it.error.take().or(Some(error)));
+            .edit_operation(|operation| operation.error = Some(error));
         let is_in_place = matches!(operation.kind, OperationKind::Restore { .. });
         // The pods of a directory of `node.data` keep running, so a rollback would erase whatever
         // they have written since the safety backup.

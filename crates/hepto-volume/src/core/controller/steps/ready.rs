@@ -63,7 +63,13 @@ impl Run<'_, '_> {
             Cancel::No => primaries.find_map(|node| self.wait_for(node).err()),
             _ => Some(diagnostic!(E_VOLUME_CANCELLED)),
         };
-        if let Some(error) = interruption {
+        if operation.cancel == Cancel::Requested
+            && let Some(kind @ OperationKind::Move { .. }) = self.inverse(readiness)
+        {
+            self.undo(kind, cause);
+            self.context
+                .edit_operation(|operation| operation.error = interruption);
+        } else if let Some(error) = interruption {
             self.context
                 .edit_operation(|operation| _ = operation.error.get_or_insert(error));
             self.give_up_on_pods(cause);
