@@ -211,10 +211,14 @@ impl Gitea {
     }
 
     fn clone_all(&self, url: &str) -> Result<()> {
-        for name in &self.repositories {
-            let readme = self.git(&format!("git clone --quiet {url}/{name}.git .; cat README"))?;
-            ensure!(readme.trim() == name, "{name} contains {readme:?}");
-        }
+        let mut names = self.repositories.iter();
+        names.try_for_each(|name| self.check_clone(url, name))
+    }
+
+    /// Clones one of the repositories below `url`, and checks its contents.
+    pub fn check_clone(&self, url: &str, name: &str) -> Result<()> {
+        let readme = self.git(&format!("git clone --quiet {url}/{name}.git .; cat README"))?;
+        ensure!(readme.trim() == name, "{name} contains {readme:?}");
         Ok(())
     }
 

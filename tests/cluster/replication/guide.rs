@@ -86,10 +86,8 @@ fn run_step(gitea: &mut Gitea, step: &str, photos: &Path) -> Result<()> {
         ["volume", "restore", .., "--path", path] => restore_file(gitea, step, path),
         ["volume", "restore", _, "--snapshot", id, "--into", claim] => {
             run(gitea, &step.replace(id, &diverged_snapshot(gitea)?), &[])?;
-            gitea.repositories.insert(UNSAVED.to_owned());
-            let result = gitea.check_copy(&gitea.directory(claim)?);
-            gitea.repositories.remove(UNSAVED);
-            result
+            let repositories = gitea.directory(claim)?.join(REPOSITORIES);
+            gitea.check_clone(&repositories.to_string_lossy(), UNSAVED)
         }
         ["volume", "restore", .., "--into", claim] => restore_into_claim(gitea, step, claim),
         ["volume", "restore", ..] => restore_volume(gitea, step),
@@ -239,11 +237,10 @@ fn restore_into_claim(gitea: &Gitea, command: &str, claim: &str) -> Result<()> {
 
 fn move_application(gitea: &mut Gitea, command: &str) -> Result<()> {
     gitea.push("before-move")?;
-    // This move cannot finish before it is cancelled.
-    gitea.while_broken_on("mars", || {
-        terminal::run(gitea.master(), &command.replace("happy", "mars --no-wait"))?;
-        run(gitea, "hepto-node volume cancel blog", &[PROMPT])
-    })?;
+    terminal::run(gitea.master(), &command.replace("happy", "mars --no-wait"))?;
+    terminal::run(gitea.master(), "hepto-node volume cancel blog")?;
+    // A late cancellation does not wait for the pods.
+    eventually(|| gitea.check())?;
     gitea.push("after-cancel")?;
     run(gitea, &command.replace("happy", HAPPY), &[PROMPT])?;
     for claim in [FILES, DATABASE] {
