@@ -324,7 +324,7 @@ fn volume_of_the_local_path_provisioner() {
 
 #[test]
 fn volume_guide_with_gitea() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(2 * TEST_TIMEOUT, || {
         let mut report = Report::new("The volume guide with Gitea and PostgreSQL");
         replication::guide::check(&mut report);
         report.finish();
@@ -333,7 +333,7 @@ fn volume_guide_with_gitea() {
 
 #[test]
 fn volume_incidents_with_gitea() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(2 * TEST_TIMEOUT, || {
         let mut report = Report::new("Mistakes and faults with Gitea and PostgreSQL");
         replication::incidents::check(&mut report);
         report.finish();

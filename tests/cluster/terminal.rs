@@ -4,15 +4,16 @@ use std::fs;
 use std::io::{BufReader, Read, Write};
 use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Node, directory, scale_timeout};
 
-use crate::TIMEOUT;
 use crate::cluster::{eventually, program_under_test};
 
 pub const PROMPT: &str = "[y/N] ";
+/// Longer than an operation's default wait for its pods.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
 const ERASE_LINE: &str = "\x1b[2K";
 const CURSOR_UP: &str = "\x1b[1A";
 
@@ -50,7 +51,7 @@ pub fn try_run(node: &Node, script: &str) -> Result<Transcript> {
     }
     let session = format!("set -e; cd; PATH=~/bin:$PATH; stty cols 120 rows 40\n{script}");
     let mut command = Command::new("timeout");
-    command.arg(scale_timeout(TIMEOUT).as_secs().to_string());
+    command.arg(scale_timeout(COMMAND_TIMEOUT).as_secs().to_string());
     command.args([
         "script",
         "--quiet",

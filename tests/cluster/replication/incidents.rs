@@ -1,6 +1,8 @@
 //! Mistakes and faults around Gitea's volumes, with the real scheduler, kubelet and API server.
 
 use std::fs;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Error, Result, ensure};
 use serde_json::{Value, json};
@@ -127,6 +129,7 @@ fn volume(gitea: &Gitea, arguments: &str) -> Result<String> {
 }
 
 fn mistyped_path(gitea: &mut Gitea) -> Result<()> {
+    volume(gitea, "backup blog")?;
     let pods = gitea.ready_pods()?;
     try_volume(gitea, "restore blog/data --path repositorise")?.require(1, &["repositorise"])?;
     ensure!(gitea.ready_pods()? == pods, "a pod was restarted");
@@ -218,13 +221,25 @@ fn resource_requests(gitea: &mut Gitea) -> Result<()> {
 }
 
 fn not_ready_on_target(gitea: &mut Gitea) -> Result<()> {
-    // The timeout also applies to the start after the rollback.
-    let timeout = hepto_tests::scale_timeout(std::time::Duration::from_secs(60));
-    annotate(gitea, &format!("ready-timeout={}s", timeout.as_secs()))?;
     gitea.push("before-move")?;
-    let result = gitea.while_broken_on(TARGET, || check_move_fails(gitea, &[PROMPT, "Ready"]));
-    annotate(gitea, "ready-timeout-")?;
-    result
+    annotate(gitea, "ready-timeout=30s")?;
+    // The start after the rollback gets the default timeout, which suffices on a busy machine.
+    let reset_timeout = || {
+        let undone = eventually(|| {
+            thread::sleep(Duration::from_secs(3));
+            let events = gitea.get("events --field-selector=reason=VolumeOperationUndone")?;
+            ensure!(events["items"] != json!([]), "the move was not undone");
+            Ok(())
+        });
+        annotate(gitea, "ready-timeout-").and(undone)
+    };
+    thread::scope(|scope| {
+        let reset = scope.spawn(reset_timeout);
+        gitea.while_broken_on(TARGET, || {
+            check_move_fails(gitea, &[PROMPT, "E-VOLUME-FAILED"])
+        })?;
+        reset.join().expect("the thread does not panic")
+    })
 }
 
 fn wait_for_volume_state(gitea: &Gitea, claim: &str, state: &str) -> Result<()> {

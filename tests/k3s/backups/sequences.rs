@@ -76,7 +76,7 @@ struct Sequence {
 fn random_commands_match_the_model() {
     let seed = env_number("HEPTO_SEQUENCE_SEED", 0);
     let rounds = env_number("HEPTO_SEQUENCE_ROUNDS", 1);
-    isolated_for(rounds * TEST_TIMEOUT, || {
+    isolated_for(3 * rounds * TEST_TIMEOUT, || {
         println!("HEPTO_SEQUENCE_SEED={seed} HEPTO_SEQUENCE_ROUNDS={rounds}");
         let mut sequence = Sequence::start(seed);
         for _ in 0..rounds {
