@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::summary::cluster;
 pub use self::summary::local;
-use crate::model::{Epoch, Progress, Snapshot, Step, VolumeId};
+use crate::model::{Epoch, Progress, Snapshot, VolumeId};
 
 /// On a master, the whole cluster. On an agent, the volumes in which it has a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +94,6 @@ pub struct OperationStatus {
     pub application: String,
     /// The command's name.
     pub kind: String,
-    /// The current step.
-    pub step: Step,
+    /// A description of the current step.
+    pub step: String,
 }

@@ -63,7 +63,7 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
         status.operations.push(OperationStatus {
             application: application.clone(),
             kind: operation.into(),
-            step: current.step,
+            step: current.describe().into(),
         });
     }
     status.problems.extend(problems);

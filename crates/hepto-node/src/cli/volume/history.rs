@@ -202,6 +202,9 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
                        may have triggered it. Check its time; --snapshot selects another.";
         lines.push(warning.to_owned());
     }
+    if point.1.files == 0 {
+        lines.push("  This backup is EMPTY: the volume had no files at that time.".to_owned());
+    }
     if !point.1.is_consistent {
         lines.push(
             "  This is a live copy: pods were writing, so a database in it may be unusable."

@@ -16,7 +16,7 @@ impl VolumesStatus {
         let operation = |operation: &internal::OperationStatus| OperationStatus {
             namespace: operation.application.clone(),
             kind: operation.kind.clone(),
-            step: operation.step.describe().to_owned(),
+            step: operation.step.clone(),
         };
         VolumesStatus {
             volumes: status.volumes.iter().map(|it| volume(it, now)).collect(),
