@@ -258,7 +258,7 @@ mod tests {
                 is_consistent: capture != "b1",
                 size: 0,
                 data_size: (capture != "b1").then_some(0),
-                files: 0,
+                files: 1,
             };
             ("happy".to_owned(), snapshot)
         };
