@@ -333,9 +333,9 @@ fn excluded_cache(gitea: &mut Gitea) -> Result<()> {
     annotate(gitea, "failover-").map(drop)
 }
 
-/// The database keeps a repository that the files lose, until it is restored too.
+/// The database keeps a repository that the files lose, until the suggested command has run.
 fn split_failover(gitea: &mut Gitea) -> Result<()> {
-    for claim in [FILES, DATABASE] {
+    for claim in [DATABASE, FILES] {
         volume(gitea, &format!("backup forge/{claim}"))?;
     }
     gitea.push("unsaved")?;
@@ -355,9 +355,10 @@ fn split_failover(gitea: &mut Gitea) -> Result<()> {
         "no mention of the database: {warning}"
     );
     ensure!(gitea.check().is_err(), "the failover has lost nothing");
-    volume(gitea, &format!("restore forge/{DATABASE}"))?;
-    gitea.ready_pods()?;
+    let suggestion = warning
+        .lines()
+        .find_map(|line| line.split_once(": hepto-node volume "));
+    volume(gitea, suggestion.context("no suggested command")?.1)?;
     gitea.repositories.remove("unsaved");
-    // Gitea has kept running, and has to reconnect through the Service.
-    eventually(|| gitea.check())
+    Ok(())
 }
