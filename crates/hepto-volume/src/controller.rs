@@ -26,6 +26,8 @@ use crate::system::{now, random};
 
 /// The delay before an application is reconciled again after a failed request.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Without it, every node's response would cause another list of the pods that a step waits for.
+const POD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A failure is logged when it has occurred this often in a row. Fewer are routine.
 const LOGGED_FAILURES: u32 = 30;
 /// A step fails if a request is rejected this often. An API server that is starting rejects some.
@@ -204,12 +206,16 @@ impl<T: Transport> Driver<'_, T> {
                 .reconcile(&view, application, pods, time)
         };
         let (mut plan, pods) = (decide(None), &mut Pods::default());
-        if plan.needs_pods {
+        let is_polling = plan.needs_pods;
+        if is_polling {
             pods.workloads = self.storage.workloads(application).await?;
             if plan.needs_scheduler {
                 pods.scheduler = self.storage.scheduler().await?;
             }
             plan = decide(Some(pods));
+        }
+        if is_polling && plan.record.is_none() && plan.effects.is_empty() {
+            sleep(POD_POLL_INTERVAL).await;
         }
         self.apply(&view, application, plan).await
     }

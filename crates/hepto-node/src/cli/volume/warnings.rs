@@ -27,7 +27,7 @@ pub fn of(plan: &Plan) -> Vec<String> {
             let id = point.snapshot.get(..8).unwrap_or(&point.snapshot);
             // With several volumes, the person has already named the namespace.
             let command = (plan.volumes.len() == 1).then(|| {
-                format!(" To restore all from one instant: hepto-node volume restore {application} --snapshot {id}")
+                format!(" To restore all of them: hepto-node volume restore {application} --snapshot {id}")
             });
             let command = command.unwrap_or_default();
             let excluded = list(&|other| !other.is_included);
@@ -40,7 +40,7 @@ pub fn of(plan: &Plan) -> Vec<String> {
             let time = rfc3339(plan.backup_times.map_or(0, |(_, time)| time.0));
             let newer = newer.map(|others| {
                 let text = differ_in_age(&volumes, &others);
-                format!("{text} To roll all of them back to that time: hepto-node volume restore {application} --at {time}")
+                format!("{text} To roll the others back to their last backups before that: hepto-node volume restore {application} --at {time}")
             });
             let missing = plan.missing.first().filter(|_| plan.missing.len() < plan.volumes.len());
             let intact = missing.map(|missing| {
