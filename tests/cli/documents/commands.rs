@@ -78,6 +78,7 @@ fn fill_in(word: &str) -> String {
     match word {
         "COMMAND" => "status".into(),
         "SHELL" => "bash".into(),
+        "--CHART-chart" => "--traefik-chart".into(),
         "TIME" => "1m".into(),
         "N" | "PORT" => "3".into(),
         "ADDRESS" => "192.0.2.1".into(),

@@ -27,7 +27,7 @@ fn open(cluster: &Cluster, from: &str, epoch: Option<Epoch>) -> Result<Arc<Remot
 fn requests_are_authorized_by_role_and_epoch() {
     let mut cluster = Cluster::new();
     let happy = cluster.start("happy");
-    assert!(!cluster.path("happy", "volumes").exists());
+    assert!(!cluster.path("happy", "volumes/state.json").exists());
     let response = cluster.call("sleepy", "happy", &cluster.delivery());
     assert!(matches!(response, Some(Response::Error(_))));
     assert_eq!(cluster.call("nobody", "happy", &cluster.delivery()), None);
