@@ -150,9 +150,7 @@ fn fail_upgrade(site: &Site, values: &str, error: &str) -> Result<String, String
     })?;
     let problem = wait_for_problem(site, &["W-INGRESS-HELM", error])?;
     let summary = watch.observe(watch.start.elapsed());
-    // Single requests time out on a busy machine, so their number is only reported.
-    retry(TIMEOUT, || site.visitor.get(Family::Ipv4, URL))?;
-    let is_intact = traefik_pod(site, "metadata.uid")? == pod;
+    let is_intact = summary.failures == 0 && traefik_pod(site, "metadata.uid")? == pod;
     ensure(is_intact, format!("{summary}; {problem}"))
 }
 
