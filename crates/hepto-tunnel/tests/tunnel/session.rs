@@ -259,6 +259,23 @@ fn unknown_key_gets_no_response() {
     assert!(proxy.towards_b.recv(&mut [0; 256]).is_err());
 }
 
+/// Sends initiations as fast as the target processes them. Any faster, and its socket buffer would
+/// delay or drop the peer's messages too, which no filter can prevent.
+fn flood(target: &Node, stop: &AtomicBool, send: impl Fn()) {
+    let processed = || {
+        let counters = target.tunnel.counters();
+        counters.rate_limited + counters.handshakes_refused
+    };
+    let mut sent = processed();
+    while !stop.load(Ordering::Relaxed) {
+        while sent < processed() + 50 && !stop.load(Ordering::Relaxed) {
+            send();
+            sent += 1;
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
 /// Anyone with our public key can consume our CPU time. Under such load a peer proves its address
 /// with a cookie and still connects.
 #[test]
@@ -268,14 +285,7 @@ fn initiation_flood_does_not_lock_out_peers() {
     let (initiation, _) = proxy.capture_initiation(&a);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stop.load(Ordering::Relaxed) {
-                for _ in 0..50 {
-                    proxy.inject(&initiation);
-                }
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
+        scope.spawn(|| flood(&b, &stop, || proxy.inject(&initiation)));
         let _stop_guard = SetOnDrop(&stop);
         wait_until("the flood to trigger cookies", TIMEOUT, || {
             b.tunnel.counters().rate_limited > 1000
@@ -340,14 +350,9 @@ fn flood_with_valid_cookie_is_rate_limited() {
     let initiation = UnknownPeer::new(2).with_cookie(&flooder, "192.0.2.2:51820");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stop.load(Ordering::Relaxed) {
-                for _ in 0..50 {
-                    let _ = flooder.send_to(&initiation, "192.0.2.2:51820");
-                }
-                std::thread::sleep(Duration::from_millis(2));
-            }
-        });
+        let send = || drop(flooder.send_to(&initiation, "192.0.2.2:51820"));
+        let (target, is_stopped) = (&b, &stop);
+        scope.spawn(move || flood(target, is_stopped, send));
         let _stop_guard = SetOnDrop(&stop);
         let (start, before) = (Instant::now(), b.tunnel.counters());
         // Run for longer than the limiter's one-second window.
