@@ -206,7 +206,7 @@ bench-bufferbloat: toolchain ## Measure the delay that a busy node adds to a slo
 bench-backup: ## Benchmark volume backups against restic (root; 20 GB of disk)
 	@scripts/toolchain.sh restic:restic sqlite3:sqlite3 pg_ctlcluster:postgresql time:time >/dev/null
 	target=$$(scripts/toolchain.sh) && \
-		$(CARGO) build --release --locked --target "$$target" --package hepto-backup --features bench --bin backup-driver && \
+		$(CARGO) build --release --locked --target "$$target" --package hepto-restic --features bench --bin backup-driver && \
 		python3 bench/backup/compare.py "target/$$target/release/backup-driver"
 
 processors: toolchain ## Measure the cost per packet on old PCs and ARM, against a native build

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hepto_backup::{
+use hepto_restic::{
     CaptureLimits, CaptureRequest, Cgroup, Directory, Freeze, Password, Result, Source, capture,
     create_repository, freeze_all, mapped_inodes, thaw_all,
 };

@@ -4,8 +4,8 @@
 
 use hepto_ddns::{Ipv4, Network, Provider, Receipt, Record, Settings};
 use hepto_fuzz as _;
-use hepto_ingress::{Action, Admission, CheckResult, Checker, Ingress, Inputs, Lookup};
-use hepto_ingress::{Member, Message, Setup, State};
+use hepto_ingress_failover::{Action, Admission, CheckResult, Checker, Ingress, Inputs, Lookup};
+use hepto_ingress_failover::{Member, Message, Setup, State};
 use libfuzzer_sys::fuzz_target;
 
 const PEER: &str = "venus";

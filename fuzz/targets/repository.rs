@@ -4,7 +4,7 @@
 //! The first byte selects the decoder.
 #![no_main]
 
-use hepto_backup::{decode_catalog, format, is_file_cache, is_key_file, is_master_key};
+use hepto_restic::{decode_catalog, format, is_file_cache, is_key_file, is_master_key};
 use hepto_fuzz as _;
 use libfuzzer_sys::fuzz_target;
 

@@ -14,7 +14,7 @@ use flate2::write::GzEncoder;
 use hepto_age as age;
 use hepto_config::secret::SystemRandom;
 use hepto_fuzz as _;
-use hepto_snapshot::archive;
+use hepto_master_snapshot::archive;
 use libfuzzer_sys::fuzz_target;
 
 static IDENTITY: LazyLock<[age::Identity; 1]> =

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use std::time::Instant;
 
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_mesh::address::Prefixes;
-use hepto_mesh::name::{ClusterName, NodeName};
 use hepto_tests::{Lab, Node, NodeSpec, isolated, stand_in, within};
 
 use crate::{PROGRAM, TIMEOUT, new_lab};

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use hepto_base::name::ClusterName;
 use hepto_mesh::key::OverlayKey;
-use hepto_mesh::name::ClusterName;
 use hepto_tests::{Lab, Node, NodeSpec, isolated, until, within};
 use serde_json::Value;
 

@@ -4,9 +4,9 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
+use hepto_base::name::ClusterName;
 use hepto_mesh::core::{Saved, SavedMember};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::name::ClusterName;
 use hepto_mesh::record::{Content, Endpoint, EndpointKind, Record, Sequence};
 use hepto_tests::{Lab, Node, NodeSpec, isolated_for};
 use rand_chacha::ChaCha20Rng;

@@ -14,6 +14,15 @@ pub fn write(path: &Path, mode: u32, contents: &[u8]) -> io::Result<()> {
     if is_up_to_date(path, mode, contents) {
         return Ok(());
     }
+    write_with(path, mode, |file| file.write_all(contents))
+}
+
+/// Atomically replaces a file with what `fill` writes.
+pub fn write_with(
+    path: &Path,
+    mode: u32,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> io::Result<()> {
     let (directory, Some(name)) = (folder(path), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
@@ -26,14 +35,16 @@ pub fn write(path: &Path, mode: u32, contents: &[u8]) -> io::Result<()> {
         .create_new(true)
         .mode(mode)
         .open(&temporary)?;
-    let written = file.write_all(contents).and_then(|()| file.sync_all());
-    let renamed = written.and_then(|()| fs::rename(&temporary, path));
-    if let Err(error) = renamed {
-        // Report the original error, not a cleanup failure.
-        let _ = fs::remove_file(&temporary);
-        return Err(error);
-    }
-    File::open(directory)?.sync_all()
+    let written = fill(&mut file).and_then(|()| commit(&temporary, path));
+    // Report the original error, not a cleanup failure.
+    written.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+/// Durably gives a finished temporary file its name.
+pub fn commit(temporary: &Path, path: &Path) -> io::Result<()> {
+    File::open(temporary)?.sync_all()?;
+    fs::rename(temporary, path)?;
+    File::open(folder(path))?.sync_all()
 }
 
 /// Returns the parent directory in a form that can be opened: `.` for a bare file name, whose

@@ -1,20 +1,28 @@
-//! Utilities shared by several hepto-node crates. This crate knows nothing about nodes, clusters or
-//! k3s, and depends on no other crate of the workspace.
+//! Mechanisms that several crates share, one for each job. Look here before you write a retry rule,
+//! a state file or a clock.
 
 pub mod atomic_file;
+mod backoff;
 mod byte_reader;
 pub mod host_name;
 pub mod mountinfo;
+pub mod name;
+mod persistent_clock;
 pub mod process;
 pub mod shared_dir;
 mod spelling;
+pub mod state_file;
+pub mod sync;
 mod table;
 mod timestamp;
 mod token_bucket;
 pub mod units;
 
+pub use backoff::Backoff;
 pub use byte_reader::ByteReader;
+pub use persistent_clock::PersistentClock;
 pub use spelling::nearest;
+pub use state_file::StateFile;
 pub use table::table;
 pub use timestamp::Timestamp;
 pub use token_bucket::TokenBucket;

@@ -64,7 +64,7 @@ pub struct File {
     pub mesh: MeshSection,
     /// Backups of the master.
     #[serde(default)]
-    pub snapshot: SnapshotSection,
+    pub snapshot: MasterSnapshotSection,
     /// Backups of volumes.
     #[serde(default)]
     pub backup: BackupSection,
@@ -203,7 +203,8 @@ pub struct MeshSection {
 /// `[snapshot]`: backups from which a master can be restored on another machine.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct SnapshotSection {
+#[schemars(rename = "SnapshotSection")]
+pub struct MasterSnapshotSection {
     /// The snapshot interval, or `never`.
     pub every: Option<Text>,
     /// The public key to which snapshots are encrypted.

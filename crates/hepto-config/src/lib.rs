@@ -33,11 +33,11 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use hepto_age::Recipient;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::units;
 use hepto_k3s::acquire;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::key::{AgentKey, ClusterKey, OverlayKey};
-use hepto_mesh::name::{ClusterName, NodeName};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 
 /// A non-empty list of distinct masters. The first one bootstraps the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

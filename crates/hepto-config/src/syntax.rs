@@ -16,7 +16,7 @@ use toml::de::{DeTable, DeValue};
 use super::diagnostic::{SpannedDiagnostic, TOKEN_NAMES};
 use super::file::{
     BackupSection, ClusterSection, DdnsSection, File, IngressSection, K3sSection, LimitsSection,
-    MeshSection, MetricsSection, NetworkSection, NodeSection, SnapshotSection,
+    MasterSnapshotSection, MeshSection, MetricsSection, NetworkSection, NodeSection,
 };
 
 /// The parse result, including the keys that must not also be reported as missing.
@@ -261,7 +261,7 @@ fn known_keys(section: &str) -> Option<&'static [&'static str]> {
         "network" => Some(fields::<NetworkSection>()),
         "cluster" => Some(fields::<ClusterSection>()),
         "mesh" => Some(fields::<MeshSection>()),
-        "snapshot" => Some(fields::<SnapshotSection>()),
+        "snapshot" => Some(fields::<MasterSnapshotSection>()),
         "backup" => Some(fields::<BackupSection>()),
         "k3s" => Some(fields::<K3sSection>()),
         "limits" => Some(fields::<LimitsSection>()),

@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
 use crate::bounded_stream::Limiter;
-use hepto_mesh::name::{ClusterName, NodeName};
+use hepto_base::name::{ClusterName, NodeName};
 
 mod delegate;
 mod session;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 use hepto_mesh_io::gossip::{
     Gossip, GossipEvent, Keys, KnownNode, PORT, RecordInfo, Settings, Timing, View,
 };

@@ -8,7 +8,7 @@ use blake2::{Blake2s256, Digest};
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
-use crate::name::{ClusterName, NodeName};
+use hepto_base::name::{ClusterName, NodeName};
 
 /// An invalid cluster prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::invitation::Secret;
 use crate::key::short_digest;
-use crate::name::{ClusterName, NodeName};
 use crate::sealed_keys::{AgentKeyNotDerived, Keys};
 use crate::statement::{CLOSED, Content, DecisionId, NOBODY, StatementKind, Tail};
+use hepto_base::name::{ClusterName, NodeName};
 
 /// The state of a node that commands need in order to build their statements.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -27,7 +27,7 @@ pub use redeem::{Redeem, RedeemError, Redeemed, redeem};
 
 use crate::identity::Identity;
 use crate::key::{hmac, message};
-use crate::name::ClusterName;
+use hepto_base::name::ClusterName;
 
 /// Whether a datagram has the header and size of a guest's request.
 pub fn may_be_request(datagram: &[u8]) -> bool {

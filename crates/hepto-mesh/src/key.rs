@@ -14,7 +14,7 @@ use hmac::{KeyInit, Mac, SimpleHmac};
 use rand_core::CryptoRng;
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::name::ClusterName;
+use hepto_base::name::ClusterName;
 
 /// Length of a key in text form, in characters.
 pub const TEXT_LENGTH: usize = 32;

@@ -17,7 +17,6 @@ pub mod identity;
 pub mod internals;
 pub mod invitation;
 pub mod key;
-pub mod name;
 pub mod path_query;
 pub mod record;
 pub mod rotation;

@@ -28,8 +28,8 @@ use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 
 use crate::address::Addressing;
 use crate::identity::Identity;
-use crate::name::{ClusterName, NODE_MAX, NodeName};
 use crate::wire::{canonical, mapped};
+use hepto_base::name::{ClusterName, NODE_MAX, NodeName};
 
 #[cfg(test)]
 mod tests;

@@ -15,9 +15,9 @@ use zeroize::Zeroizing;
 use crate::decision::{Facts, Node, node_statement, withdraw};
 use crate::identity::Identity;
 use crate::key::{OverlayKey, hmac};
-use crate::name::NodeName;
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, REPLACED_MAX, StatementKind, Tail};
+use hepto_base::name::NodeName;
 
 /// Masters draw key IDs from this many disjoint classes, so concurrent rotations never share one.
 const ID_CLASSES: usize = 8;

@@ -25,8 +25,8 @@ use hepto_base::ByteReader;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::Identity;
-use crate::name::{ClusterName, NODE_MAX, NodeName};
 use crate::record::{RecordError, TAIL_MAX, is_tail, put_prefixed, tail_value, verify};
+use hepto_base::name::{ClusterName, NODE_MAX, NodeName};
 
 /// Maximum size of a statement in bytes.
 pub const STATEMENT_MAX: usize = 1 + 1 + 8 + 64 + 32 + 65 + 32 + 64;

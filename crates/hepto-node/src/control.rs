@@ -15,9 +15,9 @@ use std::time::Duration;
 use anyhow::Context;
 use hepto_base::process::Process;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_master_snapshot::MasterSnapshot;
 use hepto_mesh::core::Enforcement;
 use hepto_mesh::decision::Facts;
-use hepto_snapshot::StoredSnapshot;
 use rustix::net::sockopt::socket_peercred;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader as AsyncBufReader};
@@ -101,7 +101,7 @@ pub enum Response {
     /// Response to `Resume`.
     Resumed,
     /// Response to `Snapshot`, once the file is on disk.
-    Snapshot(StoredSnapshot),
+    Snapshot(MasterSnapshot),
     /// Response to `Recover`: the cluster reset has started.
     #[serde(rename = "recovers")]
     Recovering,
@@ -123,8 +123,8 @@ pub enum Response {
     Error(String),
 }
 
-impl From<Result<StoredSnapshot, Diagnostic>> for Response {
-    fn from(result: Result<StoredSnapshot, Diagnostic>) -> Self {
+impl From<Result<MasterSnapshot, Diagnostic>> for Response {
+    fn from(result: Result<MasterSnapshot, Diagnostic>) -> Self {
         match result {
             Ok(snapshot) => Response::Snapshot(snapshot),
             Err(error) => Response::Refused(error.to_string()),
@@ -379,7 +379,7 @@ impl Client {
     ///
     /// # Errors
     /// If the node refuses, disconnects or does not respond within `timeout`.
-    pub fn snapshot(mut self, timeout: Duration) -> anyhow::Result<StoredSnapshot> {
+    pub fn snapshot(mut self, timeout: Duration) -> anyhow::Result<MasterSnapshot> {
         match self.request_with_timeout(Request::Snapshot, timeout)? {
             Response::Snapshot(snapshot) => Ok(snapshot),
             // The reason already includes its code.

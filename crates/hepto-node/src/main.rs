@@ -3,7 +3,7 @@
 //! Only this crate depends on `hepto-net`, `hepto-tunnel` and `hepto-mesh` together. It connects
 //! them with `hepto-sandbox` and `hepto-k3s` by passing plain data, and never parses packets or
 //! uses netlink itself. The config, snapshots and inventory import are in `hepto-config`,
-//! `hepto-snapshot` and `hepto-inventory`. Start reading at `cli/run.rs`, then `node.rs`.
+//! `hepto-master-snapshot` and `hepto-inventory`. Start reading at `cli/run.rs`, then `node.rs`.
 
 // Layers, lowest first and separated by blank lines. A module imports only from its own layer and
 // from lower ones. `make lint` enforces this.

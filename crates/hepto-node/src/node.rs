@@ -44,11 +44,11 @@ use std::sync::Arc;
 
 use hepto_config::{Config, FirewallMode, secret};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, log};
+use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh::identity::{Identity, IdentityError};
 use hepto_mesh_io::driver::{self, Inbox, InboxReceiver, Mesh};
 use hepto_net::{Netns, Network};
 use hepto_sandbox as sandbox;
-use hepto_snapshot::Snapshots;
 use hepto_tunnel::{Datagram, Socket, Tun, Tunnel};
 use hepto_volume::Volumes;
 use rustix::process::geteuid;
@@ -110,7 +110,7 @@ struct Components {
     mesh: Option<Mesh>,
     port: Option<PortMapping>,
     control: Option<mpsc::Receiver<PendingRequest>>,
-    snapshots: Option<Snapshots>,
+    snapshots: Option<MasterSnapshots>,
     /// `None` on a node without k3s or without the firewall.
     volumes: Option<Volumes>,
     workload: Option<Workload>,
@@ -265,7 +265,7 @@ impl Components {
             control: self.control.insert(control),
             snapshots: self
                 .snapshots
-                .insert(Snapshots::start(config, entry.clone())?),
+                .insert(MasterSnapshots::start(config, entry.clone())?),
             workload: self.workload.insert(Workload::new(
                 config,
                 directory,

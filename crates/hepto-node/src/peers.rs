@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use hepto_base::name::NodeName;
 use hepto_mesh::core::Peer;
-use hepto_mesh::name::NodeName;
 use hepto_net::PodRoute;
 use hepto_tunnel::PeerConfig;
 use ipnet::IpNet;

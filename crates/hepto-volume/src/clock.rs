@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use hepto_backup::{CLOCK_TOLERANCE, CatalogEntry, ordered_times};
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_restic::{CLOCK_TOLERANCE, CatalogEntry, ordered_times};
 
 use crate::host::boot_time;
 use crate::message::MasterTime;
@@ -239,7 +239,7 @@ mod tests {
         });
         for wrong in WRONG {
             for (own, primary) in [(wrong, RIGHT), (RIGHT, wrong)] {
-                let mut catalog = hepto_backup::decode_catalog(line.to_string().as_bytes());
+                let mut catalog = hepto_restic::decode_catalog(line.to_string().as_bytes());
                 (catalog[0].time, catalog[0].captured) = (own, primary);
                 let mut node = Clock::default();
                 node.follow(polled(&[RIGHT]).master_time(at(0, RIGHT)), at(0, own));

@@ -8,9 +8,9 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use hepto_backup::{MAX_CLOCK_LEAD, ordered_times};
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_restic::{MAX_CLOCK_LEAD, ordered_times};
 
 use crate::model::{Snapshot, SnapshotKind};
 

@@ -4,8 +4,8 @@
 
 use std::io::Write;
 
-use hepto_backup::Password;
 use hepto_config::secret::SystemRandom;
+use hepto_restic::Password;
 use hmac::{KeyInit, Mac, SimpleHmac};
 use sha2::Sha256;
 use zeroize::Zeroizing;

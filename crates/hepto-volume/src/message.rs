@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hepto_backup::Password;
 use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
+use hepto_restic::Password;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Assignment, Epoch, Report, Snapshot, VolumeId};

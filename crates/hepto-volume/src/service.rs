@@ -34,10 +34,10 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_kube::{Enter, Kube};
-use hepto_mesh::name::NodeName;
 
 use self::controller::Controller;
 pub use self::directory::Directory;

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use hepto_backup::{remove_tree, with_depth_resources};
+use hepto_restic::{remove_tree, with_depth_resources};
 use hepto_sandbox::NodeCgroups;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
@@ -160,7 +160,7 @@ fn run_task(context: &Context, task: &Task) -> Result<serde_json::Value, Failure
 fn classify(error: Failure) -> JobError {
     let is_permanent = error
         .downcast_ref()
-        .is_some_and(hepto_backup::Error::is_permanent)
+        .is_some_and(hepto_restic::Error::is_permanent)
         || error
             .downcast_ref::<JobError>()
             .is_some_and(|error| error.is_permanent);

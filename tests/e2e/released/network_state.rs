@@ -36,7 +36,7 @@ fn dynamic_dns_and_ingress_files_are_read_without_loss() {
     for release in releases_with("stored/ingress.json") {
         let read = |name| read_json(&release.join("stored"), name);
         assert_round_trips::<Vec<hepto_ddns::State>>(&read("ddns.json")["states"]);
-        assert_round_trips::<hepto_ingress::State>(&read("ingress.json")["state"]);
+        assert_round_trips::<hepto_ingress_failover::State>(&read("ingress.json")["state"]);
         assert_round_trips::<hepto_kube::ingress::Setup>(&read("ingress-setup.json"));
     }
 }

@@ -1,9 +1,9 @@
 //! `mesh.addressing`: the scheme that derives IPv4 overlay addresses from names, and conflicts with
 //! wesher's address range.
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::diagnostic;
 use hepto_mesh::address::{Addressing, Prefixes};
-use hepto_mesh::name::NodeName;
 use ipnet::{IpNet, Ipv4Net};
 
 use super::Checker;

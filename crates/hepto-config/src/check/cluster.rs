@@ -5,11 +5,11 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::identity::parse_fingerprint;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
-use hepto_mesh::name::{ClusterName, NodeName};
 use zeroize::Zeroizing;
 
 use super::network::is_reachable;

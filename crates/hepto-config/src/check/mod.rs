@@ -25,9 +25,9 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use hepto_base::name::NameError;
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_mesh::address::Prefixes;
-use hepto_mesh::name::NameError;
 use hepto_net::Interface;
 use ipnet::IpNet;
 

@@ -47,7 +47,7 @@ const SANDBOX_DIRS: &[&str] = &[
 pub(super) fn node(file: &NodeSection, checker: &mut Checker<'_>) -> Option<Node> {
     let name = checker.required("node", "name", file.name.as_ref());
     let name = name.and_then(|text| {
-        let name: hepto_mesh::name::NodeName = checker.parse_name(text)?;
+        let name: hepto_base::name::NodeName = checker.parse_name(text)?;
         if name.as_str().len() > RECOMMENDED_NAME_LEN {
             let diagnostic = diagnostic!(W_NAME_LONG, name, max = RECOMMENDED_NAME_LEN);
             checker.report_at(text.span(), diagnostic);

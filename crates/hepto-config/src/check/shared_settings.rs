@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use anyhow::anyhow;
+use hepto_base::name::ClusterName;
 use hepto_k3s::server_settings::ServerSettings;
 use hepto_mesh::identity::format_fingerprint;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
-use hepto_mesh::name::ClusterName;
 use ipnet::IpNet;
 
 use super::{Checker, Report, cluster, k3s, mesh, network, node, validate};

@@ -10,7 +10,7 @@ use hepto_diagnostic::diagnostic;
 use super::Checker;
 use super::units::explain;
 use crate::Snapshot;
-use crate::file::{SnapshotSection, Spanned, Text};
+use crate::file::{MasterSnapshotSection, Spanned, Text};
 
 /// Four snapshots per day.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -23,7 +23,10 @@ const DEFAULT_AGENTS: usize = 2;
 /// About 4 Mbit/s, which a home uplink can spare.
 const DEFAULT_RATE: u64 = 512 << 10;
 
-pub(super) fn snapshot(file: &SnapshotSection, checker: &mut Checker<'_>) -> Option<Snapshot> {
+pub(super) fn snapshot(
+    file: &MasterSnapshotSection,
+    checker: &mut Checker<'_>,
+) -> Option<Snapshot> {
     let every = match &file.every {
         Some(text) => interval(text, checker),
         None => Some(Some(DEFAULT_INTERVAL)),

@@ -25,11 +25,11 @@ pub use inbox::{Inbox, InboxReceiver, InboxStats, inbox};
 pub use peer_store_file::FileError;
 
 use crate::gossip;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::{self, Anchor, Core, Effect, Saved, Update};
 use hepto_mesh::identity::Identity;
 use hepto_mesh::key::OverlayKey;
-use hepto_mesh::name::{ClusterName, NodeName};
 use peer_store_file::PeerStoreFile;
 
 /// Capacity of the event channel. Further events go to the driver's backlog; when that is full too,

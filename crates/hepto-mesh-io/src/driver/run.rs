@@ -15,9 +15,9 @@ use super::inbox::{Inbound, InboxReceiver};
 use super::peer_store_file::PeerStoreFile;
 use super::{Command, Event, Report, SendFn, Settings, unix_time};
 use crate::gossip::{self, Gossip, GossipEvent, Keys, KnownNode, RecordInfo, Timing, View};
+use hepto_base::name::NodeName;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::{Core, Effect, GossipState, Input, Output, Saved, Update};
-use hepto_mesh::name::NodeName;
 use hepto_mesh::record::Record;
 
 /// Backlog size at which the main loop counts as stuck and the driver stops reading input.

@@ -18,7 +18,7 @@ use smol_str::SmolStr;
 use tokio::sync::{mpsc, watch};
 
 use super::{Counters, RecordInfo, Settings, View};
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 
 /// Number of verification results, positive or negative, at which the cache is cleared.
 const MAX_CACHED_RECORDS: usize = 1024;

@@ -22,7 +22,7 @@ use super::delegate::{Callbacks, Notification};
 use super::timing::options;
 use super::{Counters, ExitReason, Keys, Online, Settings, View};
 use crate::bounded_stream::BoundedTcp;
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 
 type Transport = TokioNetTransport<SmolStr, TokioSocketAddrResolver, BoundedTcp>;
 type List = Memberlist<Transport, Callbacks>;

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use super::refusal::Refusal;
 use super::{Core, Notice};
 use crate::identity::fingerprint;
-use crate::name::NodeName;
 use crate::record::{Content as Record, FLAG_MERGES};
+use hepto_base::name::NodeName;
 
 /// Max applicants that are remembered; the oldest goes first.
 const MAX_APPLICANTS: usize = 16;

@@ -5,7 +5,7 @@ use std::fmt;
 
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
-use crate::name::NodeName;
+use hepto_base::name::NodeName;
 
 /// A membership state that needs manual action.
 #[derive(Debug, Clone, PartialEq, Eq)]

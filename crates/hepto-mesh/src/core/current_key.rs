@@ -10,9 +10,9 @@ use super::operator::BATCH_TIMEOUT;
 use super::saved::{EarlierKey, KeyHistory};
 use super::{Core, Notice, Output};
 use crate::key::OverlayKey;
-use crate::name::NodeName;
 use crate::rotation;
 use crate::statement::Content;
+use hepto_base::name::NodeName;
 
 /// Max retired keys that a node remembers locally. The log keeps those of rotations permanently.
 const MAX_RETIRED: usize = 64;

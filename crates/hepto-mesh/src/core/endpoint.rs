@@ -5,9 +5,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::address::Prefixes;
-use crate::name::NodeName;
 use crate::record::{ENDPOINTS_MAX, Endpoint, EndpointKind};
 use crate::wire::{canonical, canonical_socket};
+use hepto_base::name::NodeName;
 
 /// Lifetime of an observation. Observers are polled periodically, and a node that moved learns of
 /// it immediately.

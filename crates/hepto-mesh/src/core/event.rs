@@ -10,8 +10,8 @@ use super::notice::Notice;
 use crate::address::Prefixes;
 use crate::anchor::Anchor;
 use crate::key::DerivedKeys;
-use crate::name::{ClusterName, NodeName};
 use crate::record::Datastore;
+use hepto_base::name::{ClusterName, NodeName};
 
 /// WireGuard's REJECT_AFTER_TIME. An older session carries no traffic.
 pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(180);

@@ -15,7 +15,6 @@ use super::peer_store::{Object, name_hash};
 use super::pending_hello::PendingRequest;
 use super::refusal::Refusal;
 use super::sync_batch::SyncBatch;
-use crate::name::NodeName;
 use crate::record::{RecordError, Unverified};
 use crate::seal::message::{
     FLAG_LOG, FLAG_MORE, FLAG_REFUSED, Header, Hello, Item, KIND_RECORD, Kind, LOG_HASH_LENGTH,
@@ -23,6 +22,7 @@ use crate::seal::message::{
 };
 use crate::seal::replay::Window;
 use crate::statement::StatementKind;
+use hepto_base::name::NodeName;
 
 /// Maximum number of datagrams per exchange and direction.
 pub(super) const MAX_DATAGRAMS: usize = 16;

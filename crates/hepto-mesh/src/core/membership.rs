@@ -15,8 +15,8 @@ use super::peer_store::{Entry, PeerStore};
 use super::relayed::Relayed;
 use super::saved::SavedMember;
 use crate::address::Prefixes;
-use crate::name::NodeName;
 use crate::seal::message::LOG_HASH_LENGTH;
+use hepto_base::name::NodeName;
 
 /// Time without a response to liveness probes (two per second) after which the path is suspect and
 /// other paths are tried.

@@ -7,8 +7,8 @@ use hepto_diagnostic::{Code, Diagnostic, Severity, diagnostic};
 
 use crate::address::Addressing;
 use crate::anchor::Anchor;
-use crate::name::NodeName;
 use crate::record::RecordError;
+use hepto_base::name::NodeName;
 
 /// An event or a problem to report to the user.
 #[derive(Debug, Clone, PartialEq, Eq)]

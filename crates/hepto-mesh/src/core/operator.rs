@@ -10,8 +10,8 @@ use super::peer_store::Entry;
 use super::refusal::Refusal;
 use super::trust::{Holder, StatementOutcome};
 use super::{Core, Input, Notice};
-use crate::name::NodeName;
 use crate::statement::{CLOSED, Content, Statement, StatementKind};
+use hepto_base::name::NodeName;
 
 /// Time for the rest of a command's statements to arrive. A node waits for it before it acts on the
 /// absence of one: before it drops a member that a lock does not accept, or leaves a void key.

@@ -17,10 +17,10 @@ use super::saved::SavedMember;
 use super::stopwatch::Stopwatch;
 use super::trust::{StatementOutcome, Trust};
 use crate::address::Prefixes;
-use crate::name::NodeName;
 use crate::record::{Content, Endpoint, Record, Sequence, Unverified};
 use crate::seal::message::{Item, KIND_LOG, KIND_RECORD};
 use crate::statement::{Statement, StatementKind};
+use hepto_base::name::NodeName;
 
 #[cfg(test)]
 mod tests;

@@ -9,11 +9,11 @@ use super::exchange::{Exchange, Rejected};
 use super::membership::DeferredHello;
 use super::refusal::Refusal;
 use super::{BootId, Core, Notice};
-use crate::name::NodeName;
 use crate::record::{RecordError, Unverified};
 use crate::seal::DATAGRAM_MAX;
 use crate::seal::message::{FLAG_LOG, HELLO_MIN, Header, Hello, Kind, Part, Sync, TokenReply};
 use crate::wire::{canonical, canonical_socket};
+use hepto_base::name::NodeName;
 
 /// Delay of our own HELLO after we receive one from the peer.
 const HELLO_HOLDOFF: Duration = Duration::from_secs(2);

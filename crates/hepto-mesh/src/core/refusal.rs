@@ -1,7 +1,7 @@
 //! Reasons for the peer store to refuse a record.
 
-use crate::name::NodeName;
 use crate::record::RecordError;
+use hepto_base::name::NodeName;
 
 /// Maximum number of names, including our own.
 pub const NAMES_MAX: usize = 256;

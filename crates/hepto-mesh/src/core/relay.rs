@@ -17,9 +17,9 @@ use super::peer_store::Entry;
 use super::pending_hello::PendingRequest;
 use super::relayed::RelayRequest;
 use super::{BootId, Core, Effect, Output};
-use crate::name::NodeName;
 use crate::seal::message::{Header, Kind};
 use crate::seal::relay::{REQUEST_MIN, Relay, RelayStatus};
+use hepto_base::name::NodeName;
 
 /// Time in which only direct addresses are tried.
 const RELAY_DELAY: Duration = Duration::from_secs(4);

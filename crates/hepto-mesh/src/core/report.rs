@@ -14,8 +14,8 @@ use super::{Core, peer_store};
 use crate::anchor::Anchor;
 use crate::decision::Facts;
 use crate::identity::fingerprint;
-use crate::name::NodeName;
 use crate::record::{Content, Endpoint};
+use hepto_base::name::NodeName;
 
 /// A snapshot of the core's state.
 #[derive(Debug, Clone)]

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::name::NodeName;
 use crate::record::{Record, Sequence};
+use hepto_base::name::NodeName;
 
 /// The known nodes, for gossip's checks. Read-only, and never older than the last
 /// [`super::Output::Roster`].

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::refusal::Refusal;
 use super::{Core, Output};
-use crate::name::NodeName;
 use crate::record::{Content, Record, Unverified};
+use hepto_base::name::NodeName;
 
 /// Time for all statements of a rotation to arrive. After it, nodes that joined under the earlier
 /// key and got no share are dropped: an attacker may have reached a node that was offline before

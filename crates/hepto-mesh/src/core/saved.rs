@@ -23,9 +23,9 @@ use hepto_base::ByteReader;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 
 use crate::key::OverlayKey;
-use crate::name::{ClusterName, NodeName};
 use crate::record::{Record, Unverified};
 use crate::statement::Statement;
+use hepto_base::name::{ClusterName, NodeName};
 
 const MAGIC: &[u8] = b"hepto book v1\0";
 const SETTLED: u8 = 1;

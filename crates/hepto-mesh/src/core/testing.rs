@@ -8,8 +8,8 @@ use rand_core::SeedableRng;
 
 use crate::address::Prefixes;
 use crate::identity::Identity;
-use crate::name::ClusterName;
 use crate::record::{Content, Endpoint, EndpointKind, Record, Sequence};
+use hepto_base::name::ClusterName;
 
 /// Returns an arbitrary instant. Only differences matter.
 #[allow(clippy::disallowed_methods)]

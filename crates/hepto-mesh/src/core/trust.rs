@@ -28,10 +28,10 @@ use super::refusal::Refusal;
 use super::saved::LoggedStatement;
 use crate::decision::Revocation;
 use crate::key::{OverlayKey, short_digest};
-use crate::name::NodeName;
 use crate::record::Content as Record;
 use crate::statement::StatementKind::{Accept, Invite, Keys, Lock, Revoke, Rotate};
 use crate::statement::{CLOSED, Content, DecisionId, NOBODY, Statement, StatementKind};
+use hepto_base::name::NodeName;
 
 /// Sequences from here on do not advance the clock, so that no signer can make it overflow.
 const MAX_SEQUENCE: u64 = 1 << 62;

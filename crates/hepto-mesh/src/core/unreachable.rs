@@ -9,9 +9,9 @@ use super::membership::PeerState;
 use super::peer_store::Entry;
 use super::schedule::ANCHOR_TIMEOUT;
 use super::{Core, Effect, Output};
-use crate::name::NodeName;
 use crate::record::Endpoint;
 use crate::seal::relay::RelayStatus;
+use hepto_base::name::NodeName;
 
 /// Time before a diagnosis is given. Nodes normally reconnect sooner.
 const DIAGNOSIS_DELAY: Duration = Duration::from_secs(60);

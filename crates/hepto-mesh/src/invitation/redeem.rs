@@ -11,10 +11,10 @@ use super::Secret;
 use super::contacts::{ContactOutcome, Contacts};
 use super::wire::{Body, Envelope, EphemeralKey, Message, Reason};
 use crate::identity::{Identity, digest};
-use crate::name::{ClusterName, NodeName};
 use crate::seal::token::{NONE, Token};
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, Statement, StatementKind};
+use hepto_base::name::{ClusterName, NodeName};
 
 /// Interval between two requests to each member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

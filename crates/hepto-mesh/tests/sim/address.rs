@@ -1,9 +1,9 @@
 //! Overlay addresses: collisions, and mismatched addressing schemes.
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::Code;
 use hepto_mesh::address::{Addressing, Prefixes};
 use hepto_mesh::core::{Input, Notice, Saved, Settings, Update};
-use hepto_mesh::name::NodeName;
 
 use crate::seeds;
 use crate::world::{World, name, seconds};

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
 use hepto_mesh::core::{Core, Notice, Report, Settings};
 use hepto_mesh::identity::Identity;
 use hepto_mesh::key::OverlayKey;
-use hepto_mesh::name::NodeName;
 
 use crate::tunnel::Tunnel;
 

@@ -6,11 +6,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use blake2::{Blake2s256, Digest};
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::{Anchor, Core, Input, Saved, Settings, Update};
 use hepto_mesh::identity::Identity;
 use hepto_mesh::key::OverlayKey;
-use hepto_mesh::name::{ClusterName, NodeName};
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 

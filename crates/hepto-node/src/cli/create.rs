@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use hepto_age::Recipient;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::secret::SystemRandom;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_mesh::key::{ClusterKey, OverlayKey};
-use hepto_mesh::name::{ClusterName, NodeName};
 use rustix::system::uname;
 
 use super::new_node::{NewNode, Request, SetupArgs};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_base::table;
 use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
@@ -18,7 +19,6 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_mesh::decision;
 use hepto_mesh::invitation::Secret;
 use hepto_mesh::key::{AgentKey, ClusterKey};
-use hepto_mesh::name::NodeName;
 use hepto_mesh::sealed_keys::Keys;
 
 use super::membership::{print_signing_request, report_enforcement};

@@ -8,10 +8,10 @@ use std::str::FromStr;
 use anyhow::anyhow;
 use clap::{Subcommand, ValueEnum};
 use hepto_age::Identity;
+use hepto_base::name::{ClusterName, NameError};
 use hepto_config::secret::{self, SystemRandom};
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::key::{ClusterKey, OverlayKey};
-use hepto_mesh::name::{ClusterName, NameError};
 use zeroize::Zeroizing;
 
 use super::print;

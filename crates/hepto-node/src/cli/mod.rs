@@ -57,7 +57,7 @@ pub use ingress::IngressReport;
 #[cfg(test)]
 pub use ping::PingReport;
 #[cfg(test)]
-pub use snapshot::SnapshotEntry;
+pub use snapshot::MasterSnapshotEntry;
 #[cfg(test)]
 pub use volume::{HistoryEntry, OperationReport};
 
@@ -93,7 +93,7 @@ enum Command {
     ImportInventory(import::ImportArgs),
     /// Create a snapshot of a master, or list the snapshots on this node
     #[command(subcommand)]
-    Snapshot(snapshot::SnapshotCommand),
+    Snapshot(snapshot::MasterSnapshotCommand),
     /// Restore a master on this machine from a snapshot, under the same name
     Restore(restore::RestoreArgs),
     /// Reset the cluster to this master's data after quorum is lost

@@ -3,10 +3,10 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, text};
 use hepto_mesh::decision;
 use hepto_mesh::identity::fingerprint;
-use hepto_mesh::name::{ClusterName, NodeName};
 
 use super::membership::{Decision, DecisionArgs, report_enforcement, run_decision};
 use super::sign::{argument_or_stdin, confirm_and_sign};

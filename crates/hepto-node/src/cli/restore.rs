@@ -10,7 +10,7 @@ use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_snapshot::restore;
+use hepto_master_snapshot::restore;
 
 use super::expect_root;
 use crate::control::{Client, Request, Response};

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use clap::Args;
+use hepto_base::name::NodeName;
 use hepto_base::units::parse_duration;
 use hepto_config::secret::SystemRandom;
 use hepto_diagnostic::Diagnostic;
-use hepto_mesh::name::NodeName;
 use hepto_mesh::rotation;
 
 use super::membership::{Decision, DecisionArgs, run_decision};

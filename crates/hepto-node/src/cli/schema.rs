@@ -60,7 +60,10 @@ mod tests {
             ("peers", output::<Vec<crate::status::PeerStatus>>()),
             ("ping", output::<crate::cli::PingReport>()),
             ("preflight", output::<crate::preflight::Report>()),
-            ("snapshot-list", output::<Vec<crate::cli::SnapshotEntry>>()),
+            (
+                "snapshot-list",
+                output::<Vec<crate::cli::MasterSnapshotEntry>>(),
+            ),
             ("status", output::<crate::status::Status>()),
             ("volume-history", output::<Vec<crate::cli::HistoryEntry>>()),
             ("volume-list", output::<crate::status::VolumesStatus>()),

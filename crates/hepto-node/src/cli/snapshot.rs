@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::ha;
-use hepto_snapshot::{Job, SnapshotStore, StoredSnapshot};
+use hepto_master_snapshot::{Job, MasterSnapshot, MasterSnapshotStore};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -22,7 +22,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
-pub enum SnapshotCommand {
+pub enum MasterSnapshotCommand {
     /// Create a snapshot now; the master may be running or stopped
     Now(NowArgs),
     /// List the snapshots on this node, oldest first
@@ -50,10 +50,10 @@ pub struct ListArgs {
 }
 
 /// Runs the subcommand.
-pub fn run(command: SnapshotCommand) -> anyhow::Result<ExitCode> {
+pub fn run(command: MasterSnapshotCommand) -> anyhow::Result<ExitCode> {
     match command {
-        SnapshotCommand::Now(args) => now(args),
-        SnapshotCommand::List(args) => list(args),
+        MasterSnapshotCommand::Now(args) => now(args),
+        MasterSnapshotCommand::List(args) => list(args),
     }
 }
 
@@ -61,7 +61,7 @@ fn now(args: NowArgs) -> anyhow::Result<ExitCode> {
     let path = match connect_if_running(&args.target)? {
         Some((client, directory)) => {
             let snapshot = client.snapshot(SNAPSHOT_TIMEOUT)?;
-            SnapshotStore::for_node(&directory).path(&snapshot.name)
+            MasterSnapshotStore::for_node(&directory).path(&snapshot.name)
         }
         None => snapshot_stopped_node(&args.target)?,
     };
@@ -138,9 +138,10 @@ fn copy(from: &Path, to: &Path) -> Result<(), Diagnostic> {
 
 /// An entry of `snapshot list --json`.
 #[derive(Debug, Serialize, JsonSchema)]
-pub struct SnapshotEntry {
+#[schemars(rename = "SnapshotEntry")]
+pub struct MasterSnapshotEntry {
     #[serde(flatten)]
-    snapshot: StoredSnapshot,
+    snapshot: MasterSnapshot,
     /// The path of the snapshot file.
     path: PathBuf,
 }
@@ -162,13 +163,16 @@ fn list(args: ListArgs) -> anyhow::Result<ExitCode> {
             }
         },
     };
-    let store = SnapshotStore::for_node(&directory);
-    let entries = store.list().into_iter().map(|snapshot| SnapshotEntry {
-        path: store.path(&snapshot.name),
-        snapshot,
-    });
-    let entries: Vec<SnapshotEntry> = entries.collect();
-    let line = |entry: &SnapshotEntry| {
+    let store = MasterSnapshotStore::for_node(&directory);
+    let entries = store
+        .list()
+        .into_iter()
+        .map(|snapshot| MasterSnapshotEntry {
+            path: store.path(&snapshot.name),
+            snapshot,
+        });
+    let entries: Vec<MasterSnapshotEntry> = entries.collect();
+    let line = |entry: &MasterSnapshotEntry| {
         format!(
             "{:>12} bytes  {}\n",
             entry.snapshot.size,

@@ -17,10 +17,10 @@ use std::net::SocketAddr;
 
 use blake2::{Blake2s256, Digest};
 use hepto_base::ByteReader;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::literal_anchor;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, impl_error};
 use hepto_mesh::invitation::{SIGNER_TAG_LENGTH, Secret};
-use hepto_mesh::name::{ClusterName, NodeName};
 
 use super::settings::InheritedSettings;
 use super::{base62, body};

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use hepto_base::name::NodeName;
 use hepto_config::Masters;
 use hepto_k3s::argument::API_PORT;
 use hepto_k3s::lifecycle::Cluster;
 use hepto_k3s::server_settings::SettingsDigest;
 use hepto_kube::Master;
 use hepto_mesh::core::{Notice, Peer, PeerChange, Session, Update};
-use hepto_mesh::name::NodeName;
 use hepto_mesh::record::Datastore;
 use hepto_net::{Event as NetworkEvent, ParentChange};
 use hepto_tunnel::PeerReport;

@@ -22,13 +22,13 @@ use std::time::Instant;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::server_settings::SettingsDigest;
+use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh::core::Update;
 use hepto_mesh::record::Datastore;
 use hepto_mesh_io::driver::{Event as MeshEvent, Mesh, Report};
 use hepto_net::arp::Conflicts;
 use hepto_net::{Event as NetworkEvent, Network, UplinkState};
 use hepto_sandbox::{self as sandbox, async_fd};
-use hepto_snapshot::Snapshots;
 use hepto_tunnel::Tunnel;
 use hepto_volume::Volumes;
 use tokio::io::Interest;
@@ -101,7 +101,7 @@ pub(super) struct Parts<'a> {
     pub mesh: &'a mut Mesh,
     pub port: &'a mut PortMapping,
     pub workload: &'a mut Workload,
-    pub snapshots: &'a mut Snapshots,
+    pub snapshots: &'a mut MasterSnapshots,
     pub volumes: Option<&'a Volumes>,
     /// Requests from the control socket.
     pub control: &'a mut mpsc::Receiver<PendingRequest>,

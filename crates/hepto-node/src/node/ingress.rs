@@ -14,7 +14,7 @@ use std::time::{Instant, UNIX_EPOCH};
 use hepto_config::Config;
 use hepto_ddns::Usage;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_ingress::{Admission, CheckResult, Checker, Message};
+use hepto_ingress_failover::{Admission, CheckResult, Checker, Message};
 use hepto_kube::ingress::{Delivery, HostCertificate};
 use hepto_mesh_io::driver::Mesh;
 use hepto_net::Netns;

@@ -1,9 +1,9 @@
 //! Derives the state of an HA cluster from the members' records, without I/O. Only the first master
 //! may bootstrap the cluster, and it joins instead if any other node has etcd data.
 
+use hepto_base::name::NodeName;
 use hepto_config::Masters;
 use hepto_k3s::lifecycle::Cluster;
-use hepto_mesh::name::NodeName;
 use hepto_mesh::record::Datastore;
 
 /// This node's view of a member.

@@ -8,13 +8,13 @@ use hepto_config::{
     Relay, SNAPSHOT_PORT, VOLUME_PORT,
 };
 use hepto_diagnostic::Diagnostic;
+use hepto_master_snapshot::restore;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::Anchor;
 use hepto_net::bandwidth::{BACKUP_MARK, CLUSTER_MARK};
 use hepto_net::{
     Bandwidth, Firewall, Gateway, OpenPort, Overlay, Proto, Rates, Settings, Uplink, UplinkKind,
 };
-use hepto_snapshot::restore;
 use hepto_tunnel::{ClassRule, Offload, Options, Priorities};
 use ipnet::IpNet;
 use zeroize::Zeroizing;

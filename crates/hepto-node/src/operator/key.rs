@@ -5,8 +5,8 @@ use std::io::Read;
 use std::path::Path;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_master_snapshot::restore;
 use hepto_mesh::identity::Identity;
-use hepto_snapshot::restore;
 use zeroize::Zeroizing;
 
 /// Maximum number of bytes to read from stdin.

@@ -13,8 +13,8 @@
 
 use blake2::{Blake2s256, Digest};
 use hepto_base::ByteReader;
+use hepto_base::name::ClusterName;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_mesh::name::ClusterName;
 use hepto_mesh::statement::{Content, STATEMENT_MAX, StatementKind};
 
 use crate::join_token::base62;

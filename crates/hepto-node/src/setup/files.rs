@@ -6,11 +6,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::DEFAULT_STORAGE;
 use hepto_config::paths::CLUSTER_FILE;
 use hepto_config::secret::{self, quote};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_mesh::name::{ClusterName, NodeName};
 use toml::Table;
 
 use super::progress::Progress;

@@ -2,9 +2,9 @@
 
 use std::net::Ipv4Addr;
 
+use hepto_base::name::ClusterName;
 use hepto_config::default_ipv4_networks;
 use hepto_mesh::address::Prefixes;
-use hepto_mesh::name::ClusterName;
 use ipnet::Ipv4Net;
 use toml::Value;
 

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use hepto_ingress::{FamilyReport, NameReport};
+use hepto_ingress_failover::{FamilyReport, NameReport};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -21,7 +21,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use hepto_diagnostic::{Code, Diagnostic};
-use hepto_snapshot::SnapshotStatus;
+use hepto_master_snapshot::MasterSnapshotStatus;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,7 @@ pub struct Status {
     pub limits: LimitsStatus,
     /// Snapshots of the master; absent if this node neither creates nor stores them.
     #[serde(default)]
-    pub snapshot: Option<SnapshotStatus>,
+    pub snapshot: Option<MasterSnapshotStatus>,
     /// Volumes and their backups; `null` on a node without k3s or without the firewall.
     #[serde(default)]
     pub volumes: Option<VolumesStatus>,
@@ -439,7 +439,7 @@ pub(crate) mod tests {
                 },
                 ..LimitsStatus::default()
             },
-            snapshot: Some(SnapshotStatus {
+            snapshot: Some(MasterSnapshotStatus {
                 last: Some("grumpy-20261124T170020Z.age".into()),
                 age_s: Some(7_300),
                 size: Some(34_000_000),

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_base::table;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::core::{self, Conflict, Holder, Report};
 use hepto_mesh::identity::fingerprint;
-use hepto_mesh::name::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

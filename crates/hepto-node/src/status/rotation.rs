@@ -1,7 +1,7 @@
 //! The key rotation section of the status report.
 
+use hepto_base::name::NodeName;
 use hepto_mesh::core::Rotation;
-use hepto_mesh::name::NodeName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
 //! The snapshot section of the status report.
 
-use hepto_snapshot::SnapshotStatus;
+use hepto_master_snapshot::MasterSnapshotStatus;
 
 use super::format::{bytes, duration};
 
 /// The line that `status` shows.
-pub(super) fn text(status: &SnapshotStatus) -> String {
+pub(super) fn text(status: &MasterSnapshotStatus) -> String {
     let mut text = match (status.age_s, status.size) {
         (Some(age), Some(size)) => format!("latest {} ago, {}", duration(age), bytes(size)),
         _ => "none yet".into(),

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use hepto_backup::Password;
+use hepto_restic::Password;
 
 pub use self::failures::REPORTED_FAILURES;
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};

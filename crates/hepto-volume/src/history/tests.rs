@@ -1,5 +1,5 @@
-use hepto_backup::TRIGGERED_SUFFIX;
 use hepto_diagnostic::Code;
+use hepto_restic::TRIGGERED_SUFFIX;
 
 use super::*;
 

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-pub use hepto_backup::SnapshotKind;
 use hepto_base::Timestamp;
+pub use hepto_restic::SnapshotKind;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -192,7 +192,7 @@ impl Snapshot {
     /// Returns whether it is a regular backup that was neither scheduled nor requested, such as the
     /// one after a restore.
     pub fn is_triggered(&self) -> bool {
-        self.capture.ends_with(hepto_backup::TRIGGERED_SUFFIX)
+        self.capture.ends_with(hepto_restic::TRIGGERED_SUFFIX)
     }
 
     /// Sort key: oldest first. The epoch comes first, because clocks differ.

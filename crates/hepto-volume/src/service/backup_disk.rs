@@ -10,10 +10,10 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use hepto_backup::StoreError;
 use hepto_base::{atomic_file, mountinfo};
 use hepto_config::secret::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_restic::StoreError;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use hepto_base::name::NodeName;
 use hepto_config::VOLUME_PORT;
-use hepto_mesh::name::NodeName;
 
 use crate::clock;
 use crate::message::{CallError, Request, Response, Transport};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hepto_backup::LiveReason;
 use hepto_diagnostic::{diagnostic, text};
+use hepto_restic::LiveReason;
 
 use super::cancel::Cancel;
 use super::jobs::{self, Output};

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use hepto_backup::Password;
+use hepto_restic::Password;
 
 pub use self::restore::check_restore;
 use super::repositories;

@@ -4,9 +4,9 @@
 
 use std::sync::MutexGuard;
 
-use hepto_backup::{CatalogEntry, StoreError, VolumeMetadata};
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_restic::{CatalogEntry, StoreError, VolumeMetadata};
 
 use super::backup_disk::{BackupDisk, Identity, Unavailable};
 use super::quantity::parse_quantity;

@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::net::Shutdown;
 use std::time::Instant;
 
-use hepto_backup::{CatalogEntry, FileType, Id, Storage, StoreError, WriteSession};
 use hepto_base::Timestamp;
 use hepto_diagnostic::diagnostic;
+use hepto_restic::{CatalogEntry, FileType, Id, Storage, StoreError, WriteSession};
 
 use super::cancel::Cancel;
 use super::repositories;

@@ -2,8 +2,8 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use hepto_backup::CaptureLimits;
 use hepto_config::Config;
+use hepto_restic::CaptureLimits;
 use hepto_sandbox::disk::{VOLUMES, WORK_DIR};
 
 use crate::core::node::CopyId;

@@ -14,8 +14,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hepto_backup::{CaptureLimits, Password};
 use hepto_config::VOLUME_PORT;
+use hepto_restic::{CaptureLimits, Password};
 use tempfile::TempDir;
 
 use super::Volumes;

@@ -6,9 +6,9 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_backup::{MaintenanceReport, Password};
 use hepto_base::Timestamp;
 use hepto_diagnostic::diagnostic;
+use hepto_restic::{MaintenanceReport, Password};
 use serde::de::DeserializeOwned;
 
 use super::cancel::Cancel;

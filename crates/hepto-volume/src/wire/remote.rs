@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use hepto_backup::{FileType, Id, Storage};
+use hepto_restic::{FileType, Id, Storage};
 use serde::{Deserialize, Serialize};
 
 use super::Error;

@@ -3,8 +3,8 @@
 //! A client may send requests without waiting. The server responds in order, and after the first
 //! failed write it rejects every request.
 
-use hepto_backup::{FileType, Id, Password};
 use hepto_base::Timestamp;
+use hepto_restic::{FileType, Id, Password};
 use serde::{Deserialize, Serialize};
 
 use super::Error;

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
-use hepto_backup::{CaptureLimits, CaptureRequest, Consistency, LiveReason, Source, capture};
 use hepto_base::Timestamp;
+use hepto_restic::{CaptureLimits, CaptureRequest, Consistency, LiveReason, Source, capture};
 use serde::{Deserialize, Serialize};
 
 use super::freeze::PodFreeze;
@@ -130,7 +130,7 @@ impl Backup {
                 && !(Marked { directory, record }).is_intact()?
             {
                 let directory = volume.directory.clone();
-                return Err(hepto_backup::Error::DirectoryMissing(directory).into());
+                return Err(hepto_restic::Error::DirectoryMissing(directory).into());
             }
         }
         Ok(())

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
-use hepto_backup::{Cgroup, Error, Freeze, freeze_all, mapped_inodes, thaw_all};
+use hepto_restic::{Cgroup, Error, Freeze, freeze_all, mapped_inodes, thaw_all};
 use serde::{Deserialize, Serialize};
 
 use super::Role;

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use hepto_backup::{
-    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot, restore,
-};
 use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_restic::{
+    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot, restore,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Context;

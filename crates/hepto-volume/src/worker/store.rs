@@ -4,8 +4,8 @@ use std::path::PathBuf;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hepto_backup::{CatalogEntry, Password, Store, StoreError};
 use hepto_base::Timestamp;
+use hepto_restic::{CatalogEntry, Password, Store, StoreError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 

@@ -8,9 +8,9 @@ use crate::decision;
 use crate::identity::{Identity, digest};
 use crate::invitation::{Guest, Redeem, RedeemError, Response, Secret};
 use crate::key::{ClusterKey, OverlayKey};
-use crate::name::NodeName;
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, Statement};
+use hepto_base::name::NodeName;
 use std::time::Instant;
 
 const NOW: u64 = 1_800_000_000;

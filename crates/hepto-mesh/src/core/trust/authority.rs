@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::log::Key;
 use crate::identity::digest;
-use crate::name::NodeName;
+use hepto_base::name::NodeName;
 
 #[derive(Debug, Default)]
 pub struct Authorities {

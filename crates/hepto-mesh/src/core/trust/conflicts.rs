@@ -8,8 +8,8 @@ use super::legacy_accept::{self, Lift};
 use super::log::{Decision, Key};
 use super::view::Holder;
 use crate::core::conflict::Conflict;
-use crate::name::NodeName;
 use crate::statement::StatementKind::{Accept, Keys, Revoke};
+use hepto_base::name::NodeName;
 
 impl Trust {
     /// `members` are the identities that this node lists, its own included.

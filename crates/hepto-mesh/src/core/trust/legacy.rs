@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::log::{Decision, Log};
 use super::view::View;
-use crate::name::NodeName;
 use crate::statement::StatementKind::{Accept, Lock, Revoke, Rotate};
 use crate::statement::{Statement, StatementKind};
+use hepto_base::name::NodeName;
 
 /// One statement for each kind and name.
 pub type Slots = BTreeMap<(StatementKind, Option<NodeName>), Statement>;

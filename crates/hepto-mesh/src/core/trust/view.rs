@@ -12,9 +12,9 @@ use super::legacy_accept;
 use super::log::{Decision, Key, Log, Role};
 use super::vote;
 use crate::key::short_digest;
-use crate::name::NodeName;
 use crate::statement::StatementKind::{Accept, Invite, Lock, Revoke, Rotate};
 use crate::statement::{CLOSED, DecisionId, StatementKind};
+use hepto_base::name::NodeName;
 
 /// The state of a name according to the decisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -6,10 +6,10 @@ mod reference;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_mesh::core::Input;
 use hepto_mesh::identity::{Identity, digest};
 use hepto_mesh::key::{DerivedKeys, OverlayKey};
-use hepto_mesh::name::NodeName;
 use hepto_mesh::statement::Statement;
 use hepto_mesh::{decision, rotation};
 use proptest::test_runner::{Config, RngSeed, TestRunner};

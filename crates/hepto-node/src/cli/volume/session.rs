@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::api_target;
 use hepto_kube::storage::Storage;
-use hepto_mesh::name::NodeName;
 use hepto_sandbox as sandbox;
 use hepto_volume::admin::{Admin, Command, History, Plan, State, Ticket};
 use hepto_volume::clock;

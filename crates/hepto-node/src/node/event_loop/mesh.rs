@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, log, text};
 use hepto_k3s::server_settings::SettingsDigest;
 use hepto_mesh::core::{Effect, Notice, Update};
-use hepto_mesh::name::NodeName;
 use hepto_mesh_io::driver::{Command, Event};
 use hepto_sandbox as sandbox;
 use tokio::sync::oneshot;

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hepto_ddns::Usage;
-use hepto_ingress::{Inputs, Member};
+use hepto_ingress_failover::{Inputs, Member};
 use hepto_mesh::core;
 use hepto_mesh_io::driver::{Command, Mesh, Report};
 use hepto_portmap::is_public;

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use blake2::{Blake2s256, Digest};
 use hepto_ddns::{Failure, Families, Provider, Receipt, Settings, Usage};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
-use hepto_ingress::{Action, CheckResult, DnsRole, FamilyState, Ingress, Inputs, Lookup, Message};
+use hepto_ingress_failover::{
+    Action, CheckResult, DnsRole, FamilyState, Ingress, Inputs, Lookup, Message,
+};
 use hepto_kube::ingress::Setup;
 use hepto_net::Netns;
 use zeroize::Zeroizing;
@@ -249,7 +251,7 @@ impl OwnNode {
 }
 
 /// A provider that only a later release knows disables this node's updates.
-fn convert(setup: &Setup) -> hepto_ingress::Setup {
+fn convert(setup: &Setup) -> hepto_ingress_failover::Setup {
     let provider = setup.settings.dns.as_ref().and_then(|dns| {
         Some(Settings {
             name: String::new(),
@@ -264,7 +266,7 @@ fn convert(setup: &Setup) -> hepto_ingress::Setup {
     });
     let json = Zeroizing::new(serde_json::to_vec(setup).expect("the setup has only string keys"));
     let digest = Blake2s256::digest(&*json);
-    hepto_ingress::Setup {
+    hepto_ingress_failover::Setup {
         check_id: setup.settings.check_id.clone(),
         names: setup.settings.names.clone(),
         provider,

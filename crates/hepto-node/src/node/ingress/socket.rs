@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hepto_config::INGRESS_CHECK_PORT;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_ingress::{MAX_MESSAGE_BYTES, Message};
+use hepto_ingress_failover::{MAX_MESSAGE_BYTES, Message};
 use hepto_net::Netns;
 use nix::sys::socket::{setsockopt, sockopt};
 

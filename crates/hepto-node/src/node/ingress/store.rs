@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hepto_base::{Timestamp, atomic_file};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_ingress::State;
+use hepto_ingress_failover::State;
 use hepto_kube::ingress::Setup;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

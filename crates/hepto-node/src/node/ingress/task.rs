@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hepto_base::host_name::absolute;
 use hepto_ddns::{Client, Failure, REQUEST_TIMEOUT, Receipt, Record, Settings, Update};
-use hepto_ingress::{CheckResult, Lookup, http};
+use hepto_ingress_failover::{CheckResult, Lookup, http};
 use hepto_kube::ingress::{check_path, parse_check_response};
 use hepto_net::Netns;
 use hepto_portmap::is_public;

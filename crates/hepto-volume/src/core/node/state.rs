@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hepto_backup::Password;
+use hepto_restic::Password;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Assignment, Destination, Epoch, Phase, TaskId, TaskState, VolumeId};

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hepto_backup::TRIGGERED_SUFFIX;
+use hepto_restic::TRIGGERED_SUFFIX;
 
 use super::{CACHE_DIR, Context, Output};
 use crate::core::node::{Capture, CopyId};

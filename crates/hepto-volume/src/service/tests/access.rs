@@ -1,7 +1,7 @@
 //! Who may do what on the volume port.
 
-use hepto_backup::{FileType, Storage, content_id};
 use hepto_base::Timestamp;
+use hepto_restic::{FileType, Storage, content_id};
 
 use super::*;
 use crate::model::{Epoch, Phase, SnapshotKind};

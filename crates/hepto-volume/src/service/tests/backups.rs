@@ -2,7 +2,7 @@
 
 mod restores;
 
-use hepto_backup::{FileType, Storage};
+use hepto_restic::{FileType, Storage};
 
 use super::*;
 use crate::model::{
@@ -264,7 +264,7 @@ pub fn largest_pack(cluster: &Cluster, node: &str) -> PathBuf {
     let repository = cluster
         .path(node, "backups")
         .join(cluster.assignment.id().to_string());
-    let files = hepto_backup::Directory::new(repository);
+    let files = hepto_restic::Directory::new(repository);
     let packs = files.list(FileType::Pack).unwrap().into_iter();
     files.path(FileType::Pack, &packs.max_by_key(|it| it.1).unwrap().0)
 }

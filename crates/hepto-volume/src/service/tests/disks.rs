@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use hepto_backup::{FileType, Storage, content_id};
 use hepto_diagnostic::Code;
+use hepto_restic::{FileType, Storage, content_id};
 
 use super::protection::Pair;
 use super::*;

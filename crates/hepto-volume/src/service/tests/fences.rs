@@ -2,7 +2,7 @@
 
 use std::process::{Child, Command};
 
-use hepto_backup::{Cgroup, Freeze};
+use hepto_restic::{Cgroup, Freeze};
 
 use super::*;
 use crate::guard::{self, Lock, Rule, Table};

@@ -240,7 +240,7 @@ fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() 
         let mut cluster = Cluster::new();
         let nodes = BOTH.map(|node| cluster.start(node));
         let data = cluster.data("sleepy");
-        let deepest = data.join("d/".repeat(hepto_backup::MAX_DEPTH - 1));
+        let deepest = data.join("d/".repeat(hepto_restic::MAX_DEPTH - 1));
         fs::create_dir_all(&deepest).unwrap();
         fs::write(deepest.join("file"), "deep").unwrap();
         let first = first_backup(&mut cluster).id;
@@ -265,7 +265,7 @@ fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() 
         );
         nodes.into_iter().for_each(stop);
     };
-    hepto_backup::with_depth_resources(test).unwrap();
+    hepto_restic::with_depth_resources(test).unwrap();
 }
 
 #[test]

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 
 use hepto_age::Recipient;
 use hepto_base::Timestamp;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::{datastore, etcd_snapshot, ha};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::name::{ClusterName, NodeName};
 use zeroize::Zeroizing;
 
 use super::archive::{self, Datastore, Inputs, Metadata};
-use super::store::{self, Retention, SnapshotStore};
-use crate::status::StoredSnapshot;
+use super::store::{self, MasterSnapshotStore, Retention};
+use crate::status::MasterSnapshot;
 
 /// The temporary copy of the datastore.
 const TEMP_DATASTORE: &str = ".datastore";
@@ -70,15 +70,15 @@ impl Job {
     }
 
     /// Returns the local snapshot store.
-    pub fn store(&self) -> SnapshotStore {
-        SnapshotStore::for_node(&self.directory)
+    pub fn store(&self) -> MasterSnapshotStore {
+        MasterSnapshotStore::for_node(&self.directory)
     }
 
     /// Creates a snapshot and adds it to the store. Blocks on disk I/O.
     ///
     /// # Errors
     /// Reading, copying or writing failed. Older snapshots are unaffected.
-    pub fn create(&self) -> Result<StoredSnapshot, Diagnostic> {
+    pub fn create(&self) -> Result<MasterSnapshot, Diagnostic> {
         let store = self.store();
         store
             .create_dir()
@@ -96,7 +96,7 @@ impl Job {
         }
     }
 
-    fn build(&self, store: &SnapshotStore) -> Result<StoredSnapshot, Diagnostic> {
+    fn build(&self, store: &MasterSnapshotStore) -> Result<MasterSnapshot, Diagnostic> {
         let identity = Identity::load(&self.directory.join("identity"))?.ok_or_else(|| {
             diagnostic!(
                 E_SNAPSHOT_WRITE::no_identity,
@@ -126,7 +126,7 @@ impl Job {
         };
         let size = written().map_err(|error| self.write_error(store, error))?;
         let (_, made) = store::parse_name(&name).expect("the name was just generated");
-        Ok(StoredSnapshot { name, made, size })
+        Ok(MasterSnapshot { name, made, size })
     }
 
     /// Copies the current datastore: etcd, or SQLite until a single master has migrated to it.
@@ -157,7 +157,7 @@ impl Job {
         archive::write(&inputs, &self.recipient, output)?.flush()
     }
 
-    fn write_error(&self, store: &SnapshotStore, error: io::Error) -> Diagnostic {
+    fn write_error(&self, store: &MasterSnapshotStore, error: io::Error) -> Diagnostic {
         let directory = store.path("");
         let path = directory.display();
         match error.kind() {

@@ -16,12 +16,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::store::{self, Retention, SnapshotStore};
-use crate::status::StoredSnapshot;
+use super::store::{self, MasterSnapshotStore, Retention};
+use crate::status::MasterSnapshot;
 
 /// The protocol version.
 const VERSION: u32 = 1;
@@ -57,7 +57,7 @@ impl Offer {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn of(store: &SnapshotStore, snapshot: &StoredSnapshot) -> io::Result<Offer> {
+    pub fn of(store: &MasterSnapshotStore, snapshot: &MasterSnapshot) -> io::Result<Offer> {
         Ok(Offer {
             version: VERSION,
             name: snapshot.name.clone(),
@@ -175,7 +175,7 @@ pub fn check(to: SocketAddr, offer: &Offer) -> io::Result<CopyState> {
 /// keeps partial data for the next attempt.
 pub fn send(
     to: SocketAddr,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     offer: &Offer,
     rate: u64,
     stopping: &AtomicBool,
@@ -237,7 +237,7 @@ fn connect(to: SocketAddr) -> io::Result<TcpStream> {
 
 /// An agent's side of transfers and checks.
 pub struct Receiver<'a> {
-    store: &'a SnapshotStore,
+    store: &'a MasterSnapshotStore,
     retention: Retention,
     stopping: &'a AtomicBool,
     /// The most recently hashed file of each master.
@@ -253,7 +253,11 @@ struct CachedDigest {
 
 impl<'a> Receiver<'a> {
     /// Stores snapshots in `store`. A transfer is aborted once `stopping` is set.
-    pub fn new(store: &'a SnapshotStore, retention: Retention, stopping: &'a AtomicBool) -> Self {
+    pub fn new(
+        store: &'a MasterSnapshotStore,
+        retention: Retention,
+        stopping: &'a AtomicBool,
+    ) -> Self {
         Receiver {
             store,
             retention,
@@ -272,7 +276,7 @@ impl<'a> Receiver<'a> {
         mut stream: TcpStream,
         master: &NodeName,
         on_transfer: impl FnOnce(),
-    ) -> Result<Option<StoredSnapshot>, ReceiveError> {
+    ) -> Result<Option<MasterSnapshot>, ReceiveError> {
         let offer: Offer =
             read_message(&mut stream, IO_TIMEOUT).map_err(ReceiveError::Interrupted)?;
         if offer.check {
@@ -358,11 +362,11 @@ fn validate_offer(
 
 fn receive(
     stream: &mut TcpStream,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     offer: &Offer,
     retention: Retention,
     stopping: &AtomicBool,
-) -> Result<StoredSnapshot, ReceiveError> {
+) -> Result<MasterSnapshot, ReceiveError> {
     let find_stored = |name: &str| {
         store
             .list()
@@ -379,7 +383,7 @@ fn receive(
         return Ok(snapshot);
     }
     // Resume a partial transfer of the same snapshot, and discard any other.
-    let temp = SnapshotStore::partial_name(&offer.digest);
+    let temp = MasterSnapshotStore::partial_name(&offer.digest);
     store.remove_partial(Some(&temp));
     let mut file = store.open_temp(&temp, false).map_err(ReceiveError::Disk)?;
     let mut received = file.seek(SeekFrom::End(0)).map_err(ReceiveError::Disk)?;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_config::SNAPSHOT_PORT;
 use hepto_diagnostic::{Code, Diagnostic, text};
-use hepto_mesh::name::NodeName;
 
 use super::create::Job;
 use super::schedule::{Action, Outcome, Schedule};
-use super::store::SnapshotStore;
+use super::store::MasterSnapshotStore;
 use super::transfer::{self, CopyState, Offer, SendError};
 use super::{Report, Shared};
-use crate::status::StoredSnapshot;
+use crate::status::MasterSnapshot;
 
 /// Errors that are expected right after k3s starts, before its datastore or API is available.
 const NOT_READY_CODES: [Code; 2] = [Code::E_DATASTORE_ABSENT, Code::E_DATASTORE_UNSERVED];
@@ -122,7 +122,7 @@ fn create(shared: &Shared, job: &Job, schedule: &mut Schedule) {
     }
 }
 
-fn log(result: &Result<StoredSnapshot, Diagnostic>, outcome: Outcome) {
+fn log(result: &Result<MasterSnapshot, Diagnostic>, outcome: Outcome) {
     match result {
         Ok(snapshot) => tracing::info!(
             name = snapshot.name,
@@ -140,9 +140,9 @@ fn log(result: &Result<StoredSnapshot, Diagnostic>, outcome: Outcome) {
 /// Returns the agent's address and the offer for the latest snapshot, which is cached in `offer`.
 fn prepare<'a>(
     shared: &Shared,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     agent: &NodeName,
-    latest: Option<&StoredSnapshot>,
+    latest: Option<&MasterSnapshot>,
     offer: &'a mut Option<Offer>,
 ) -> Result<(SocketAddr, &'a Offer), SendError> {
     let latest = latest.ok_or(SendError::SnapshotGone)?;
@@ -158,9 +158,9 @@ fn prepare<'a>(
 /// Queries a holder about its copy; `None` if it does not respond.
 fn check(
     shared: &Shared,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     agent: &NodeName,
-    latest: Option<&StoredSnapshot>,
+    latest: Option<&MasterSnapshot>,
     offer: &mut Option<Offer>,
 ) -> Option<CopyState> {
     let copy = prepare(shared, store, agent, latest, offer)
@@ -177,9 +177,9 @@ fn check(
 
 fn push(
     shared: &Shared,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     agent: &NodeName,
-    latest: Option<&StoredSnapshot>,
+    latest: Option<&MasterSnapshot>,
     offer: &mut Option<Offer>,
     rate: u64,
 ) -> Result<(), SendError> {

@@ -10,14 +10,14 @@ const UNLIMITED: Retention = Retention {
     space: u64::MAX,
 };
 
-fn store() -> (tempfile::TempDir, SnapshotStore) {
+fn store() -> (tempfile::TempDir, MasterSnapshotStore) {
     let dir = tempfile::tempdir().unwrap();
-    let store = SnapshotStore::for_node(dir.path());
+    let store = MasterSnapshotStore::for_node(dir.path());
     store.create_dir().unwrap();
     (dir, store)
 }
 
-fn put(store: &SnapshotStore, second: u64, size: usize, retention: Retention) -> String {
+fn put(store: &MasterSnapshotStore, second: u64, size: usize, retention: Retention) -> String {
     let name = name(
         &"grumpy".parse().unwrap(),
         Timestamp(1_800_000_000 + second),
@@ -28,7 +28,7 @@ fn put(store: &SnapshotStore, second: u64, size: usize, retention: Retention) ->
     name
 }
 
-fn names(store: &SnapshotStore) -> Vec<String> {
+fn names(store: &MasterSnapshotStore) -> Vec<String> {
     store
         .list()
         .into_iter()

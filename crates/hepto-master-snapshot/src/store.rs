@@ -12,10 +12,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use hepto_base::Timestamp;
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 use sha2::{Digest, Sha256};
 
-use crate::status::StoredSnapshot;
+use crate::status::MasterSnapshot;
 
 /// The suffix of partially received snapshots.
 const PARTIAL_SUFFIX: &str = ".part";
@@ -31,14 +31,14 @@ pub struct Retention {
 
 /// A node's snapshot directory.
 #[derive(Debug, Clone)]
-pub struct SnapshotStore {
+pub struct MasterSnapshotStore {
     dir: PathBuf,
 }
 
-impl SnapshotStore {
+impl MasterSnapshotStore {
     /// Returns the store of the node in `<storage>/<node>`.
-    pub fn for_node(directory: &Path) -> SnapshotStore {
-        SnapshotStore {
+    pub fn for_node(directory: &Path) -> MasterSnapshotStore {
+        MasterSnapshotStore {
             dir: directory.join("snapshots"),
         }
     }
@@ -58,14 +58,14 @@ impl SnapshotStore {
     }
 
     /// Lists the snapshots, oldest first. Empty if the directory does not exist.
-    pub fn list(&self) -> Vec<StoredSnapshot> {
+    pub fn list(&self) -> Vec<MasterSnapshot> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let mut snapshots: Vec<StoredSnapshot> = entries
+        let mut snapshots: Vec<MasterSnapshot> = entries
             .filter_map(|entry| {
                 let name = entry.file_name().into_string().ok()?;
                 let (_, made) = parse_name(&name)?;
                 let metadata = entry.metadata().ok().filter(fs::Metadata::is_file)?;
-                Some(StoredSnapshot {
+                Some(MasterSnapshot {
                     name,
                     made,
                     size: metadata.len(),
@@ -77,7 +77,7 @@ impl SnapshotStore {
     }
 
     /// Lists the snapshots of one master, oldest first.
-    pub(crate) fn list_of(&self, master: &NodeName) -> Vec<StoredSnapshot> {
+    pub(crate) fn list_of(&self, master: &NodeName) -> Vec<MasterSnapshot> {
         let mut snapshots = self.list();
         snapshots
             .retain(|snapshot| parse_name(&snapshot.name).is_some_and(|(node, _)| node == *master));

@@ -19,8 +19,8 @@ use hepto_k3s::{cluster_reset, datastore, etcd_snapshot};
 use hepto_mesh::identity::Identity;
 
 use super::archive::{self, Contents, Datastore};
-use super::store::{SnapshotStore, parse_name};
-use crate::status::StoredSnapshot;
+use super::store::{MasterSnapshotStore, parse_name};
+use crate::status::MasterSnapshot;
 
 /// The file in a node's directory that records the time of its last restore.
 const RESTORED: &str = "mesh/restored";
@@ -330,8 +330,8 @@ pub fn latest_on_agent(
     agent: &str,
     directory: &Path,
 ) -> Result<PathBuf, Diagnostic> {
-    let store = SnapshotStore::for_node(directory);
-    let is_own = |kept: &StoredSnapshot| {
+    let store = MasterSnapshotStore::for_node(directory);
+    let is_own = |kept: &MasterSnapshot| {
         parse_name(&kept.name).is_some_and(|(node, _)| node == config.node.name)
     };
     match store.list().into_iter().rfind(is_own) {

@@ -8,7 +8,7 @@
 //! `agent` receives those of other masters on any node. They never block the main loop, and nothing
 //! depends on them.
 //!
-//! Start reading at [`Snapshots`], then `master.rs`.
+//! Start reading at [`MasterSnapshots`], then `master.rs`.
 
 mod agent;
 pub mod archive;
@@ -29,9 +29,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_config::{Config, FirewallMode, Snapshot};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
-use hepto_mesh::name::NodeName;
 use hepto_net::Netns;
 use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
 use tokio::sync::oneshot;
@@ -40,15 +40,15 @@ use store::Retention;
 use transfer::SendError;
 
 pub use create::Job;
-pub use status::{SnapshotStatus, StoredSnapshot};
-pub use store::SnapshotStore;
+pub use status::{MasterSnapshot, MasterSnapshotStatus};
+pub use store::MasterSnapshotStore;
 
 /// The time that a stopping node waits for the workers. Unfinished files are removed at the next
 /// start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The snapshot workers of a running node.
-pub struct Snapshots {
+pub struct MasterSnapshots {
     /// Creates and sends this master's snapshots.
     producer: Option<Worker>,
     /// Receives the snapshots of other masters.
@@ -86,12 +86,12 @@ struct State {
 }
 
 /// Delivers the result of a requested snapshot to the client.
-type Responder = Box<dyn FnOnce(Result<StoredSnapshot, Diagnostic>) + Send>;
+type Responder = Box<dyn FnOnce(Result<MasterSnapshot, Diagnostic>) + Send>;
 
 /// The status that a worker publishes.
 #[derive(Debug, Default, Clone)]
 struct Report {
-    stored: Vec<StoredSnapshot>,
+    stored: Vec<MasterSnapshot>,
     /// Agents that have confirmed a copy of the latest snapshot.
     holders: Vec<NodeName>,
     /// The time when a holder was last lost.
@@ -106,15 +106,15 @@ struct Report {
     rejected_connections: u64,
 }
 
-impl Snapshots {
+impl MasterSnapshots {
     /// Starts the producer on a master that has a recipient, and the receiver on a node that stores
     /// other masters' snapshots.
-    pub fn start(config: &Config, entry: Netns) -> Result<Snapshots, Diagnostic> {
+    pub fn start(config: &Config, entry: Netns) -> Result<MasterSnapshots, Diagnostic> {
         let settings = &config.snapshot;
         let wanted = wanted_copies(config.is_master(), config.network.firewall, settings.agents);
         let (config_warning, producer_work) = producer_work(config, wanted);
         let start = |work: Work| Worker::start(work, entry.clone());
-        Ok(Snapshots {
+        Ok(MasterSnapshots {
             producer: producer_work.map(start).transpose()?,
             receiver: receiver_work(config).map(start).transpose()?,
             config_warning,
@@ -152,7 +152,7 @@ impl Snapshots {
     /// snapshot is on disk or has failed.
     pub fn request<R>(&self, reply: oneshot::Sender<R>)
     where
-        R: From<Result<StoredSnapshot, Diagnostic>> + Send + 'static,
+        R: From<Result<MasterSnapshot, Diagnostic>> + Send + 'static,
     {
         let respond: Responder = Box::new(move |result| {
             // The client may have disconnected.
@@ -172,14 +172,14 @@ impl Snapshots {
 
     /// Returns the state for `status`, which on a master describes its own snapshots. `None` if no
     /// worker runs.
-    pub fn report(&self) -> Option<SnapshotStatus> {
+    pub fn report(&self) -> Option<MasterSnapshotStatus> {
         let rejected = self
             .workers()
             .map(|it| it.shared.lock().report.rejected_connections);
         let rejected = rejected.sum();
         let report = self.workers().next()?.shared.lock().report.clone();
         let last = report.stored.last();
-        Some(SnapshotStatus {
+        Some(MasterSnapshotStatus {
             last: last.map(|last| last.name.clone()),
             age_s: last.map(|last| last.made.until(Timestamp::now())),
             size: last.map(|last| last.size),
@@ -306,7 +306,7 @@ fn receiver_work(config: &Config) -> Option<Work> {
     if unfiltered || keep == 0 || space == 0 || masters.is_empty() {
         return None;
     }
-    let store = SnapshotStore::for_node(&config.node_directory());
+    let store = MasterSnapshotStore::for_node(&config.node_directory());
     let retention = Retention { keep, space };
     Some(Box::new(move |shared: &Shared| {
         agent::run(shared, &store, &masters, retention);

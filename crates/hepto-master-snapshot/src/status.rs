@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 /// A stored snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Kept")]
-pub struct StoredSnapshot {
+#[schemars(rename = "StoredSnapshot")]
+pub struct MasterSnapshot {
     /// The file's name.
     pub name: String,
     /// Creation time, by the master's clock.
@@ -19,7 +20,8 @@ pub struct StoredSnapshot {
 
 /// Snapshots of the master: its own, or the copies that an agent stores for it.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct SnapshotStatus {
+#[schemars(rename = "SnapshotStatus")]
+pub struct MasterSnapshotStatus {
     /// File name of the latest snapshot on this node's disk.
     pub last: Option<String>,
     /// Its age in seconds.

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use hepto_mesh::name::NodeName;
+use hepto_base::name::NodeName;
 
 use super::transfer::CopyState;
 

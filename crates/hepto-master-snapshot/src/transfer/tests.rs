@@ -20,8 +20,8 @@ fn grumpy() -> NodeName {
 }
 
 /// Creates a store with one snapshot of `size` bytes.
-fn master(dir: &Path, second: u64, size: usize) -> (SnapshotStore, Offer) {
-    let store = SnapshotStore::for_node(dir);
+fn master(dir: &Path, second: u64, size: usize) -> (MasterSnapshotStore, Offer) {
+    let store = MasterSnapshotStore::for_node(dir);
     store.create_dir().unwrap();
     let name = store::name(&grumpy(), Timestamp(1_800_000_000 + second));
     let bytes: Vec<u8> = (0..size).map(|index| (index % 249) as u8).collect();
@@ -46,12 +46,12 @@ fn master(dir: &Path, second: u64, size: usize) -> (SnapshotStore, Offer) {
 
 /// Runs `send` against an agent with this store, and returns the results of both sides.
 fn exchange(
-    agent: &SnapshotStore,
+    agent: &MasterSnapshotStore,
     retention: Retention,
     send: impl FnOnce(SocketAddr) -> Result<(), SendError>,
 ) -> (
     Result<(), SendError>,
-    Result<Option<StoredSnapshot>, ReceiveError>,
+    Result<Option<MasterSnapshot>, ReceiveError>,
 ) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let address = listener.local_addr().unwrap();
@@ -64,7 +64,11 @@ fn exchange(
     })
 }
 
-fn send_unthrottled(store: &SnapshotStore, offer: &Offer, to: SocketAddr) -> Result<(), SendError> {
+fn send_unthrottled(
+    store: &MasterSnapshotStore,
+    offer: &Offer,
+    to: SocketAddr,
+) -> Result<(), SendError> {
     send(to, store, offer, FAST, &AtomicBool::new(false), &|_| {})
 }
 
@@ -79,14 +83,14 @@ fn assert_refused(sent: Result<(), SendError>, expected: &ReceiveError) {
 #[test]
 fn transfer_completes_and_retention_applies() {
     let (master_dir, agent_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     for second in 0..3 {
         let (store, offer) = master(master_dir.path(), second, 100_000);
         let (sent, received) =
             exchange(&agent, RETENTION, |to| send_unthrottled(&store, &offer, to));
         sent.expect("sent");
         assert_eq!(received.expect("received").unwrap().name, offer.name);
-        let bytes = |store: &SnapshotStore| std::fs::read(store.path(&offer.name)).unwrap();
+        let bytes = |store: &MasterSnapshotStore| std::fs::read(store.path(&offer.name)).unwrap();
         assert_eq!(bytes(&store), bytes(&agent));
     }
     assert_eq!(agent.list().len(), 2);
@@ -96,7 +100,7 @@ fn transfer_completes_and_retention_applies() {
 fn interrupted_transfer_resumes_and_stored_snapshot_is_not_resent() {
     let (master_dir, agent_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (store, offer) = master(master_dir.path(), 0, 200_000);
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     let half = std::fs::read(store.path(&offer.name)).unwrap();
     let (_, received) = exchange(&agent, RETENTION, |to| {
         let mut stream = TcpStream::connect(to).unwrap();
@@ -133,7 +137,7 @@ fn digest_mismatch_is_discarded_and_reported() {
     let (master_dir, agent_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (store, mut offer) = master(master_dir.path(), 0, 1000);
     offer.digest = "0".repeat(64);
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     let (sent, received) = exchange(&agent, RETENTION, |to| send_unthrottled(&store, &offer, to));
     assert_refused(sent, &ReceiveError::DigestMismatch);
     assert!(matches!(received, Err(ReceiveError::DigestMismatch)));
@@ -149,7 +153,7 @@ fn digest_mismatch_is_discarded_and_reported() {
 fn invalid_offers_are_rejected_before_transfer() {
     let (master_dir, agent_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (store, offer) = master(master_dir.path(), 0, 1000);
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     let mut offers = vec![(
         offer.clone(),
         Retention {
@@ -208,7 +212,7 @@ fn invalid_offers_are_rejected_before_transfer() {
 #[test]
 fn malformed_request_closes_connection() {
     let agent_dir = tempfile::tempdir().unwrap();
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     for garbage in [b"GET / HTTP/1.1\r\n\r\n".to_vec(), vec![b'x'; 4096]] {
         let (_, received) = exchange(&agent, RETENTION, |to| {
             TcpStream::connect(to)
@@ -226,7 +230,7 @@ fn rate_limit_is_enforced() {
     let (store, offer) = master(master_dir.path(), 0, 64 * 1024);
     let begin = Instant::now();
     let (sent, _) = exchange(
-        &SnapshotStore::for_node(agent_dir.path()),
+        &MasterSnapshotStore::for_node(agent_dir.path()),
         RETENTION,
         |to| {
             send(
@@ -250,7 +254,7 @@ fn rate_limit_is_enforced() {
 fn check_reports_the_copy_and_transfers_nothing() {
     let (master_dir, agent_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (store, offer) = master(master_dir.path(), 0, 1000);
-    let agent = SnapshotStore::for_node(agent_dir.path());
+    let agent = MasterSnapshotStore::for_node(agent_dir.path());
     let expect = |copy: CopyState| {
         let (_, received) = exchange(&agent, RETENTION, |to| {
             assert_eq!(check(to, &offer).unwrap(), copy);

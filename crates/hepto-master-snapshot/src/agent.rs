@@ -3,12 +3,12 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
 use hepto_config::SNAPSHOT_PORT;
 use hepto_diagnostic::{diagnostic, log};
-use hepto_mesh::name::NodeName;
 
 use super::Shared;
-use super::store::{Retention, SnapshotStore};
+use super::store::{MasterSnapshotStore, Retention};
 use super::transfer::Receiver;
 
 /// The interval between attempts to bind the listener.
@@ -17,7 +17,7 @@ const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Runs until the node stops.
 pub(super) fn run(
     shared: &Shared,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     masters: &[NodeName],
     retention: Retention,
 ) {
@@ -69,7 +69,7 @@ fn listen(shared: &Shared, local: Ipv6Addr) -> Option<TcpListener> {
 
 fn serve(
     shared: &Shared,
-    store: &SnapshotStore,
+    store: &MasterSnapshotStore,
     masters: &[NodeName],
     receiver: &mut Receiver<'_>,
     stream: TcpStream,

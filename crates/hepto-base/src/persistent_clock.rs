@@ -1,0 +1,29 @@
+//! A clock for deadlines that are stored in a state file.
+
+use std::time::Instant;
+
+use crate::Timestamp;
+
+/// Seconds that never go back, also across restarts.
+#[derive(Debug, Clone, Copy)]
+pub struct PersistentClock {
+    /// The value at `started`.
+    origin: u64,
+    started: Instant,
+}
+
+impl PersistentClock {
+    /// Continues from the system time, or from the last stored value if that is later: a machine
+    /// without a real-time clock boots with a time in the past.
+    pub fn resume(saved_at: u64) -> PersistentClock {
+        PersistentClock {
+            origin: Timestamp::now().0.max(saved_at),
+            started: Instant::now(),
+        }
+    }
+
+    /// Returns the current value.
+    pub fn now(&self) -> u64 {
+        self.origin.saturating_add(self.started.elapsed().as_secs())
+    }
+}

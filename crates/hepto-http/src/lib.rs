@@ -1,0 +1,1 @@
+//! The HTTP client configuration and the HTTP server of hepto-node.

@@ -1,0 +1,1 @@
+//! The settings of k3s, as a config describes them.
