@@ -1,0 +1,60 @@
+//! The table of requests: who may send each, and within which limits.
+
+use std::time::Duration;
+
+use self::Callers::{Masters, Members};
+
+/// Who may send a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Callers {
+    /// The nodes in `cluster.masters` of the receiver's config.
+    Masters,
+    /// Every node of the mesh.
+    Members,
+}
+
+/// A row of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Rule {
+    pub(crate) name: &'static str,
+    pub(crate) callers: Callers,
+    pub(crate) max_bytes: usize,
+    /// The time for the response to start. Keepalives do not extend it.
+    pub(crate) timeout: Duration,
+}
+
+const fn rule(name: &'static str, callers: Callers, max_bytes: usize, seconds: u64) -> Rule {
+    Rule {
+        name,
+        callers,
+        max_bytes,
+        timeout: Duration::from_secs(seconds),
+    }
+}
+
+/// Fits into the smallest tunnel MTU.
+pub const MAX_DATAGRAM_BYTES: usize = 1024;
+/// For work that grows with a volume's size. The server sends keepalives meanwhile.
+const DAY: u64 = 24 * 3600;
+
+/// Stores or checks a master snapshot. The receiver may first read its copy from a slow disk.
+pub const MASTER_SNAPSHOT: Rule = rule("master_snapshot", Masters, 1024, 120);
+
+/// Delivers volume assignments, and returns the node's report.
+pub const VOLUME_SYNC: Rule = rule("sync", Masters, 4 << 20, 30);
+/// Lists a volume's backups.
+pub const VOLUME_HISTORY: Rule = rule("history", Masters, 1024, 30);
+/// Checks a restore before the pods stop.
+pub const VOLUME_CHECK_RESTORE: Rule = rule("check_restore", Masters, 64 << 10, DAY);
+/// Renews leases, which only a volume's primary gets. Another request follows soon, so a slow one
+/// is not worth waiting for.
+pub const VOLUME_RENEW: Rule = rule("renew", Members, 128 << 10, 10);
+/// Opens a session on a repository. The volume's assignment restricts the callers further.
+pub const VOLUME_REPOSITORY: Rule = rule("repository", Members, 4096, DAY);
+
+/// A datagram with the state of an ingress node.
+pub const INGRESS_ANNOUNCE: Rule = rule("announce", Members, MAX_DATAGRAM_BYTES, 0);
+/// A datagram that requests a check of a public address.
+pub const INGRESS_CHECK: Rule = rule("request", Members, MAX_DATAGRAM_BYTES, 0);
+/// A datagram with the result of a check.
+pub const INGRESS_CHECK_RESULT: Rule = rule("response", Members, MAX_DATAGRAM_BYTES, 0);

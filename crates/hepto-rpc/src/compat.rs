@@ -1,0 +1,80 @@
+//! What nodes of earlier releases send and expect.
+
+use std::io::{BufRead, BufReader, ErrorKind, Read};
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::access::{self, Rule};
+use crate::{Error, Reason};
+
+/// The TCP port on which they exchange [`LINE_RULE`]: JSON lines, and data without frames.
+pub const LINE_PORT: u16 = 7948;
+pub const LINE_RULE: Rule = access::MASTER_SNAPSHOT;
+/// The data on such a connection is read in pieces of this size, each with a deadline.
+pub const LINE_DATA_BYTES: u64 = 16 << 10;
+/// This request and its response have no envelope, and travel in stream frames.
+pub const BARE_RULE: Rule = access::VOLUME_REPOSITORY;
+/// A response with this key is a rejection.
+pub const ERROR_KEY: &str = "error";
+
+const NOT_FOUND: &str = "the backup node has no such file";
+const UNSUPPORTED: &str = "invalid message: unknown variant";
+
+/// Returns the key of a response, if it differs from that of its request.
+pub fn response_key(rule: Rule) -> Option<&'static str> {
+    match rule {
+        access::VOLUME_SYNC => Some("report"),
+        access::VOLUME_RENEW => Some("grants"),
+        _ => None,
+    }
+}
+
+/// Returns the text by which they recognize a reason.
+pub fn rejection_text(reason: Reason) -> Option<&'static str> {
+    (reason == Reason::NotFound).then_some(NOT_FOUND)
+}
+
+/// Classifies a rejection that has only a text.
+pub fn reason_of(text: &str) -> Reason {
+    match text {
+        NOT_FOUND => Reason::NotFound,
+        _ if text.starts_with(UNSUPPORTED) => Reason::Unsupported,
+        _ => Reason::Failed,
+    }
+}
+
+/// Whether to repeat a failed request on [`LINE_PORT`]. On their nodes, another program may listen
+/// on the service's port.
+pub fn should_try_lines(rule: Rule, error: &Error) -> bool {
+    let is_final = match error {
+        Error::Rejected(rejection) => rejection.reason != Reason::Unsupported,
+        Error::Io(error) => error.kind() == ErrorKind::TimedOut,
+        _ => false,
+    };
+    rule == LINE_RULE && !is_final
+}
+
+/// A rejection as a JSON line.
+#[derive(Serialize, Deserialize)]
+pub struct RefusedLine {
+    pub refused: String,
+}
+
+pub fn encode_line(message: &impl Serialize) -> Result<Vec<u8>, Error> {
+    Ok((serde_json::to_string(message)? + "\n").into())
+}
+
+/// Reads without buffering, because data may follow the line.
+pub fn read_line<T: DeserializeOwned>(stream: impl Read) -> Result<T, Error> {
+    let mut line = Vec::new();
+    let mut reader = BufReader::with_capacity(1, stream).take(LINE_RULE.max_bytes as u64);
+    reader.read_until(b'\n', &mut line)?;
+    if line.last() != Some(&b'\n') {
+        return Err(Error::Io(ErrorKind::UnexpectedEof.into()));
+    }
+    if let Ok(RefusedLine { refused }) = serde_json::from_slice(&line) {
+        return Err(Reason::Failed.with(refused).into());
+    }
+    Ok(serde_json::from_slice(&line)?)
+}
