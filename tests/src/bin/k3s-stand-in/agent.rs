@@ -9,12 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
-use base64::Engine;
 use serde_json::{Value, json};
 
 use crate::balancer::Balancer;
-use crate::client::Auth;
-use crate::config::Config;
+use crate::client::{Auth, basic_auth};
+use crate::config::{Config, Role};
 use crate::control::Control;
 use crate::pki;
 use crate::pod_manager::{self, Assignment, NodeReport};
@@ -22,27 +21,13 @@ use crate::pod_manager::{self, Assignment, NodeReport};
 /// Interval between retries, and between heartbeats.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Extracts the server's name from `https://NAME:6443`.
-pub fn master(config: &Config) -> Option<&str> {
-    config
-        .text("server")?
-        .strip_prefix("https://")?
-        .strip_suffix(":6443")
-}
-
-/// Starts the agent. Returns once the node is registered.
+/// Joins, opens the kubelet's health port, registers, and keeps sending heartbeats. Returns once the
+/// node is registered.
 pub fn start(config: &Config, control: &Control) -> anyhow::Result<()> {
     let balancer = Balancer::open(config)?;
-    forward(balancer.clone())?;
-    run(config, control, balancer)
-}
-
-/// Joins, opens the kubelet's health port, registers, and keeps sending heartbeats.
-pub fn kubelet(config: &Config, control: &Control) -> anyhow::Result<()> {
-    run(config, control, Balancer::open(config)?)
-}
-
-fn run(config: &Config, control: &Control, balancer: Balancer) -> anyhow::Result<()> {
+    if config.role == Role::Agent {
+        forward(balancer.clone())?;
+    }
     let server = balancer.servers().join(", ");
     let password = node_password()?;
     let mut last_error = String::new();
@@ -85,10 +70,7 @@ fn node_password() -> anyhow::Result<String> {
     if let Ok(text) = std::fs::read_to_string(path) {
         return Ok(text.trim().to_owned());
     }
-    let random =
-        std::fs::read_to_string("/proc/sys/kernel/random/uuid").context("a random password")?;
-    let password = random.trim().replace('-', "");
-    std::fs::create_dir_all("/etc/rancher/node")?;
+    let password = crate::etcd::random_id()?.replace('-', "");
     pki::write(path, &password)?;
     Ok(password)
 }
@@ -97,7 +79,6 @@ fn node_password() -> anyhow::Result<String> {
 /// certificate from the response.
 fn join(config: &Config, balancer: &Balancer, password: &str) -> anyhow::Result<()> {
     let dir = config.data.join("agent");
-    std::fs::create_dir_all(&dir)?;
     let ca = dir.join("server-ca.crt");
     if !ca.exists() {
         pki::write(
@@ -105,9 +86,7 @@ fn join(config: &Config, balancer: &Balancer, password: &str) -> anyhow::Result<
             &balancer.request(&Auth::Insecure, "GET", "/cacerts", &[], "")?,
         )?;
     }
-    let token = config.token("token-file")?;
-    let basic = base64::engine::general_purpose::STANDARD.encode(format!("node:{token}"));
-    let authorization = format!("Basic {basic}");
+    let authorization = basic_auth("node", &config.token("token-file")?);
     let headers = [
         ("Authorization", authorization.as_str()),
         ("k3s-Node-Name", &config.node),
@@ -133,24 +112,11 @@ fn register(
     balancer: &Balancer,
     report: Option<&NodeReport>,
 ) -> anyhow::Result<Assignment> {
-    let is_heartbeat = report.is_some();
     let dir = config.data.join("agent");
-    let (ca, certificate, key) = (
-        dir.join("server-ca.crt"),
-        dir.join("client-kubelet.crt"),
-        dir.join("client-kubelet.key"),
-    );
-    let addresses: Vec<_> = config
-        .addresses
-        .iter()
-        .map(|address| json!({ "type": "InternalIP", "address": address }))
-        .collect();
-    let labels = match is_heartbeat {
-        true => Vec::new(),
-        false => config.list("node-label"),
-    };
-    let role = (config.role == crate::config::Role::Server)
-        .then_some("node-role.kubernetes.io/control-plane");
+    let [ca, certificate, key] =
+        ["server-ca.crt", "client-kubelet.crt", "client-kubelet.key"].map(|name| dir.join(name));
+    let labels = config.list("node-label");
+    let role = (config.role == Role::Server).then_some("node-role.kubernetes.io/control-plane");
     let labels: BTreeMap<&str, &str> = labels
         .iter()
         .filter_map(|label| label.split_once('='))
@@ -158,8 +124,8 @@ fn register(
         .chain(role.map(|label| (label, "true")))
         .collect();
     let node = json!({
-        "metadata": { "name": config.node, "registered": is_heartbeat, "labels": labels },
-        "status": { "addresses": addresses },
+        "metadata": { "name": config.node, "registered": report.is_some(), "labels": labels },
+        "status": { "addresses": config.addresses },
         "report": report,
     });
     let auth = Auth::Mutual(&ca, &certificate, &key);

@@ -9,7 +9,6 @@ mod cache;
 mod controllers;
 mod files;
 mod kubelet;
-mod leases;
 mod nodes;
 mod operations;
 mod read;
@@ -21,15 +20,15 @@ mod write;
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use hepto_base::sync::lock;
 use serde_json::json;
 
 use self::auth::Identity;
 use self::cache::Cache;
-pub use self::leases::Leases;
 use self::nodes::Nodes;
 use self::operations::Operation;
 pub use self::registry::Registry;
@@ -49,14 +48,13 @@ pub struct Api {
     /// Also serializes writes, so that their preconditions hold.
     caches: Mutex<BTreeMap<Kind, Cache>>,
     nodes: Mutex<Nodes>,
-    leases: Mutex<Leases>,
     registry: Mutex<Registry>,
     datastore: Store,
 }
 
 /// The backend that stores the nodes and the registry.
 pub enum Store {
-    /// Used by a single server. It does not store the Leases.
+    /// Used by a single server.
     Sqlite(Datastore),
     /// Used by each of several servers.
     Etcd(Box<Etcd>),
@@ -69,13 +67,9 @@ impl Api {
         datastore: Store,
         tokens: [String; 2],
     ) -> anyhow::Result<Api> {
-        let (nodes, leases) = match &datastore {
-            Store::Sqlite(datastore) => (datastore.nodes()?, Leases::new()),
-            Store::Etcd(etcd) => (Some(etcd.nodes()), etcd.leases()),
-        };
-        let registry = match &datastore {
-            Store::Sqlite(datastore) => serde_json::from_str(&datastore.registry()?)?,
-            Store::Etcd(etcd) => etcd.registry(),
+        let (nodes, registry) = match &datastore {
+            Store::Sqlite(store) => (store.nodes()?, serde_json::from_str(&store.registry()?)?),
+            Store::Etcd(etcd) => (Some(etcd.nodes()), etcd.registry()),
         };
         let nodes = serde_json::from_str(nodes.as_deref().unwrap_or("{}"));
         Ok(Api {
@@ -84,7 +78,6 @@ impl Api {
             tokens,
             caches: Mutex::default(),
             nodes: Mutex::new(nodes.context("nodes in the datastore")?),
-            leases: Mutex::new(leases),
             registry: Mutex::new(registry),
             datastore,
         })
@@ -115,9 +108,7 @@ impl Api {
                 "[+]ping ok\n[-]etcd failed: reason withheld\nreadyz check failed\n",
             ),
             _ if !self.has_quorum() => status(500, "etcdserver: request timed out"),
-            ("POST", etcd::JOIN_PATH | leases::FORWARD_PATH | operations::FORWARD_PATH) => {
-                self.handle_server(request)
-            }
+            ("POST", etcd::JOIN_PATH | operations::FORWARD_PATH) => self.handle_server(request),
             ("GET", "/v1-k3s/client-kubelet.crt") => self.join(request),
             _ if identity == Identity::Anonymous => status(401, "Unauthorized"),
             ("GET", "/readyz" | "/livez") => response(200, "ok"),
@@ -148,16 +139,15 @@ impl Api {
     ) -> Response {
         let is_collection = route.name.is_empty();
         // Only these reads are linearizable. Others can lag behind a write to another server.
-        if (request.method.as_str(), route.kind) == ("GET", Kind::ConfigMap)
+        if request.method == "GET"
+            && matches!(route.kind, Kind::ConfigMap | Kind::Lease)
             && let (code @ 500.., body) = self.perform(&Operation::Sync)
         {
             return response(code, body);
         }
         match (request.method.as_str(), route.kind, &*route.subresource) {
-            ("GET", Kind::Lease, "") if !is_collection => self.lease(request, &route),
-            ("POST" | "PATCH", Kind::Lease, "") => self.lease(request, &route),
             ("POST", Kind::Event, "") => write::create_event(request),
-            (_, Kind::Lease | Kind::Event, _) => status(405, "not implemented by the stand-in"),
+            (_, Kind::Event, _) => status(405, "not implemented by the stand-in"),
             ("GET", _, "") if !is_collection => self.get(&route),
             ("GET", _, "") if request.parameter("watch") == "true" => self.watch(request, route),
             ("GET", _, "") => self.list(request, &route),
@@ -189,10 +179,6 @@ impl Api {
         let mut file = options.create(true).append(true).open(path)?;
         file.write_all(format!("{entry}\n").as_bytes())
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Returns the time since 1970.

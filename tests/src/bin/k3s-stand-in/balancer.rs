@@ -4,9 +4,10 @@
 use std::collections::BTreeSet;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use anyhow::Context;
+use hepto_base::sync::lock;
 use serde_json::{Value, json};
 
 use crate::client::{self, Auth};
@@ -14,7 +15,7 @@ use crate::config::{Config, Role};
 use crate::pki;
 
 /// The known servers.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Balancer {
     first: String,
     file: Option<PathBuf>,
@@ -26,27 +27,16 @@ pub struct Balancer {
 impl Balancer {
     /// Loads an agent's stored servers. A server's kubelet uses only the local server.
     pub fn open(config: &Config) -> anyhow::Result<Balancer> {
-        let (others, last_good) = (Arc::default(), Arc::default());
+        let mut balancer = Balancer::default();
         if config.role == Role::Server {
-            let first = "127.0.0.1".to_owned();
-            let file = None;
-            return Ok(Balancer {
-                first,
-                file,
-                others,
-                last_good,
-            });
+            balancer.first = client::LOCALHOST.to_owned();
+            return Ok(balancer);
         }
-        let first = crate::agent::master(config).context("server")?.to_owned();
+        balancer.first = config.server().context("server")?.to_owned();
         let file = config.data.join("agent/etc/k3s-agent-load-balancer.json");
         let stored = std::fs::read_to_string(&file).ok();
         let stored: Option<Value> = stored.and_then(|text| serde_json::from_str(&text).ok());
-        let balancer = Balancer {
-            first,
-            file: Some(file),
-            others,
-            last_good,
-        };
+        balancer.file = Some(file);
         if let Some(stored) = stored.filter(|stored| stored["ServerURL"] == *balancer.first) {
             balancer.update_servers(&stored["ServerAddresses"])?;
         }
@@ -55,14 +45,10 @@ impl Balancer {
 
     /// Replaces and stores the list of discovered servers.
     pub fn update_servers(&self, addresses: &Value) -> anyhow::Result<()> {
-        let names = addresses.as_array().into_iter().flatten();
-        let names: BTreeSet<String> = names
-            .filter_map(|name| Some(name.as_str()?.to_owned()))
-            .collect();
+        let names: BTreeSet<String> = serde_json::from_value(addresses.clone()).unwrap_or_default();
         let Some(file) = self.file.as_ref().filter(|_| *lock(&self.others) != names) else {
             return Ok(());
         };
-        std::fs::create_dir_all(file.parent().context("a file in a folder")?)?;
         let text = json!({ "ServerURL": self.first, "ServerAddresses": names });
         pki::write(file, &text.to_string())?;
         *lock(&self.others) = names;
@@ -71,14 +57,9 @@ impl Balancer {
 
     /// Returns the servers in order of preference: last good, configured, discovered.
     pub fn servers(&self) -> Vec<String> {
-        let last_good = lock(&self.last_good).clone();
+        let mut servers = Vec::from_iter(lock(&self.last_good).clone());
         let others = lock(&self.others).clone();
-        let mut servers: Vec<String> = Vec::new();
-        for server in last_good
-            .into_iter()
-            .chain([self.first.clone()])
-            .chain(others)
-        {
+        for server in [self.first.clone()].into_iter().chain(others) {
             if !servers.contains(&server) {
                 servers.push(server);
             }
@@ -115,8 +96,4 @@ impl Balancer {
         }
         response
     }
-}
-
-fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
-    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }

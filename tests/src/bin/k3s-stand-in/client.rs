@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::pem::PemObject;
@@ -18,7 +19,13 @@ use rustls::{
 
 /// Lets the server exclude these requests from its log.
 pub const USER_AGENT: &str = "k3s-stand-in";
-const IO_TIMEOUT: Duration = Duration::from_secs(3);
+/// The address of the server on the same node.
+pub const LOCALHOST: &str = "127.0.0.1";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// After this time, the client tries another server.
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The local server has no alternative, and may itself wait for several others.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// TLS authentication mode.
 pub enum Auth<'a> {
@@ -36,7 +43,7 @@ pub fn connect(host: &str) -> anyhow::Result<TcpStream> {
         .to_socket_addrs()
         .with_context(|| format!("resolve {host}"))?;
     let socket =
-        addresses.find_map(|address| TcpStream::connect_timeout(&address, IO_TIMEOUT).ok());
+        addresses.find_map(|address| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok());
     socket.with_context(|| format!("{host}:6443 does not respond"))
 }
 
@@ -50,8 +57,12 @@ pub fn request(
     body: &str,
 ) -> anyhow::Result<String> {
     let socket = connect(host)?;
-    socket.set_read_timeout(Some(IO_TIMEOUT))?;
-    socket.set_write_timeout(Some(IO_TIMEOUT))?;
+    let timeout = match host {
+        LOCALHOST => LOCAL_TIMEOUT,
+        _ => REMOTE_TIMEOUT,
+    };
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))?;
     let name = ServerName::try_from(host.to_owned())?;
     let session = ClientConnection::new(Arc::new(config(auth)?), name)?;
     let mut stream = StreamOwned::new(session, socket);
@@ -68,11 +79,13 @@ pub fn request(
         Err(error) if error.kind() != ErrorKind::UnexpectedEof => return Err(error.into()),
         _ => {}
     }
-    let (head, body) = response
-        .split_once("\r\n\r\n")
-        .context("no HTTP response")?;
-    let status = head.split(' ').nth(1).unwrap_or_default();
-    if !status.starts_with('2') {
+    let mut slots = [httparse::EMPTY_HEADER; 8];
+    let mut parsed = httparse::Response::new(&mut slots);
+    let httparse::Status::Complete(length) = parsed.parse(response.as_bytes())? else {
+        bail!("no HTTP response");
+    };
+    let (status, body) = (parsed.code.unwrap_or_default(), &response[length..]);
+    if !(200..300).contains(&status) {
         let failure: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
         let message = failure["message"].as_str().unwrap_or(body.trim());
         bail!("{method} {path}: {status} {message}");
@@ -84,13 +97,6 @@ fn config(auth: &Auth<'_>) -> anyhow::Result<ClientConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?;
-    let roots = |ca: &Path| -> anyhow::Result<RootCertStore> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(ca)? {
-            roots.add(certificate)?;
-        }
-        Ok(roots)
-    };
     Ok(match auth {
         Auth::Insecure => builder
             .dangerous()
@@ -109,15 +115,25 @@ fn config(auth: &Auth<'_>) -> anyhow::Result<ClientConfig> {
 }
 
 /// Reads all certificates from a PEM file.
-pub fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect)
         .with_context(|| format!("read {}", path.display()))
 }
 
-/// Parses the first certificate in PEM data.
-pub fn certificate(pem: &[u8]) -> anyhow::Result<CertificateDer<'static>> {
-    Ok(CertificateDer::from_pem_slice(pem)?)
+/// Reads the CAs in a PEM file.
+pub fn roots(ca: &Path) -> anyhow::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(ca)? {
+        roots.add(certificate)?;
+    }
+    Ok(roots)
+}
+
+/// Returns the value of an `Authorization` header.
+pub fn basic_auth(user: &str, token: &str) -> String {
+    let credentials = BASE64_STANDARD.encode(format!("{user}:{token}"));
+    format!("Basic {credentials}")
 }
 
 /// Accepts any server certificate. k3s agents fetch the CA this way, and send their token only to a

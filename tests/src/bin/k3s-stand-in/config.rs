@@ -58,30 +58,18 @@ impl Config {
                 bail!("{name} is set twice");
             }
         }
-        let string = |name: &str| -> anyhow::Result<String> {
-            let value = values
-                .get(name)
-                .with_context(|| format!("{name} is not set"))?;
-            Ok(value
-                .as_str()
-                .with_context(|| format!("{name} is not a string"))?
-                .to_owned())
+        let string = |name: &str| {
+            let value = values.get(name).and_then(Value::as_str).map(str::to_owned);
+            value.with_context(|| format!("{name} is not set to a string"))
         };
-        let addresses = string("node-ip")?
-            .split(',')
-            .map(|address| {
-                address
-                    .parse()
-                    .with_context(|| format!("node-ip: {address:?}"))
-            })
-            .collect::<Result<_, _>>()?;
+        let addresses: Result<_, _> = string("node-ip")?.split(',').map(str::parse).collect();
         let (data, node) = (PathBuf::from(string("data-dir")?), string("node-name")?);
         Ok(Config {
             role,
             file: file.to_owned(),
             data,
             node,
-            addresses,
+            addresses: addresses.context("node-ip")?,
             values,
         })
     }
@@ -89,6 +77,12 @@ impl Config {
     /// Returns the value of a string flag.
     pub fn text(&self, name: &str) -> Option<&str> {
         self.values.get(name)?.as_str()
+    }
+
+    /// Extracts the server's name from `https://NAME:6443`.
+    pub fn server(&self) -> Option<&str> {
+        let address = self.text("server")?.strip_prefix("https://")?;
+        address.strip_suffix(":6443")
     }
 
     /// Returns the values of a flag, given as a list or as a single string.

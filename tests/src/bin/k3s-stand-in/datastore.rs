@@ -3,10 +3,11 @@
 //! server that finds one exits with 64.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use hepto_base::sync::lock;
 use rusqlite::{Connection, OptionalExtension};
 
 /// Interval between background writes.
@@ -50,8 +51,7 @@ impl Datastore {
     /// Returns the most recently stored nodes, as JSON.
     pub fn nodes(&self) -> anyhow::Result<Option<String>> {
         let last = "SELECT nodes FROM event WHERE nodes IS NOT NULL ORDER BY id DESC LIMIT 1";
-        Ok(self
-            .lock()
+        Ok(lock(&self.0)
             .query_row(last, [], |row| row.get(0))
             .optional()?)
     }
@@ -64,26 +64,22 @@ impl Datastore {
     /// Returns the registry, as JSON.
     pub fn registry(&self) -> anyhow::Result<String> {
         let query = "SELECT coalesce(max(objects), '{}') FROM registry";
-        Ok(self.lock().query_row(query, [], |row| row.get(0))?)
+        Ok(lock(&self.0).query_row(query, [], |row| row.get(0))?)
     }
 
     /// Stores the registry, as JSON.
     pub fn set_registry(&self, text: &str) -> anyhow::Result<()> {
         let statement = "REPLACE INTO registry (id, objects) VALUES (1, ?1)";
-        self.lock().execute(statement, [text])?;
+        lock(&self.0).execute(statement, [text])?;
         Ok(())
     }
 
     fn add(&self, nodes: Option<&str>) -> anyhow::Result<()> {
-        let mut connection = self.lock();
+        let mut connection = lock(&self.0);
         let transaction = connection.transaction()?;
         transaction.execute("INSERT INTO event (nodes) VALUES (?1)", [nodes])?;
         transaction.execute("INSERT INTO twin (filling) VALUES (randomblob(500))", [])?;
         Ok(transaction.commit()?)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Connection> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -91,10 +87,10 @@ impl Datastore {
 fn check_consistency(connection: &Connection) -> anyhow::Result<i64> {
     let check: String = connection.query_row("PRAGMA integrity_check", [], |row| row.get(0))?;
     ensure!(check == "ok", "integrity_check: {check}");
-    let random_id = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
-    let rows = random_id("SELECT count(*) FROM event")?;
-    let twins = random_id("SELECT count(*) FROM twin")?;
-    let last = random_id("SELECT coalesce(max(id), 0) FROM event")?;
+    let number = |sql: &str| connection.query_row(sql, [], |row| row.get::<_, i64>(0));
+    let rows = number("SELECT count(*) FROM event")?;
+    let twins = number("SELECT count(*) FROM twin")?;
+    let last = number("SELECT coalesce(max(id), 0) FROM event")?;
     ensure!(
         rows == twins && rows == last,
         "{rows} rows, {twins} twins, {last} the last"

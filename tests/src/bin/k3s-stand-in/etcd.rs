@@ -20,18 +20,18 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Mutex, MutexGuard, mpsc};
 
 use anyhow::ensure;
-use base64::Engine;
+use hepto_base::sync::lock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub use self::disk::{read, write};
-use crate::api::{Leases, Registry};
-use crate::client::{self, Auth};
+use crate::api::Registry;
+use crate::client::{self, Auth, basic_auth};
 use crate::config::Config;
-use crate::snapshot;
+use crate::etcd_snapshot;
 
 /// Path on which members exchange their state.
 pub const EXCHANGE_PATH: &str = "/stand-in/etcd";
@@ -74,8 +74,6 @@ pub struct State {
     /// The nodes, as JSON.
     pub nodes: String,
     #[serde(default)]
-    pub leases: Leases,
-    #[serde(default)]
     pub registry: Registry,
     /// The CA files, in a join response only.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -108,10 +106,7 @@ impl Etcd {
         }
         let state = match read(&config.data)? {
             Some(state) => state,
-            None => match (
-                crate::agent::master(config),
-                config.is_enabled("cluster-init"),
-            ) {
+            None => match (config.server(), config.is_enabled("cluster-init")) {
                 (Some(server), _) => create::join(config, server, token)?,
                 (None, true) => create::bootstrap(config)?,
                 (None, false) => return Ok(None),
@@ -141,7 +136,7 @@ impl Etcd {
 
     /// Whether an `Authorization` header carries the server token.
     pub fn is_authorized(&self, authorization: &str) -> bool {
-        authorization == basic(&self.token)
+        authorization == basic_auth("server", &self.token)
     }
 
     /// Returns the most recently stored nodes, as JSON.
@@ -149,18 +144,14 @@ impl Etcd {
         self.state().nodes.clone()
     }
 
-    pub fn leases(&self) -> Leases {
-        self.state().leases.clone()
-    }
-
     pub fn registry(&self) -> Registry {
         self.state().registry.clone()
     }
 
     /// Sets the objects that the next exchange stores and replicates.
-    pub fn set_objects(&self, nodes: String, leases: Leases, registry: Registry) {
+    pub fn set_objects(&self, nodes: String, registry: Registry) {
         let mut state = self.state();
-        (state.nodes, state.leases, state.registry) = (nodes, leases, registry);
+        (state.nodes, state.registry) = (nodes, registry);
     }
 
     pub fn members(&self) -> BTreeSet<String> {
@@ -221,19 +212,16 @@ impl Etcd {
     /// Removes a member on request, or clears the record of its removal.
     pub fn set_removed(&self, node: &str, remove: bool) -> anyhow::Result<()> {
         let mut state = self.state();
-        match remove {
-            true if state.members.contains(node) => {
-                ensure!(
-                    state.members.len() > 1,
-                    "re-configuration failed due to not enough started members"
-                );
-                state.members.remove(node);
-                let name = state.names.remove(node).unwrap_or_default();
-                state.removed.insert(node.to_owned(), name);
-            }
-            true => return Ok(()),
-            false if state.removed.remove(node).is_none() => return Ok(()),
-            false => {}
+        if remove && state.members.contains(node) {
+            ensure!(
+                state.members.len() > 1,
+                "re-configuration failed due to not enough started members"
+            );
+            state.members.remove(node);
+            let name = state.names.remove(node).unwrap_or_default();
+            state.removed.insert(node.to_owned(), name);
+        } else if remove || state.removed.remove(node).is_none() {
+            return Ok(());
         }
         state.changes += 1;
         self.write(&state)
@@ -241,7 +229,10 @@ impl Etcd {
 
     /// Sends a request to the first reachable member. Returns `None` if that is this one.
     pub fn forward(&self, path: &str, body: &str) -> Option<String> {
-        let mut earlier = self.members().into_iter().take_while(|it| *it != self.own);
+        let mut earlier = self
+            .members()
+            .into_iter()
+            .take_while(|name| *name != self.own);
         earlier.find_map(|member| post(&member, path, &self.token, body).ok())
     }
 
@@ -309,7 +300,6 @@ impl Etcd {
             *state = State {
                 from: state.from.clone(),
                 nodes: state.nodes.clone(),
-                leases: state.leases.clone(),
                 registry: state.registry.clone(),
                 ..theirs.clone()
             };
@@ -364,7 +354,7 @@ impl Etcd {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn write(&self, state: &State) -> anyhow::Result<()> {
@@ -372,8 +362,8 @@ impl Etcd {
     }
 
     /// Saves or deletes a snapshot. Returns the response body.
-    pub fn handle_snapshot(&self, request: &str) -> anyhow::Result<serde_json::Value> {
-        snapshot::handle(&self.data, &self.own, &self.state(), request)
+    pub fn handle_etcd_snapshot(&self, request: &str) -> anyhow::Result<serde_json::Value> {
+        etcd_snapshot::handle(&self.data, &self.own, &self.state(), request)
     }
 }
 
@@ -384,11 +374,6 @@ pub fn random_id() -> anyhow::Result<String> {
 }
 
 fn post(server: &str, path: &str, token: &str, body: &str) -> anyhow::Result<String> {
-    let headers = [("Authorization", &*basic(token))];
+    let headers = [("Authorization", &*basic_auth("server", token))];
     client::request(server, &Auth::Insecure, "POST", path, &headers, body)
-}
-
-fn basic(token: &str) -> String {
-    let pair = base64::engine::general_purpose::STANDARD.encode(format!("server:{token}"));
-    format!("Basic {pair}")
 }

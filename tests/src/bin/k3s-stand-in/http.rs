@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use hepto_tests::HttpRequest;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use serde_json::{Value, json};
 
@@ -187,20 +188,10 @@ fn send(connection: &mut Connection, text: &str) -> std::io::Result<()> {
 }
 
 fn read_request(connection: &mut Connection) -> anyhow::Result<Request> {
-    let mut lines = connection.by_ref().lines();
-    let first = lines.next().context("no request line")??;
-    let [method, target, version] = first.split(' ').collect::<Vec<_>>()[..] else {
-        anyhow::bail!("invalid request line {first:?}");
-    };
-    let mut headers = BTreeMap::new();
-    for line in lines {
-        let line = line?;
-        let Some((name, value)) = line.split_once(':') else {
-            break;
-        };
-        headers.insert(name.to_ascii_lowercase(), value.trim().to_owned());
-    }
-    let length = headers.get("content-length").map_or(Ok(0), |it| it.parse());
+    let head = HttpRequest::read(&mut *connection)?;
+    let (target, headers) = (head.target.as_str(), head.headers);
+    let length = headers.get("content-length");
+    let length = length.map_or(Ok(0), |length| length.parse());
     let mut body = vec![0; length.context("Content-Length")?];
     connection.read_exact(&mut body)?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -208,14 +199,14 @@ fn read_request(connection: &mut Connection) -> anyhow::Result<Request> {
     let StreamOwned { conn, sock } = connection.get_ref();
     let certificate = conn.peer_certificates().and_then(<[_]>::first);
     Ok(Request {
-        method: method.to_owned(),
+        method: head.method,
         path: path.to_owned(),
         query: query.into_owned().collect(),
-        is_persistent: version == "HTTP/1.1"
-            && headers.get("connection").is_none_or(|it| it != "close"),
+        is_persistent: head.version == 1
+            && headers.get("connection").is_none_or(|mode| mode != "close"),
         headers,
         body: String::from_utf8(body)?,
-        certificate: certificate.map(|it| it.to_vec()).unwrap_or_default(),
+        certificate: certificate.map(|der| der.to_vec()).unwrap_or_default(),
         peer: sock.peer_addr()?,
     })
 }

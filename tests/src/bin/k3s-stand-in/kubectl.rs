@@ -1,4 +1,4 @@
-//! `kubectl get nodes [-o json|name]`, `kubectl delete node NAME`, `kubectl cordon NAME`,
+//! `kubectl get nodes [-o json]`, `kubectl delete node NAME`, `kubectl cordon NAME`,
 //! `kubectl label node NAME KEY=VALUE --overwrite`, and `kubectl raw METHOD PATH [BODY]` for any
 //! other request, as an administrator on the server. The last one is not a command of the real
 //! kubectl.
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use serde_json::{Value, json};
 
-use crate::client::{self, Auth};
+use crate::client::{self, Auth, LOCALHOST};
 
 /// The path to which k3s writes the administrator's kubeconfig, and kubectl's default.
 pub const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -21,37 +21,24 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
         std::fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
     let config: Value =
         serde_json::from_str(&text).with_context(|| format!("parse {}", path.display()))?;
-    let file = |value: &Value| {
-        value
-            .as_str()
-            .map(PathBuf::from)
-            .context("a kubeconfig without a certificate")
-    };
+    let file = |value: &Value| serde_json::from_value::<PathBuf>(value.clone());
     let ca = file(&config["clusters"][0]["cluster"]["certificate-authority"])?;
     let user = &config["users"][0]["user"];
-    let (certificate, key) = (
-        file(&user["client-certificate"])?,
-        file(&user["client-key"])?,
-    );
+    let certificate = file(&user["client-certificate"])?;
+    let key = file(&user["client-key"])?;
     let auth = Auth::Mutual(&ca, &certificate, &key);
     let headers = [("Content-Type", "application/merge-patch+json")];
     let request = |method, path: &str, body: &str| {
         let path = format!("/api/v1/nodes{path}");
-        client::request("127.0.0.1", &auth, method, &path, &headers, body)
+        client::request(LOCALHOST, &auth, method, &path, &headers, body)
     };
     let patch = |name: &str, patch: Value| {
         let path = format!("/{name}?fieldManager=kubectl");
         request("PATCH", &path, &patch.to_string()).map(drop)
     };
-    let list = || anyhow::Ok(serde_json::from_str(&request("GET", "", "")?)?);
     match *arguments {
-        ["get", "nodes" | "node" | "no"] => print("table", &list()?),
-        [
-            "get",
-            "nodes" | "node" | "no",
-            "-o",
-            format @ ("json" | "name"),
-        ] => print(format, &list()?),
+        ["get", "nodes"] => print_table(&serde_json::from_str(&request("GET", "", "")?)?),
+        ["get", "nodes", "-o", "json"] => println!("{}", request("GET", "", "")?),
         ["delete", "node", name] => {
             request("DELETE", &format!("/{name}"), "")?;
             println!("node {name:?} deleted");
@@ -63,7 +50,7 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
         }
         ["raw", method, path, ref body @ ..] => {
             let body = body.concat();
-            let response = client::request("127.0.0.1", &auth, method, path, &headers, &body)?;
+            let response = client::request(LOCALHOST, &auth, method, path, &headers, &body)?;
             println!("{response}");
         }
         _ => bail!("the stand-in's kubectl does not support {arguments:?}"),
@@ -71,20 +58,10 @@ pub fn run(arguments: &[&str]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(format: &str, nodes: &Value) {
-    if format == "json" {
-        println!("{nodes}");
-        return;
-    }
-    if format == "table" {
-        println!("{:<16} {:<9} VERSION", "NAME", "STATUS");
-    }
+fn print_table(nodes: &Value) {
+    println!("{:<16} {:<9} VERSION", "NAME", "STATUS");
     for node in nodes["items"].as_array().into_iter().flatten() {
         let name = node["metadata"]["name"].as_str().unwrap_or_default();
-        if format == "name" {
-            println!("node/{name}");
-            continue;
-        }
         let ready = node["status"]["conditions"][0]["status"] == "True";
         let cordoned = node["spec"]["unschedulable"] == true;
         println!(

@@ -17,6 +17,7 @@ mod contract;
 mod control;
 mod datastore;
 mod etcd;
+mod etcd_snapshot;
 mod http;
 mod kubectl;
 mod member_api;
@@ -24,7 +25,6 @@ mod pki;
 mod pod;
 mod pod_manager;
 mod server;
-mod snapshot;
 mod tokens;
 mod unpacked;
 mod version;
@@ -33,7 +33,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use nix::sys::signal::{SigSet, Signal};
 
 use crate::config::{Config, Role};
@@ -111,7 +111,7 @@ fn run(role: Role, file: &Path) -> anyhow::Result<ExitCode> {
     });
     control.wait_while_hung();
     if config.is_enabled("cluster-reset") {
-        snapshot::reset(&config)?;
+        etcd_snapshot::reset(&config)?;
         return Ok(ExitCode::SUCCESS);
     }
     match role {
@@ -129,22 +129,16 @@ fn run(role: Role, file: &Path) -> anyhow::Result<ExitCode> {
 fn notify() -> anyhow::Result<()> {
     let path = std::env::var_os("NOTIFY_SOCKET").context("NOTIFY_SOCKET")?;
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
-    let sent = socket
-        .send_to(b"READY=1\n", &path)
-        .with_context(|| format!("notify {}", path.display()))?;
-    if sent != b"READY=1\n".len() {
-        bail!("a notification was cut");
-    }
+    let sent = socket.send_to(b"READY=1\n", &path);
+    sent.with_context(|| format!("notify {}", path.display()))?;
     Ok(())
 }
 
 /// Increments the start counter in the data directory, from which tests detect restarts.
 fn count_start(config: &Config) -> anyhow::Result<u64> {
     let path = config.data.join("stand-in.starts");
-    let before = std::fs::read_to_string(&path)
-        .ok()
-        .and_then(|text| text.trim().parse::<u64>().ok());
-    let now = before.unwrap_or(0) + 1;
-    std::fs::write(&path, now.to_string()).with_context(|| format!("write {}", path.display()))?;
+    let before = std::fs::read_to_string(&path).unwrap_or_default();
+    let now = before.trim().parse().unwrap_or(0) + 1;
+    pki::write(&path, &format!("{now}"))?;
     Ok(now)
 }

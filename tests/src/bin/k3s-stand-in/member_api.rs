@@ -17,7 +17,6 @@ const CLIENT: &str = "etcd-client";
 /// Writes the client certificate and the server CA to the paths that k3s uses.
 pub fn write_certificates(data: &Path, cas: &CertificateAuthorities) -> anyhow::Result<()> {
     let dir = data.join("server/tls/etcd");
-    std::fs::create_dir_all(&dir)?;
     let client = cas.client(CLIENT, None)?;
     pki::write(&dir.join("client.crt"), &client.certificate)?;
     pki::write(&dir.join("client.key"), &client.key)?;

@@ -3,17 +3,16 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
+use hepto_base::atomic_file;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
 };
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
@@ -39,15 +38,10 @@ impl CertificateAuthorities {
     /// Opens or creates the CAs and the administrator's certificate in `<data>/server/tls`.
     pub fn open(data: &Path) -> anyhow::Result<CertificateAuthorities> {
         let dir = data.join("server/tls");
-        fs::create_dir_all(&dir).with_context(|| format!("make {}", dir.display()))?;
-        let (server, client) = (
-            load_or_create_ca(&dir, "server-ca")?,
-            load_or_create_ca(&dir, "client-ca")?,
-        );
         let cas = CertificateAuthorities {
+            server: load_or_create_ca(&dir, "server-ca")?,
+            client: load_or_create_ca(&dir, "client-ca")?,
             dir,
-            server,
-            client,
         };
         if cas.check_admin().is_err() {
             let admin = cas.client("system:admin", Some("system:masters"))?;
@@ -59,8 +53,7 @@ impl CertificateAuthorities {
 
     /// Fails if the administrator's certificate is missing, from another CA, or due for renewal.
     fn check_admin(&self) -> anyhow::Result<()> {
-        let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(self.path("client-ca.crt"))?)?;
+        let roots = crate::client::roots(&self.path("client-ca.crt"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(roots.into(), provider).build()?;
@@ -89,13 +82,13 @@ impl CertificateAuthorities {
     }
 
     /// Issues the API server's certificate.
-    pub fn serving(&self, names: &[String]) -> anyhow::Result<CertifiedKey> {
+    pub fn serving(&self, names: &[&str]) -> anyhow::Result<CertifiedKey> {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "k3s");
-        for name in names {
+        for &name in names {
             params.subject_alt_names.push(match name.parse::<IpAddr>() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(name.as_str().try_into()?),
+                Err(_) => SanType::DnsName(name.try_into()?),
             });
         }
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -124,11 +117,10 @@ fn load_or_create_ca(dir: &Path, name: &str) -> anyhow::Result<KeyPair> {
         return KeyPair::from_pem(&text).with_context(|| format!("read {}", path.display()));
     }
     let key = KeyPair::generate()?;
+    let certificate = ca_params(name).self_signed(&key)?;
+    // The key comes last: its presence means that the CA is complete.
+    write(&path.with_extension("crt"), &certificate.pem())?;
     write(&path, &key.serialize_pem())?;
-    write(
-        &dir.join(format!("{name}.crt")),
-        &ca_params(name).self_signed(&key)?.pem(),
-    )?;
     Ok(key)
 }
 
@@ -146,15 +138,9 @@ fn ca_params(name: &str) -> CertificateParams {
     params
 }
 
-/// Writes a file with mode 0600.
+/// Atomically writes a file with mode 0600, and creates its directory.
 pub fn write(path: &Path, text: &str) -> anyhow::Result<()> {
-    use std::io::Write;
-    let file = fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes()))
+    fs::create_dir_all(atomic_file::folder(path))
+        .and_then(|()| atomic_file::write(path, 0o600, text.as_bytes()))
         .with_context(|| format!("write {}", path.display()))
 }

@@ -142,19 +142,10 @@ pub fn move_into(cgroup: &Path, pid: u32) -> anyhow::Result<()> {
 /// both in hybrid mode.
 pub fn hierarchies() -> Vec<PathBuf> {
     let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let is_cgroup = |line: &&str| {
-        let kind = line
-            .split(" - ")
-            .nth(1)
-            .and_then(|rest| rest.split(' ').next());
-        matches!(kind, Some("cgroup" | "cgroup2"))
-    };
-    let mut found: Vec<PathBuf> = table
-        .lines()
-        .filter(is_cgroup)
-        .filter_map(|line| line.split(' ').nth(4))
+    let mut found: Vec<PathBuf> = hepto_base::mountinfo::parse(&table)
+        .filter(|mount| matches!(mount.kind, "cgroup" | "cgroup2"))
+        .map(|mount| mount.point)
         .filter(|point| point.starts_with("/sys/fs/cgroup"))
-        .map(PathBuf::from)
         .collect();
     found.sort();
     found.dedup();

@@ -159,6 +159,5 @@ fn processes(uid: &str) -> Vec<Pid> {
 
 fn is_mount_point(path: &Path) -> anyhow::Result<bool> {
     let table = fs::read_to_string("/proc/self/mountinfo")?;
-    let mut points = table.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(points.any(|point| Path::new(point) == path))
+    Ok(hepto_base::mountinfo::parse(&table).any(|mount| mount.point == path))
 }

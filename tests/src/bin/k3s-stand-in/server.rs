@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use rustls::pki_types::PrivateKeyDer;
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
 
 use crate::api::{Api, Store};
 use crate::config::Config;
@@ -27,10 +27,8 @@ const RECONCILE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts the server. Returns once the API is available.
 pub fn start(config: &Config, control: &Control) -> anyhow::Result<()> {
-    let (token, agent_token) = (
-        config.token("token-file")?,
-        config.token("agent-token-file")?,
-    );
+    let token = config.token("token-file")?;
+    let agent_token = config.token("agent-token-file")?;
     let data = &config.data;
     let etcd = Etcd::open(config, &token)?;
     let cas = CertificateAuthorities::open(data)?;
@@ -69,22 +67,18 @@ pub fn start(config: &Config, control: &Control) -> anyhow::Result<()> {
         };
         listen(listener, &tls, control, handler);
     }
-    let (ticking, members) = (control.clone(), api.clone());
-    std::thread::spawn(move || {
-        loop {
-            ticking.wait_while_hung();
-            members.tick();
-            std::thread::sleep(EXCHANGE_INTERVAL);
-        }
-    });
-    let (reconciling, controllers) = (control.clone(), api.clone());
-    std::thread::spawn(move || {
-        loop {
-            reconciling.wait_while_hung();
-            controllers.reconcile();
-            std::thread::sleep(RECONCILE_INTERVAL);
-        }
-    });
+    let repeat = |interval, job: fn(&Api)| {
+        let (control, api) = (control.clone(), api.clone());
+        std::thread::spawn(move || {
+            loop {
+                control.wait_while_hung();
+                job(&api);
+                std::thread::sleep(interval);
+            }
+        });
+    };
+    repeat(EXCHANGE_INTERVAL, Api::tick);
+    repeat(RECONCILE_INTERVAL, Api::reconcile);
     // The real API server also starts only after the promotion.
     while api.etcd().is_some_and(Etcd::is_learner) {
         std::thread::sleep(EXCHANGE_INTERVAL / 5);
@@ -92,7 +86,7 @@ pub fn start(config: &Config, control: &Control) -> anyhow::Result<()> {
     // As in the real k3s, the local kubelet registers later: READY does not wait for it.
     let (config, control) = (config.clone(), control.clone());
     std::thread::spawn(move || {
-        if let Err(error) = crate::agent::kubelet(&config, &control) {
+        if let Err(error) = crate::agent::start(&config, &control) {
             eprintln!("fatal: {error:#}");
             std::process::exit(1);
         }
@@ -101,20 +95,15 @@ pub fn start(config: &Config, control: &Control) -> anyhow::Result<()> {
 }
 
 fn tls(config: &Config, cas: &CertificateAuthorities) -> anyhow::Result<ServerConfig> {
-    let mut names: Vec<String> = ["127.0.0.1", "::1", "localhost", "kubernetes"]
-        .map(str::to_owned)
-        .to_vec();
-    names.extend(config.list("tls-san").into_iter().map(str::to_owned));
+    let mut names = vec!["127.0.0.1", "::1", "localhost", "kubernetes"];
+    names.extend(config.list("tls-san"));
     let pair = cas.serving(&names)?;
-    let mut clients = RootCertStore::empty();
-    for certificate in crate::client::certificates(&cas.path("client-ca.crt"))? {
-        clients.add(certificate)?;
-    }
+    let clients = crate::client::roots(&cas.path("client-ca.crt"))?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(clients), provider.clone())
         .allow_unauthenticated()
         .build()?;
-    let chain = vec![crate::client::certificate(pair.certificate.as_bytes())?];
+    let chain = vec![CertificateDer::from_pem_slice(pair.certificate.as_bytes())?];
     let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())?;
     Ok(ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
@@ -135,8 +124,5 @@ fn kubeconfig(config: &Config) -> anyhow::Result<()> {
         "contexts": [{ "name": "default", "context": { "cluster": "default", "user": "default" } }],
         "current-context": "default",
     });
-    pki::write(
-        std::path::Path::new(crate::kubectl::KUBECONFIG),
-        &text.to_string(),
-    )
+    pki::write(crate::kubectl::KUBECONFIG.as_ref(), &text.to_string())
 }

@@ -7,7 +7,6 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::Context;
 use rusqlite::{Connection, OptionalExtension};
 
 use crate::pki;
@@ -27,7 +26,6 @@ pub fn reconcile(data: &Path, token: &str, agent_token: &str) -> anyhow::Result<
         .optional()?;
 
     let path = data.join("server/cred/passwd");
-    fs::create_dir_all(path.parent().context("a file in a folder")?)?;
     let found = fs::read_to_string(&path).ok();
     if let (Some((copy, saved)), Some(found)) = (&copy, &found)
         && *copy != digest(found)

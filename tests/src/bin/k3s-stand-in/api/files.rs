@@ -11,6 +11,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::route::Kind;
+use crate::pki;
 
 /// The pod label that holds the suffix of its line.
 pub const BUDGET_LABEL: &str = "budget";
@@ -32,12 +33,15 @@ pub fn store(data: &Path, new: &Value) -> anyhow::Result<()> {
     let finalizers = new["metadata"]["finalizers"].as_array();
     let is_gone =
         !new["metadata"]["deletionTimestamp"].is_null() && finalizers.is_none_or(Vec::is_empty);
-    let update = |old: Value| match is_same(&old) {
-        true => (!is_gone).then(|| new.clone()),
-        false => Some(old),
+    let update = |old: Value| {
+        if is_same(&old) {
+            (!is_gone).then(|| new.clone())
+        } else {
+            Some(old)
+        }
     };
     let objects: Value = read_objects(data).into_iter().filter_map(update).collect();
-    replace(&data.join(OBJECTS), &objects.to_string())
+    pki::write(&data.join(OBJECTS), &objects.to_string())
 }
 
 fn read_objects(data: &Path) -> Vec<Value> {
@@ -54,7 +58,7 @@ pub fn remove_pod(data: &Path, name: &str) -> anyhow::Result<()> {
     let text = fs::read_to_string(data.join(PODS))?;
     let is_other = |line: &&str| line.split_whitespace().nth(1) != Some(name);
     let rest: String = text.split_inclusive('\n').filter(is_other).collect();
-    replace(&data.join(PODS), &rest)
+    pki::write(&data.join(PODS), &rest)
 }
 
 fn pod(line: &str) -> Option<Value> {
@@ -74,11 +78,4 @@ fn pod(line: &str) -> Option<Value> {
         "spec": { "nodeName": node, "containers": [{ "name": name }] },
         "status": { "phase": "Running" },
     }))
-}
-
-/// Writes a file atomically: a test reads it concurrently.
-fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
-    let temporary = path.with_extension("new");
-    fs::write(&temporary, text)?;
-    Ok(fs::rename(temporary, path)?)
 }

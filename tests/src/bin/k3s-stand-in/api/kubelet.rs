@@ -1,21 +1,19 @@
 //! The requests of the stand-in's kubelet: join, registration and heartbeats.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::auth::{Identity, NODE_PREFIX};
 use super::operations::Operation;
 use super::{Api, assignments, lock, next_version, now};
+use crate::client::basic_auth;
 use crate::etcd::Etcd;
 use crate::http::{Request, Response, response, status};
 
 impl Api {
     /// Checks a node's token and password, and issues its client certificate.
     pub(super) fn join(&self, request: &Request) -> Response {
-        let basic = |token| format!("Basic {}", STANDARD.encode(format!("node:{token}")));
-        let mut accepted = self.tokens.iter().map(basic);
-        if !accepted.any(|it| it == request.header("authorization")) {
+        let mut accepted = self.tokens.iter().map(|token| basic_auth("node", token));
+        if !accepted.any(|header| header == request.header("authorization")) {
             eprintln!("a node sent a wrong token");
             return status(401, "Unauthorized");
         }
@@ -66,9 +64,8 @@ impl Api {
                 let value = value.as_str().unwrap_or_default().to_owned();
                 node.labels.insert(label.clone(), value);
             }
-            let addresses = body["status"]["addresses"].as_array().into_iter().flatten();
-            let addresses = addresses.filter_map(|it| Some(it["address"].as_str()?.to_owned()));
-            node.addresses = addresses.collect();
+            let addresses = body["status"]["addresses"].clone();
+            node.addresses = serde_json::from_value(addresses).unwrap_or_default();
             node.version = next_version(node.version);
         }
         node.last_heartbeat = now().as_secs();

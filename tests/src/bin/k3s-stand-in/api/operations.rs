@@ -1,5 +1,5 @@
-//! Writes to the registry. As for Leases, the first reachable etcd member performs all of them, so
-//! that a compare-and-swap holds across servers.
+//! Writes to the registry. The first reachable etcd member performs all of them, so that a
+//! compare-and-swap holds across servers, and a Lease never has two holders.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -22,7 +22,7 @@ impl Api {
         }
     }
 
-    /// A `continue` token is `VERSION/OFFSET`, and expires with the next change.
+    /// Returns all items at once: a server may ignore `limit`.
     pub(super) fn list(&self, request: &Request, route: &Route) -> Response {
         let Some(selector) = Selector::parse(request, route) else {
             return status(400, UNSUPPORTED_SELECTOR);
@@ -30,22 +30,10 @@ impl Api {
         let mut objects = self.objects();
         let cache = objects.current(route.kind);
         let version = cache.version().to_string();
-        let offset = match request.parameter("continue").split_once('/') {
-            Some((listed, offset)) if listed == version => offset.parse().unwrap_or(0),
-            Some(_) => return status(410, EXPIRED),
-            None => 0,
-        };
-        let limit = request.parameter("limit").parse().ok();
-        let limit = limit.filter(|limit| *limit > 0).unwrap_or(usize::MAX);
-        let mut matching = cache.list().filter(|it| selector.matches(it)).skip(offset);
-        let items: Vec<Value> = matching.by_ref().take(limit).collect();
-        let mut metadata = json!({ "resourceVersion": version });
-        if matching.next().is_some() {
-            metadata["continue"] = format!("{version}/{}", offset + limit).into();
-        }
+        let items: Value = cache.list().filter(|item| selector.matches(item)).collect();
         let list = json!({
             "kind": route.kind.name() + "List", "apiVersion": route.kind.api_version(),
-            "metadata": metadata, "items": items,
+            "metadata": { "resourceVersion": version }, "items": items,
         });
         response(200, list)
     }

@@ -107,7 +107,7 @@ impl Registry {
         write::merge(&mut object, &patch);
         match kind {
             Kind::Namespace => object["status"]["phase"] = "Active".into(),
-            Kind::ConfigMap | Kind::StatefulSet => {}
+            Kind::ConfigMap | Kind::Lease | Kind::StatefulSet => {}
             _ => object["status"]["phase"] = "Pending".into(),
         }
         // The admission plugin StorageObjectInUseProtection.
@@ -161,9 +161,10 @@ impl Registry {
         if !meets_preconditions(object, &options["preconditions"]) {
             return failure(409, "precondition failed");
         }
-        let grace_period = match object["spec"]["nodeName"].is_string() {
-            true => options["gracePeriodSeconds"].as_u64().unwrap_or(30),
-            false => 0,
+        let grace_period = if object["spec"]["nodeName"].is_string() {
+            options["gracePeriodSeconds"].as_u64().unwrap_or(30)
+        } else {
+            0
         };
         (200, self.terminate(object.clone(), grace_period))
     }

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::operations::{self, Operation};
-use super::{Api, Registry, Store, leases, lock, nodes};
+use super::{Api, Registry, Store, lock, nodes};
 use crate::etcd::{self, Etcd, State};
 use crate::http::{Request, Response, response, status};
 
@@ -43,9 +43,8 @@ impl Api {
             // The lock keeps a concurrent request from storing an older state afterwards.
             Store::Sqlite(datastore) => datastore.set_nodes(&text),
             Store::Etcd(etcd) => {
-                let leases = lock(&self.leases).clone();
                 let registry = lock(&self.registry).clone();
-                etcd.set_objects(text, leases, registry);
+                etcd.set_objects(text, registry);
                 drop(nodes);
                 etcd.exchange(|theirs| self.merge(theirs))
             }
@@ -55,7 +54,6 @@ impl Api {
     fn merge(&self, theirs: &State) {
         let records = serde_json::from_str(&theirs.nodes).unwrap_or_default();
         nodes::merge(&mut lock(&self.nodes), records);
-        leases::merge(&mut lock(&self.leases), &theirs.leases);
         lock(&self.registry).merge(&theirs.registry);
     }
 
@@ -74,11 +72,10 @@ impl Api {
                 self.merge(&theirs);
                 Ok(json!(ours))
             }
-            leases::FORWARD_PATH => Ok(json!(self.local_lease(serde_json::from_str(body)?))),
             operations::FORWARD_PATH => {
                 Ok(json!(self.perform_locally(&serde_json::from_str(body)?)))
             }
-            _ => etcd.handle_snapshot(body),
+            _ => etcd.handle_etcd_snapshot(body),
         };
         match handle() {
             Ok(result) => response(200, result),

@@ -40,7 +40,7 @@ impl Kind {
     pub fn is_in_registry(self) -> bool {
         !matches!(
             self,
-            Kind::Node | Kind::Service | Kind::Deployment | Kind::Lease | Kind::Event
+            Kind::Node | Kind::Service | Kind::Deployment | Kind::Event
         )
     }
 }

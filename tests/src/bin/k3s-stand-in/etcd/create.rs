@@ -40,7 +40,6 @@ pub fn join(config: &Config, server: &str, token: &str) -> anyhow::Result<State>
     };
     let mut state: State = serde_json::from_str(&result)?;
     let dir = config.data.join("server/tls");
-    std::fs::create_dir_all(&dir)?;
     for (name, text) in std::mem::take(&mut state.files) {
         pki::write(&dir.join(name), &text)?;
     }

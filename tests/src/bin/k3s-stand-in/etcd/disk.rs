@@ -17,11 +17,7 @@ pub fn read(data: &Path) -> anyhow::Result<Option<State>> {
 
 /// Writes the state atomically: the supervisor and the tests read it concurrently.
 pub fn write(data: &Path, state: &State) -> anyhow::Result<()> {
-    let path = path(data);
-    std::fs::create_dir_all(path.parent().context("a file in a folder")?)?;
-    let temporary = path.with_extension("new");
-    pki::write(&temporary, &serde_json::to_string(state)?)?;
-    Ok(std::fs::rename(temporary, path)?)
+    pki::write(&path(data), &serde_json::to_string(state)?)
 }
 
 /// k3s considers etcd initialized when this file's directory exists.

@@ -27,7 +27,7 @@ const REMOVALS: u64 = 1000;
 
 /// Body of a request to `/db/snapshot`.
 #[derive(Deserialize)]
-struct SnapshotRequest {
+struct Request {
     operation: String,
     name: Vec<String>,
     dir: Option<PathBuf>,
@@ -35,7 +35,7 @@ struct SnapshotRequest {
 
 /// Saves or deletes a snapshot. Returns the response body.
 pub fn handle(data: &Path, node: &str, state: &State, request: &str) -> anyhow::Result<Value> {
-    let request: SnapshotRequest = serde_json::from_str(request)?;
+    let request: Request = serde_json::from_str(request)?;
     let default_dir = data.join(DEFAULT_DIR);
     let dir = request.dir.unwrap_or_else(|| default_dir.clone());
     if dir == default_dir {
@@ -105,9 +105,9 @@ pub fn reset(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn read(snapshot: &Path) -> anyhow::Result<State> {
-    let bytes = std::fs::read(snapshot)
-        .with_context(|| format!("etcd: snapshot path does not exist: {}", snapshot.display()))?;
+fn read(path: &Path) -> anyhow::Result<State> {
+    let bytes = std::fs::read(path)
+        .with_context(|| format!("etcd: snapshot path does not exist: {}", path.display()))?;
     let content = bytes
         .len()
         .checked_sub(DIGEST_BYTES)
