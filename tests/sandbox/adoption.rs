@@ -2,7 +2,6 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use hepto_diagnostic::Code;
@@ -10,39 +9,29 @@ use hepto_sandbox::{Event, Program, Sandbox, Status};
 use nix::sys::signal::{Signal, kill};
 
 use crate::Test;
-use crate::host::{self, Node, block_on, next_event, script, spawn, stop};
+use crate::host::{self, GRACE, Node, expect_exit, expect_spawn, next_event, script, spawn, stop};
 
-pub const TESTS: &[Test] = &[
-    (
-        "program_is_adopted_after_supervisor_is_killed",
-        supervisor_killed,
-    ),
-    ("missed_events_are_replayed_on_adoption", events_replayed),
-    ("sandbox_is_recreated_if_netns_was_replaced", netns_replaced),
-    ("init_exit_is_reported_and_cleaned_up", init_killed),
-    ("cleanup_works_after_supervisor_and_init_died", both_killed),
-    (
-        "output_goes_to_a_file_and_notifications_to_the_supervisor",
-        output,
-    ),
-    ("spawn_failure_is_reported", spawn_failure),
-    ("pids_are_translated_to_host_pids", pids),
+pub const TESTS: &[Test] = tests![
+    program_is_adopted_after_supervisor_is_killed,
+    missed_events_are_replayed_on_adoption,
+    sandbox_is_recreated_if_netns_was_replaced,
+    init_exit_is_reported_and_cleaned_up,
+    cleanup_works_after_supervisor_and_init_died,
+    output_goes_to_a_file_and_notifications_to_the_supervisor,
+    spawn_failure_is_reported,
+    pids_are_translated_to_host_pids,
 ];
-
-const GRACE: Duration = Duration::from_secs(5);
 
 /// Writes lines forever, so it dies of SIGPIPE if its output pipe closes with the supervisor.
 const LOG_FOREVER: &str = "trap 'exit 3' TERM; while :; do echo still here; sleep 0.05; done";
 
 /// `main --supervise NODE`: a supervisor that can be killed.
-pub fn supervise(node: &str) -> Result<()> {
-    block_on(async {
-        let node = Node::new(node)?;
-        let mut sandbox = node.start().await?;
-        let pid = spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
-        println!("{pid}");
-        std::future::pending().await
-    })
+pub async fn supervise(node: &str) -> Result<()> {
+    let node = Node::new(node)?;
+    let mut sandbox = node.start().await?;
+    let pid = spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
+    println!("{pid}");
+    std::future::pending().await
 }
 
 /// Starts a supervisor, kills it, and returns the PID of its program.
@@ -59,81 +48,40 @@ fn start_and_kill(node: &Node) -> Result<i32> {
     line.trim().parse().context("the supervisor failed")
 }
 
-fn supervisor_killed() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let pid = start_and_kill(&node)?;
-        let before = node.log("k3s").len();
-        host::wait_until("the program keeps writing", || {
-            node.log("k3s").len() > before
-        })
-        .await?;
-        let mut sandbox = node.start().await?;
-        ensure!(sandbox.adopted());
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Spawned {
-                    id: "k3s".into(),
-                    pid
-                }
-        );
-        ensure!(
-            node.shell(&format!("tr '\\0' ' ' < /proc/{pid}/cmdline"))?
-                .contains("still here")
-        );
-        // The adopted program can be signalled, and its exit is reported.
-        sandbox.signal("k3s", Signal::SIGTERM as i32).await?;
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Exited {
-                    id: "k3s".into(),
-                    pid,
-                    status: Status::Code(3)
-                }
-        );
-        stop(sandbox, GRACE).await?;
-        node.ensure_cleaned_up()
+async fn program_is_adopted_after_supervisor_is_killed() -> Result<()> {
+    let node = Node::new("grumpy")?;
+    let pid = start_and_kill(&node)?;
+    let before = node.log("k3s").len();
+    host::wait_until("the program keeps writing", || {
+        node.log("k3s").len() > before
     })
+    .await?;
+    let mut sandbox = node.start().await?;
+    ensure!(sandbox.adopted());
+    ensure!(expect_spawn(&mut sandbox, "k3s").await? == pid);
+    ensure!(
+        node.shell(&format!("tr '\\0' ' ' < /proc/{pid}/cmdline"))?
+            .contains("still here")
+    );
+    // The adopted program can be signalled, and its exit is reported.
+    sandbox.signal("k3s", Signal::SIGTERM as i32).await?;
+    expect_exit(&mut sandbox, pid, Status::Code(3)).await?;
+    node.stop(sandbox).await
 }
 
-fn events_replayed() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        let pid = spawn(&mut sandbox, notifier()).await?;
-        drop(sandbox);
-        host::wait_until("the program exits", || {
-            node.shell("ls /proc | grep -c '^[0-9]'")
-                .is_ok_and(|_| !alive(&node, pid))
-        })
-        .await?;
-        let mut sandbox = node.start().await?;
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Spawned {
-                    id: "k3s".into(),
-                    pid
-                }
-        );
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Notify {
-                    id: "k3s".into(),
-                    text: "READY=1\nSTATUS=well".into()
-                }
-        );
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Exited {
-                    id: "k3s".into(),
-                    pid,
-                    status: Status::Code(4)
-                }
-        );
-        // Its ID can be reused.
-        ensure!(spawn(&mut sandbox, script("k3s", "exit 0")).await? != pid);
-        stop(sandbox, GRACE).await
-    })
+async fn missed_events_are_replayed_on_adoption() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    let pid = spawn(&mut sandbox, notifier()).await?;
+    drop(sandbox);
+    let has_exited = || node.shell(&format!("test ! -e /proc/{pid}")).is_ok();
+    host::wait_until("the program exits", has_exited).await?;
+    let mut sandbox = node.start().await?;
+    ensure!(expect_spawn(&mut sandbox, "k3s").await? == pid);
+    expect_notification(&mut sandbox, "READY=1\nSTATUS=well").await?;
+    expect_exit(&mut sandbox, pid, Status::Code(4)).await?;
+    // Its ID can be reused.
+    ensure!(spawn(&mut sandbox, script("k3s", "exit 0")).await? != pid);
+    stop(sandbox, GRACE).await
 }
 
 const NOTIFIER: &str = "import os, socket\n\
@@ -152,161 +100,116 @@ fn notifier() -> Program {
     }
 }
 
-fn alive(node: &Node, pid: i32) -> bool {
-    node.shell(&format!("test -e /proc/{pid}")).is_ok()
+async fn expect_notification(sandbox: &mut Sandbox, text: &str) -> Result<()> {
+    let (id, text) = ("k3s".into(), text.into());
+    ensure!(next_event(sandbox).await? == Event::Notify { id, text });
+    Ok(())
 }
 
-fn netns_replaced() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
-        drop(sandbox);
-        let pin = &node.settings.netns;
-        nix::mount::umount(pin)?;
-        host::run("unshare", &[&format!("--net={}", pin.display()), "true"])?;
-        let sandbox = node.start().await?;
-        ensure!(!sandbox.adopted());
-        stop(sandbox, GRACE).await?;
-        node.ensure_cleaned_up()
-    })
+async fn sandbox_is_recreated_if_netns_was_replaced() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
+    drop(sandbox);
+    let pin = &node.settings.netns;
+    nix::mount::umount(pin)?;
+    host::run("unshare", &[&format!("--net={}", pin.display()), "true"])?;
+    let sandbox = node.start().await?;
+    ensure!(!sandbox.adopted());
+    node.stop(sandbox).await
 }
 
-fn init_killed() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
-        kill(node.init()?, Signal::SIGKILL)?;
-        ensure!(next_event(&mut sandbox).await? == Event::InitGone);
-        stop(sandbox, GRACE).await?;
-        node.ensure_cleaned_up()?;
-        // The next run starts from scratch.
-        let sandbox = node.start().await?;
-        ensure!(!sandbox.adopted());
-        stop(sandbox, GRACE).await
-    })
+async fn init_exit_is_reported_and_cleaned_up() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
+    kill(node.init()?, Signal::SIGKILL)?;
+    ensure!(next_event(&mut sandbox).await? == Event::InitGone);
+    node.stop(sandbox).await?;
+    // The next run starts from scratch.
+    let sandbox = node.start().await?;
+    ensure!(!sandbox.adopted());
+    stop(sandbox, GRACE).await
 }
 
-fn both_killed() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
-        node.shell("mkdir -p $PODS/pod1")?;
-        let init = node.init()?;
-        drop(sandbox);
-        kill(init, Signal::SIGKILL)?;
+async fn cleanup_works_after_supervisor_and_init_died() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    spawn(&mut sandbox, script("k3s", LOG_FOREVER)).await?;
+    node.shell("mkdir -p $PODS/pod1")?;
+    let init = node.init()?;
+    drop(sandbox);
+    kill(init, Signal::SIGKILL)?;
+    let errors = hepto_sandbox::cleanup(&node.settings.run_directory, GRACE).await;
+    ensure!(errors.is_empty(), "{errors:?}");
+    node.ensure_cleaned_up()?;
+    // Cleanup also works while init is running, and when there is nothing to clean up.
+    start_and_kill(&node)?;
+    for _ in 0..2 {
         let errors = hepto_sandbox::cleanup(&node.settings.run_directory, GRACE).await;
         ensure!(errors.is_empty(), "{errors:?}");
         node.ensure_cleaned_up()?;
-        // Cleanup also works while init is running, and when there is nothing to clean up.
-        start_and_kill(&node)?;
-        for _ in 0..2 {
-            let errors = hepto_sandbox::cleanup(&node.settings.run_directory, GRACE).await;
-            ensure!(errors.is_empty(), "{errors:?}");
-            node.ensure_cleaned_up()?;
-        }
-        // Starting over the remains of a dead node removes them first.
-        let sandbox = node.start().await?;
-        kill(node.init()?, Signal::SIGKILL)?;
-        drop(sandbox);
-        let sandbox = node.start().await?;
-        ensure!(!sandbox.adopted());
-        stop(sandbox, GRACE).await
-    })
+    }
+    // Starting over the remains of a dead node removes them first.
+    let sandbox = node.start().await?;
+    kill(node.init()?, Signal::SIGKILL)?;
+    drop(sandbox);
+    let sandbox = node.start().await?;
+    ensure!(!sandbox.adopted());
+    stop(sandbox, GRACE).await
 }
 
-fn output() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        let pid = spawn(&mut sandbox, notifier()).await?;
-        let id = || "k3s".to_owned();
-        for text in ["READY=1\nSTATUS=starting", "STATUS=well"] {
-            ensure!(
-                next_event(&mut sandbox).await?
-                    == Event::Notify {
-                        id: id(),
-                        text: text.into()
-                    }
-            );
-        }
-        ensure!(
-            next_event(&mut sandbox).await?
-                == Event::Exited {
-                    id: id(),
-                    pid,
-                    status: Status::Code(4)
-                }
-        );
-        spawn(
-            &mut sandbox,
-            script(
-                "k3s",
-                "echo out; echo err >&2; env; ls -l /proc/self/fd; kill -9 $$",
-            ),
-        )
-        .await?;
-        match next_event(&mut sandbox).await? {
-            Event::Exited {
-                status: Status::Signal(9),
-                ..
-            } => {}
-            other => bail!("{other:?}"),
-        }
-        let log = node.log("k3s");
-        ensure!(
-            log.contains("out\nerr\n") && log.contains("HOME=/root"),
-            "{log}"
-        );
-        ensure!(
-            !log.contains("NOTIFY_SOCKET") && !log.contains(host::CLUSTER_ENV),
-            "{log}"
-        );
-        // It has only the three standard descriptors and the directory that ls reads.
-        ensure!(
-            log.lines().filter(|line| line.contains("->")).count() == 4,
-            "{log}"
-        );
-        stop(sandbox, GRACE).await
-    })
+async fn output_goes_to_a_file_and_notifications_to_the_supervisor() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    let pid = spawn(&mut sandbox, notifier()).await?;
+    for text in ["READY=1\nSTATUS=starting", "STATUS=well"] {
+        expect_notification(&mut sandbox, text).await?;
+    }
+    expect_exit(&mut sandbox, pid, Status::Code(4)).await?;
+    let report = "echo out; echo err >&2; env; ls -l /proc/self/fd; kill -9 $$";
+    let pid = spawn(&mut sandbox, script("k3s", report)).await?;
+    expect_exit(&mut sandbox, pid, Status::Signal(9)).await?;
+    let log = node.log("k3s");
+    ensure!(
+        log.contains("out\nerr\n") && log.contains("HOME=/root"),
+        "{log}"
+    );
+    ensure!(
+        !log.contains("NOTIFY_SOCKET") && !log.contains(host::CLUSTER_ENV),
+        "{log}"
+    );
+    // It has only the three standard descriptors and the directory that ls reads.
+    ensure!(
+        log.lines().filter(|line| line.contains("->")).count() == 4,
+        "{log}"
+    );
+    stop(sandbox, GRACE).await
 }
 
-fn spawn_failure() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox = node.start().await?;
-        let mut program = script("k3s", "");
-        program.argv = vec!["/nowhere/k3s".into()];
-        sandbox.spawn(&program).await?;
-        match next_event(&mut sandbox).await? {
-            Event::Failed { id, error }
-                if id == "k3s" && error.code() == Code::E_SANDBOX_PROGRAM => {}
-            other => bail!("{other:?}"),
-        }
-        spawn(&mut sandbox, script("k3s", "exec sleep 1234567")).await?;
-        sandbox.spawn(&script("k3s", "exit")).await?;
-        match next_event(&mut sandbox).await? {
-            Event::Failed { error, .. } if error.to_string().contains("runs already") => {}
-            other => bail!("{other:?}"),
-        }
-        stop(sandbox, GRACE).await
-    })
+async fn spawn_failure_is_reported() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    let mut program = script("k3s", "");
+    program.argv = vec!["/nowhere/k3s".into()];
+    sandbox.spawn(&program).await?;
+    match next_event(&mut sandbox).await? {
+        Event::Failed { id, error } if id == "k3s" && error.code() == Code::E_SANDBOX_PROGRAM => {}
+        other => bail!("{other:?}"),
+    }
+    spawn(&mut sandbox, script("k3s", "exec sleep 1234567")).await?;
+    sandbox.spawn(&script("k3s", "exit")).await?;
+    match next_event(&mut sandbox).await? {
+        Event::Failed { error, .. } if error.to_string().contains("runs already") => {}
+        other => bail!("{other:?}"),
+    }
+    stop(sandbox, GRACE).await
 }
 
-fn pids() -> Result<()> {
-    block_on(async {
-        let node = Node::new("grumpy")?;
-        let mut sandbox: Sandbox = node.start().await?;
-        let pid = spawn(&mut sandbox, script("k3s", "exec sleep 1234567")).await?;
-        let host = sandbox.host_pid(pid).context("no host PID")?;
-        host::wait_until("it sleeps", || {
-            std::fs::read_to_string(format!("/proc/{host}/cmdline"))
-                .is_ok_and(|line| line.contains("1234567"))
-        })
-        .await?;
-        ensure!(sandbox.host_pid(99_999).is_none());
-        stop(sandbox, GRACE).await
+async fn pids_are_translated_to_host_pids() -> Result<()> {
+    let (node, mut sandbox) = Node::running().await?;
+    let pid = spawn(&mut sandbox, script("k3s", "exec sleep 1234567")).await?;
+    let host = sandbox.host_pid(pid).context("no host PID")?;
+    host::wait_until("it sleeps", || {
+        std::fs::read_to_string(format!("/proc/{host}/cmdline"))
+            .is_ok_and(|line| line.contains("1234567"))
     })
+    .await?;
+    ensure!(sandbox.host_pid(99_999).is_none());
+    stop(sandbox, GRACE).await
 }

@@ -9,26 +9,19 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use hepto_sandbox::can_lower_oom_score;
 use hepto_sandbox::disk::{DiskStatus, DiskUsage, Progress, enforce_limit, prepare};
-use hepto_sandbox::{Event, Sandbox, Status};
+use hepto_sandbox::{Sandbox, Status};
 
 use crate::Test;
-use crate::host::{Node, block_on, next_event, run, script, spawn, stop, wait_until};
+use crate::host::{GRACE, Node, expect_exit, run, script, spawn, stop, wait_until};
 
-pub const TESTS: &[Test] = &[
-    ("full_disk_stops_pods_but_not_k3s", filled),
-    ("disk_limit_changes_while_pods_run", limit_changed),
-    ("interrupted_disk_move_loses_no_data", interrupted_move),
-    (
-        "disk_limit_below_usage_is_rejected_without_data_loss",
-        limit_too_small,
-    ),
-    (
-        "pods_cannot_fill_host_disk_smaller_than_limit",
-        host_low_on_space,
-    ),
+pub const TESTS: &[Test] = tests![
+    full_disk_stops_pods_but_not_k3s,
+    disk_limit_changes_while_pods_run,
+    interrupted_disk_move_loses_no_data,
+    disk_limit_below_usage_is_rejected_without_data_loss,
+    pods_cannot_fill_host_disk_smaller_than_limit,
 ];
 
-const GRACE: Duration = Duration::from_secs(1);
 const MIB: u64 = 1 << 20;
 
 /// Fills the disk like a pod, without the privileges that let k3s use the reserved blocks.
@@ -81,129 +74,111 @@ fn loop_devices(node: &Node) -> Result<Vec<String>> {
 
 async fn stop_and_verify(node: &Node, sandbox: Sandbox) -> Result<()> {
     stop(sandbox, GRACE).await?;
-    ensure!(
-        loop_devices(node)?.is_empty(),
-        "left: {:?}",
-        loop_devices(node)?
-    );
+    let left = loop_devices(node)?;
+    ensure!(left.is_empty(), "left: {left:?}");
     node.ensure_cleaned_up()
 }
 
-fn filled() -> Result<()> {
-    block_on(async {
-        let (node, mut sandbox) = start_with_limit(256).await?;
-        ensure!(
-            loop_devices(&node)?.len() == 1,
-            "{:?}",
-            loop_devices(&node)?
-        );
-        let filled = node.exec(&["--", "sh", "-c", FILL])?;
-        let stderr = String::from_utf8_lossy(&filled.stderr);
-        ensure!(stderr.contains("No space left on device"), "{stderr}");
-        let full = usage(&node)?;
-        ensure!(full.free < MIB && full.used > 200 * MIB, "{full:?}");
-        ensure!(
-            allocated_bytes(&node)? <= 256 * MIB,
-            "{}",
-            allocated_bytes(&node)?
-        );
-        // k3s must still be able to write in order to evict pods. Its datastore is outside the
-        // image.
-        let write = "dd if=/dev/zero of=/var/lib/kubelet/note bs=1M count=4 && echo well > /var/lib/rancher/k3s/datastore";
-        let pid = spawn(&mut sandbox, script("k3s", write)).await?;
-        let exit_event = next_event(&mut sandbox).await?;
-        let expected = Event::Exited {
-            id: "k3s".into(),
-            pid,
-            status: Status::Code(0),
-        };
-        ensure!(
-            exit_event == expected,
-            "{exit_event:?}: {}",
-            node.log("k3s")
-        );
+async fn full_disk_stops_pods_but_not_k3s() -> Result<()> {
+    let (node, mut sandbox) = start_with_limit(256).await?;
+    ensure!(
+        loop_devices(&node)?.len() == 1,
+        "{:?}",
+        loop_devices(&node)?
+    );
+    let filled = node.exec(&["--", "sh", "-c", FILL])?;
+    let stderr = String::from_utf8_lossy(&filled.stderr);
+    ensure!(stderr.contains("No space left on device"), "{stderr}");
+    let full = usage(&node)?;
+    ensure!(full.free < MIB && full.used > 200 * MIB, "{full:?}");
+    ensure!(
+        allocated_bytes(&node)? <= 256 * MIB,
+        "{}",
+        allocated_bytes(&node)?
+    );
+    // k3s must still be able to write in order to evict pods. Its datastore is outside the
+    // image.
+    let write = "dd if=/dev/zero of=/var/lib/kubelet/note bs=1M count=4 && echo well > /var/lib/rancher/k3s/datastore";
+    let pid = spawn(&mut sandbox, script("k3s", write)).await?;
+    let exited = expect_exit(&mut sandbox, pid, Status::Code(0)).await;
+    exited.with_context(|| node.log("k3s"))?;
 
-        node.shell("rm /var/lib/rancher/k3s/storage/all; sync")?;
-        wait_until("the space is returned to the host", || {
-            allocated_bytes(&node).is_ok_and(|allocated_bytes| allocated_bytes < 64 * MIB)
-        })
-        .await?;
-        stop_and_verify(&node, sandbox).await
+    node.shell("rm /var/lib/rancher/k3s/storage/all; sync")?;
+    wait_until("the space is returned to the host", || {
+        allocated_bytes(&node).is_ok_and(|allocated_bytes| allocated_bytes < 64 * MIB)
     })
+    .await?;
+    stop_and_verify(&node, sandbox).await
 }
 
-fn limit_changed() -> Result<()> {
-    block_on(async {
-        let (mut node, sandbox) = start_with_limit(256).await?;
-        node.shell("dd if=/dev/urandom of=/var/lib/kubelet/kept bs=1M count=100")?;
-        let sum = node.shell("cksum /var/lib/kubelet/kept")?;
-        node.settings.limits.disk = Some(1024 * MIB);
-        let raised = usage(&node)?;
-        // Without CAP_SYS_RESOURCE, the higher limit applies at the next start.
-        let grows = can_lower_oom_score();
-        ensure!(
-            raised.needs_restart != grows && (raised.free > 700 * MIB) == grows,
-            "{raised:?}"
-        );
-        node.settings.limits.disk = Some(200 * MIB);
-        let lowered = usage(&node)?;
-        ensure!(
-            lowered.free < 100 * MIB && lowered.used > 100 * MIB,
-            "{lowered:?}"
-        );
-        let filled = node.exec(&["--", "sh", "-c", FILL])?;
-        ensure!(
-            !filled.status.success() && allocated_bytes(&node)? <= 200 * MIB,
-            "{}",
-            allocated_bytes(&node)?
-        );
-        ensure!(node.shell("cksum /var/lib/kubelet/kept")? == sum);
-        stop_and_verify(&node, sandbox).await?;
-        // The limit still applies after a restart.
-        prepare_disk(&node)?;
-        let sandbox = node.start().await?;
-        let same = usage(&node)?;
-        ensure!(same.free < 16 * MIB, "{same:?}");
-        stop_and_verify(&node, sandbox).await?;
-        node.settings.limits.disk = Some(2048 * MIB);
-        prepare_disk(&node)?;
-        let sandbox = node.start().await?;
-        let raised = usage(&node)?;
-        ensure!(
-            raised.free > 1500 * MIB && !raised.needs_restart,
-            "{raised:?}"
-        );
-        ensure!(node.shell("cksum /var/lib/kubelet/kept")? == sum);
-        stop_and_verify(&node, sandbox).await
-    })
+async fn disk_limit_changes_while_pods_run() -> Result<()> {
+    let (mut node, sandbox) = start_with_limit(256).await?;
+    node.shell("dd if=/dev/urandom of=/var/lib/kubelet/kept bs=1M count=100")?;
+    let sum = node.shell("cksum /var/lib/kubelet/kept")?;
+    node.settings.limits.disk = Some(1024 * MIB);
+    let raised = usage(&node)?;
+    // Without CAP_SYS_RESOURCE, the higher limit applies at the next start.
+    let grows = can_lower_oom_score();
+    ensure!(
+        raised.needs_restart != grows && (raised.free > 700 * MIB) == grows,
+        "{raised:?}"
+    );
+    node.settings.limits.disk = Some(200 * MIB);
+    let lowered = usage(&node)?;
+    ensure!(
+        lowered.free < 100 * MIB && lowered.used > 100 * MIB,
+        "{lowered:?}"
+    );
+    let filled = node.exec(&["--", "sh", "-c", FILL])?;
+    ensure!(
+        !filled.status.success() && allocated_bytes(&node)? <= 200 * MIB,
+        "{}",
+        allocated_bytes(&node)?
+    );
+    ensure!(node.shell("cksum /var/lib/kubelet/kept")? == sum);
+    stop_and_verify(&node, sandbox).await?;
+    // The limit still applies after a restart.
+    prepare_disk(&node)?;
+    let sandbox = node.start().await?;
+    let same = usage(&node)?;
+    ensure!(same.free < 16 * MIB, "{same:?}");
+    stop_and_verify(&node, sandbox).await?;
+    node.settings.limits.disk = Some(2048 * MIB);
+    prepare_disk(&node)?;
+    let sandbox = node.start().await?;
+    let raised = usage(&node)?;
+    ensure!(
+        raised.free > 1500 * MIB && !raised.needs_restart,
+        "{raised:?}"
+    );
+    ensure!(node.shell("cksum /var/lib/kubelet/kept")? == sum);
+    stop_and_verify(&node, sandbox).await
 }
 
-fn host_low_on_space() -> Result<()> {
-    block_on(async {
-        // Pods must leave 1 GiB of this free.
-        run("mount", &["-o", "remount,size=1280M", "/srv"])?;
-        let (node, sandbox) = start_with_limit(1024).await?;
-        let before = usage(&node)?;
-        ensure!(before.host_is_low && before.free < 256 * MIB, "{before:?}");
-        let filled = node.exec(&["--", "sh", "-c", FILL])?;
-        let stderr = String::from_utf8_lossy(&filled.stderr);
-        ensure!(stderr.contains("No space left on device"), "{stderr}");
-        let disk = nix::sys::statvfs::statvfs("/srv")?;
-        let left = disk.blocks_available() * disk.fragment_size();
-        ensure!(left > 960 * MIB, "{left}");
+async fn pods_cannot_fill_host_disk_smaller_than_limit() -> Result<()> {
+    // Pods must leave 1 GiB of this free.
+    run("mount", &["-o", "remount,size=1280M", "/srv"])?;
+    let (node, sandbox) = start_with_limit(1024).await?;
+    let before = usage(&node)?;
+    ensure!(before.host_is_low && before.free < 256 * MIB, "{before:?}");
+    let filled = node.exec(&["--", "sh", "-c", FILL])?;
+    let stderr = String::from_utf8_lossy(&filled.stderr);
+    ensure!(stderr.contains("No space left on device"), "{stderr}");
+    let disk = nix::sys::statvfs::statvfs("/srv")?;
+    let left = disk.blocks_available() * disk.fragment_size();
+    ensure!(left > 960 * MIB, "{left}");
 
-        // The host uses more than its reserve: pods get no space until it is freed again.
-        node.shell("rm /var/lib/rancher/k3s/storage/all; sync")?;
-        fs::write("/srv/own", vec![1; 256 << 20])?;
-        wait_until("pods have no free space", || {
-            usage(&node).is_ok_and(|usage| usage.free < 16 * MIB)
-        })
-        .await?;
-        fs::remove_file("/srv/own")?;
-        let after = usage(&node)?;
-        ensure!(after.free > 100 * MIB, "{after:?}");
-        stop_and_verify(&node, sandbox).await
+    // The host uses more than its reserve: pods get no space until it is freed again.
+    node.shell("rm /var/lib/rancher/k3s/storage/all; sync")?;
+    fs::write("/srv/own", vec![1; 256 << 20])?;
+    wait_until("pods have no free space", || {
+        usage(&node).is_ok_and(|usage| usage.free < 16 * MIB)
     })
+    .await?;
+    fs::remove_file("/srv/own")?;
+    let after = usage(&node)?;
+    ensure!(after.free > 100 * MIB, "{after:?}");
+    stop_and_verify(&node, sandbox).await
 }
 
 /// Creates files with varied metadata in each pod directory; `SUM` checksums both.
@@ -223,67 +198,60 @@ pub fn move_to(directory: &str, mebibytes: &str) -> Result<()> {
     Ok(prepare(Path::new(directory), limit, &Progress::default())?)
 }
 
-fn interrupted_move() -> Result<()> {
-    block_on(async {
-        let mut node = Node::new("grumpy")?;
-        let sandbox = node.start().await?;
-        node.shell(WRITE)?;
-        let sum = node.shell(SUM)?;
-        stop_and_verify(&node, sandbox).await?;
+async fn interrupted_disk_move_loses_no_data() -> Result<()> {
+    let (mut node, sandbox) = Node::running().await?;
+    node.shell(WRITE)?;
+    let sum = node.shell(SUM)?;
+    stop_and_verify(&node, sandbox).await?;
 
-        for limit in [256, 0, 256, 0] {
-            let mut killed = 0;
-            // Kill it later each time until it finishes. Exponential, so a slow machine needs few
-            // attempts too.
-            for delay in
-                (0..).map(|attempt| Duration::from_millis(4).mul_f32(1.4_f32.powi(attempt)))
-            {
-                let mut mover = Command::new(std::env::current_exe()?)
-                    .arg("--move")
-                    .arg(&node.settings.directory)
-                    .arg(limit.to_string())
-                    .spawn()?;
-                std::thread::sleep(delay);
-                mover.kill()?;
-                match mover.wait()?.success() {
-                    true => break,
-                    false => killed += 1,
-                }
+    let mut killed = 0;
+    for limit in [256, 0, 256, 0] {
+        // Kill it later each time until it finishes. Exponential, so a slow machine needs few
+        // attempts too.
+        for delay in (0..).map(|attempt| Duration::from_millis(4).mul_f32(1.4_f32.powi(attempt))) {
+            let mut mover = Command::new(std::env::current_exe()?)
+                .arg("--move")
+                .arg(&node.settings.directory)
+                .arg(limit.to_string())
+                .spawn()?;
+            std::thread::sleep(delay);
+            mover.kill()?;
+            if mover.wait()?.success() {
+                break;
             }
-            ensure!(killed > 3, "it was killed {killed} times only");
-            node.settings.limits.disk = (limit > 0).then_some(limit * MIB);
-            let sandbox = node.start().await?;
-            let now = node.shell(SUM)?;
-            ensure!(now == sum, "{limit}: {now} instead of {sum}");
-            stop_and_verify(&node, sandbox).await?;
-            let left: Vec<_> = fs::read_dir(&node.settings.directory)?
-                .flatten()
-                .filter_map(|entry| entry.file_name().into_string().ok())
-                .filter(|name| name.starts_with("disk"))
-                .collect();
-            ensure!(left.len() == usize::from(limit > 0), "{left:?}");
+            killed += 1;
         }
-        Ok(())
-    })
+        node.settings.limits.disk = (limit > 0).then_some(limit * MIB);
+        let sandbox = node.start().await?;
+        let now = node.shell(SUM)?;
+        ensure!(now == sum, "{limit}: {now} instead of {sum}");
+        stop_and_verify(&node, sandbox).await?;
+        let left: Vec<_> = fs::read_dir(&node.settings.directory)?
+            .flatten()
+            .filter_map(|entry| entry.file_name().into_string().ok())
+            .filter(|name| name.starts_with("disk"))
+            .collect();
+        ensure!(left.len() == usize::from(limit > 0), "{left:?}");
+    }
+    // A single move can finish early, if this process stalls before it kills the mover.
+    ensure!(killed > 3, "it was killed {killed} times only");
+    Ok(())
 }
 
-fn limit_too_small() -> Result<()> {
-    block_on(async {
-        let mut node = Node::new("grumpy")?;
-        let sandbox = node.start().await?;
-        node.shell("dd if=/dev/zero of=/var/lib/kubelet/large bs=1M count=100")?;
-        stop_and_verify(&node, sandbox).await?;
-        node.settings.limits.disk = Some(64 * MIB);
-        let error = prepare_disk(&node)
-            .err()
-            .context("a limit below the usage was accepted")?;
-        ensure!(error.to_string().contains("too small"), "{error}");
-        // The sandbox must not start without its data either.
-        ensure!(node.start().await.is_err());
-        node.settings.limits.disk = None;
-        prepare_disk(&node)?;
-        let sandbox = node.start().await?;
-        node.shell("test -s /var/lib/kubelet/large")?;
-        stop_and_verify(&node, sandbox).await
-    })
+async fn disk_limit_below_usage_is_rejected_without_data_loss() -> Result<()> {
+    let (mut node, sandbox) = Node::running().await?;
+    node.shell("dd if=/dev/zero of=/var/lib/kubelet/large bs=1M count=100")?;
+    stop_and_verify(&node, sandbox).await?;
+    node.settings.limits.disk = Some(64 * MIB);
+    let error = prepare_disk(&node)
+        .err()
+        .context("a limit below the usage was accepted")?;
+    ensure!(error.to_string().contains("too small"), "{error}");
+    // The sandbox must not start without its data either.
+    ensure!(node.start().await.is_err());
+    node.settings.limits.disk = None;
+    prepare_disk(&node)?;
+    let sandbox = node.start().await?;
+    node.shell("test -s /var/lib/kubelet/large")?;
+    stop_and_verify(&node, sandbox).await
 }

@@ -11,12 +11,14 @@ use hepto_tests::scale_timeout;
 
 use nix::unistd::Pid;
 
-use hepto_sandbox::{Event, Program, Sandbox, Settings};
+use hepto_sandbox::{Event, Program, Sandbox, Settings, Status};
 
 /// Environment variable with the cluster's name, which identifies the test's cgroups.
 pub const CLUSTER_ENV: &str = "HEPTO_TEST_CLUSTER";
 /// Generous, to allow for a machine under load.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// Time between SIGTERM and SIGKILL, for tests that do not depend on a graceful exit.
+pub const GRACE: Duration = Duration::from_secs(1);
 /// The binary under test.
 pub const HEPTO: &str = env!("CARGO_BIN_EXE_hepto-node");
 
@@ -99,6 +101,19 @@ impl Node {
             cluster,
         };
         Ok(Node { settings })
+    }
+
+    /// Starts a node with the default settings.
+    pub async fn running() -> Result<(Node, Sandbox)> {
+        let node = Node::new("grumpy")?;
+        let sandbox = node.start().await?;
+        Ok((node, sandbox))
+    }
+
+    /// Stops the sandbox, which must leave nothing behind.
+    pub async fn stop(&self, sandbox: Sandbox) -> Result<()> {
+        stop(sandbox, GRACE).await?;
+        self.ensure_cleaned_up()
     }
 
     pub async fn start(&self) -> Result<Sandbox> {
@@ -195,10 +210,22 @@ pub async fn next_event(sandbox: &mut Sandbox) -> Result<Event> {
 /// Starts a program and returns its PID in the sandbox.
 pub async fn spawn(sandbox: &mut Sandbox, program: Program) -> Result<i32> {
     sandbox.spawn(&program).await?;
+    expect_spawn(sandbox, &program.id).await
+}
+
+/// Fails unless the next event is the start of this program. Returns its PID.
+pub async fn expect_spawn(sandbox: &mut Sandbox, program: &str) -> Result<i32> {
     match next_event(sandbox).await? {
-        Event::Spawned { id, pid } if id == program.id => Ok(pid),
+        Event::Spawned { id, pid } if id == program => Ok(pid),
         other => bail!("{other:?} instead of Spawned"),
     }
+}
+
+/// Fails unless the next event is this exit of the program `k3s`.
+pub async fn expect_exit(sandbox: &mut Sandbox, pid: i32, status: Status) -> Result<()> {
+    let (event, id) = (next_event(sandbox).await?, "k3s".into());
+    ensure!(event == Event::Exited { id, pid, status }, "{event:?}");
+    Ok(())
 }
 
 /// Waits for a condition, with a timeout.

@@ -6,6 +6,13 @@
 //! they carry a prefix and are removed, and a leaked one fails the test. The tests fail without
 //! root.
 
+/// Lists async functions as tests, under their own names.
+macro_rules! tests {
+    ($($name:ident),* $(,)?) => {
+        &[$((stringify!($name), || $crate::host::block_on($name()))),*]
+    };
+}
+
 mod adoption;
 mod disk;
 mod exec;
@@ -17,14 +24,14 @@ mod shutdown;
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use hepto_tests::scale_timeout;
 
 /// A test's name and body.
 type Test = (&'static str, fn() -> Result<()>);
 
 /// A test that takes longer is considered hung.
-const TEST_TIMEOUT: Duration = Duration::from_secs(120);
+const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
 const TESTS: &[&[Test]] = &[
     isolation::TESTS,
@@ -39,7 +46,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let result = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["--inside", name] => run_test(name),
-        ["--supervise", node] => adoption::supervise(node),
+        ["--supervise", node] => host::block_on(adoption::supervise(node)),
         ["--move", directory, limit] => disk::move_to(directory, limit),
         ["--list", ..] => return ExitCode::SUCCESS,
         _ => run_all(&arguments),
@@ -127,14 +134,9 @@ fn spawn_in_namespaces(name: &str) -> Result<()> {
 }
 
 fn run_test(name: &str) -> Result<()> {
-    let Some((_, test)) = TESTS
-        .iter()
-        .copied()
-        .flatten()
-        .find(|(known, _)| *known == name)
-    else {
-        bail!("no test {name}");
-    };
+    let mut tests = TESTS.iter().copied().flatten();
+    let found = tests.find(|(known, _)| *known == name);
+    let (_, test) = found.with_context(|| format!("no test {name}"))?;
     host::isolate()?;
     test()
 }
