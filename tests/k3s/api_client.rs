@@ -6,8 +6,7 @@ use std::fs;
 use hepto_tests::{Node, isolated_for, until, within};
 use serde::Deserialize;
 
-use crate::common::ZONE;
-use crate::homes::wait_for_zone;
+use crate::homes::set_zone;
 use crate::{TIMEOUT, k3s, masters, stand_in_file, start_count, stop_node, wait_for_state};
 
 /// A line of `stand-in.requests`.
@@ -115,10 +114,7 @@ fn agent_moves_to_another_master_when_its_master_goes_offline() {
         until(2 * TIMEOUT, "the agent uses the second master", || {
             watched_master(masters, agent) == Some("venus")
         });
-        let label = format!("{ZONE}=attic");
-        let command = ["label", "node", "ceres", &label, "--overwrite"];
-        masters[1].kubectl(&command).expect("kubectl label");
-        wait_for_zone(agent, "attic");
+        set_zone(&masters[1], agent, "attic");
         wait_for_state(agent, "ready");
         assert_eq!(start_count(agent), 1, "k3s was not restarted");
 

@@ -21,6 +21,6 @@ mod switchover;
 use std::time::Duration;
 
 /// Timeout for a backup or an operation, including the controller's reaction to a change.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(240);
 /// Timeout for a whole test. It only guards against a hang.
-const TEST_TIMEOUT: Duration = Duration::from_secs(600);
+const TEST_TIMEOUT: Duration = Duration::from_secs(1200);

@@ -6,8 +6,7 @@ use hepto_tests::{isolated_for, until};
 use serde_json::{Value, json};
 
 use crate::{
-    TIMEOUT, read_objects, reload_and_wait, server, start_count, stop_node, wait_for_state,
-    write_objects,
+    TIMEOUT, add_setting, read_objects, server, start_count, start_ready, stop_node, write_objects,
 };
 
 /// The finalizer that a load balancer adds to its services.
@@ -31,10 +30,8 @@ fn disabling_the_load_balancer_releases_its_services() {
     isolated_for(4 * TIMEOUT, || {
         let (_lab, mut node) = server();
         let before = fs::read_to_string(&node.config).expect("the config file");
-        let on = before.replace("[k3s]\n", "[k3s]\nargs = [\"--disable=\"]\n");
-        fs::write(&node.config, on).expect("the config file");
-        node.start();
-        wait_for_state(&node, "ready");
+        add_setting(&node, "k3s", "args = [\"--disable=\"]");
+        start_ready(&mut node);
 
         let mut traefik = service("traefik", "k3s");
         traefik["metadata"]["finalizers"] = json!([FINALIZER]);
@@ -43,7 +40,7 @@ fn disabling_the_load_balancer_releases_its_services() {
         let services = json!([traefik, site, vip]);
         write_objects(&node, &services);
         let current = || read_objects(&node);
-        reload_and_wait(&node);
+        node.reload();
         assert_eq!(
             current(),
             services,
@@ -51,7 +48,7 @@ fn disabling_the_load_balancer_releases_its_services() {
         );
 
         fs::write(&node.config, before).expect("the config file");
-        reload_and_wait(&node);
+        node.reload();
         until(TIMEOUT, "the deleted service is gone", || {
             current().as_array().is_some_and(|all| all.len() == 2)
         });

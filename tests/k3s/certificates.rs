@@ -4,10 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hepto_tests::{Node, isolated_for, until, write_certificate};
 
-use crate::cluster::cluster;
 use crate::{
-    TIMEOUT, diagnostic, got_sigterm, inject_faults, k3s, node_path, reload_and_wait, start_count,
-    stop_node, wait_for_pid, wait_for_state,
+    PAIR, TIMEOUT, cluster, got_sigterm, k3s, node_path, request_reload, server, start_count,
+    start_pod, stop_node, wait_for_pid, wait_for_start, wait_for_state,
 };
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -21,11 +20,6 @@ fn days_left(node: &Node, key: &str) -> Option<u64> {
     Some(left.as_secs() / DAY.as_secs())
 }
 
-fn reload(node: &Node) {
-    let output = node.cli(&["reload"]);
-    assert!(output.status.success(), "{output:?}");
-}
-
 fn wait_for_renewal(node: &Node, total_starts: u64) {
     until(TIMEOUT, "the certificates are renewed", || {
         days_left(node, "certificate") == Some(364) && start_count(node) == total_starts
@@ -36,11 +30,10 @@ fn wait_for_renewal(node: &Node, total_starts: u64) {
 #[test]
 fn master_renews_ahead_of_expiry_and_reports_the_ca() {
     isolated_for(4 * TIMEOUT, || {
-        let (_lab, mut node) = crate::server();
+        let (_lab, mut node) = server();
         node.start();
         wait_for_renewal(&node, 1);
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
+        let pod = start_pod(&node);
         let output = node.cli(&["kubeconfig", "mars.example"]);
         let message = String::from_utf8_lossy(&output.stderr);
         assert!(message.contains("in 364 days"), "{output:?}");
@@ -51,18 +44,18 @@ fn master_renews_ahead_of_expiry_and_reports_the_ca() {
         write_certificate(&ca, now + 100 * DAY);
         let leaf = node_path(&node, "rancher/agent/client-kube-proxy.crt");
         write_certificate(&leaf, now + 82 * DAY);
-        reload_and_wait(&node);
+        node.reload();
         assert_eq!(days_left(&node, "certificate"), Some(81));
         assert_eq!(days_left(&node, "ca_certificate"), Some(99));
-        assert!(diagnostic(&node, "W-K3S-CA").is_some());
+        assert!(node.problem("W-K3S-CA").is_some());
         assert_eq!(start_count(&node), 1);
 
         // The stand-in never renews this file: one restart, then a warning.
         write_certificate(&leaf, now + 30 * DAY);
-        reload(&node);
-        until(TIMEOUT, "k3s is restarted", || start_count(&node) == 2);
+        request_reload(&node);
+        wait_for_start(&node, 2);
         wait_for_state(&node, "ready");
-        assert!(diagnostic(&node, "W-K3S-CERT").is_some());
+        assert!(node.problem("W-K3S-CERT").is_some());
         assert_eq!(
             (wait_for_pid(&node, "pod"), got_sigterm(&node, "pod")),
             (pod, false)
@@ -74,8 +67,7 @@ fn master_renews_ahead_of_expiry_and_reports_the_ca() {
 #[test]
 fn nodes_recover_from_expired_certificates() {
     isolated_for(5 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         nodes.iter().for_each(|node| wait_for_renewal(node, 1));
         let yesterday = SystemTime::now() - DAY;
@@ -88,10 +80,10 @@ fn nodes_recover_from_expired_certificates() {
             !refused.status.success() && refused.stdout.is_empty(),
             "{refused:?}"
         );
-        nodes.iter().for_each(reload);
+        nodes.iter().for_each(request_reload);
         for node in &nodes {
             wait_for_renewal(node, 2);
-            assert_eq!(diagnostic(node, "W-K3S-CERT-EXPIRED"), None);
+            assert_eq!(node.problem("W-K3S-CERT-EXPIRED"), None);
         }
         nodes.into_iter().rev().for_each(stop_node);
     });

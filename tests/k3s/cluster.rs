@@ -1,43 +1,24 @@
 //! A server and its agents, each in its own home.
 
-use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use hepto_tests::{Lab, Node, NodeSpec, isolated_for, until};
+use hepto_tests::{Lab, Node, NodeSpec, Outcome, isolated_for, until};
 
-use crate::common::ready_nodes;
+use crate::k3s_node::ready_nodes;
 use crate::{
-    PROGRAM, TIMEOUT, got_sigterm, inject_faults, k3s_log, start_count, stop_node, wait_for_pid,
-    wait_for_state, with_k3s,
+    PAIR, TIMEOUT, TRIO, cluster, got_sigterm, inject_faults, k3s_log, start_all, start_count,
+    start_pod, stop_node, wait_for_detail, wait_for_ready_nodes, wait_for_start, wait_for_state,
+    with_k3s,
 };
-
-/// Creates a server and two agents without starting them.
-pub(crate) fn cluster() -> (Lab, Vec<Node>) {
-    let lab = Lab::new(PROGRAM);
-    let node = |(number, name): (u8, &&str)| {
-        let spec = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(number, name)
-        };
-        lab.node(&lab.home(number), with_k3s(spec))
-    };
-    let nodes = (1..).zip(&["mars", "venus", "pluto"]).map(node).collect();
-    (lab, nodes)
-}
 
 #[test]
 fn three_nodes_are_ready() {
     isolated_for(3 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
+        let (_lab, mut nodes) = cluster(&TRIO);
         let start = Instant::now();
-        nodes.iter_mut().for_each(Node::start);
-        for node in &nodes {
-            wait_for_state(node, "ready");
-        }
-        until(TIMEOUT, "kubectl lists three", || {
-            ready_nodes(&nodes[0]) == ["mars", "pluto", "venus"]
-        });
+        start_all(&mut nodes);
+        wait_for_ready_nodes(&nodes[0], &["mars", "pluto", "venus"]);
         println!(
             "three nodes Ready {:.1} s after the first start",
             start.elapsed().as_secs_f64()
@@ -53,18 +34,12 @@ fn three_nodes_are_ready() {
 #[test]
 fn deleted_node_registers_again() {
     isolated_for(3 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
-        until(TIMEOUT, "both are ready", || {
-            ready_nodes(&nodes[0]) == ["mars", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
         wait_for_state(&nodes[1], "ready");
-        let deleted = nodes[0].cli(&["kubectl", "delete", "node", "venus"]);
-        assert!(deleted.status.success(), "{deleted:?}");
-        until(TIMEOUT, "venus is registered again", || {
-            ready_nodes(&nodes[0]) == ["mars", "venus"]
-        });
+        nodes[0].kubectl(&["delete", "node", "venus"]).unwrap();
+        wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
         assert_eq!(start_count(&nodes[1]), 2, "{}", nodes[1].log());
         nodes.into_iter().for_each(stop_node);
     });
@@ -73,16 +48,9 @@ fn deleted_node_registers_again() {
 #[test]
 fn agent_reports_that_it_waits_for_its_master() {
     isolated_for(3 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (_lab, mut nodes) = cluster(&PAIR);
         nodes[1].start();
-        let waits = || {
-            let k3s = crate::k3s(&nodes[1]).unwrap_or_default();
-            k3s["detail"]
-                .as_str()
-                .is_some_and(|detail| detail.contains("master mars"))
-        };
-        until(TIMEOUT, "the agent reports that it waits for mars", waits);
+        wait_for_detail(&nodes[1], &["master mars"]);
         assert_eq!(start_count(&nodes[1]), 0);
         nodes[0].start();
         wait_for_state(&nodes[1], "ready");
@@ -94,68 +62,40 @@ fn agent_reports_that_it_waits_for_its_master() {
 #[test]
 fn agents_keep_running_while_the_server_restarts() {
     isolated_for(3 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         let before = [
             wait_for_state(&nodes[0], "ready"),
             wait_for_state(&nodes[1], "ready"),
         ];
         inject_faults(&nodes[0], "crash\n");
-        until(TIMEOUT, "the server is restarted", || {
-            start_count(&nodes[0]) == 2
-        });
+        wait_for_start(&nodes[0], 2);
         wait_for_state(&nodes[0], "ready");
         let after = wait_for_state(&nodes[1], "ready");
         assert_eq!(
             (&after["pid"], start_count(&nodes[1])),
             (&before[1]["pid"], 1)
         );
-        until(TIMEOUT, "kubectl lists both", || {
-            ready_nodes(&nodes[0]) == ["mars", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
         nodes.into_iter().for_each(stop_node);
     });
 }
 
-/// Replaces `cluster_key_file` in an agent's config with `setting`.
-fn set_key_file(agent: &Node, setting: &str, key: &Path) {
-    let text = fs::read_to_string(&agent.config).expect("the agent's config file");
-    let lines = text
-        .lines()
-        .map(|line| match line.starts_with("cluster_key_file") {
-            true => format!("{setting} = {key:?}\n"),
-            false => format!("{line}\n"),
-        });
-    fs::write(&agent.config, lines.collect::<String>()).expect("the agent's config file");
+/// Replaces `cluster_key_file` in an agent's config with `agent_key_file`.
+fn set_agent_key(lab: &Lab, agent: &Node, key: &Path) {
+    let old = format!("cluster_key_file = {:?}", lab.directory.join("cluster.key"));
+    agent.edit_config(&old, &format!("agent_key_file = {key:?}"));
 }
 
 #[test]
 fn agent_key_is_sufficient_to_join() {
     isolated_for(3 * TIMEOUT, || {
-        let (lab, mut nodes) = cluster();
-        nodes.truncate(2);
-        let (from, key) = (
-            lab.directory.join("cluster.key"),
-            lab.directory.join("agent.key"),
-        );
-        let derived = nodes[1]
-            .command(&["keys", "derive-agent", "--cluster", &lab.cluster, "--from"])
-            .arg(&from)
-            .arg("--out")
-            .arg(&key)
-            .output()
-            .expect("hepto-node starts");
-        assert!(
-            derived.status.success(),
-            "{}",
-            String::from_utf8_lossy(&derived.stderr)
-        );
-        set_key_file(&nodes[1], "agent_key_file", &key);
-        nodes.iter_mut().for_each(Node::start);
-        nodes
-            .iter()
-            .for_each(|node| drop(wait_for_state(node, "ready")));
+        let (lab, mut nodes) = cluster(&PAIR);
+        let [from, key] = ["cluster.key", "agent.key"].map(|name| lab.directory.join(name));
+        let mut derive = nodes[1].command(&["keys", "derive-agent", "--cluster", &lab.cluster]);
+        Outcome::of(derive.arg("--from").arg(from).arg("--out").arg(&key)).success();
+        set_agent_key(&lab, &nodes[1], &key);
+        start_all(&mut nodes);
         nodes.into_iter().for_each(stop_node);
     });
 }
@@ -163,10 +103,9 @@ fn agent_key_is_sufficient_to_join() {
 #[test]
 fn agent_with_a_wrong_key_is_rejected() {
     isolated_for(3 * TIMEOUT, || {
-        let (lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (lab, mut nodes) = cluster(&PAIR);
         let key = lab.secret("agent.key", "An0therKeyAn0therKeyAn0therKey04");
-        set_key_file(&nodes[1], "agent_key_file", &key);
+        set_agent_key(&lab, &nodes[1], &key);
         nodes.iter_mut().for_each(Node::start);
         wait_for_state(&nodes[0], "ready");
         wait_for_state(&nodes[1], "joining");
@@ -183,8 +122,7 @@ fn agent_with_a_wrong_key_is_rejected() {
 #[test]
 fn same_node_name_in_two_clusters_is_isolated_on_one_host() {
     isolated_for(3 * TIMEOUT, || {
-        let (lab, mut nodes) = cluster();
-        nodes.truncate(1);
+        let (lab, mut nodes) = cluster(&["mars"]);
         let home = nodes[0].home().clone();
         let other = NodeSpec {
             cluster: format!("{}b", lab.cluster),
@@ -196,8 +134,7 @@ fn same_node_name_in_two_clusters_is_isolated_on_one_host() {
         nodes.iter_mut().for_each(Node::start);
         for node in &nodes {
             wait_for_state(node, "ready");
-            inject_faults(node, "leave-children\n");
-            wait_for_pid(node, "pod");
+            start_pod(node);
         }
         let survivor = nodes.pop().expect("the second");
         nodes.into_iter().for_each(stop_node);
@@ -205,13 +142,8 @@ fn same_node_name_in_two_clusters_is_isolated_on_one_host() {
             !got_sigterm(&survivor, "pod"),
             "stopping the other node must not signal this pod"
         );
-        assert_eq!(
-            (
-                wait_for_state(&survivor, "ready")["restarts"].clone(),
-                start_count(&survivor)
-            ),
-            (0.into(), 1)
-        );
+        assert_eq!(wait_for_state(&survivor, "ready")["restarts"], 0);
+        assert_eq!(start_count(&survivor), 1);
         stop_node(survivor);
     });
 }

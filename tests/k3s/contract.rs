@@ -3,18 +3,18 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{isolated, stand_in, stored_path, until};
+use hepto_tests::{isolated, stand_in, stored_path};
 
 use crate::{
-    PROGRAM, TIMEOUT, k3s_log, server, stand_in_file, start_count, stop_node, wait_for_state,
+    PROGRAM, k3s_log, node_path, server, start_count, start_ready, stop_node, wait_for_ready_nodes,
+    wait_for_state,
 };
 
 #[test]
 fn single_server_becomes_ready() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        let k3s = wait_for_state(&node, "ready");
+        let k3s = start_ready(&mut node);
         assert_eq!(k3s["ready"], true);
         assert_eq!(k3s["restarts"], 0, "{}", k3s_log(&node));
         assert_eq!(start_count(&node), 1);
@@ -33,8 +33,7 @@ fn single_server_becomes_ready() {
 fn huge_pages_are_enabled_for_k3s_but_not_the_supervisor() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        let k3s = wait_for_state(&node, "ready");
+        let k3s = start_ready(&mut node);
         let thp_enabled = |pid: &str| {
             let status =
                 fs::read_to_string(format!("/proc/{pid}/status")).expect("node is running");
@@ -52,15 +51,8 @@ fn huge_pages_are_enabled_for_k3s_but_not_the_supervisor() {
 fn kubectl_lists_the_node() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        let listed = || {
-            let output = node.cli(&["kubectl", "get", "nodes"]);
-            let text = String::from_utf8_lossy(&output.stdout).into_owned();
-            text.lines()
-                .any(|line| line.starts_with("mars ") && line.contains(" Ready "))
-        };
-        until(TIMEOUT, "kubectl lists mars as Ready", listed);
+        start_ready(&mut node);
+        wait_for_ready_nodes(&node, &["mars"]);
         stop_node(node);
     });
 }
@@ -92,14 +84,11 @@ fn host_sysctls_are_unchanged() {
 fn restart_keeps_certificates_and_password() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        let certificates =
-            stand_in_file(&node, "starts").with_file_name("server/tls/server-ca.crt");
+        start_ready(&mut node);
+        let certificates = node_path(&node, "rancher/server/tls/server-ca.crt");
         let before = fs::read(&certificates).expect("read the cluster CA");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        node.start();
-        wait_for_state(&node, "ready");
+        node.shut_down();
+        start_ready(&mut node);
         assert_eq!(start_count(&node), 2);
         assert_eq!(
             fs::read(&certificates).expect("read the cluster CA"),

@@ -3,26 +3,23 @@
 use std::fs;
 use std::time::SystemTime;
 
-use hepto_tests::{isolated, isolated_for, until};
+use hepto_tests::{isolated, isolated_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::{
-    TIMEOUT, diagnostic, inject_faults, k3s, server, start_count, stop_node, wait_for_pid,
-    wait_for_state,
+    TIMEOUT, inject_faults, server, start_pod, start_ready, start_with_pod, stop_node,
+    wait_for_pid, wait_for_start, wait_for_state,
 };
 
 #[test]
 fn k3s_is_restarted_after_a_crash_and_pods_survive() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
-        let before = k3s(&node).expect("node is running")["pid"].clone();
+        let pod = start_with_pod(&mut node);
+        let before = node.field("/k3s/pid");
         inject_faults(&node, "leave-children\ncrash\n");
-        until(TIMEOUT, "k3s is restarted", || start_count(&node) == 2);
+        wait_for_start(&node, 2);
         let after = wait_for_state(&node, "ready");
         assert_eq!(after["restarts"], 1);
         assert_ne!(after["pid"], before);
@@ -38,8 +35,8 @@ fn crash_loop_backs_off() {
         let (_lab, mut node) = server();
         inject_faults(&node, "crash-loop\n");
         node.start();
-        until(2 * TIMEOUT, "the fourth exit", || {
-            k3s(&node).is_ok_and(|k3s| k3s["restarts"].as_u64() >= Some(4))
+        let status = node.wait_for_status(TIMEOUT, "the fourth backoff", |status| {
+            status["k3s"]["restarts"].as_u64() >= Some(4) && status["k3s"]["state"] == "backing off"
         });
         // The times are from the log, because a late poll would shorten the next delay.
         let log = node.log();
@@ -58,21 +55,21 @@ fn crash_loop_backs_off() {
             delays[0] >= 0.7 && delays[1] >= 0.7 && delays[2] >= 1.7,
             "{delays:?}"
         );
-        let current = k3s(&node).expect("node is running");
-        assert_eq!(current["state"], "backing off");
-        assert_eq!(current["ready"], false);
+        assert_eq!(status["k3s"]["ready"], false);
         // The diagnostic quotes k3s's last error until k3s is ready again.
-        let reported = diagnostic(&node, "W-K3S-BACKOFF").expect("a diagnostic gives the reason");
+        let reported = node
+            .problem("W-K3S-BACKOFF")
+            .expect("a diagnostic gives the reason");
         let what = reported["what"].as_str().unwrap_or_default();
         let k3s_error = "starting kubernetes: crash-loop: as told";
         assert!(
             what.contains(k3s_error) && !what.contains("msg="),
             "{reported}"
         );
-        assert_eq!(node.status().expect("node is running")["starting"], false);
+        assert_eq!(status["starting"], false);
         inject_faults(&node, "");
         let current = wait_for_state(&node, "ready");
-        assert_eq!(diagnostic(&node, "W-K3S-BACKOFF"), None);
+        assert_eq!(node.problem("W-K3S-BACKOFF"), None);
         assert_eq!(current["detail"], serde_json::Value::Null);
         stop_node(node);
     });
@@ -82,10 +79,8 @@ fn crash_loop_backs_off() {
 fn sandbox_is_recreated_after_its_init_dies() {
     isolated_for(2 * TIMEOUT, || {
         let (_lab, mut node) = server();
-        node.start();
-        let before = wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        wait_for_pid(&node, "pod");
+        let before = start_ready(&mut node);
+        start_pod(&node);
         let status =
             fs::read_to_string(format!("/proc/{}/status", before["pid"])).expect("k3s runs");
         let parent = status
@@ -95,7 +90,7 @@ fn sandbox_is_recreated_after_its_init_dies() {
         let init = Pid::from_raw(parent.trim().parse().expect("a pid"));
         inject_faults(&node, "");
         kill(init, Signal::SIGKILL).expect("kill the node's init");
-        until(TIMEOUT, "k3s is restarted", || start_count(&node) == 2);
+        wait_for_start(&node, 2);
         let after = wait_for_state(&node, "ready");
         assert_ne!(after["pid"], before["pid"]);
         stop_node(node);

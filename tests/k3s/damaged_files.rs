@@ -2,25 +2,20 @@
 
 use std::fs;
 
-use hepto_tests::{isolated, until};
+use hepto_tests::isolated;
 
-use crate::{
-    STOP_TIMEOUT, TIMEOUT, diagnostic, node_path, reload_and_wait, server, start_count, stop_node,
-    wait_for_state,
-};
+use crate::{TIMEOUT, node_path, server, start_count, start_ready, stop_node, wait_for_state};
 
 #[test]
 fn files_emptied_by_a_power_failure_are_moved_aside() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        assert!(node.stop(STOP_TIMEOUT).success());
+        start_ready(&mut node);
+        node.shut_down();
         let tls = node_path(&node, "rancher/server/tls");
         let ca = fs::read(tls.join("server-ca.key")).expect("the CA");
         fs::write(tls.join("dynamic-cert.json"), "").expect("a file");
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         node.wait_for_log("W-K3S-REPAIRED", TIMEOUT);
         assert!(!tls.join("dynamic-cert.json").exists());
         assert_eq!(fs::read(tls.join("server-ca.key")).ok(), Some(ca));
@@ -32,9 +27,8 @@ fn files_emptied_by_a_power_failure_are_moved_aside() {
 fn replaced_cluster_key_reaches_neither_k3s_nor_an_invitation() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        assert!(node.stop(STOP_TIMEOUT).success());
+        start_ready(&mut node);
+        node.shut_down();
         let config = hepto_config::read_table(&node.config).expect("the config");
         let key_file = config["cluster"]["cluster_key_file"]
             .as_str()
@@ -46,25 +40,14 @@ fn replaced_cluster_key_reaches_neither_k3s_nor_an_invitation() {
 
         fs::write(key_file, "AWrongClusterKeyAWrongKey0000004").expect("a file");
         node.start();
-        until(TIMEOUT, "status reports the key", || {
-            node.status().is_ok() && diagnostic(&node, "E-K3S-KEY").is_some()
-        });
-        for (command, code) in [
-            (&["invite", "venus"][..], "E-K3S-KEY"),
-            (&["reload"], "E-RELOAD-KEY"),
-        ] {
-            let output = node.cli(command);
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            assert!(
-                !output.status.success() && stderr.contains(code),
-                "{stderr}"
-            );
-        }
+        node.wait_for_problem("E-K3S-KEY", TIMEOUT);
+        node.run(&["invite", "venus"]).assert_fails(&["E-K3S-KEY"]);
+        node.run(&["reload"]).assert_fails(&["E-RELOAD-KEY"]);
         assert_eq!(start_count(&node), 1);
         assert!(!node.log().contains(key.trim()));
 
         fs::write(key_file, key).expect("a file");
-        reload_and_wait(&node);
+        node.reload();
         wait_for_state(&node, "ready");
         stop_node(node);
     });

@@ -1,12 +1,10 @@
 //! The diagnostic report contains no k3s secret, wherever k3s stores it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 
-use hepto_tests::{Node, isolated_for};
+use hepto_tests::{Node, assert_contains, files_under, isolated_for};
 
-use crate::cluster::cluster;
-use crate::{TIMEOUT, node_path, stop_node, wait_for_state};
+use crate::{PAIR, TIMEOUT, cluster, node_path, stop_node, wait_for_state};
 
 /// Secrets that the real k3s stores on a server but the stand-in does not: path in the node's
 /// directory, file contents, and the secret.
@@ -48,21 +46,10 @@ const REAL_K3S_SECRETS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Lists the files below a directory, recursively.
-fn files(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let found = entries.flat_map(|entry| match entry.file_type() {
-        Ok(kind) if kind.is_dir() => files(&entry.path()),
-        Ok(kind) if kind.is_file() => vec![entry.path()],
-        _ => Vec::new(),
-    });
-    found.collect()
-}
-
 /// Collects the stand-in's tokens and passwords, and each line of its private keys.
 fn stand_in_secrets(node: &Node) -> Vec<String> {
     let mut secrets = Vec::new();
-    for path in files(&node_path(node, "")) {
+    for path in files_under(&node_path(node, "")) {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let text = fs::read_to_string(&path).unwrap_or_default();
         if name.ends_with("token") || name == "password" {
@@ -78,8 +65,7 @@ fn stand_in_secrets(node: &Node) -> Vec<String> {
 #[test]
 fn report_contains_no_k3s_secret() {
     isolated_for(3 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
+        let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         for (index, node) in nodes.iter().enumerate() {
             wait_for_state(node, "ready");
@@ -99,12 +85,8 @@ fn report_contains_no_k3s_secret() {
                 .map(|secret| format!("said {secret} so\n"))
                 .collect();
             fs::write(log, format!("{lines}the last line\n")).expect("the log");
-            let output = node.cli(&["diagnose"]);
-            let report = String::from_utf8_lossy(&output.stdout);
-            assert!(
-                output.status.success() && report.contains("the last line"),
-                "{report}"
-            );
+            let report = node.run(&["diagnose"]).success();
+            assert_contains(&report, &["the last line"]);
             assert!(
                 report.matches("said [hidden] so").count() >= secrets.len(),
                 "{report}"

@@ -5,19 +5,13 @@ use std::process::Command;
 
 use hepto_tests::{Inventory, Node, isolated, isolated_for, within};
 
-use crate::{PROGRAM, TIMEOUT, diagnostic, node_path, reload_and_wait, server, wait_for_state};
+use crate::{PROGRAM, TIMEOUT, node_path, server, start_ready, stop_node};
 
 const VOLUME_FILE: &str = "/var/lib/rancher/k3s/storage/pvc-1/note";
 
-fn edit_config(node: &Node, from: &str, to: &str) {
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    fs::write(&node.config, text.replace(from, to)).expect("the config file");
-}
-
 fn restart(node: &mut Node) {
-    assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-    node.start();
-    wait_for_state(node, "ready");
+    node.shut_down();
+    start_ready(node);
     assert_eq!(node.exec(&["cat", VOLUME_FILE]).as_deref(), Ok("kept\n"));
 }
 
@@ -46,7 +40,7 @@ fn wait_for_disk_diagnostic(node: &Node, code: Option<&str>) -> String {
         "E-LIMITS-DISK-FILE",
     ];
     let poll = || {
-        let found = CODES.iter().find_map(|code| diagnostic(node, code));
+        let found = CODES.iter().find_map(|code| node.problem(code));
         let found_code = found.as_ref().and_then(|found| found["code"].as_str());
         (found_code == code)
             .then(|| found.clone().unwrap_or_default()["what"].to_string())
@@ -60,13 +54,12 @@ fn disk_limit_is_applied_and_removed_at_the_next_start() {
     isolated_for(4 * TIMEOUT, || {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         let write = "mkdir -p ${0%/*} && echo kept >$0";
         node.exec(&["sh", "-c", write, VOLUME_FILE])
             .expect("a volume");
-        edit_config(&node, "[limits]\n", "[limits]\ndisk = \"2G\"\n");
-        reload_and_wait(&node);
+        node.edit_config("[limits]\n", "[limits]\ndisk = \"2G\"\n");
+        node.reload();
         wait_for_disk_diagnostic(&node, Some("W-LIMITS-DISK-LATER"));
 
         restart(&mut node);
@@ -95,17 +88,16 @@ fn disk_limit_is_applied_and_removed_at_the_next_start() {
 
         // The volume survives a supervisor crash.
         node.crash();
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         assert_eq!(node.exec(&["cat", VOLUME_FILE]).as_deref(), Ok("kept\n"));
 
-        edit_config(&node, "disk = \"2G\"\n", "");
-        reload_and_wait(&node);
+        node.edit_config("disk = \"2G\"\n", "");
+        node.reload();
         wait_for_disk_diagnostic(&node, Some("W-LIMITS-DISK-LATER"));
         restart(&mut node);
         wait_for_disk_diagnostic(&node, None);
         assert!(outside.join("note").exists() && !node_path(&node, "disk.img").exists());
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
         let left = Inventory::of(node.home()).added_since(&before);
         assert_eq!(left, Vec::<String>::new());
     });
@@ -115,9 +107,8 @@ fn disk_limit_is_applied_and_removed_at_the_next_start() {
 fn full_host_disk_is_reported_without_a_limit() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        start_ready(&mut node);
+        node.shut_down();
         // The test's directory is a tmpfs: shrink it to leave 4 % free.
         let directory = hepto_tests::directory();
         let stat = nix::sys::statvfs::statvfs(&directory).expect("the tmpfs");
@@ -127,8 +118,8 @@ fn full_host_disk_is_reported_without_a_limit() {
         let resized = mount.args(["-o", &options]).arg(&directory).status();
         assert!(resized.expect("mount runs").success());
         node.start();
-        within::<_, String>(TIMEOUT, "the node responds", || node.status());
+        node.wait_until_running();
         wait_for_disk_diagnostic(&node, Some("W-LIMITS-DISK-HOST"));
-        crate::stop_node(node);
+        stop_node(node);
     });
 }

@@ -3,15 +3,15 @@
 use hepto_tests::{Node, isolated_for, until};
 use serde_json::json;
 
-use crate::cluster::cluster;
-use crate::{TIMEOUT, read_objects, stop_node, wait_for_state, write_objects};
+use crate::{
+    TIMEOUT, TRIO, cluster, read_objects, start_ready, stop_node, wait_for_state, write_objects,
+};
 
 #[test]
 fn each_node_resolves_names_for_its_own_pods() {
     isolated_for(4 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes[0].start();
-        wait_for_state(&nodes[0], "ready");
+        let (_lab, mut nodes) = cluster(&TRIO);
+        start_ready(&mut nodes[0]);
         // The objects as k3s creates them.
         let addon = json!({ "objectset.rio.cattle.io/owner-name": "coredns" });
         let metadata =

@@ -1,7 +1,7 @@
 //! Downloading, storing and sharing the k3s binary.
 
 use std::fs;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufReader, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
@@ -11,15 +11,16 @@ use std::thread;
 use std::time::Duration;
 
 use hepto_tests::{
-    Fault, Home, Identity, Lab, Mirror, Node, NodeSpec, isolated, sha256, stand_in, within,
+    Fault, Home, HttpRequest, Identity, Lab, Mirror, Node, enter, isolated, sha256, stand_in,
 };
 
-use crate::{PROGRAM, TIMEOUT, k3s_log, start_count, stop_node, wait_for_state};
+use crate::{PROGRAM, TIMEOUT, k3s_log, start_count, start_ready, stop_node, wait_for_state};
 
 const VERSION: &str = "v1.33.4+k3s1";
-const ASSETS: [&str; 2] = match cfg!(target_arch = "aarch64") {
-    true => ["k3s-arm64", "sha256sum-arm64.txt"],
-    false => ["k3s", "sha256sum-amd64.txt"],
+const ASSETS: [&str; 2] = if cfg!(target_arch = "aarch64") {
+    ["k3s-arm64", "sha256sum-arm64.txt"]
+} else {
+    ["k3s", "sha256sum-amd64.txt"]
 };
 
 /// A home whose host runs a mirror that serves the stand-in as k3s.
@@ -33,11 +34,7 @@ impl Fixture {
     fn new() -> Fixture {
         let lab = Lab::new(PROGRAM);
         let home = lab.home(1);
-        let listen = || TcpListener::bind("192.168.77.1:0").expect("bind a port on the host");
-        let listener = home
-            .space()
-            .run(listen)
-            .expect("enter the home's namespace");
+        let listener = enter(home.space(), || TcpListener::bind("192.168.77.1:0"));
         let mirror = Mirror::start(listener, Identity::Valid);
         fs::write(lab.directory.join("mirror.pem"), &mirror.authority).expect("file access");
         let fixture = Fixture { lab, home, mirror };
@@ -59,17 +56,13 @@ impl Fixture {
 
     /// Creates a node that downloads this k3s version from the mirror.
     fn node(&self, name: &str, version: &str) -> Node {
-        let spec = self.spec(name, version);
-        self.lab.node(&self.home, spec)
-    }
-
-    fn spec(&self, name: &str, version: &str) -> NodeSpec {
         let lines = format!(
             "version = {version:?}\nmirror = {:?}\nca_file = {:?}",
             self.mirror.url,
             self.lab.directory.join("mirror.pem")
         );
-        self.lab.spec(1, name).without("k3s").with("k3s", &lines)
+        let spec = self.lab.spec(1, name).without("k3s");
+        self.lab.node(&self.home, spec.with("k3s", &lines))
     }
 
     /// Counts the requests for the binary.
@@ -89,24 +82,12 @@ fn stored_binaries(node: &Node) -> Vec<PathBuf> {
     programs.filter(|path| path.exists()).collect()
 }
 
-/// Waits for the diagnostic with this code.
-fn wait_for_diagnostic(node: &Node, code: &str) -> serde_json::Value {
-    let poll = || {
-        let status = node.status()?;
-        let problems = status["problems"].as_array().cloned().unwrap_or_default();
-        let found = problems.into_iter().find(|item| item["code"] == code);
-        found.ok_or_else(|| status.to_string())
-    };
-    within::<_, String>(TIMEOUT, &format!("{code} is reported"), poll).0
-}
-
 #[test]
 fn downloaded_release_runs_and_restarts_without_the_mirror() {
     isolated(|| {
         let fixture = Fixture::new();
         let mut node = fixture.node("mars", VERSION);
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         assert_eq!(fixture.downloads(), 1);
         let [program] = stored_binaries(&node).try_into().expect("one program");
         let mode = fs::metadata(&program)
@@ -114,12 +95,11 @@ fn downloaded_release_runs_and_restarts_without_the_mirror() {
             .permissions()
             .mode();
         assert_eq!(mode & 0o777, 0o755);
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
         fixture.mirror.remove(&format!("/{VERSION}/{}", ASSETS[0]));
         fixture.mirror.remove(&format!("/{VERSION}/{}", ASSETS[1]));
         let requests = fixture.mirror.requests().len();
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         assert_eq!(
             fixture.mirror.requests().len(),
             requests,
@@ -141,23 +121,15 @@ fn interrupted_download_is_reported_and_resumed_while_the_mesh_runs() {
         node.start();
         // The mesh does not wait for the download.
         node.overlay();
-        let progress = within::<_, String>(TIMEOUT, "the download is shown", || {
-            let k3s = node.status()?["k3s"].clone();
-            let started = k3s["download"]["done_bytes"]
-                .as_u64()
-                .is_some_and(|done| done >= 100_000);
-            if started {
-                Ok(k3s)
-            } else {
-                Err(k3s.to_string())
-            }
+        let status = node.wait_for_status(TIMEOUT, "the download is shown", |status| {
+            status["k3s"]["download"]["done_bytes"].as_u64() >= Some(100_000)
         });
-        assert_eq!(progress.0["state"], "acquiring");
-        assert_eq!(progress.0["ready"], false);
-        assert_eq!(progress.0["download"]["file"], ASSETS[0]);
+        assert_eq!(status["k3s"]["state"], "acquiring");
+        assert_eq!(status["k3s"]["ready"], false);
+        assert_eq!(status["k3s"]["download"]["file"], ASSETS[0]);
         // Close the connection. The download resumes after a backoff.
         fixture.mirror.fault(&path, None);
-        assert!(wait_for_diagnostic(&node, "E-K3S-CUT")["fix"].is_string());
+        assert!(node.wait_for_problem("E-K3S-CUT", TIMEOUT)["fix"].is_string());
         wait_for_state(&node, "ready");
         let status = node.status().expect("a status");
         let problems = status["problems"].to_string();
@@ -181,13 +153,8 @@ fn stop_does_not_wait_for_a_stalled_download() {
         fixture.mirror.fault(&path, Some(Fault::StallAfter(1_000)));
         let mut node = fixture.node("mars", VERSION);
         node.start();
-        within::<_, String>(TIMEOUT, "the download begins", || {
-            let k3s = node.status()?["k3s"].clone();
-            if k3s["download"].is_object() {
-                Ok(())
-            } else {
-                Err(k3s.to_string())
-            }
+        node.wait_for_status(TIMEOUT, "the download begins", |status| {
+            status["k3s"]["download"].is_object()
         });
         assert!(
             node.stop(Duration::from_secs(20)).success(),
@@ -214,7 +181,7 @@ fn wrong_digest_does_not_affect_the_running_k3s() {
         node.crash();
         let mut node = fixture.node("mars", expected);
         node.start();
-        wait_for_diagnostic(&node, "E-K3S-DIGEST");
+        node.wait_for_problem("E-K3S-DIGEST", TIMEOUT);
         let k3s = wait_for_state(&node, "ready");
         assert_eq!(k3s["restarts"], 0);
         assert_eq!(
@@ -224,11 +191,10 @@ fn wrong_digest_does_not_affect_the_running_k3s() {
             k3s_log(&node)
         );
         // After a restart, the node falls back to the previous k3s.
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        node.start();
-        wait_for_state(&node, "ready");
+        node.shut_down();
+        start_ready(&mut node);
         assert_eq!(start_count(&node), 2);
-        wait_for_diagnostic(&node, "E-K3S-DIGEST");
+        node.wait_for_problem("E-K3S-DIGEST", TIMEOUT);
         stop_node(node);
     });
 }
@@ -238,16 +204,14 @@ fn binary_modified_on_disk_is_downloaded_again() {
     isolated(|| {
         let fixture = Fixture::new();
         let mut node = fixture.node("mars", VERSION);
-        node.start();
-        wait_for_state(&node, "ready");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        start_ready(&mut node);
+        node.shut_down();
         let [program] = stored_binaries(&node).try_into().expect("one program");
         let good = fs::read(&program).expect("a program");
         let mut changed = good.clone();
         changed[good.len() / 2] ^= 1;
         fs::write(&program, changed).expect("a program");
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         assert_eq!(fixture.downloads(), 2, "{}", node.log());
         assert_eq!(fs::read(&program).expect("a program"), good);
         stop_node(node);
@@ -259,33 +223,14 @@ fn prefetched_binary_is_used_at_startup() {
     isolated(|| {
         let fixture = Fixture::new();
         let mut node = fixture.node("mars", VERSION);
-        let fetch = || {
-            let mut command = node.command(&["k3s", "fetch", "--config"]);
-            command
-                .arg(&node.config)
-                .stdout(std::process::Stdio::piped())
-                .stderr(std::process::Stdio::piped());
-            let child = fixture
-                .home
-                .space()
-                .spawn(&mut command)
-                .expect("hepto-node starts");
-            child.wait_with_output().expect("wait for the child")
-        };
-        let first = fetch();
-        let stderr = String::from_utf8_lossy(&first.stderr).into_owned();
-        assert!(first.status.success(), "{stderr}");
-        let path = String::from_utf8_lossy(&first.stdout).trim().to_owned();
-        assert_eq!(stored_binaries(&node), [PathBuf::from(path)]);
-        assert!(
-            stderr.contains("100 %"),
-            "progress is printed as plain lines: {stderr}"
-        );
-        assert!(fetch().status.success());
+        let first = node.run(&["k3s", "fetch"]);
+        // Progress is printed as plain lines.
+        first.assert_stderr(0, &["100 %"]);
+        assert_eq!(stored_binaries(&node), [PathBuf::from(first.stdout.trim())]);
+        node.run(&["k3s", "fetch"]).success();
         assert_eq!(fixture.downloads(), 1);
         fixture.mirror.remove(&format!("/{VERSION}/{}", ASSETS[0]));
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         stop_node(node);
     });
 }
@@ -297,16 +242,9 @@ fn proxy(listener: TcpListener) -> Arc<AtomicUsize> {
     let seen = count.clone();
     let tunnel = move |stream: TcpStream| -> io::Result<()> {
         let mut reader = BufReader::new(stream.try_clone()?);
-        let mut lines = (&mut reader).lines();
-        let first = lines.next().unwrap_or_else(|| Ok(String::new()))?;
-        while lines
-            .next()
-            .is_some_and(|line| line.is_ok_and(|line| !line.is_empty()))
-        {}
-        let target = first
-            .strip_prefix("CONNECT ")
-            .and_then(|rest| rest.split(' ').next());
-        let server = TcpStream::connect(target.unwrap_or_default())?;
+        let request = HttpRequest::read(&mut reader)?;
+        assert_eq!(request.method, "CONNECT");
+        let server = TcpStream::connect(request.target)?;
         seen.fetch_add(1, Ordering::Relaxed);
         let (mut up, mut down) = (server.try_clone()?, stream.try_clone()?);
         down.write_all(b"HTTP/1.1 200 Connected\r\n\r\n")?;
@@ -329,23 +267,14 @@ fn download_uses_the_proxy_from_the_environment() {
     isolated(|| {
         let fixture = Fixture::new();
         // The mirror listens in the host's namespace, so the proxy's sockets must be there too.
-        let open = || {
-            let listener = TcpListener::bind("192.168.77.1:0").expect("bind a port on the host");
-            let address = listener.local_addr().expect("an address");
-            (proxy(listener), address)
-        };
-        let (count, address) = fixture
-            .home
-            .space()
-            .run(open)
-            .expect("enter the home's namespace");
+        let (address, count) = enter(fixture.home.space(), || {
+            let listener = TcpListener::bind("192.168.77.1:0")?;
+            io::Result::Ok((listener.local_addr()?, proxy(listener)))
+        });
         let mut node = fixture.node("mars", VERSION);
-        node.environment = vec![
-            ("HTTPS_PROXY".into(), format!("http://{address}")),
-            ("NO_PROXY".into(), "example.org".into()),
-        ];
-        node.start();
-        wait_for_state(&node, "ready");
+        node.set_env("HTTPS_PROXY", format!("http://{address}"));
+        node.set_env("NO_PROXY", "example.org");
+        start_ready(&mut node);
         assert_eq!(
             count.load(Ordering::Relaxed),
             2,

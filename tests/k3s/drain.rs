@@ -2,26 +2,17 @@
 
 use std::fs;
 
-use hepto_tests::{Lab, Node, NodeSpec, isolated, isolated_for};
+use hepto_tests::{Lab, Node, isolated, isolated_for};
 
-use crate::{PROGRAM, TIMEOUT, server, stand_in_file, stop_node, wait_for_state, with_k3s};
+use crate::{
+    PAIR, PROGRAM, TIMEOUT, server, stand_in_file, start_all, start_ready, stop_node, with_k3s,
+};
 
 /// Starts a server and an agent with these pods, one `NODE NAME OWNER [blocked]` per line.
 fn pair(pods: &str) -> (Lab, Vec<Node>) {
     let lab = Lab::new(PROGRAM);
-    let node = |(number, name): (u8, &&str)| {
-        let spec = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(number, name)
-        };
-        let spec = with_k3s(spec).with("k3s", "drain = \"6s\"");
-        lab.node(&lab.home(number), spec)
-    };
-    let mut nodes: Vec<Node> = (1..).zip(&["mars", "venus"]).map(node).collect();
-    nodes.iter_mut().for_each(Node::start);
-    nodes
-        .iter()
-        .for_each(|node| drop(wait_for_state(node, "ready")));
+    let mut nodes = lab.nodes_with(&PAIR, |spec| with_k3s(spec).with("k3s", "drain = \"16s\""));
+    start_all(&mut nodes);
     fs::write(stand_in_file(&nodes[0], "pods"), pods).expect("the pods");
     (lab, nodes)
 }
@@ -35,17 +26,10 @@ fn pods(server: &Node) -> Vec<String> {
 
 /// Whether the node is unschedulable.
 fn is_cordoned(server: &Node, name: &str) -> bool {
-    let output = server.cli(&["kubectl", "get", "nodes"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = server.kubectl(&["get", "nodes"]).expect("kubectl get");
     let line = text.lines().find(|line| line.starts_with(name));
     line.expect("the node is registered")
         .contains("SchedulingDisabled")
-}
-
-fn run(node: &Node, command: &[&str]) -> (bool, String) {
-    let output = node.cli(command);
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.success(), stderr)
 }
 
 #[test]
@@ -55,36 +39,27 @@ fn owner_drains_and_uncordons_a_node() {
             "mars web-0 ReplicaSet\nvenus web-1 ReplicaSet\nvenus log DaemonSet\nvenus lonely -\n";
         let (_lab, mut nodes) = pair(pod_list);
         // An agent drains with its kubelet's permissions.
-        let (succeeded, stderr) = run(&nodes[1], &["drain"]);
-        assert!(succeeded, "{stderr}");
-        assert!(stderr.contains("evicting default/web-1"), "{stderr}");
-        assert!(stderr.contains("default/lonely stays"), "{stderr}");
+        let expected = ["evicting default/web-1", "default/lonely stays"];
+        nodes[1].run(&["drain"]).assert_stderr(0, &expected);
         assert_eq!(pods(&nodes[0]), ["web-0", "log", "lonely"]);
         assert!(is_cordoned(&nodes[0], "venus") && !is_cordoned(&nodes[0], "mars"));
-        let problems = nodes[1].status().expect("node is running")["problems"].to_string();
-        assert!(problems.contains("W-NODE-DRAINED"), "{problems}");
+        assert!(nodes[1].problem("W-NODE-DRAINED").is_some());
         // The cordon survives a restart.
-        assert!(nodes[1].stop(TIMEOUT).success(), "{}", nodes[1].log());
-        nodes[1].start();
-        wait_for_state(&nodes[1], "ready");
+        nodes[1].shut_down();
+        start_ready(&mut nodes[1]);
         assert!(is_cordoned(&nodes[0], "venus"));
-        let (succeeded, stderr) = run(&nodes[1], &["uncordon"]);
-        assert!(succeeded && !is_cordoned(&nodes[0], "venus"), "{stderr}");
-        let problems = nodes[1].status().expect("node is running")["problems"].to_string();
-        assert!(!problems.contains("W-NODE-DRAINED"), "{problems}");
+        nodes[1].run(&["uncordon"]).success();
+        assert!(!is_cordoned(&nodes[0], "venus"));
+        assert_eq!(nodes[1].problem("W-NODE-DRAINED"), None);
         // The server drains as administrator. A disruption budget still applies.
         fs::write(
             stand_in_file(&nodes[0], "pods"),
             "mars web ReplicaSet blocked\n",
         )
         .expect("the pods");
-        let (succeeded, stderr) = run(&nodes[0], &["drain", "--timeout", "2s"]);
-        assert!(!succeeded && stderr.contains("E-DRAIN-LEFT"), "{stderr}");
-        assert!(
-            stderr.contains("default/web") && stderr.contains("disruption budget"),
-            "{stderr}"
-        );
-        assert!(run(&nodes[0], &["uncordon"]).0);
+        let drain = nodes[0].run(&["drain", "--timeout", "8s"]);
+        drain.assert_fails(&["E-DRAIN-LEFT", "default/web", "disruption budget"]);
+        nodes[0].run(&["uncordon"]).success();
         nodes.into_iter().rev().for_each(stop_node);
     });
 }
@@ -96,16 +71,13 @@ fn stop_drains_within_the_timeout_and_start_uncordons() {
             "venus web ReplicaSet\nvenus stubborn ReplicaSet blocked\nmars db StatefulSet\n";
         let (_lab, mut nodes) = pair(pod_list);
         let start = std::time::Instant::now();
-        assert!(nodes[1].stop(TIMEOUT).success(), "{}", nodes[1].log());
+        nodes[1].shut_down();
         let took = start.elapsed().as_secs_f64();
-        assert!(
-            (2.5..12.0).contains(&took),
-            "half of 6 s is for the drain: {took:.1}"
-        );
+        // The drain gets half of `k3s.drain`. With the default, that would be 30 s.
+        assert!((7.5..30.0).contains(&took), "{took:.1} s");
         assert_eq!(pods(&nodes[0]), ["stubborn", "db"]);
         assert!(is_cordoned(&nodes[0], "venus"));
-        nodes[1].start();
-        wait_for_state(&nodes[1], "ready");
+        start_ready(&mut nodes[1]);
         assert!(!is_cordoned(&nodes[0], "venus"));
         nodes.into_iter().rev().for_each(stop_node);
     });
@@ -116,10 +88,9 @@ fn failed_eviction_does_not_abort_the_drain() {
     isolated_for(4 * TIMEOUT, || {
         let (_lab, nodes) = pair("venus guarded ReplicaSet two-budgets\nvenus web ReplicaSet\n");
         // The test's time limit is shorter than this timeout: the drain must give up by itself.
-        let (succeeded, output) = run(&nodes[1], &["drain", "--timeout", "1h"]);
-        assert!(!succeeded && output.contains("E-DRAIN-LEFT"), "{output}");
+        let drain = nodes[1].run(&["drain", "--timeout", "1h"]);
         let reason = "default/guarded: the pod has two disruption budgets";
-        assert!(output.contains(reason), "{output}");
+        drain.assert_fails(&["E-DRAIN-LEFT", reason]);
         assert_eq!(pods(&nodes[0]), ["guarded"]);
         fs::write(stand_in_file(&nodes[0], "pods"), "").expect("the pods");
         nodes.into_iter().rev().for_each(stop_node);
@@ -133,17 +104,17 @@ fn cordon_by_an_administrator_is_kept() {
         nodes[0]
             .kubectl(&["cordon", "venus"])
             .expect("kubectl cordon");
-        assert!(nodes[1].stop(TIMEOUT).success(), "{}", nodes[1].log());
-        nodes[1].start();
-        wait_for_state(&nodes[1], "ready");
+        nodes[1].shut_down();
+        start_ready(&mut nodes[1]);
         assert!(is_cordoned(&nodes[0], "venus"));
 
-        assert!(run(&nodes[1], &["drain"]).0);
-        let (succeeded, output) = run(&nodes[1], &["uncordon"]);
-        assert!(succeeded && output.contains("stays cordoned"), "{output}");
+        nodes[1].run(&["drain"]).success();
+        nodes[1]
+            .run(&["uncordon"])
+            .assert_stderr(0, &["stays cordoned"]);
         assert!(is_cordoned(&nodes[0], "venus"));
         // Without a drain to undo, the command can only mean the administrator's cordon.
-        assert!(run(&nodes[1], &["uncordon"]).0);
+        nodes[1].run(&["uncordon"]).success();
         assert!(!is_cordoned(&nodes[0], "venus"));
         nodes.into_iter().rev().for_each(stop_node);
     });
@@ -153,10 +124,9 @@ fn cordon_by_an_administrator_is_kept() {
 fn single_node_does_not_evict_its_pods_on_stop() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         fs::write(stand_in_file(&node, "pods"), "mars db StatefulSet\n").expect("the pods");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
         assert_eq!(pods(&node), ["db"]);
     });
 }

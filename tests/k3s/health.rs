@@ -1,10 +1,9 @@
 //! k3s is running but unhealthy.
 
-use hepto_tests::{isolated_for, until};
+use hepto_tests::{assert_contains, isolated_for, until};
 
 use crate::{
-    TIMEOUT, diagnostic, inject_faults, k3s, k3s_log, server, start_count, stop_node,
-    wait_for_state,
+    TIMEOUT, inject_faults, k3s_log, server, start_count, start_ready, stop_node, wait_for_state,
 };
 
 #[test]
@@ -28,20 +27,15 @@ fn every_k3s_start_gets_the_heartbeat_that_network_policies_need() {
 fn hung_k3s_is_degraded_until_it_responds() {
     isolated_for(3 * TIMEOUT, || {
         let (_lab, mut node) = server();
-        node.start();
-        let before = wait_for_state(&node, "ready");
+        let before = start_ready(&mut node);
         inject_faults(&node, "hang\n");
         let hung = wait_for_state(&node, "degraded");
         assert_eq!(hung["ready"], false);
-        assert!(
-            hung["detail"]
-                .as_str()
-                .is_some_and(|detail| detail.contains("API server")),
-            "{hung}"
-        );
+        assert_contains(&hung["detail"], &["API server"]);
         assert_eq!(hung["pid"], before["pid"], "a degraded k3s is not killed");
-        let reported =
-            diagnostic(&node, "W-K3S-DEGRADED").expect("a diagnostic names the failed probe");
+        let reported = node
+            .problem("W-K3S-DEGRADED")
+            .expect("a diagnostic names the failed probe");
         let text = reported.to_string();
         assert!(text.contains("127.0.0.1:6443"), "{text}");
         assert!(
@@ -51,7 +45,7 @@ fn hung_k3s_is_degraded_until_it_responds() {
         inject_faults(&node, "");
         let after = wait_for_state(&node, "ready");
         assert_eq!((&after["pid"], start_count(&node)), (&before["pid"], 1));
-        assert_eq!(diagnostic(&node, "W-K3S-DEGRADED"), None);
+        assert_eq!(node.problem("W-K3S-DEGRADED"), None);
         stop_node(node);
     });
 }
@@ -68,7 +62,7 @@ fn k3s_that_hangs_at_startup_is_not_ready() {
         assert_eq!(node.cli(&["status"]).status.code(), Some(0));
         inject_faults(&node, "");
         wait_for_state(&node, "ready");
-        assert_eq!(k3s(&node).expect("node is running")["restarts"], 0);
+        assert_eq!(node.field("/k3s/restarts"), 0);
         stop_node(node);
     });
 }

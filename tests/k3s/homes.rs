@@ -1,47 +1,30 @@
 //! Node labels for homes (zones) and round-trip times.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-
-use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, until, within};
+use hepto_tests::{Lab, Node, Router, ensure, isolated_for, until, within};
 use serde_json::Value;
 
-use crate::common::ZONE;
-use crate::{PROGRAM, TIMEOUT, k3s, k3s_log, stop_node, wait_for_state, with_k3s};
-
-/// The address of the status page, in each home.
-const PAGE: &str = "127.0.0.1:9586";
+use crate::k3s_node::ZONE;
+use crate::{
+    METRICS, PAIR, PROGRAM, TIMEOUT, fetch, k3s_log, start_all, start_ready, stop_node, with_k3s,
+};
 
 /// Waits until `status --json` reports this zone for the node itself.
-pub(crate) fn wait_for_zone(node: &Node, zone: &str) {
-    let what = format!("{} is in zone {zone}", node.name());
-    within(TIMEOUT, &what, || {
-        let k3s = k3s(node)?;
-        let is_reported = k3s["zones"][node.name()] == zone;
-        is_reported.then_some(()).ok_or(k3s.to_string())
-    });
+fn wait_for_zone(node: &Node, zone: &str) {
+    node.wait_for_field(&format!("/k3s/zones/{}", node.name()), zone);
 }
 
-/// Fetches the node's status page.
-fn page(node: &Node) -> String {
-    let fetch = || {
-        let mut stream = TcpStream::connect(PAGE)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.write_all(format!("GET / HTTP/1.1\r\nHost: {PAGE}\r\n\r\n").as_bytes())?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).map(|_| text)
-    };
-    let response = node.home().space().run(fetch);
-    let response = response.expect("enter the home's namespace");
-    response.expect("the page")
+/// Labels `node` with a zone, and waits until it reports that zone.
+pub(crate) fn set_zone(master: &Node, node: &Node, zone: &str) {
+    let label = format!("{ZONE}={zone}");
+    let command = ["label", "node", node.name(), &label, "--overwrite"];
+    master.kubectl(&command).expect("kubectl label");
+    wait_for_zone(node, zone);
 }
 
 /// Returns the labels of a node, queried on `master`.
 fn labels(master: &Node, name: &str) -> Result<Value, String> {
-    let list = master
-        .cli(&["kubectl", "get", "nodes", "-o", "json"])
-        .stdout;
-    let list: Value = serde_json::from_slice(&list).map_err(|error| error.to_string())?;
+    let list = master.kubectl(&["get", "nodes", "-o", "json"])?;
+    let list: Value = serde_json::from_str(&list).map_err(|error| error.to_string())?;
     let mut nodes = list["items"].as_array().into_iter().flatten();
     let node = nodes.find(|node| node["metadata"]["name"] == name);
     Ok(node.ok_or("node not found")?["metadata"]["labels"].clone())
@@ -51,18 +34,10 @@ fn labels(master: &Node, name: &str) -> Result<Value, String> {
 fn zone_appears_in_status_and_on_the_page() {
     isolated_for(4 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
-        let node = |(number, name): (u8, &str)| {
-            let spec = NodeSpec {
-                master: "mars".to_owned(),
-                ..lab.spec(number, name)
-            };
-            let spec = with_k3s(spec).with("metrics", &format!("listen = {PAGE:?}"));
-            lab.node(&lab.home(number), spec)
-        };
-        let mut nodes = [(1, "mars"), (2, "venus")].map(node);
+        let listen = format!("listen = {METRICS:?}");
+        let mut nodes = lab.nodes_with(&PAIR, |spec| with_k3s(spec).with("metrics", &listen));
         for node in &mut nodes {
-            node.start();
-            wait_for_state(node, "ready");
+            start_ready(node);
             // Both are on one network, and its zone is named after the oldest node.
             wait_for_zone(node, "mars");
         }
@@ -71,14 +46,11 @@ fn zone_appears_in_status_and_on_the_page() {
         });
         // These zones are not node names, so a match in the text can only be the zone.
         for (node, zone) in nodes.iter().zip(["cellar", "attic"]) {
-            let label = format!("{ZONE}={zone}");
-            let command = ["label", "node", node.name(), &label, "--overwrite"];
-            nodes[0].kubectl(&command).expect("kubectl label");
-            wait_for_zone(node, zone);
+            set_zone(&nodes[0], node, zone);
             let status = String::from_utf8(node.cli(&["status"]).stdout).expect("UTF-8");
             assert!(status.contains(zone), "{status}");
             within(TIMEOUT, "the page shows the zone", || {
-                let page = page(node);
+                let page = fetch(node, "/");
                 page.contains(zone).then_some(()).ok_or(page)
             });
         }
@@ -92,28 +64,18 @@ fn nodes_of_a_home_share_a_zone_and_a_disconnected_master_is_excluded() {
         let lab = Lab::new(PROGRAM);
         let (near, near_home) = Router::create(&lab, 2);
         let (far, far_home) = Router::create(&lab, 3);
-        let node = |home, spec: NodeSpec| {
-            let master = "mars".to_owned();
-            lab.node(home, with_k3s(NodeSpec { master, ..spec }))
-        };
+        let agent = |spec| with_k3s(spec).with_master("mars");
         let attic = format!("args = [\"--node-label={ZONE}=attic\"]");
         let mut nodes = [
-            node(&lab.home(1), lab.spec(1, "mars")),
-            node(&near_home, near.spec(&lab, "venus")),
-            node(&near_home, near.second_spec(&lab, "ceres")),
+            lab.node(&lab.home(1), with_k3s(lab.spec(1, "mars"))),
+            lab.node(&near_home, agent(near.spec(&lab, "venus"))),
+            lab.node(&near_home, agent(near.second_spec(&lab, "ceres"))),
             lab.node(
                 &far_home,
-                with_k3s(NodeSpec {
-                    master: "mars".to_owned(),
-                    ..far.spec(&lab, "pluto")
-                })
-                .with("k3s", &attic),
+                agent(far.spec(&lab, "pluto")).with("k3s", &attic),
             ),
         ];
-        nodes.iter_mut().for_each(Node::start);
-        for node in &nodes {
-            wait_for_state(node, "ready");
-        }
+        start_all(&mut nodes);
         let master = &nodes[0];
         let zones = || {
             let zone = |name| Ok::<_, String>(labels(master, name)?[ZONE].clone());
@@ -126,9 +88,7 @@ fn nodes_of_a_home_share_a_zone_and_a_disconnected_master_is_excluded() {
             let [mars, venus, ceres, pluto] = &zones;
             let are_correct =
                 mars == "mars" && pluto == "attic" && (venus == "venus" || venus == "ceres");
-            (are_correct && venus == ceres)
-                .then_some(())
-                .ok_or(format!("{zones:?}"))
+            ensure(are_correct && venus == ceres, format!("{zones:?}"))
         };
         within(TIMEOUT, "each home has its zone", zones);
         let measured = |node: &str, other: &str| {

@@ -3,48 +3,32 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
-use std::process::{Command, Stdio};
 
-use hepto_tests::{Echo, Lab, Node, echo, isolated_for, until, within};
+use hepto_tests::{
+    Echo, LAN, Lab, Node, assert_contains, echo, enter, isolated_for, shell, until, within,
+};
 use serde_json::Value;
 
-use crate::{TIMEOUT, inject_faults, node_path, server, stop_node, wait_for_pid, wait_for_state};
+use crate::{
+    TIMEOUT, add_setting, node_path, server, start_ready, start_with_pod, stop_node, wait_for_pid,
+    wait_for_state,
+};
 
-/// Creates a server whose config is filtered by `edit`, on a host with a private `/etc`.
-fn server_with(edit: impl Fn(&str) -> Option<String>) -> (Lab, Node) {
+/// Creates a server on a host with a private `/etc`.
+fn server_with_private_etc() -> (Lab, Node) {
     let (lab, node) = server();
-    let (upper, work) = (lab.directory.join("etc"), lab.directory.join("work"));
-    for dir in [&upper, &work] {
-        fs::create_dir(dir).expect("directory");
-    }
-    let overlay = format!(
-        "lowerdir=/etc,upperdir={},workdir={}",
-        upper.display(),
-        work.display()
+    let script = format!(
+        "cd {:?}; mkdir etc work
+         mount -t overlay overlay -o lowerdir=/etc,upperdir=$PWD/etc,workdir=$PWD/work /etc",
+        lab.directory
     );
-    host(
-        &node,
-        &["mount", "-t", "overlay", "overlay", "-o", &overlay, "/etc"],
-    );
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    let lines: Vec<String> = text.lines().filter_map(edit).collect();
-    fs::write(&node.config, lines.join("\n") + "\n").expect("the config file");
+    host(&node, &script);
     (lab, node)
 }
 
-fn unchanged(line: &str) -> Option<String> {
-    Some(line.to_owned())
-}
-
-/// Runs a command on the node's host and returns its stdout.
-fn host(node: &Node, args: &[&str]) -> String {
-    let mut command = Command::new(args[0]);
-    command.args(&args[1..]).stdout(Stdio::piped());
-    let child = node.home().space().spawn(&mut command).expect(args[0]);
-    let output = child.wait_with_output().expect("wait for the child");
-    assert!(output.status.success(), "{args:?}: {}", output.status);
-    String::from_utf8(output.stdout).expect("UTF-8")
+/// Runs a script on the node's host and returns its stdout.
+fn host(node: &Node, script: &str) -> String {
+    shell(node.home().space(), script)
 }
 
 /// Replaces a file by renaming, as DHCP clients and editors do.
@@ -54,74 +38,38 @@ fn replace(node: &Node, path: &str, text: &str) {
         fs::write(&temporary, text)?;
         fs::rename(&temporary, path)
     };
-    let done = node
-        .home()
-        .space()
-        .run(replaced)
-        .expect("enter the home's namespace");
-    done.expect("its /etc");
+    enter(node.home().space(), replaced);
 }
 
-fn diagnostic(node: &Node, code: &str) -> Option<Value> {
-    let status = node.status().ok()?;
-    let problems = status["problems"].as_array().expect("JSON array");
-    problems
-        .iter()
-        .find(|diagnostic| diagnostic["code"] == code)
-        .cloned()
-}
-
-/// Waits until `status` reports the diagnostic. Returns its text and its fix.
-fn wait_for_diagnostic(node: &Node, code: &str) -> String {
-    let named = || diagnostic(node, code).ok_or("not reported");
-    let (diagnostic, _) = within(TIMEOUT, &format!("status reports {code}"), named);
-    format!("{} {}", diagnostic["what"], diagnostic["fix"])
-}
-
-fn wait_until_cleared(node: &Node, code: &str) {
-    until(TIMEOUT, &format!("status no longer reports {code}"), || {
-        node.status().is_ok() && diagnostic(node, code).is_none()
-    });
+/// Waits until k3s is ready. Returns its PID and that of the pod.
+fn pids(node: &Node) -> (Value, u32) {
+    let k3s = wait_for_state(node, "ready")["pid"].take();
+    (k3s, wait_for_pid(node, "pod"))
 }
 
 /// Reloads, crashes and restarts the node. The diagnostic must be reported each time, and the pod
 /// must survive all but the restart.
 fn assert_tolerates(node: &mut Node, code: &str) {
-    let before = (
-        wait_for_state(node, "ready")["pid"].clone(),
-        wait_for_pid(node, "pod"),
-    );
+    let before = pids(node);
     let assert_unchanged = |node: &Node| {
-        let k3s = wait_for_state(node, "ready");
-        assert_eq!((k3s["pid"].clone(), wait_for_pid(node, "pod")), before);
-        wait_for_diagnostic(node, code);
+        assert_eq!(pids(node), before);
+        node.wait_for_problem(code, TIMEOUT);
     };
-    let output = node.cli(&["reload", "--wait"]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}\n{}", node.log());
+    node.reload();
     assert_unchanged(node);
     node.crash();
     node.start();
     assert_unchanged(node);
-    assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-    node.start();
-    wait_for_state(node, "ready");
-    wait_for_diagnostic(node, code);
-}
-
-/// Starts the node and a pod in it.
-fn start_with_pod(node: &mut Node) {
-    node.start();
-    wait_for_state(node, "ready");
-    inject_faults(node, "leave-children\n");
-    wait_for_pid(node, "pod");
+    node.shut_down();
+    start_ready(node);
+    node.wait_for_problem(code, TIMEOUT);
 }
 
 #[test]
 fn node_follows_the_host_resolvers_and_keeps_the_last_ones() {
     isolated_for(5 * TIMEOUT, || {
-        let own = |line: &str| (!line.starts_with("dns")).then(|| line.to_owned());
-        let (_lab, mut node) = server_with(own);
+        let (_lab, mut node) = server_with_private_etc();
+        node.edit_config("\ndns = ", "\n# dns = ");
         let resolvers = |node: &Node, server: &str| {
             let expected = format!("nameserver {server}\n");
             until(
@@ -147,13 +95,13 @@ fn node_follows_the_host_resolvers_and_keeps_the_last_ones() {
 
         // The router is off.
         replace(&node, "/etc/resolv.conf", "");
-        let message = wait_for_diagnostic(&node, "E-DNS-NONE");
-        assert!(message.contains("192.168.77.253"), "{message}");
+        let message = node.wait_for_problem("E-DNS-NONE", TIMEOUT);
+        assert_contains(message, &["192.168.77.253"]);
         assert_tolerates(&mut node, "E-DNS-NONE");
         resolvers(&node, "192.168.77.253");
         replace(&node, "/etc/resolv.conf", "nameserver 192.168.77.252\n");
         resolvers(&node, "192.168.77.252");
-        wait_until_cleared(&node, "E-DNS-NONE");
+        node.wait_for_no_problem("E-DNS-NONE", TIMEOUT);
         stop_node(node);
     });
 }
@@ -161,7 +109,7 @@ fn node_follows_the_host_resolvers_and_keeps_the_last_ones() {
 #[test]
 fn node_names_survive_a_replaced_hosts_file() {
     isolated_for(2 * TIMEOUT, || {
-        let (_lab, mut node) = server_with(unchanged);
+        let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
         let own = node.exec(&["cat", "/etc/hosts"]).expect("file access");
         assert!(own.contains("mars"), "{own}");
@@ -170,7 +118,7 @@ fn node_names_survive_a_replaced_hosts_file() {
             node.exec(&["cat", "/etc/hosts"])
                 .is_ok_and(|text| text == own)
         });
-        assert_eq!(host(&node, &["cat", "/etc/hosts"]), "127.0.0.1 localhost\n");
+        assert_eq!(host(&node, "cat /etc/hosts"), "127.0.0.1 localhost\n");
         stop_node(node);
     });
 }
@@ -178,19 +126,16 @@ fn node_names_survive_a_replaced_hosts_file() {
 #[test]
 fn node_survives_a_lowered_host_mtu() {
     isolated_for(4 * TIMEOUT, || {
-        let (_lab, mut node) = server_with(unchanged);
+        let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
-        let mtu = |node: &Node, mtu: &str| {
-            host(node, &["ip", "link", "set", hepto_tests::LAN, "mtu", mtu]);
-        };
-        mtu(&node, "1350");
-        let message = wait_for_diagnostic(&node, "E-NET-MTU-PARENT");
-        assert!(message.contains("1350"), "{message}");
+        host(&node, &format!("ip link set {LAN} mtu 1350"));
+        let message = node.wait_for_problem("E-NET-MTU-PARENT", TIMEOUT);
+        assert_contains(message, &["1350"]);
         assert_tolerates(&mut node, "E-NET-MTU-PARENT");
         let status = node.status().expect("node is running");
         assert_eq!(status["network"]["uplink"]["state"], "up");
-        mtu(&node, "1500");
-        wait_until_cleared(&node, "E-NET-MTU-PARENT");
+        host(&node, &format!("ip link set {LAN} mtu 1500"));
+        node.wait_for_no_problem("E-NET-MTU-PARENT", TIMEOUT);
         stop_node(node);
     });
 }
@@ -198,33 +143,26 @@ fn node_survives_a_lowered_host_mtu() {
 #[test]
 fn node_survives_the_host_taking_its_address() {
     isolated_for(5 * TIMEOUT, || {
-        let (_lab, mut node) = server_with(unchanged);
+        let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
-        let address = |node: &Node, verb: &str| {
-            let net = format!("{}/24", node.spec.uplink[0]);
-            host(
-                node,
-                &["ip", "address", verb, &net, "dev", hepto_tests::LAN],
-            );
-        };
-        address(&node, "add");
+        let [ipv4, ipv6] = node.spec.uplink;
+        host(&node, &format!("ip address add {ipv4}/24 dev {LAN}"));
         // A running node depends on the host's address announcement; a start always detects the
         // conflict.
         node.crash();
         node.start();
-        wait_for_diagnostic(&node, "E-NET-ADDR-HOST");
+        node.wait_for_problem("E-NET-ADDR-HOST", TIMEOUT);
         assert_tolerates(&mut node, "E-NET-ADDR-HOST");
         let has_address = |node: &Node, address: IpAddr| {
             let seen = node.exec_net(&["ip", "-o", "address", "show", "dev", "uplink"]);
             seen.is_ok_and(|text| text.contains(&format!(" {address}/")))
         };
-        let [ipv4, ipv6] = node.spec.uplink;
         assert!(
             has_address(&node, ipv6) && !has_address(&node, ipv4),
             "the host keeps the IPv4 address"
         );
-        address(&node, "del");
-        wait_until_cleared(&node, "E-NET-ADDR-HOST");
+        host(&node, &format!("ip address del {ipv4}/24 dev {LAN}"));
+        node.wait_for_no_problem("E-NET-ADDR-HOST", TIMEOUT);
         until(TIMEOUT, "the node has its address again", || {
             has_address(&node, ipv4)
         });
@@ -235,11 +173,8 @@ fn node_survives_the_host_taking_its_address() {
 #[test]
 fn flushed_host_link_routes_are_restored() {
     isolated_for(4 * TIMEOUT, || {
-        let linked = |line: &str| match line {
-            "[network]" => Some("[network]\nhost_link = true".to_owned()),
-            line => unchanged(line),
-        };
-        let (_lab, mut node) = server_with(linked);
+        let (_lab, mut node) = server_with_private_etc();
+        add_setting(&node, "network", "host_link = true");
         start_with_pod(&mut node);
         let link = || {
             node.status().ok()?["network"]["host_link"]["link"]
@@ -256,39 +191,20 @@ fn flushed_host_link_routes_are_restored() {
             });
         };
         wait_for_host_link(&node);
-        let before = (
-            wait_for_state(&node, "ready")["pid"].clone(),
-            wait_for_pid(&node, "pod"),
-        );
-        let flush = |node: &Node| {
-            for family in ["-4", "-6"] {
-                host(node, &["ip", family, "route", "flush", "dev", &link]);
-                let inside = ["ip", family, "route", "flush", "dev", "host0"];
-                node.exec_net(&inside).expect("the node's end");
-            }
-        };
-        flush(&node);
+        let before = pids(&node);
+        let flush =
+            |link: &str| format!("ip -4 route flush dev {link}; ip -6 route flush dev {link}");
+        host(&node, &flush(&link));
+        shell(&node.space(), &flush("host0"));
         wait_for_host_link(&node);
         // Flush again while no supervisor is running.
         node.crash();
-        let namespace = format!("/run/netns/hepto-{}.{}", node.spec.cluster, node.name());
-        assert!(
-            node.home()
-                .space()
-                .run(|| Path::new(&namespace).exists())
-                .expect("its /run")
-        );
-        for family in ["-4", "-6"] {
-            host(&node, &["ip", family, "route", "flush", "dev", &link]);
-        }
+        node.netns().expect("the namespace stays");
+        host(&node, &flush(&link));
         node.start();
         wait_for_host_link(&node);
-        let after = (
-            wait_for_state(&node, "ready")["pid"].clone(),
-            wait_for_pid(&node, "pod"),
-        );
-        assert_eq!(after, before);
-        let problems = node.status().expect("node is running")["problems"].to_string();
+        assert_eq!(pids(&node), before);
+        let problems = node.field("/problems").to_string();
         assert!(!problems.contains("E-NET"), "{problems}");
         stop_node(node);
     });

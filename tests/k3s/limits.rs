@@ -2,16 +2,15 @@
 
 use std::fs;
 
-use hepto_tests::{Node, isolated, until, within};
+use hepto_tests::{Node, assert_contains, isolated, until, within};
 use serde_json::Value;
 
 use crate::{
-    TIMEOUT, diagnostic, inject_faults, node_path, server, stop_node, wait_for_pid, wait_for_state,
-    with_k3s,
+    TIMEOUT, node_path, server, start_with_pod, stop_node, wait_for_pid, wait_for_state, with_k3s,
 };
 
 fn limits(node: &Node) -> Value {
-    node.status().expect("node is running")["limits"].clone()
+    node.field("/limits")
 }
 
 #[test]
@@ -25,10 +24,7 @@ fn limits_apply_to_the_whole_node_and_reload_without_stopping_pods() {
             .with("limits", "bandwidth = { up = \"20M\", down = \"50M\" }");
         let home = node.home().clone();
         let mut node = lab.node(&home, spec);
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
+        let pod = start_with_pod(&mut node);
         let status = limits(&node);
         assert_eq!(status["memory_bytes"]["limit"], 1_u64 << 30, "{status}");
         assert_eq!(status["cpu_thousandths"]["limit"], 1500, "{status}");
@@ -55,14 +51,8 @@ fn limits_apply_to_the_whole_node_and_reload_without_stopping_pods() {
         // tail buffers its whole input in search of the last line.
         let hog = node.cli(&["exec", "--", "tail", "/dev/zero"]);
         assert!(!hog.status.success());
-        let reported = || diagnostic(&node, "W-LIMITS-SHORT").ok_or("no diagnostic");
-        let (reported, _) =
-            within::<_, &str>(TIMEOUT, "status reports the memory shortage", reported);
-        let what = reported["what"].as_str().unwrap_or_default();
-        assert!(
-            what.contains("limits.memory") && what.contains("tail"),
-            "{what}"
-        );
+        let reported = node.wait_for_problem("W-LIMITS-SHORT", TIMEOUT);
+        assert_contains(&reported["what"], &["limits.memory", "tail"]);
         assert_eq!(limits(&node)["memory_bytes"]["hit"], 1);
         assert_eq!(
             wait_for_pid(&node, "pod"),
@@ -70,14 +60,10 @@ fn limits_apply_to_the_whole_node_and_reload_without_stopping_pods() {
             "the idle pod keeps running"
         );
 
-        let text = fs::read_to_string(&node.config).expect("the config file");
-        let text = text
-            .replace("\"1G\"", "\"2G\"")
-            .replace("\"20M\"", "\"10M\"");
-        fs::write(&node.config, text.replace("pids = 1000\n", "")).expect("the config file");
-        let output = node.cli(&["reload", "--wait"]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{stderr}");
+        node.edit_config("\"1G\"", "\"2G\"");
+        node.edit_config("\"20M\"", "\"10M\"");
+        node.edit_config("pids = 1000\n", "");
+        node.reload();
         let changed = || {
             let status = limits(&node);
             let new = status["memory_bytes"]["limit"] == 2_u64 << 30
@@ -85,7 +71,7 @@ fn limits_apply_to_the_whole_node_and_reload_without_stopping_pods() {
                 && status["up"]["limit_bits_s"] == 10_000_000;
             new.then_some(()).ok_or_else(|| status.to_string())
         };
-        within::<_, String>(TIMEOUT, "the new limits apply", changed);
+        within(TIMEOUT, "the new limits apply", changed);
         let queues = node
             .exec_net(&["tc", "class", "show", "dev", "uplink"])
             .expect("tc");

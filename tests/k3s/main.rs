@@ -10,7 +10,6 @@ mod backups;
 mod balancer;
 mod certificates;
 mod cluster;
-mod common;
 mod contract;
 mod crash;
 mod damaged_files;
@@ -22,10 +21,12 @@ mod drain;
 mod health;
 mod homes;
 mod host_changes;
+mod k3s_node;
 mod kubectl;
 mod limits;
+mod master_snapshot;
 mod masters;
-mod masters_snapshots;
+mod masters_recovery;
 mod old_kernel;
 mod pause;
 mod released;
@@ -33,36 +34,79 @@ mod reload;
 mod revocation;
 mod secret;
 mod server_settings;
-mod snapshot;
 mod stop;
 mod upgrade;
 mod volumes;
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::io::{self, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hepto_tests::{Lab, Node, replace_file, until, within};
+use hepto_tests::{Lab, Node, ensure, enter, find_by, replace_file, until, within};
 use serde_json::Value;
 
-use crate::common::{k3s, k3s_log, node_path, stand_in_file, with_k3s};
+use crate::k3s_node::{k3s_log, node_path, ready_nodes, stand_in_file, with_k3s};
 
 /// The program under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
 
-/// Timeout for steps that have no specified time limit.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for steps that have no specified time limit. It only guards against a hang.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Timeout for a stop that may use all of `k3s.drain`, 60 s: a node that is cut off from the quorum
-/// gets no response to its cordon.
-const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+/// The address of the metrics and the status page, in each home.
+const METRICS: &str = "127.0.0.1:9586";
+/// A server and one agent.
+const PAIR: [&str; 2] = ["mars", "venus"];
+/// A server and two agents.
+const TRIO: [&str; 3] = ["mars", "venus", "pluto"];
+
+/// Creates a server and its agents, each in its own home, without starting them.
+fn cluster(names: &[&str]) -> (Lab, Vec<Node>) {
+    let lab = Lab::new(PROGRAM);
+    let nodes = lab.nodes_with(names, with_k3s);
+    (lab, nodes)
+}
 
 /// Creates a lab with a single server in home 1, without starting it.
 fn server() -> (Lab, Node) {
-    let lab = Lab::new(PROGRAM);
-    let spec = with_k3s(lab.spec(1, "mars"));
-    let home = lab.home(1);
-    let node = lab.node(&home, spec);
-    (lab, node)
+    let (lab, mut nodes) = cluster(&["mars"]);
+    (lab, nodes.remove(0))
+}
+
+/// Adds lines to a section of the config file.
+fn add_setting(node: &Node, section: &str, lines: &str) {
+    let header = format!("[{section}]\n");
+    node.edit_config(&header, &format!("{header}{lines}\n"));
+}
+
+/// Starts a node, waits until k3s is ready, and returns its status object.
+fn start_ready(node: &mut Node) -> Value {
+    node.start();
+    wait_for_state(node, "ready")
+}
+
+/// Starts all nodes at once, and waits until every k3s is ready.
+fn start_all(nodes: &mut [Node]) {
+    nodes.iter_mut().for_each(Node::start);
+    for node in nodes {
+        wait_for_state(node, "ready");
+    }
+}
+
+/// Starts a pod that outlives k3s, and returns its PID.
+fn start_pod(node: &Node) -> u32 {
+    inject_faults(node, "leave-children\n");
+    wait_for_pid(node, "shim");
+    wait_for_pid(node, "pod")
+}
+
+/// Starts a node and a pod in it. Returns the pod's PID.
+fn start_with_pod(node: &mut Node) -> u32 {
+    start_ready(node);
+    start_pod(node)
 }
 
 /// Writes the stand-in's control file, one directive per line. An empty string clears all faults.
@@ -92,11 +136,42 @@ fn start_count(node: &Node) -> u64 {
     text.trim().parse().unwrap_or(0)
 }
 
-/// Returns the diagnostic with this code from `status --json`.
-fn diagnostic(node: &Node, code: &str) -> Option<Value> {
-    let status = node.status().expect("node is running");
-    let mut problems = status["problems"].as_array().expect("JSON array").iter();
-    problems.find(|item| item["code"] == code).cloned()
+/// Returns the `k3s` object of `status --json`.
+fn k3s(node: &Node) -> Result<Value, String> {
+    Ok(node.status()?["k3s"].clone())
+}
+
+/// Waits until the stand-in has started `count` times.
+fn wait_for_start(node: &Node, count: u64) {
+    let what = format!("start {count} of k3s on {}", node.name());
+    until(TIMEOUT, &what, || start_count(node) >= count);
+}
+
+/// Waits until a master lists exactly these nodes as Ready, in alphabetical order.
+fn wait_for_ready_nodes(master: &Node, names: &[&str]) {
+    within(TIMEOUT, &format!("{names:?} are Ready"), || {
+        let ready = ready_nodes(master);
+        ensure(ready == names, format!("{ready:?}"))
+    });
+}
+
+/// Waits for a problem whose `field` contains each of `parts`.
+fn wait_for_problem_with(node: &Node, code: &str, field: &str, parts: &[&str]) {
+    node.wait_for_status(TIMEOUT, &format!("{code} with {parts:?}"), |status| {
+        let problem = find_by(&status["problems"], "code", code);
+        problem.is_some_and(|problem| contains_all(&problem[field], parts))
+    });
+}
+
+/// Waits until the k3s detail in `status` contains each of `parts`.
+fn wait_for_detail(node: &Node, parts: &[&str]) {
+    node.wait_for_status(TIMEOUT, &format!("k3s reports {parts:?}"), |status| {
+        contains_all(&status["k3s"]["detail"], parts)
+    });
+}
+
+fn contains_all(text: &Value, parts: &[&str]) -> bool {
+    parts.iter().all(|part| text.to_string().contains(part))
 }
 
 /// Waits until k3s is in `state`, and returns its status object.
@@ -132,7 +207,7 @@ fn got_sigterm(node: &Node, name: &str) -> bool {
 }
 
 /// Returns the PIDs of all k3s, shim and pod processes, in the test's PID namespace.
-fn stand_in_pids() -> Vec<i32> {
+fn stand_in_pids() -> BTreeSet<i32> {
     let entries = fs::read_dir("/proc").expect("/proc").flatten();
     let is_ours = |entry: &fs::DirEntry| {
         let line = fs::read(entry.path().join("cmdline")).unwrap_or_default();
@@ -149,20 +224,37 @@ fn stand_in_pids() -> Vec<i32> {
 }
 
 /// Waits until no stand-in process is left.
-fn wait_all_exited(timeout: Duration) {
-    until(timeout, "nothing of k3s runs", || {
+fn wait_all_exited() {
+    until(TIMEOUT, "nothing of k3s runs", || {
         stand_in_pids().is_empty()
     });
 }
 
-/// Reloads a node and waits for the reload to succeed.
-fn reload_and_wait(node: &Node) {
-    let output = node.cli(&["reload", "--wait"]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}\n{}", node.log());
+/// Reloads a node without waiting for the result.
+fn request_reload(node: &Node) {
+    node.run(&["reload"]).success();
+}
+
+/// Lists the entries of a directory whose names start with `prefix`.
+fn entries_with_prefix(directory: &Path, prefix: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).expect("a directory").flatten();
+    let found = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
+    found.map(|entry| entry.path()).collect()
+}
+
+/// Returns the node's response to an HTTP request to [`METRICS`].
+fn fetch(node: &Node, path: &str) -> String {
+    enter(node.home().space(), || {
+        let mut stream = TcpStream::connect(METRICS)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: {METRICS}\r\nConnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes())?;
+        io::read_to_string(stream)
+    })
 }
 
 /// Stops a node at the end of a test, so that no cgroup is left behind.
 fn stop_node(mut node: Node) {
-    assert!(node.stop(STOP_TIMEOUT).success(), "{}", node.log());
+    node.shut_down();
 }

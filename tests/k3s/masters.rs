@@ -6,11 +6,12 @@ use std::fs;
 use hepto_tests::{Lab, Node, NodeSpec, isolated_for, until, within};
 use serde_json::Value;
 
-use crate::common::ready_nodes;
+use crate::k3s_node::ready_nodes;
 use crate::{
-    PROGRAM, STOP_TIMEOUT, TIMEOUT, diagnostic, got_sigterm, inject_faults, k3s, k3s_log,
-    node_path, reload_and_wait, start_count, stop_node, wait_all_exited, wait_for_pid,
-    wait_for_state, with_k3s,
+    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, k3s, k3s_log, node_path,
+    request_reload, start_all, start_count, start_pod, start_ready, stop_node, wait_all_exited,
+    wait_for_detail, wait_for_pid, wait_for_problem_with, wait_for_ready_nodes, wait_for_state,
+    with_k3s,
 };
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
@@ -18,21 +19,13 @@ const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 /// Creates three masters and the given agents without starting them.
 pub(crate) fn cluster(agents: &[&str]) -> (Lab, Vec<Node>) {
     let lab = Lab::new(PROGRAM);
-    let node = |(number, name): (u8, &&str)| {
-        let spec = NodeSpec {
-            masters: MASTERS.map(str::to_owned).to_vec(),
-            ..lab.spec(number, name)
-        };
-        // Every master is an anchor, so that they find each other in any start order.
-        let anchors = ["2001:db8:77::1:1", "2001:db8:77::1:2", "2001:db8:77::1:3"];
-        let spec = NodeSpec {
-            anchors: anchors.map(str::to_owned).to_vec(),
-            ..spec
-        };
-        lab.node(&lab.home(number), with_k3s(spec))
-    };
-    let names = MASTERS.iter().chain(agents);
-    let nodes = (1..).zip(names).map(node).collect();
+    // Every master is an anchor, so that they find each other in any start order.
+    let anchors = ["2001:db8:77::1:1", "2001:db8:77::1:2", "2001:db8:77::1:3"];
+    let nodes = lab.nodes_with(&[&MASTERS, agents].concat(), |spec| NodeSpec {
+        masters: MASTERS.map(str::to_owned).to_vec(),
+        anchors: anchors.map(str::to_owned).to_vec(),
+        ..with_k3s(spec)
+    });
     (lab, nodes)
 }
 
@@ -60,29 +53,16 @@ pub(crate) fn wait_for_one_cluster(masters: &[Node]) -> String {
     within(4 * TIMEOUT, "the masters are in one cluster", poll).0
 }
 
-/// Waits until the k3s detail in `status` contains `text`.
-fn wait_for_detail(node: &Node, text: &str) {
-    let poll = || {
-        let k3s = k3s(node)?;
-        let detail = k3s["detail"].as_str().unwrap_or_default();
-        match detail.contains(text) {
-            true => Ok(()),
-            false => Err(format!("{k3s}")),
-        }
-    };
-    within::<_, String>(TIMEOUT, &format!("{} reports: {text}", node.name()), poll);
-}
-
 #[test]
 fn first_master_creates_the_cluster_once_all_three_are_online() {
     isolated_for(6 * TIMEOUT, || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         // A master that cannot know whether a cluster exists does not create one.
         nodes[0].start();
-        wait_for_detail(&nodes[0], "venus, pluto");
+        wait_for_detail(&nodes[0], &["venus, pluto"]);
         nodes[1].start();
-        wait_for_detail(&nodes[0], "waiting for pluto");
-        wait_for_detail(&nodes[1], "mars, the first master");
+        wait_for_detail(&nodes[0], &["waiting for pluto"]);
+        wait_for_detail(&nodes[1], &["mars, the first master"]);
         // The slow unpacking happens during the wait.
         until(TIMEOUT, "k3s has unpacked itself", || {
             let is_unpacked = |node: &Node| node_path(node, "rancher/data/current").is_symlink();
@@ -95,9 +75,7 @@ fn first_master_creates_the_cluster_once_all_three_are_online() {
         wait_for_state(&nodes[3], "ready");
         let all = ["ceres", "mars", "pluto", "venus"];
         for master in &nodes[..3] {
-            until(TIMEOUT, "kubectl lists four on each master", || {
-                ready_nodes(master) == all
-            });
+            wait_for_ready_nodes(master, &all);
         }
         nodes.into_iter().for_each(stop_node);
     });
@@ -107,34 +85,17 @@ fn first_master_creates_the_cluster_once_all_three_are_online() {
 fn single_master_grows_to_three_while_pods_keep_running() {
     isolated_for(8 * TIMEOUT, || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
-        let three = format!("masters = {MASTERS:?}");
-        let rewrite = |node: &Node, from: &str, to: &str| {
-            let text = fs::read_to_string(&node.config).expect("a config file");
-            assert!(text.contains(from), "{text}");
-            fs::write(&node.config, text.replace(from, to)).expect("a config file");
-        };
-        for node in &mut nodes {
-            rewrite(node, &three, "master = \"mars\"");
-            node.start();
-        }
-        for node in &nodes {
-            wait_for_state(node, "ready");
-            inject_faults(node, "leave-children\n");
-        }
-        let pods: Vec<u32> = nodes.iter().map(|node| wait_for_pid(node, "pod")).collect();
-        for node in &nodes {
-            rewrite(node, "master = \"mars\"", &three);
-            let output = node.cli(&["reload"]);
-            assert!(output.status.success(), "{output:?}");
-        }
+        set_masters(&nodes, &["mars"]);
+        start_all(&mut nodes);
+        let pods: Vec<u32> = nodes.iter().map(start_pod).collect();
+        set_masters(&nodes, &MASTERS);
+        nodes.iter().for_each(request_reload);
         until(2 * TIMEOUT, "mars has an etcd", || {
             k3s_log(&nodes[0]).contains("took over the nodes of SQLite")
         });
         wait_for_one_cluster(&nodes[..3]);
         wait_for_state(&nodes[3], "ready");
-        until(TIMEOUT, "all are in the new datastore", || {
-            ready_nodes(&nodes[2]) == ["ceres", "mars", "pluto", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[2], &["ceres", "mars", "pluto", "venus"]);
         let after: Vec<u32> = nodes.iter().map(|node| wait_for_pid(node, "pod")).collect();
         assert_eq!(pods, after);
         assert!(!nodes.iter().any(|node| got_sigterm(node, "pod")));
@@ -150,30 +111,19 @@ fn any_master_can_go_offline_and_return() {
         let id = wait_for_one_cluster(&nodes[..3]);
         wait_for_state(&nodes[3], "ready");
         // Stop the first master, through which the agent joined.
-        assert!(nodes[0].stop(STOP_TIMEOUT).success());
+        nodes[0].shut_down();
         wait_for_state(&nodes[1], "ready");
         // The agent starts through the other masters.
-        assert!(nodes[3].stop(STOP_TIMEOUT).success());
-        nodes[3].start();
-        wait_for_state(&nodes[3], "ready");
+        nodes[3].shut_down();
+        start_ready(&mut nodes[3]);
         until(TIMEOUT, "the others list it", || {
             ready_nodes(&nodes[2]).contains(&"ceres".to_owned())
         });
         // Without a quorum no master is ready, and none creates a new cluster.
-        assert!(nodes[1].stop(STOP_TIMEOUT).success());
-        until(TIMEOUT, "one of three is not ready", || {
-            k3s(&nodes[2]).is_ok_and(|k3s| k3s["ready"] == false)
-        });
+        nodes[1].shut_down();
+        nodes[2].wait_for_field("/k3s/ready", false);
         for node in &nodes[2..] {
-            until(
-                2 * TIMEOUT,
-                "the remaining nodes report the missing masters",
-                || {
-                    diagnostic(node, "W-K3S-QUORUM").is_some_and(|diagnostic| {
-                        diagnostic["what"].to_string().contains("mars, venus")
-                    })
-                },
-            );
+            wait_for_problem_with(node, "W-K3S-QUORUM", "what", &["mars, venus"]);
         }
         nodes[0].start();
         nodes[1].start();
@@ -189,9 +139,9 @@ fn all_masters_restart_at_once() {
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
         for node in &mut nodes {
-            assert!(node.stop(STOP_TIMEOUT).success());
+            node.shut_down();
         }
-        wait_all_exited(TIMEOUT);
+        wait_all_exited();
         nodes.iter_mut().rev().for_each(Node::start);
         assert_eq!(wait_for_one_cluster(&nodes), id);
         nodes.into_iter().for_each(stop_node);
@@ -205,26 +155,19 @@ fn first_master_rejoins_after_losing_its_disk() {
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
         for node in &mut nodes {
-            assert!(node.stop(STOP_TIMEOUT).success());
+            node.shut_down();
         }
         for lost in ["rancher", "etc-rancher"] {
             fs::remove_dir_all(node_path(&nodes[0], lost)).expect("k3s's data");
         }
         // The other masters have the cluster, but are offline.
         nodes[0].start();
-        wait_for_detail(&nodes[0], "start pluto, venus");
+        wait_for_detail(&nodes[0], &["start pluto, venus"]);
         nodes[1].start();
         nodes[2].start();
         wait_for_one_cluster(&nodes[1..]);
-        until(TIMEOUT, "the diagnostic explains how to rejoin", || {
-            diagnostic(&nodes[0], "W-K3S-BACKOFF").is_some_and(|diagnostic| {
-                diagnostic["fix"]
-                    .to_string()
-                    .contains("kubectl delete node")
-            })
-        });
-        let deleted = nodes[1].cli(&["kubectl", "delete", "node", "mars"]);
-        assert!(deleted.status.success(), "{deleted:?}");
+        wait_for_problem_with(&nodes[0], "W-K3S-BACKOFF", "fix", &["kubectl delete node"]);
+        nodes[1].kubectl(&["delete", "node", "mars"]).unwrap();
         assert_eq!(wait_for_one_cluster(&nodes), id);
         assert!(k3s_log(&nodes[0]).contains("etcd: joined by"));
         nodes.into_iter().for_each(stop_node);
@@ -238,17 +181,11 @@ fn set_masters(nodes: &[Node], masters: &[&str]) {
         let mut lines = text.lines();
         let before = lines.find(|line| line.starts_with("master"));
         let now = match masters {
-            [index] => format!("master = {index:?}"),
+            [only] => format!("master = {only:?}"),
             several => format!("masters = {several:?}"),
         };
-        let text = text.replace(before.expect("the masters"), &now);
-        fs::write(&node.config, text).expect("a config file");
+        node.edit_config(before.expect("the masters"), &now);
     }
-}
-
-fn reload(node: &Node) {
-    let output = node.cli(&["reload"]);
-    assert!(output.status.success(), "{output:?}");
 }
 
 /// Waits until the node's k3s is ready as an agent.
@@ -264,13 +201,8 @@ fn wait_until_agent(node: &Node) {
 
 /// Whether the node's server directory has been renamed and not recreated.
 fn server_data_is_archived(node: &Node) -> bool {
-    let entries = fs::read_dir(node_path(node, "rancher"))
-        .expect("k3s's data")
-        .flatten();
-    let names: Vec<String> = entries
-        .filter_map(|entry| entry.file_name().into_string().ok())
-        .collect();
-    names.iter().any(|name| name.starts_with("server-until-")) && !names.contains(&"server".into())
+    let data = node_path(node, "rancher");
+    !entries_with_prefix(&data, "server-until-").is_empty() && !data.join("server").exists()
 }
 
 #[test]
@@ -280,28 +212,20 @@ fn master_role_moves_to_another_home() {
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes[..3]);
         wait_for_state(&nodes[3], "ready");
-        for node in &nodes {
-            inject_faults(node, "leave-children\n");
-        }
-        let pods: Vec<u32> = nodes.iter().map(|node| wait_for_pid(node, "pod")).collect();
+        let pods: Vec<u32> = nodes.iter().map(start_pod).collect();
         set_masters(&nodes, &["mars", "venus", "ceres"]);
         // The outgoing master keeps serving until the new one has joined.
-        reload_and_wait(&nodes[2]);
-        until(2 * TIMEOUT, "pluto reports that it waits for ceres", || {
-            diagnostic(&nodes[2], "W-K3S-LEAVES")
-                .is_some_and(|diagnostic| diagnostic["what"].to_string().contains("ceres"))
-        });
+        nodes[2].reload();
+        wait_for_problem_with(&nodes[2], "W-K3S-LEAVES", "what", &["ceres"]);
         for node in [&nodes[3], &nodes[1], &nodes[0]] {
-            reload(node);
+            request_reload(node);
         }
         wait_until_agent(&nodes[2]);
         assert!(server_data_is_archived(&nodes[2]));
         let masters: Vec<&Node> = [0, 1, 3].map(|index| &nodes[index]).into();
         for master in masters {
             wait_for_state(master, "ready");
-            until(TIMEOUT, "all nodes are Ready", || {
-                ready_nodes(master) == ["ceres", "mars", "pluto", "venus"]
-            });
+            wait_for_ready_nodes(master, &["ceres", "mars", "pluto", "venus"]);
             assert_eq!(cluster_id(master), Some(id.clone()));
         }
         let after: Vec<u32> = nodes.iter().map(|node| wait_for_pid(node, "pod")).collect();
@@ -318,20 +242,16 @@ fn three_masters_become_one_and_three_again() {
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
         set_masters(&nodes, &["venus"]);
-        nodes.iter().for_each(reload);
+        nodes.iter().for_each(request_reload);
         wait_until_agent(&nodes[0]);
         wait_until_agent(&nodes[2]);
-        until(TIMEOUT, "venus lists all nodes", || {
-            ready_nodes(&nodes[1]) == ["mars", "pluto", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[1], &["mars", "pluto", "venus"]);
         assert_eq!(cluster_id(&nodes[1]), Some(id.clone()));
         // An agent cannot make itself the only master.
         set_masters(&nodes[..1], &["mars"]);
-        let output = nodes[0].cli(&["reload"]);
-        let output = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.contains("E-K3S-DATASTORE"), "{output}");
+        nodes[0].run(&["reload"]).assert_fails(&["E-K3S-DATASTORE"]);
         set_masters(&nodes, &MASTERS);
-        nodes.iter().for_each(reload);
+        nodes.iter().for_each(request_reload);
         until(2 * TIMEOUT, "they are masters again", || {
             [0, 2]
                 .iter()
@@ -350,11 +270,9 @@ fn masters_restart_k3s_one_at_a_time() {
         wait_for_one_cluster(&nodes);
         let before: Vec<u64> = nodes.iter().map(start_count).collect();
         for node in &nodes {
-            let text = fs::read_to_string(&node.config).expect("a config file");
-            let text = text.replace("[k3s]", "[k3s]\nargs = [\"--node-label=new=yes\"]");
-            fs::write(&node.config, text).expect("a config file");
+            add_setting(node, "k3s", "args = [\"--node-label=new=yes\"]");
         }
-        nodes.iter().for_each(reload);
+        nodes.iter().for_each(request_reload);
         let mut waited = false;
         until(4 * TIMEOUT, "every k3s has restarted", || {
             let now: Vec<u64> = nodes.iter().map(start_count).collect();

@@ -1,59 +1,47 @@
 //! Pausing, resuming and uninstalling a node.
 
-use hepto_tests::{Inventory, Node, isolated, until};
+use hepto_tests::{Inventory, assert_contains, isolated, until};
 
 use crate::{
-    TIMEOUT, got_sigterm, inject_faults, k3s, server, start_count, wait_all_exited, wait_for_pid,
-    wait_for_state,
+    TIMEOUT, got_sigterm, node_path, server, start_count, start_ready, start_with_pod,
+    wait_all_exited, wait_for_start, wait_for_state,
 };
-
-fn run(node: &Node, verb: &str) {
-    let output = node.cli(&[verb]);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{verb}: {stderr}");
-}
 
 #[test]
 fn pause_stops_pods_keeps_the_mesh_and_survives_crash_and_restart() {
     isolated(|| {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        wait_for_pid(&node, "pod");
-        run(&node, "pause");
+        start_with_pod(&mut node);
+        node.run(&["pause"]).success();
         // The command returns only after all processes have exited.
-        wait_all_exited(TIMEOUT);
+        wait_all_exited();
         assert!(got_sigterm(&node, "pod"), "the pod received SIGTERM");
-        let reported = k3s(&node).expect("node is running");
+        let reported = node.field("/k3s");
         assert_eq!(reported["state"], "paused", "{reported}");
-        let problems = node.status().expect("node is running")["problems"].to_string();
+        let problems = node.field("/problems").to_string();
         assert!(
             problems.contains("W-NODE-PAUSED") && problems.contains("hepto-node resume"),
             "{problems}"
         );
         node.netns().expect("the mesh's namespace stays");
         node.overlay();
-        run(&node, "pause");
+        node.run(&["pause"]).success();
 
         node.crash();
         node.start();
         wait_for_state(&node, "paused");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        assert_eq!(
-            Inventory::of(node.home()).added_since(&before),
-            Vec::<String>::new()
-        );
+        node.shut_down();
+        before.assert_no_leaks(node.home());
         node.start();
         wait_for_state(&node, "paused");
         assert_eq!(start_count(&node), 1, "k3s was not started meanwhile");
 
-        run(&node, "resume");
+        node.run(&["resume"]).success();
         wait_for_state(&node, "ready");
         assert_eq!(start_count(&node), 2);
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        wait_all_exited(TIMEOUT);
+        node.shut_down();
+        wait_all_exited();
     });
 }
 
@@ -61,24 +49,18 @@ fn pause_stops_pods_keeps_the_mesh_and_survives_crash_and_restart() {
 fn pause_interrupted_by_a_crash_is_completed_at_the_next_start() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         node.crash();
         // Simulate a crash after the marker is written and before anything is stopped.
-        std::fs::write(crate::node_path(&node, "paused"), "1700000000\n").expect("pause marker");
+        std::fs::write(node_path(&node, "paused"), "1700000000\n").expect("pause marker");
         node.start();
         let reported = wait_for_state(&node, "paused");
-        assert!(
-            reported["detail"]
-                .to_string()
-                .contains("2023-11-14T22:13:20Z"),
-            "{reported}"
-        );
-        wait_all_exited(TIMEOUT);
-        run(&node, "resume");
-        until(TIMEOUT, "k3s starts again", || start_count(&node) == 2);
+        assert_contains(&reported["detail"], &["2023-11-14T22:13:20Z"]);
+        wait_all_exited();
+        node.run(&["resume"]).success();
+        wait_for_start(&node, 2);
         wait_for_state(&node, "ready");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
     });
 }
 
@@ -87,28 +69,22 @@ fn uninstall_with_purge_keeps_only_the_requested_data() {
     isolated(|| {
         let (lab, mut node) = server();
         let before = Inventory::of(node.home());
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         let shared = node.spec.storage.join(".hepto/k3s");
         until(TIMEOUT, "k3s is in the shared store", || shared.is_dir());
-        let data = crate::node_path(&node, "rancher").join("storage");
+        let data = node_path(&node, "rancher").join("storage");
         std::fs::create_dir_all(&data).expect("k3s directory");
         std::fs::write(data.join("precious"), "data").expect("file access");
         let data = data.to_str().expect("plain text").to_owned();
-        let dry_run = node.cli(&["uninstall", "--purge", "--dry-run"]);
-        assert!(dry_run.status.success());
+        node.run(&["uninstall", "--purge", "--dry-run"]).success();
         assert!(node.status().is_ok(), "it still runs");
         let refused = node.cli(&["uninstall", "--purge"]);
         assert_eq!(refused.status.code(), Some(2), "confirmation is required");
-        let output = node.cli(&["uninstall", "--purge", "--yes", "--keep-data", &data]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{stderr}");
+        node.run(&["uninstall", "--purge", "--yes", "--keep-data", &data])
+            .success();
         assert!(node.wait_for_exit(TIMEOUT).success());
-        wait_all_exited(TIMEOUT);
-        assert_eq!(
-            Inventory::of(node.home()).added_since(&before),
-            Vec::<String>::new()
-        );
+        wait_all_exited();
+        before.assert_no_leaks(node.home());
         let mut left = Vec::new();
         list_files(&node.spec.storage, &mut left);
         left.sort_unstable();

@@ -2,7 +2,7 @@
 
 use hepto_tests::{Lab, NodeSpec, isolated, releases_with, unpack};
 
-use crate::{PROGRAM, stop_node, wait_for_state, with_k3s};
+use crate::{PROGRAM, start_ready, stop_node, with_k3s};
 
 #[test]
 fn disk_image_of_a_release_keeps_its_volumes() {
@@ -16,8 +16,7 @@ fn disk_image_of_a_release_keeps_its_volumes() {
             let spec = with_k3s(spec).with("limits", "disk = \"2G\"");
             let mut node = lab.node(&lab.home(number), spec);
             unpack(&release.join("disk.tar.gz"), &node.spec.storage);
-            node.start();
-            wait_for_state(&node, "ready");
+            start_ready(&mut node);
             let note = node.exec(&["cat", "/var/lib/rancher/k3s/storage/pvc-1/note"]);
             assert_eq!(note.as_deref(), Ok("kept\n"));
             // The next release's node has the same config file, and another identity.

@@ -2,37 +2,29 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use hepto_tests::{Lab, Node, NodeSpec, isolated, isolated_for, replace_file, until, within};
+use hepto_tests::{Lab, Node, Outcome, enter, isolated, isolated_for, replace_file, until, within};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::{
-    PROGRAM, TIMEOUT, inject_faults, k3s, reload_and_wait, server, start_count, stop_node,
-    wait_all_exited, wait_for_pid, wait_for_state, with_k3s,
+    PAIR, PROGRAM, TIMEOUT, add_setting, cluster, inject_faults, server, start_all, start_count,
+    start_pod, start_ready, start_with_pod, stop_node, wait_all_exited, wait_for_pid,
+    wait_for_start, wait_for_state, with_k3s,
 };
-
-/// Adds a line to the `[k3s]` section.
-fn add_k3s_setting(node: &Node, line: &str) {
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    let text = text.replace("[k3s]\n", &format!("[k3s]\n{line}\n"));
-    fs::write(&node.config, text).expect("the config file");
-}
 
 #[test]
 fn reload_keeps_k3s_and_its_pods_running() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        let before = wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
+        let before = start_ready(&mut node);
+        let pod = start_pod(&node);
         let process = node.pid();
         for _ in 0..3 {
-            reload_and_wait(&node);
-            let after = k3s(&node).expect("node is running");
+            node.reload();
+            let after = node.field("/k3s");
             assert_eq!(
                 (&after["pid"], &after["ready"]),
                 (&before["pid"], &true.into())
@@ -54,12 +46,10 @@ fn server_with_program() -> (Lab, Node, PathBuf, PathBuf) {
     let program = lab.directory.join("bin-hepto-node");
     node.install_at(&program);
     // The default is 45 s.
-    let guard_timeout = ("HEPTO_DEBUG_GUARD_SECONDS".to_owned(), "15".to_owned());
-    node.environment.push(guard_timeout);
+    node.set_env("HEPTO_DEBUG_GUARD_SECONDS", 15);
     let intact = lab.directory.join("whole-hepto-node");
     replace_file(&intact, &fs::read(&program).expect("the program"));
-    node.start();
-    wait_for_state(&node, "ready");
+    start_ready(&mut node);
     inject_faults(&node, "leave-children\n");
     (lab, node, program, intact)
 }
@@ -75,10 +65,7 @@ fn crashing_binary_is_rolled_back_without_affecting_k3s() {
     isolated_for(3 * TIMEOUT, || {
         let (_lab, mut node, program, intact) = server_with_program();
         let good = fs::read(&program).expect("the program");
-        let before = (
-            k3s(&node).expect("node is running")["pid"].clone(),
-            wait_for_pid(&node, "pod"),
-        );
+        let before = (node.field("/k3s/pid"), wait_for_pid(&node, "pod"));
         // Crash immediately, then crash after taking over the node.
         let later = format!("(sleep 1; kill -9 $$) & exec {} \"$@\"", intact.display());
         for command_line in ["kill -9 $$", &later] {
@@ -87,19 +74,9 @@ fn crashing_binary_is_rolled_back_without_affecting_k3s() {
             command
                 .args(["reload", "--wait", "--config"])
                 .arg(&node.config);
-            let child = node.home().space().spawn(command.stderr(Stdio::piped()));
-            let output = child.expect("hepto-node starts").wait_with_output();
-            let stderr =
-                String::from_utf8_lossy(&output.expect("wait for the child").stderr).into_owned();
-            assert!(
-                stderr.contains("E-RELOAD-FAILED"),
-                "{stderr}\n{}",
-                node.log()
-            );
+            Outcome::in_space(node.home().space(), &mut command).assert_fails(&["E-RELOAD-FAILED"]);
             replace_file(&program, &good);
-            let status = node.status().expect("node is running");
-            let problems = status["problems"].to_string();
-            assert!(problems.contains("W-RELOAD-BACK"), "{problems}");
+            assert!(node.problem("W-RELOAD-BACK").is_some());
             let after = wait_for_state(&node, "ready");
             assert_eq!((&after["pid"], &after["restarts"]), (&before.0, &0.into()));
             assert_eq!(
@@ -107,10 +84,9 @@ fn crashing_binary_is_rolled_back_without_affecting_k3s() {
                 (1, before.1)
             );
         }
-        reload_and_wait(&node);
+        node.reload();
         assert_eq!(wait_for_state(&node, "ready")["pid"], before.0);
-        let stopped = node.cli(&["stop"]);
-        assert!(stopped.status.success(), "{}", node.log());
+        node.run(&["stop"]).success();
         node.wait_for_exit(TIMEOUT);
     });
 }
@@ -122,17 +98,9 @@ fn stop_during_a_reload_trial_shuts_down_cleanly() {
         let good = fs::read(&program).expect("the program");
         install(&program, "exec sleep 1000");
         node.signal(Signal::SIGHUP);
-        let is_running = || Path::new("/run/hepto").exists();
-        assert!(
-            node.home()
-                .space()
-                .run(is_running)
-                .expect("enter the home's namespace")
-        );
-        let guard = within(TIMEOUT, "the reload guard is running", || {
-            guard().ok_or("none")
-        })
-        .0;
+        let is_running = || enter(node.home().space(), || fs::exists("/run/hepto"));
+        assert!(is_running());
+        let (guard, _) = within(TIMEOUT, "the reload guard runs", || guard().ok_or("none"));
         until(TIMEOUT, "the other program runs", || {
             fs::read_to_string(format!("/proc/{}/comm", node.pid()))
                 .is_ok_and(|name| name == "sleep\n")
@@ -140,14 +108,8 @@ fn stop_during_a_reload_trial_shuts_down_cleanly() {
         replace_file(&program, &good);
         kill(Pid::from_raw(guard), Signal::SIGTERM).expect("signal the guard");
         // The guard rolls back when the trial times out, and then stops the node.
-        until(TIMEOUT, "the node has stopped", || {
-            !node
-                .home()
-                .space()
-                .run(is_running)
-                .expect("enter the home's namespace")
-        });
-        wait_all_exited(TIMEOUT);
+        until(TIMEOUT, "the node has stopped", || !is_running());
+        wait_all_exited();
         node.wait_for_exit(TIMEOUT);
     });
 }
@@ -166,26 +128,16 @@ fn guard() -> Option<i32> {
 #[test]
 fn server_and_agent_are_reloaded_in_quick_succession() {
     isolated_for(4 * TIMEOUT, || {
-        let lab = Lab::new(PROGRAM);
-        let nodes = [(1, "mars"), (2, "venus")].map(|(number, name)| {
-            let spec = NodeSpec {
-                master: "mars".to_owned(),
-                ..lab.spec(number, name)
-            };
-            let mut node = lab.node(&lab.home(number), with_k3s(spec));
-            node.start();
-            node
-        });
+        let (_lab, mut nodes) = cluster(&PAIR);
+        start_all(&mut nodes);
         let pids =
             || [0, 1].map(|node: usize| wait_for_state(&nodes[node], "ready")["pid"].clone());
         let before = pids();
         for _ in 0..4 {
-            nodes.iter().for_each(reload_and_wait);
+            nodes.iter().for_each(Node::reload);
         }
-        assert_eq!(
-            (pids(), nodes.each_ref().map(start_count)),
-            (before, [1, 1])
-        );
+        assert_eq!(pids(), before);
+        assert!(nodes.iter().all(|node| start_count(node) == 1));
         nodes.into_iter().rev().for_each(stop_node);
     });
 }
@@ -196,10 +148,7 @@ fn reload_succeeds_with_an_unresponsive_master_and_resolver() {
     isolated_for(4 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
         let node = |number, name: &str| {
-            let mut spec = NodeSpec {
-                master: "mars".to_owned(),
-                ..lab.spec(number, name)
-            };
+            let mut spec = lab.spec(number, name).with_master("mars");
             spec.anchors.push("anchor.example.org".to_owned());
             let mut node = lab.node(&lab.home(number), with_k3s(spec));
             node.start();
@@ -222,9 +171,7 @@ fn reload_succeeds_with_an_unresponsive_master_and_resolver() {
         let before = wait_for_state(&venus, "ready")["pid"].clone();
         mars.signal(Signal::SIGSTOP);
         for _ in 0..2 {
-            let output = venus.cli(&["reload"]);
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(output.status.success(), "{stderr}");
+            venus.run(&["reload"]).success();
             until(TIMEOUT, "the reload is confirmed", || {
                 let status = venus.status().unwrap_or_default();
                 status["on_trial"] == false && status["k3s"]["pid"] == before
@@ -242,26 +189,20 @@ fn reload_succeeds_with_an_unresponsive_master_and_resolver() {
 fn changed_k3s_settings_restart_only_k3s() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        let before = wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
-        add_k3s_setting(&node, "args = [\"--node-label=site=attic\"]");
-        reload_and_wait(&node);
+        let before = start_ready(&mut node);
+        let pod = start_pod(&node);
+        add_setting(&node, "k3s", "args = [\"--node-label=site=attic\"]");
+        node.reload();
         assert_eq!(start_count(&node), 2);
         let after = wait_for_state(&node, "ready");
         assert_ne!(after["pid"], before["pid"]);
         assert_eq!(wait_for_pid(&node, "pod"), pod, "the pod keeps running");
-        reload_and_wait(&node);
+        node.reload();
         assert_eq!(start_count(&node), 2, "once");
         // A reload cannot disable k3s.
-        add_k3s_setting(&node, "enabled = false");
-        let output = node.cli(&["reload", "--wait"]);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(
-            !output.status.success() && stderr.contains("k3s.enabled"),
-            "{stderr}"
-        );
+        add_setting(&node, "k3s", "enabled = false");
+        node.run(&["reload", "--wait"])
+            .assert_fails(&["k3s.enabled"]);
         assert_eq!(wait_for_state(&node, "ready")["pid"], after["pid"]);
         stop_node(node);
     });
@@ -272,14 +213,10 @@ fn hung_k3s_is_restarted_and_its_pods_survive() {
     isolated_for(3 * TIMEOUT, || {
         let (_lab, mut node) = server();
         // The default is five minutes.
-        let hang = ("HEPTO_DEBUG_HANG_SECONDS".to_owned(), "2".to_owned());
-        node.environment.push(hang);
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
+        node.set_env("HEPTO_DEBUG_HANG_SECONDS", 2);
+        let pod = start_with_pod(&mut node);
         inject_faults(&node, "leave-children\nhang\n");
-        until(3 * TIMEOUT, "k3s is restarted", || start_count(&node) == 2);
+        wait_for_start(&node, 2);
         inject_faults(&node, "leave-children\n");
         let after = wait_for_state(&node, "ready");
         assert_eq!(

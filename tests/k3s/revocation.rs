@@ -1,26 +1,16 @@
 //! Revocations and key rotations take effect in Kubernetes.
 
 use std::fs;
-use std::process::Stdio;
 
 use hepto_tests::{Node, isolated_for, until};
 
-use crate::cluster::cluster;
-use crate::common::ready_nodes;
 use crate::{
-    TIMEOUT, inject_faults, masters, node_path, reload_and_wait, start_count, stop_node,
-    wait_for_state,
+    PAIR, TIMEOUT, TRIO, cluster, inject_faults, masters, node_path, start_all, start_count,
+    stop_node, wait_for_ready_nodes, wait_for_start, wait_for_state,
 };
 
 fn run_confirmed(node: &Node, args: &[&str]) {
-    let mut command = node.command(args);
-    command.args(["--yes", "--config"]).arg(&node.config);
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = node.home().space().spawn(&mut command);
-    let output = child.expect("hepto-node starts").wait_with_output();
-    let output = output.expect("wait for the child");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{args:?}: {stderr}");
+    node.run(&[args, &["--yes"]].concat()).success();
 }
 
 /// Returns the agent token that a server's k3s accepts.
@@ -36,7 +26,7 @@ fn agent_token(server: &Node) -> Option<String> {
 #[test]
 fn overlay_key_rotation_changes_the_agent_token() {
     isolated_for(8 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
+        let (_lab, mut nodes) = cluster(&TRIO);
         nodes[..2].iter_mut().for_each(Node::start);
         let [_, agent] = [0, 1].map(|index| wait_for_state(&nodes[index], "ready"));
         let before = agent_token(&nodes[0]).expect("k3s has written it");
@@ -50,14 +40,12 @@ fn overlay_key_rotation_changes_the_agent_token() {
         // One agent crashes, and the other was offline during the rotation.
         inject_faults(&nodes[1], "crash\n");
         nodes[2].start();
-        until(TIMEOUT, "the agent's k3s is restarted", || {
-            start_count(&nodes[1]) == 2
-        });
+        wait_for_start(&nodes[1], 2);
         nodes
             .iter()
             .for_each(|node| drop(wait_for_state(node, "ready")));
         // The new token is persisted.
-        nodes.iter().for_each(reload_and_wait);
+        nodes.iter().for_each(Node::reload);
         assert_eq!([0, 1].map(|index| start_count(&nodes[index])), [2, 2]);
         nodes.into_iter().for_each(stop_node);
     });
@@ -72,11 +60,9 @@ fn one_of_three_masters_is_revoked_by_another() {
         masters::wait_for_one_cluster(&nodes);
         run_confirmed(&nodes[0], &["node", "revoke", "pluto"]);
         let stolen = nodes.pop().expect("three");
-        until(TIMEOUT, "both masters list two nodes", || {
-            nodes
-                .iter()
-                .all(|node| ready_nodes(node) == ["mars", "venus"])
-        });
+        for node in &nodes {
+            wait_for_ready_nodes(node, &PAIR);
+        }
         stop_node(stolen);
         // Losing one of two members would lose the quorum.
         for node in &nodes {
@@ -89,33 +75,20 @@ fn one_of_three_masters_is_revoked_by_another() {
 #[test]
 fn revoked_node_is_deleted_and_a_node_with_a_new_disk_rejoins() {
     isolated_for(6 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.iter_mut().for_each(Node::start);
-        for node in &nodes {
-            wait_for_state(node, "ready");
-        }
-        until(TIMEOUT, "all nodes are Ready", || {
-            ready_nodes(&nodes[0]).len() == 3
-        });
+        let (_lab, mut nodes) = cluster(&TRIO);
+        start_all(&mut nodes);
+        wait_for_ready_nodes(&nodes[0], &["mars", "pluto", "venus"]);
         run_confirmed(&nodes[0], &["node", "revoke", "pluto"]);
-        until(TIMEOUT, "two nodes are Ready", || {
-            ready_nodes(&nodes[0]) == ["mars", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
 
         // The API server still has the old node password.
-        assert!(nodes[1].stop(TIMEOUT).success(), "{}", nodes[1].log());
+        nodes[1].shut_down();
         fs::remove_dir_all(nodes[1].spec.storage.join("venus")).expect("its data");
-        let mut marker = nodes[1].config.clone().into_os_string();
-        marker.push(".identity");
+        let marker = nodes[1].config.with_extension("toml.identity");
         fs::remove_file(marker).expect("identity marker");
         nodes[1].start();
         let is_pending = || {
-            let mut command = nodes[0].command(&["node", "list", "--config"]);
-            command.arg(&nodes[0].config).stdout(Stdio::piped());
-            let child = nodes[0].home().space().spawn(&mut command);
-            let output = child.expect("hepto-node starts").wait_with_output();
-            let stdout = output.expect("wait for the child").stdout;
-            let stdout = String::from_utf8_lossy(&stdout).into_owned();
+            let stdout = nodes[0].run(&["node", "list"]).stdout;
             stdout
                 .lines()
                 .any(|line| line.starts_with("venus") && line.contains("requested to join"))
@@ -123,9 +96,7 @@ fn revoked_node_is_deleted_and_a_node_with_a_new_disk_rejoins() {
         until(TIMEOUT, "venus is pending approval", is_pending);
         run_confirmed(&nodes[0], &["node", "accept", "venus"]);
         wait_for_state(&nodes[1], "ready");
-        until(TIMEOUT, "venus is Ready again", || {
-            ready_nodes(&nodes[0]) == ["mars", "venus"]
-        });
+        wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
         nodes.into_iter().for_each(stop_node);
     });
 }

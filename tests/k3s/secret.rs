@@ -5,19 +5,14 @@ use std::path::PathBuf;
 
 use hepto_tests::{isolated, world_readable_files};
 
-use crate::{TIMEOUT, k3s, k3s_log, node_path, server, stop_node, wait_for_state, with_k3s};
+use crate::{k3s_log, node_path, server, start_ready, stop_node, wait_for_state};
 
 #[test]
 fn tokens_are_in_no_argument_environment_log_or_readable_file() {
     isolated(|| {
-        let (lab, node) = server();
-        let home = node.home().clone();
-        let spec = with_k3s(lab.spec(1, "mars"));
-        let mut node = lab.node(&home, spec);
-        node.environment
-            .push(("RUST_LOG".to_owned(), "trace".to_owned()));
-        node.start();
-        wait_for_state(&node, "ready");
+        let (lab, mut node) = server();
+        node.set_env("RUST_LOG", "trace");
+        start_ready(&mut node);
         let etc = node_path(&node, "etc-rancher").join("k3s");
         let mut files = vec![
             lab.directory.join("overlay.key"),
@@ -64,14 +59,8 @@ fn tokens_are_in_no_argument_environment_log_or_readable_file() {
         }
         assert_no_secret("the supervisor's log", node.log().as_bytes());
         assert_no_secret("k3s's log", k3s_log(&node).as_bytes());
-        assert_no_secret(
-            "status",
-            node.status()
-                .expect("node is running")
-                .to_string()
-                .as_bytes(),
-        );
-        let pid = &k3s(&node).expect("node is running")["pid"];
+        assert_no_secret("status", node.field("").to_string().as_bytes());
+        let pid = &node.field("/k3s/pid");
         let inside = PathBuf::from(format!("/proc/{pid}/root"));
         assert!(
             inside.join("run/hepto").is_dir(),
@@ -100,9 +89,8 @@ fn tokens_are_in_no_argument_environment_log_or_readable_file() {
 fn master_restarts_repeatedly_after_its_tokens_changed() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        start_ready(&mut node);
+        node.shut_down();
         let datastore = node_path(&node, "rancher").join("server/db/state.db");
         let datastore = rusqlite::Connection::open(datastore).expect("the datastore");
         let other = "UPDATE bootstrap SET passwd = 'of other tokens', saved = 1";
@@ -116,7 +104,7 @@ fn master_restarts_repeatedly_after_its_tokens_changed() {
                 "{}",
                 k3s_log(&node)
             );
-            assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+            node.shut_down();
         }
     });
 }

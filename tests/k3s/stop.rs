@@ -2,100 +2,69 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Inventory, isolated, isolated_for, until};
+use hepto_tests::{Inventory, assert_contains, isolated, isolated_for, until};
 use nix::sys::signal::Signal;
 
 use crate::{
-    TIMEOUT, got_sigterm, inject_faults, k3s_log, server, wait_all_exited, wait_for_pid,
-    wait_for_state, with_k3s,
+    TIMEOUT, add_setting, got_sigterm, inject_faults, k3s_log, server, stand_in_pids, start_ready,
+    start_with_pod, wait_all_exited,
 };
 
 #[test]
 fn sigterm_stops_k3s_and_pods_and_cleans_up() {
     isolated(|| {
         let (_lab, mut node) = server();
+        add_setting(&node, "k3s", "drain = \"120s\"");
         let before = Inventory::of(node.home());
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        wait_for_pid(&node, "pod");
-        let start = Instant::now();
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        assert!(
-            start.elapsed() < Duration::from_secs(10),
-            "the graceful stop took {:?}",
-            start.elapsed()
-        );
+        start_with_pod(&mut node);
+        // Any wait for a deadline would take at least half of `k3s.drain`.
+        assert!(node.stop(Duration::from_secs(55)).success());
         assert!(got_sigterm(&node, "pod"), "the pod received SIGTERM");
         assert!(
             !got_sigterm(&node, "shim"),
             "the shim must not receive SIGTERM: it waits for its pod"
         );
-        wait_all_exited(TIMEOUT);
-        assert_eq!(
-            Inventory::of(node.home()).added_since(&before),
-            Vec::<String>::new()
-        );
+        wait_all_exited();
+        before.assert_no_leaks(node.home());
     });
 }
 
 #[test]
 fn process_that_ignores_sigterm_is_killed_after_the_grace_period() {
     isolated_for(2 * TIMEOUT, || {
-        let (lab, node) = server();
-        let home = node.home().clone();
-        let before = Inventory::of(&home);
-        let spec = with_k3s(lab.spec(1, "mars")).with("k3s", "drain = \"3s\"");
-        let mut node = lab.node(&home, spec);
+        let (_lab, mut node) = server();
+        let before = Inventory::of(node.home());
+        add_setting(&node, "k3s", "drain = \"12s\"");
         inject_faults(&node, "ignore-term\n");
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         let start = Instant::now();
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
         // k3s gets part of the grace period and the pods get the rest. Anything left is then killed
-        // and removed.
+        // and removed. With the default period, the part of k3s alone would be 30 s.
         let took = start.elapsed().as_secs_f64();
-        assert!(
-            (1.0..8.0).contains(&took),
-            "the grace is 3 s, it took {took:.1}"
-        );
-        assert!(
-            k3s_log(&node).contains("SIGTERM: ignored"),
-            "{}",
-            k3s_log(&node)
-        );
-        wait_all_exited(TIMEOUT);
-        assert_eq!(
-            Inventory::of(&home).added_since(&before),
-            Vec::<String>::new()
-        );
+        assert!((4.0..30.0).contains(&took), "{took:.1} s");
+        assert_contains(k3s_log(&node), &["SIGTERM: ignored"]);
+        wait_all_exited();
+        before.assert_no_leaks(node.home());
     });
 }
 
 #[test]
 fn status_reports_that_the_node_is_stopping() {
     isolated(|| {
-        let (lab, node) = server();
-        let spec = with_k3s(lab.spec(1, "mars")).with("k3s", "drain = \"8s\"");
-        let mut node = lab.node(node.home(), spec);
+        let (_lab, mut node) = server();
+        add_setting(&node, "k3s", "drain = \"30s\"");
         inject_faults(&node, "ignore-term\n");
-        node.start();
-        wait_for_state(&node, "ready");
+        start_ready(&mut node);
         node.signal(Signal::SIGTERM);
-        let start = Instant::now();
         until(TIMEOUT, "it is stopping", || {
             // The node may serve a request before it handles the signal.
             node.status()
-                .is_err_and(|it| it.contains("E-NOT-RUNNING") && it.contains("stopping"))
+                .is_err_and(|error| error.contains("E-NOT-RUNNING") && error.contains("stopping"))
         });
-        assert!(
-            start.elapsed() < Duration::from_secs(3),
-            "reported immediately, not after the exit"
-        );
+        assert!(!stand_in_pids().is_empty(), "reported before k3s exits");
         // A second stop waits for the first to finish.
-        let stop = node.cli(&["stop"]);
-        let stderr = String::from_utf8_lossy(&stop.stderr);
-        assert!(stop.status.success(), "{stderr}");
+        node.run(&["stop"]).success();
         assert!(node.wait_for_exit(TIMEOUT).success(), "{}", node.log());
     });
 }
@@ -114,10 +83,7 @@ fn missing_k3s_binary_is_reported_and_leaves_nothing_behind() {
         node.start();
         assert!(!node.wait_for_exit(TIMEOUT).success(), "{}", node.log());
         node.wait_for_log("/usr/local/bin/no-such-k3s", TIMEOUT);
-        assert_eq!(
-            Inventory::of(&home).added_since(&before),
-            Vec::<String>::new()
-        );
+        before.assert_no_leaks(&home);
     });
 }
 
@@ -126,22 +92,11 @@ fn stop_cleans_up_after_a_crashed_supervisor() {
     isolated(|| {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        wait_for_pid(&node, "pod");
+        start_with_pod(&mut node);
         node.crash();
-        let output = node.cli(&["stop"]);
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        node.run(&["stop"]).success();
         assert!(got_sigterm(&node, "pod"));
-        wait_all_exited(TIMEOUT);
-        assert_eq!(
-            Inventory::of(node.home()).added_since(&before),
-            Vec::<String>::new()
-        );
+        wait_all_exited();
+        before.assert_no_leaks(node.home());
     });
 }

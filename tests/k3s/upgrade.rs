@@ -2,22 +2,21 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use hepto_tests::{
-    Lab, Node, NodeSpec, isolated, isolated_for, replace_file, sha256, stand_in, stored_path,
-    until, within, write_etcd_database,
+    Lab, Node, find_by, isolated, isolated_for, replace_file, sha256, stand_in, stored_path, until,
+    write_etcd_database,
 };
 use rusqlite::Connection;
 use serde_json::Value;
 
 use crate::{
-    PROGRAM, TIMEOUT, diagnostic, inject_faults, k3s, node_path, reload_and_wait, start_count,
-    stop_node, wait_for_pid, wait_for_state,
+    PROGRAM, TIMEOUT, add_setting, inject_faults, k3s, node_path, start_count, start_with_pod,
+    stop_node, wait_for_pid, wait_for_start, wait_for_state,
 };
 
 /// A short upgrade timeout, for tests that wait for it to expire.
-const UPGRADE_TIMEOUT: &str = "upgrade_timeout = \"10s\"";
+const UPGRADE_TIMEOUT: &str = "upgrade_timeout = \"15s\"";
 
 /// A single ready server with a pod, running a private copy of the stand-in.
 struct Server {
@@ -31,18 +30,13 @@ struct Server {
 impl Server {
     fn new() -> Server {
         let lab = Lab::new(PROGRAM);
-        let spec = lab.spec(1, "mars").without("k3s");
+        let spec = lab.spec(1, "mars");
         let dir = spec.storage.join("bin");
         let program = dir.join("k3s");
-        let binary = format!("binary = {program:?}");
-        let spec = spec.with("k3s", &binary).with("k3s", UPGRADE_TIMEOUT);
-        let mut node = lab.node(&lab.home(1), spec);
+        let mut node = lab.node(&lab.home(1), spec.with_k3s(&program));
         fs::create_dir(&dir).expect("directory");
         fs::copy(stand_in(PROGRAM), &program).expect("a copy of the stand-in");
-        node.start();
-        wait_for_state(&node, "ready");
-        inject_faults(&node, "leave-children\n");
-        let pod = wait_for_pid(&node, "pod");
+        let pod = start_with_pod(&mut node);
         Server {
             node,
             program,
@@ -70,11 +64,11 @@ impl Server {
         stored_path(&self.node.spec.storage, &self.program)
     }
 
-    /// Runs `reload --wait`. Returns whether it succeeded, and its stderr.
-    fn reload(&self) -> (bool, String) {
-        let output = self.node.cli(&["reload", "--wait"]);
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        (output.status.success(), stderr)
+    /// Installs a k3s that never becomes ready, and shortens the wait for it.
+    fn install_hanging_k3s(&self) {
+        add_setting(&self.node, "k3s", UPGRADE_TIMEOUT);
+        self.replace("hangs");
+        self.inject_fault("hang");
     }
 
     /// Returns the executable of the running k3s.
@@ -93,18 +87,15 @@ impl Server {
 
     /// Whether `status` reports a failed upgrade.
     fn upgrade_failed(&self) -> bool {
-        let status = self.node.status().expect("node is running");
-        let problems = status["problems"].as_array().expect("JSON array");
-        problems.iter().any(|item| item["code"] == "E-K3S-UPGRADE")
+        self.node.problem("E-K3S-UPGRADE").is_some()
     }
 
     fn wait_for_rollback(&self) -> Value {
-        let poll = || match (k3s(&self.node)?, self.upgrade_failed()) {
-            (k3s, true) if k3s["ready"] == true => Ok(k3s),
-            (k3s, _) => Err(format!("{k3s}\n{}", self.node.log())),
-        };
-        let timeout = 2 * TIMEOUT;
-        within::<_, String>(timeout, "the previous k3s is ready again", poll).0
+        let mut status = self.node.wait_for_status(TIMEOUT, "rollback", |status| {
+            let failure = find_by(&status["problems"], "code", "E-K3S-UPGRADE");
+            failure.is_some() && status["k3s"]["ready"] == true
+        });
+        status["k3s"].take()
     }
 }
 
@@ -115,10 +106,8 @@ fn each_k3s_version_gets_the_settings_it_needs() {
     isolated_for(3 * TIMEOUT, || {
         let server = Server::new();
         server.replace("\nk3s=v1.33.4+k3s1");
-        let (succeeded, stderr) = server.reload();
-        assert!(succeeded, "{stderr}\n{}", server.node.log());
-        let nodes = server.node.cli(&["kubectl", "get", "nodes"]);
-        let nodes = String::from_utf8_lossy(&nodes.stdout).into_owned();
+        server.node.reload();
+        let nodes = server.node.kubectl(&["get", "nodes"]).unwrap();
         assert!(nodes.contains("v1.33.4+k3s1"), "{nodes}");
 
         // The unpacked files of the last two versions stay, and those of the first, which pods
@@ -130,8 +119,7 @@ fn each_k3s_version_gets_the_settings_it_needs() {
         };
         for version in ["v1.34.1", "v1.34.2"] {
             server.replace(&format!("\nk3s={version}+k3s1"));
-            let (succeeded, stderr) = server.reload();
-            assert!(succeeded, "{stderr}\n{}", server.node.log());
+            server.node.reload();
             until(TIMEOUT, "older unpacked versions are removed", || {
                 unpacked() == 3
             });
@@ -148,12 +136,8 @@ fn agent_upgrades_after_its_master() {
         let node = |(number, name): (u8, &str)| {
             let program = lab.directory.join(format!("k3s-{name}"));
             fs::copy(stand_in(PROGRAM), &program).expect("a copy of the stand-in");
-            let spec = NodeSpec {
-                master: "mars".into(),
-                ..lab.spec(number, name).without("k3s")
-            };
-            let spec = spec.with("k3s", &format!("binary = {program:?}"));
-            let mut node = lab.node(&lab.home(number), spec);
+            let spec = lab.spec(number, name).with_master("mars");
+            let mut node = lab.node(&lab.home(number), spec.with_k3s(&program));
             node.start();
             (node, program)
         };
@@ -165,7 +149,7 @@ fn agent_upgrades_after_its_master() {
             let mut content = fs::read(stand_in(PROGRAM)).expect("the stand-in");
             content.extend_from_slice(b"\nk3s=v1.37.0+k3s1");
             replace_file(program, &content);
-            reload_and_wait(node);
+            node.reload();
         };
         upgrade(&nodes[1]);
         until(TIMEOUT, "venus reports that it waits for mars", || {
@@ -176,7 +160,7 @@ fn agent_upgrades_after_its_master() {
         });
         assert_eq!(start_count(venus), 1);
         upgrade(&nodes[0]);
-        until(TIMEOUT, "venus follows", || start_count(venus) == 2);
+        wait_for_start(venus, 2);
         wait_for_state(venus, "ready");
         for (node, _) in nodes.into_iter().rev() {
             stop_node(node);
@@ -191,9 +175,8 @@ fn upgrade_keeps_pods_running() {
         let before = wait_for_state(&server.node, "ready");
         assert_eq!(server.running_binary(&before), server.stored());
         server.replace("second");
-        let (succeeded, stderr) = server.reload();
-        assert!(succeeded, "{stderr}\n{}", server.node.log());
-        let after = k3s(&server.node).expect("node is running");
+        server.node.reload();
+        let after = server.node.field("/k3s");
         assert_ne!(after["pid"], before["pid"]);
         assert_eq!(
             (&after["ready"], &after["upgrade"]),
@@ -205,7 +188,7 @@ fn upgrade_keeps_pods_running() {
         );
         server.assert_pod_survived();
         assert!(!server.upgrade_failed());
-        assert!(server.reload().0);
+        server.node.reload();
         assert_eq!(start_count(&server.node), 2, "once");
         stop_node(server.node);
     });
@@ -218,16 +201,14 @@ fn upgrade_timeout_rolls_back_binary_and_datastore() {
         let data = Data::new(&server.node);
         data.write("before");
         let first = server.stored();
-        server.replace("hangs");
-        server.inject_fault("hang");
+        server.install_hanging_k3s();
         let node = &server.node;
         std::thread::scope(|scope| {
-            let reload = scope.spawn(|| server.reload());
-            until(TIMEOUT, "the new k3s is started", || start_count(node) == 2);
+            let reload = scope.spawn(|| node.run(&["reload", "--wait"]));
+            wait_for_start(node, 2);
             data.write("by the new one");
-            let (succeeded, stderr) = reload.join().expect("join the reload thread");
-            assert!(!succeeded && stderr.contains("[E-K3S-UPGRADE]"), "{stderr}");
-            assert!(stderr.contains(" 10 s"), "{stderr}");
+            let outcome = reload.join().expect("join the reload thread");
+            outcome.assert_fails(&["[E-K3S-UPGRADE]", " 15 s"]);
         });
         let rolled_back = server.wait_for_rollback();
         assert_eq!(server.running_binary(&rolled_back), first);
@@ -237,22 +218,14 @@ fn upgrade_timeout_rolls_back_binary_and_datastore() {
         );
         server.assert_pod_survived();
         // Neither a reload nor a supervisor crash retries the failed upgrade.
-        assert!(
-            server.reload().0,
-            "a known failure does not fail the reload"
-        );
+        // A known failure does not fail the reload.
+        node.reload();
         assert_eq!((start_count(node), server.upgrade_failed()), (3, true));
         // A changed setting may fix the failure, so it triggers a retry.
         inject_faults(node, "leave-children\n");
-        let text = fs::read_to_string(&node.config).expect("the config file");
-        let text = text.replace(
-            UPGRADE_TIMEOUT,
-            &format!("{UPGRADE_TIMEOUT}\nargs = [\"--node-label=a=b\"]"),
-        );
-        fs::write(&node.config, text).expect("the config file");
-        let (succeeded, stderr) = server.reload();
-        assert!(succeeded, "{stderr}\n{}", node.log());
-        let after = k3s(node).expect("node is running");
+        node.edit_config(UPGRADE_TIMEOUT, "args = [\"--node-label=a=b\"]");
+        server.node.reload();
+        let after = node.field("/k3s");
         assert_eq!(server.running_binary(&after), server.stored());
         assert!(!server.upgrade_failed());
         server.assert_pod_survived();
@@ -264,25 +237,15 @@ fn upgrade_timeout_rolls_back_binary_and_datastore() {
 fn crash_loop_rolls_back_before_the_timeout() {
     isolated_for(4 * TIMEOUT, || {
         let mut server = Server::new();
-        // Use the default timeout, which is longer than the crash loop takes.
-        let text = fs::read_to_string(&server.node.config).expect("the config file");
-        fs::write(&server.node.config, text.replace(UPGRADE_TIMEOUT, "")).expect("the config file");
+        // The default timeout is longer than the crash loop takes.
         let first = server.stored();
         server.replace("crashes");
         server.inject_fault("crash-loop");
         let node = &server.node;
-        let output = node.cli(&["reload"]);
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-        until(TIMEOUT, "the new k3s is started", || start_count(node) >= 2);
+        node.run(&["reload"]).success();
+        wait_for_start(node, 2);
         // A crash before this point would roll back the supervisor's reload.
-        until(TIMEOUT, "the reload is over", || {
-            node.status()
-                .is_ok_and(|status| status["on_trial"] == false)
-        });
+        node.wait_for_field("/on_trial", false);
         // A supervisor crash during the upgrade does not affect the rollback.
         server.node.crash();
         server.node.start();
@@ -300,10 +263,9 @@ fn crash_loop_rolls_back_before_the_timeout() {
 fn binary_replaced_while_stopped_is_also_rolled_back() {
     isolated_for(4 * TIMEOUT, || {
         let mut server = Server::new();
-        assert!(server.node.stop(TIMEOUT).success(), "{}", server.node.log());
+        server.node.shut_down();
         let first = server.stored();
-        server.replace("hangs");
-        server.inject_fault("hang");
+        server.install_hanging_k3s();
         server.node.start();
         let rolled_back = server.wait_for_rollback();
         assert_eq!(server.running_binary(&rolled_back), first);
@@ -319,18 +281,15 @@ fn replaced_binary_is_not_used_before_a_reload_even_after_a_crash() {
         server.replace("second");
         let copy = node_path(&server.node, "upgrade/state.db");
         inject_faults(&server.node, "leave-children\ncrash\n");
-        until(TIMEOUT, "k3s is restarted", || {
-            start_count(&server.node) == 2
-        });
+        wait_for_start(&server.node, 2);
         let after = wait_for_state(&server.node, "ready");
         assert_eq!(
             (server.running_binary(&after), copy.exists()),
             (first, false)
         );
         // The reload starts the upgrade, and backs up the datastore first.
-        let (succeeded, stderr) = server.reload();
-        assert!(succeeded, "{stderr}\n{}", server.node.log());
-        let after = k3s(&server.node).expect("node is running");
+        server.node.reload();
+        let after = server.node.field("/k3s");
         assert_eq!(
             (server.running_binary(&after), copy.exists()),
             (server.stored(), true)
@@ -345,16 +304,13 @@ fn replaced_binary_is_not_used_before_a_reload_even_after_a_crash() {
 fn failed_upgrade(server: &Server, misbehaviour: &str, while_trying: impl FnOnce()) {
     let node = &server.node;
     let previous = sha256(&server.program);
-    server.replace("hangs");
-    server.inject_fault("hang");
-    assert!(node.cli(&["reload"]).status.success());
-    until(TIMEOUT, "the new k3s is started", || start_count(node) == 2);
+    server.install_hanging_k3s();
+    node.run(&["reload"]).success();
+    wait_for_start(node, 2);
     let new = sha256(&server.program);
     inject_faults(node, &format!("hang {new}\n{misbehaviour} {previous}\n"));
     while_trying();
-    until(2 * TIMEOUT, "the rollback is refused", || {
-        diagnostic(node, "E-K3S-ROLLBACK").is_some()
-    });
+    node.wait_for_problem("E-K3S-ROLLBACK", TIMEOUT);
 }
 
 /// Checks that the new k3s stays, and that the diagnostic clears once it is ready.
@@ -366,7 +322,7 @@ fn recovers_with_the_new_k3s(server: Server, total_starts: u64) {
         (server.running_binary(&k3s), start_count(node)),
         (server.stored(), total_starts)
     );
-    assert_eq!(diagnostic(node, "E-K3S-ROLLBACK"), None);
+    assert_eq!(node.problem("E-K3S-ROLLBACK"), None);
     assert!(!server.upgrade_failed());
     stop_node(server.node);
 }
@@ -380,7 +336,7 @@ fn no_rollback_after_etcd_has_upgraded_its_data() {
         failed_upgrade(&server, "crash-loop", || {
             write_etcd_database(&database, "3.7.0")
         });
-        let refusal = diagnostic(&server.node, "E-K3S-ROLLBACK").expect("reported");
+        let refusal = server.node.problem("E-K3S-ROLLBACK").expect("reported");
         let what = refusal["what"].to_string();
         assert!(what.contains("3.6") && what.contains("3.7"), "{refusal}");
         recovers_with_the_new_k3s(server, 3);
@@ -422,7 +378,7 @@ impl Data {
 
     fn open(&self) -> Connection {
         let connection = Connection::open(&self.0).expect("the datastore");
-        let result = connection.busy_timeout(Duration::from_secs(10));
+        let result = connection.busy_timeout(TIMEOUT);
         result.expect("set the busy timeout");
         connection
     }
@@ -446,15 +402,12 @@ impl Data {
 fn identical_binary_does_not_restart_k3s() {
     isolated(|| {
         let server = Server::new();
-        let before = k3s(&server.node).expect("node is running");
+        let before = server.node.field("/k3s");
         // Same contents, new inode.
         let content = fs::read(&server.program).expect("the program");
         replace_file(&server.program, &content);
-        assert!(server.reload().0);
-        assert_eq!(
-            k3s(&server.node).expect("node is running")["pid"],
-            before["pid"]
-        );
+        server.node.reload();
+        assert_eq!(server.node.field("/k3s/pid"), before["pid"]);
         stop_node(server.node);
     });
 }

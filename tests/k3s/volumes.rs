@@ -1,14 +1,15 @@
 //! Commands list the volumes that exist only on a node before they act on it.
 
 use std::fs;
-use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
-use hepto_tests::{Node, isolated, isolated_for, until};
+use hepto_tests::{Node, Outcome, assert_lacks, isolated, isolated_for};
 use serde_json::json;
 
-use crate::cluster::cluster;
-use crate::{PROGRAM, TIMEOUT, diagnostic, k3s, server, stop_node, wait_for_state, write_objects};
+use crate::{
+    PAIR, PROGRAM, TIMEOUT, add_setting, cluster, node_path, server, start_all, start_ready,
+    stop_node, wait_for_problem_with, write_objects,
+};
 
 const WARNING: &str = "has the only copy of these volumes:\n  blog/data\n";
 
@@ -27,66 +28,44 @@ fn bind_volume(master: &Node, node: &str) {
     write_objects(master, &json!([volume]));
 }
 
-fn output_of(node: &Node, mut command: Command, input: &str) -> (bool, String) {
-    command.stdin(Stdio::piped());
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = node.home().space().spawn(&mut command).expect("spawn");
-    let stdin = child.stdin.as_mut().expect("a pipe");
-    stdin.write_all(input.as_bytes()).expect("the input");
-    let Output {
-        status,
-        stdout,
-        stderr,
-    } = child.wait_with_output().expect("it exits");
-    let text = String::from_utf8_lossy(&[stdout, stderr].concat()).replace('\r', "");
-    (status.success(), text)
-}
-
-fn run(node: &Node, arguments: &[&str]) -> (bool, String) {
-    let mut command = node.command(arguments);
-    command.arg("--config").arg(&node.config);
-    output_of(node, command, "")
-}
-
-fn run_on_terminal(node: &Node, arguments: &str, input: &str) -> (bool, String) {
+fn run_on_terminal(node: &Node, arguments: &str, input: &str) -> Outcome {
     let line = format!("{PROGRAM} {arguments} --config {}", node.config.display());
-    let mut script = Command::new("script");
-    script.args(["-qec", &line, "/dev/null"]);
-    output_of(node, script, input)
+    let mut script = Command::new("sh");
+    script.args(["-c", r#"printf %s "$0" | script -qec "$1" /dev/null"#]);
+    let mut outcome = Outcome::in_space(node.home().space(), script.args([input, &line]));
+    outcome.text = outcome.text.replace('\r', "");
+    outcome
 }
 
 #[test]
 fn drain_and_pause_prompt_only_on_a_terminal() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        let (succeeded, output) = run_on_terminal(&node, "drain", "");
-        assert!(succeeded && !output.contains("volume"), "{output}");
-        assert!(run(&node, &["uncordon"]).0);
+        start_ready(&mut node);
+        assert_lacks(run_on_terminal(&node, "drain", "").success(), &["volume"]);
+        node.run(&["uncordon"]).success();
 
         // Only the API server knows this volume.
         bind_volume(&node, "mars");
-        let (_, output) = run_on_terminal(&node, "drain", "n\n");
+        let output = run_on_terminal(&node, "drain", "n\n").text;
         assert!(output.contains(WARNING), "{output}");
         write_objects(&node, &json!([]));
 
         create_volume(&node);
         for verb in ["drain", "pause"] {
-            let (succeeded, output) = run_on_terminal(&node, verb, "\n");
-            assert!(!succeeded && output.contains(WARNING), "{output}");
+            run_on_terminal(&node, verb, "\n").assert_fails(&[WARNING]);
         }
-        assert_eq!(diagnostic(&node, "W-NODE-DRAINED"), None);
-        assert_eq!(k3s(&node).expect("node is running")["state"], "ready");
-        for (succeeded, output) in [
+        assert_eq!(node.problem("W-NODE-DRAINED"), None);
+        assert_eq!(node.field("/k3s/state"), "ready");
+        for outcome in [
             run_on_terminal(&node, "drain", "y\n"),
             run_on_terminal(&node, "drain --yes", ""),
-            run(&node, &["drain"]),
-            run(&node, &["pause"]),
-            run(&node, &["uninstall", "--dry-run"]),
-            run(&node, &["stop"]),
+            node.run(&["drain"]),
+            node.run(&["pause"]),
+            node.run(&["uninstall", "--dry-run"]),
+            node.run(&["stop"]),
         ] {
-            assert!(succeeded && output.contains(WARNING), "{output}");
+            outcome.assert(0, &[WARNING]);
         }
         assert!(node.wait_for_exit(TIMEOUT).success());
     });
@@ -96,60 +75,51 @@ fn drain_and_pause_prompt_only_on_a_terminal() {
 fn purge_names_volumes_in_the_image_of_a_stopped_node() {
     isolated(|| {
         let (_lab, mut node) = server();
-        let config = fs::read_to_string(&node.config).expect("the config");
-        let config = config.replace("[limits]\n", "[limits]\ndisk = \"2G\"\n");
-        fs::write(&node.config, config).expect("the config");
-        node.start();
-        wait_for_state(&node, "ready");
+        add_setting(&node, "limits", "disk = \"2G\"");
+        start_ready(&mut node);
         create_volume(&node);
         let purge = ["uninstall", "--purge", "--dry-run"];
         let deleted = format!("{WARNING}Their data is DELETED");
-        let (_, output) = run(&node, &purge);
+        let output = node.run(&purge).text;
         assert!(output.contains(&deleted), "{output}");
 
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        let (_, output) = run(&node, &purge);
+        node.shut_down();
+        let output = node.run(&purge).text;
         assert!(output.contains(&deleted), "{output}");
         let suggested = output.rsplit("--keep-data ").next().expect("a path");
         let suggested = suggested.lines().next().expect("a path");
-        let (_, output) = run(&node, &[&purge[..], &["--keep-data", suggested]].concat());
+        let output = node
+            .run(&[&purge[..], &["--keep-data", suggested]].concat())
+            .text;
         assert!(
             output.contains(&format!("{WARNING}Their data stays")),
             "{output}"
         );
 
-        fs::write(crate::node_path(&node, "disk.img"), "damaged").expect("the image");
-        let (succeeded, output) = run(&node, &purge);
-        assert!(succeeded && output.contains("Cannot check"), "{output}");
+        fs::write(node_path(&node, "disk.img"), "damaged").expect("the image");
+        node.run(&purge).assert(0, &["Cannot check"]);
     });
 }
 
 #[test]
 fn master_knows_the_volumes_and_the_pause_of_an_agent() {
     isolated_for(4 * TIMEOUT, || {
-        let (_lab, mut nodes) = cluster();
-        nodes.truncate(2);
-        nodes.iter_mut().for_each(Node::start);
-        nodes
-            .iter()
-            .for_each(|node| drop(wait_for_state(node, "ready")));
+        let (_lab, mut nodes) = cluster(&PAIR);
+        start_all(&mut nodes);
         bind_volume(&nodes[0], "venus");
         for verb in ["forget", "revoke"] {
-            let (_, output) = run(&nodes[0], &["node", verb, "venus"]);
+            let output = nodes[0].run(&["node", verb, "venus"]).text;
             assert!(output.contains(&format!("venus {WARNING}")), "{output}");
         }
 
-        let hint = || diagnostic(&nodes[0], "W-NODE-PEER-PAUSED");
-        assert!(run(&nodes[1], &["pause"]).0);
-        until(TIMEOUT, "the master reports the pause", || {
-            hint().is_some_and(|hint| hint["what"].to_string().contains("venus"))
-        });
-        assert!(run(&nodes[0], &["status", "--check"]).0);
-        assert!(run(&nodes[1], &["resume"]).0);
-        until(TIMEOUT, "the hint is gone", || hint().is_none());
+        nodes[1].run(&["pause"]).success();
+        wait_for_problem_with(&nodes[0], "W-NODE-PEER-PAUSED", "what", &["venus"]);
+        nodes[0].run(&["status", "--check"]).success();
+        nodes[1].run(&["resume"]).success();
+        nodes[0].wait_for_no_problem("W-NODE-PEER-PAUSED", TIMEOUT);
 
-        assert!(run(&nodes[0], &["pause"]).0);
-        let (_, output) = run(&nodes[0], &["node", "forget", "venus"]);
+        nodes[0].run(&["pause"]).success();
+        let output = nodes[0].run(&["node", "forget", "venus"]).text;
         assert!(output.contains("Cannot check whether venus"), "{output}");
         nodes.into_iter().for_each(stop_node);
     });

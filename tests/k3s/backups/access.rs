@@ -1,4 +1,4 @@
-//! What a backup node accepts on the volume port. The client here is written from the wire format,
+//! What a backup node accepts on the stream port. The client here is written from the wire format,
 //! so that it can send what a node never would.
 
 use std::io::{self, Read, Write};
@@ -6,8 +6,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
-use hepto_config::VOLUME_PORT;
-use hepto_tests::{Namespaces, files_under, isolated_for, within};
+use hepto_config::STREAM_PORT;
+use hepto_tests::{Namespaces, files_under, isolated_for, shell, within};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -40,7 +40,7 @@ fn only_the_primary_appends_and_its_garbage_harms_nothing() {
         let append = json!({ "kind": "regular", "epoch": volume["epoch"], "password": password });
         let open = json!({ "volume": volume["id"], "append": append });
 
-        let mars = SocketAddr::new(cluster.master().overlay()[1], VOLUME_PORT);
+        let mars = SocketAddr::new(cluster.master().overlay()[1], STREAM_PORT);
         let [venus, pluto] = ["venus", "pluto"].map(|it| cluster.node(it).netns().unwrap());
         let as_primary = || {
             let open = || {
@@ -124,8 +124,7 @@ fn pod_network(node: &Namespaces) -> Namespaces {
     pod.route(default, nets[0].addr(), None).expect("a route");
     // As with flannel, its packets leave with the node's address. So only the firewall stops them.
     let rules = "table ip6 lab { chain out { type nat hook postrouting priority 100; ip6 saddr fd42:9::2 masquerade; }; }";
-    let nft = node.spawn(std::process::Command::new("nft").arg(rules));
-    assert!(nft.expect("spawn nft").wait().expect("wait").success());
+    shell(node, &format!("nft '{rules}'"));
     pod
 }
 

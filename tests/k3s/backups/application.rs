@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::OPERATION_TIMEOUT;
 use super::fixture::{Cluster, text};
-use crate::common::stand_in_file;
+use crate::k3s_node::stand_in_file;
 
 /// The namespace of the application.
 pub const BLOG: &str = "blog";
@@ -50,18 +50,28 @@ impl Cluster {
 
     /// Creates the claim `NAMESPACE/CLAIM` and its volume on venus. Returns the directory.
     pub fn create_volume(&self, name: &str, annotations: &Value) -> PathBuf {
+        self.create_volume_on("venus", name, annotations)
+    }
+
+    pub fn create_volume_on(&self, node: &str, name: &str, annotations: &Value) -> PathBuf {
         let (namespace, claim) = name.split_once('/').expect("NAMESPACE/CLAIM");
-        let [volume, mut claim] = local_path_volume(namespace, claim, "venus");
+        let [volume, mut claim] = local_path_volume(namespace, claim, node);
         for (key, value) in annotations.as_object().expect("an object") {
             claim["metadata"]["annotations"][key] = value.clone();
         }
-        let directory = self.node("venus").volume_directory(&volume);
+        let directory = self.node(node).volume_directory(&volume);
         fs::create_dir_all(&directory).expect("create the directory");
         let claims = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims");
         self.api("POST", &claims, &claim).expect("create the claim");
         let created = self.api("POST", "/api/v1/persistentvolumes", &volume);
         created.expect("create the volume");
         directory
+    }
+
+    /// Sets an annotation of a claim. Null removes it.
+    pub fn annotate(&self, name: &str, key: &str, value: impl Into<Value>) {
+        let patch = json!({ "metadata": { "annotations": { key: value.into() } } });
+        self.api("PATCH", &claim_path(name), &patch).expect(name);
     }
 
     /// Waits until a claim is bound, and returns its `PersistentVolume`.

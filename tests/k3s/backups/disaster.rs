@@ -7,10 +7,10 @@ use std::process::Command;
 use hepto_tests::isolated_for;
 use serde_json::json;
 
+use super::TEST_TIMEOUT;
 use super::application::{DATA, assert_consistent};
 use super::fixture::{Cluster, NODES, OFFER, random_bytes, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::snapshot::{restore, run_with_config, stderr_of};
+use crate::master_snapshot::restore;
 
 const GUIDE: &str = include_str!("../../../docs/guide/volumes.md");
 
@@ -24,12 +24,11 @@ fn restored_master_and_stock_restic_find_the_backups() {
         });
         cluster.deploy(&json!({}), &["data"]);
         cluster.wait_for_backups(DATA, &["pluto", "ceres"]);
-        let snapshot = cluster.lab.directory.join("master.age");
-        let save = ["snapshot", "now", "--out", snapshot.to_str().unwrap()];
-        let saved = run_with_config(cluster.master(), &save);
-        assert!(saved.status.success(), "{}", stderr_of(&saved));
+        let archive = cluster.lab.directory.join("master.age");
+        let save = ["snapshot", "now", "--out", archive.to_str().unwrap()];
+        cluster.master().run(&save).success();
 
-        // The snapshot has neither this volume nor the next backup of the other one.
+        // The master snapshot has neither this volume nor the next backup of the other one.
         cluster.create_namespace("wiki", &json!({ "hepto-node/backup-interval": "1h" }));
         let page = random_bytes(100_000);
         fs::write(
@@ -43,8 +42,8 @@ fn restored_master_and_stock_restic_find_the_backups() {
         cluster.run("backup blog");
         let newest = cluster.master().volume_history(DATA).unwrap().remove(0);
 
-        assert!(cluster.nodes[0].stop(OPERATION_TIMEOUT).success());
-        restore(cluster.master(), &snapshot, &cluster.key, &["--force"]).unwrap();
+        cluster.nodes[0].shut_down();
+        restore(cluster.master(), &archive, &cluster.key, &["--force"]).success();
         cluster.nodes[0].start();
         cluster.wait_until_ready();
         cluster.wait_for_backups(DATA, &["pluto", "ceres"]);

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::SystemTime;
 
 use hepto_tests::{
-    Filter, PodFreezer, Transactions, is_guard_running, isolated_for, until, within,
+    Filter, PodFreezer, Transactions, ensure, is_guard_running, isolated_for, until, within,
 };
 use serde_json::json;
 
@@ -117,9 +117,7 @@ fn start_with_automatic_failover() -> Cluster {
     within(OPERATION_TIMEOUT, "the lease is confirmed", || {
         let record = cluster.record()?;
         let assignment = &record["volumes"][text(&volume, "id")]["assignment"];
-        (assignment["is_lease_confirmed"] == true)
-            .then_some(())
-            .ok_or(assignment.to_string())
+        ensure(assignment["is_lease_confirmed"] == true, assignment)
     });
     until(OPERATION_TIMEOUT, "the guard runs", is_guard_running);
     cluster.wait_for_write("venus");

@@ -5,13 +5,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hepto_tests::{Lab, Node, NodeSpec, RepositoryCopy, stdout, until, within};
+use hepto_tests::{Lab, Node, NodeSpec, RepositoryCopy, ensure, stdout, until, within};
 use serde_json::Value;
 
 use super::OPERATION_TIMEOUT;
-use crate::common::{
-    ZONE, generate_operator_key, k3s, k3s_log, ready_nodes, stand_in_file, with_k3s,
-};
+use crate::k3s_node::{ZONE, generate_operator_key, k3s_log, ready_nodes, stand_in_file, with_k3s};
 use crate::{PROGRAM, TIMEOUT};
 
 /// The master, the usual primary, and another agent.
@@ -46,10 +44,7 @@ impl Cluster {
         let lab = Lab::new(PROGRAM);
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         let node = |(number, name): (u8, &&str)| {
-            let spec = NodeSpec {
-                master: names[0].to_owned(),
-                ..lab.spec(number, name)
-            };
+            let spec = lab.spec(number, name).with_master(names[0]);
             // Mount before creating the home, which copies the mount table.
             fs::create_dir(&spec.storage).expect("create the storage directory");
             mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], &spec.storage);
@@ -66,11 +61,8 @@ impl Cluster {
 
     pub fn wait_until_ready(&self) {
         for node in &self.nodes {
-            let what = format!("k3s of {} is ready", node.name());
-            within(OPERATION_TIMEOUT, &what, || match k3s(node)? {
-                status if status["state"] == "ready" => Ok(()),
-                status => Err(status.to_string()),
-            });
+            let is_ready = |status: &Value| status["k3s"]["state"] == "ready";
+            node.wait_for_status(OPERATION_TIMEOUT, "k3s is ready", is_ready);
         }
         until(OPERATION_TIMEOUT, "all nodes are Ready", || {
             ready_nodes(self.master()).len() == self.nodes.len()
@@ -138,10 +130,9 @@ impl Cluster {
     pub fn assert_refused(&self, arguments: &str, code: &str) {
         let run = || {
             let error = self.master().volume(arguments).expect_err(arguments);
-            match error.contains("[E-VOLUME-REFUSED") && !error.contains(&format!("[{code}")) {
-                true => Err(error),
-                false => Ok(error),
-            }
+            let is_final =
+                !error.contains("[E-VOLUME-REFUSED") || error.contains(&format!("[{code}"));
+            ensure(is_final, &error).map(|()| error)
         };
         let (error, _) = within(OPERATION_TIMEOUT, arguments, run);
         assert!(error.contains(&format!("[{code}")), "{code}: {error}");
@@ -156,11 +147,14 @@ impl Cluster {
     ) -> Value {
         let poll = || {
             let volume = self.master().volume_status(name)?;
-            is_met(&volume)
-                .then(|| volume.clone())
-                .ok_or(volume.to_string())
+            ensure(is_met(&volume), &volume).map(|()| volume)
         };
         within(OPERATION_TIMEOUT, &format!("{name} {what}"), poll).0
+    }
+
+    /// Waits until a volume is in this state. Returns its status.
+    pub fn wait_for_state(&self, name: &str, state: &str) -> Value {
+        self.wait_for_volume(name, state, |volume| volume["state"] == state)
     }
 
     /// Waits until exactly these nodes back up a volume. Returns its status.
@@ -174,18 +168,14 @@ impl Cluster {
         let what = format!("a problem mentions {text}: {is_expected}");
         within(OPERATION_TIMEOUT, &what, || {
             let problems = self.master().problems_about(text)?;
-            (problems.is_empty() != is_expected)
-                .then_some(())
-                .ok_or(format!("{problems:?}"))
+            ensure(problems.is_empty() != is_expected, format!("{problems:?}"))
         });
     }
 
     pub fn wait_for_operations(&self) {
         within(2 * OPERATION_TIMEOUT, "no operation is in progress", || {
             let operations = self.master().volume("list")?["operations"].take();
-            (operations.as_array().is_some_and(Vec::is_empty))
-                .then_some(())
-                .ok_or(operations.to_string())
+            ensure(operations.as_array().is_some_and(Vec::is_empty), operations)
         });
     }
 
@@ -204,7 +194,7 @@ impl Cluster {
     /// Stops the agents, and then the master.
     pub fn stop(mut self) {
         while let Some(mut node) = self.nodes.pop() {
-            assert!(node.stop(OPERATION_TIMEOUT).success(), "{}", node.log());
+            node.shut_down();
         }
     }
 }

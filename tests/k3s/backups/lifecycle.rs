@@ -1,22 +1,16 @@
 //! Which volumes are backed up to which nodes, and how that is reported.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
-use hepto_tests::{Node, files_under, isolated_for, until, within};
+use hepto_tests::{Node, ensure, files_under, isolated_for, until, within};
 use serde_json::{Value, json};
 
-use super::application::{DATA, assert_consistent, claim_path};
+use super::application::{DATA, assert_consistent};
 use super::fixture::{Cluster, NODES, OFFER, text};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::common::ZONE;
-use crate::homes::wait_for_zone;
-use crate::snapshot::run_with_config;
-use crate::{TIMEOUT, k3s_log, reload_and_wait};
+use crate::homes::set_zone;
+use crate::{METRICS, TIMEOUT, fetch, k3s_log};
 
-/// The address of the metrics and the status page, in each home.
-const METRICS: &str = "127.0.0.1:9586";
 const MARKER: &str = "a line that only the volume has in plain text";
 const ONLY_COPY: &str = "has the only copy of these volumes";
 
@@ -26,7 +20,7 @@ fn volumes_are_backed_up_to_two_other_homes_that_offer_space() {
         let listen = format!("listen = {METRICS:?}");
         let names = ["mars", "venus", "pluto", "ceres"];
         let cluster = Cluster::start_with(&names, |spec| spec.with("metrics", &listen));
-        set_zone(&cluster, "ceres", "home-of-venus");
+        set_zone(cluster.master(), cluster.node("ceres"), "home-of-venus");
         cluster.deploy(&json!({ "hepto-node/backup-interval": "5s" }), &["data"]);
         fs::write(cluster.directory(DATA).join("post"), MARKER).unwrap();
         cluster.create_volume("blog/cache", &json!({ "hepto-node/backup": "false" }));
@@ -35,7 +29,7 @@ fn volumes_are_backed_up_to_two_other_homes_that_offer_space() {
         for node in &cluster.nodes {
             let config = fs::read_to_string(&node.config).unwrap();
             fs::write(&node.config, format!("{config}[backup]\n{OFFER}\n")).unwrap();
-            reload_and_wait(node);
+            node.reload();
         }
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
         check_history_grows(&cluster);
@@ -44,11 +38,10 @@ fn volumes_are_backed_up_to_two_other_homes_that_offer_space() {
         check_invalid_annotation_is_reported(&cluster);
 
         // In another home, ceres can replace a backup node that withdraws its offer.
-        set_zone(&cluster, "ceres", "home-of-ceres");
+        set_zone(cluster.master(), cluster.node("ceres"), "home-of-ceres");
         let pluto = cluster.node("pluto");
-        let config = fs::read_to_string(&pluto.config).unwrap();
-        fs::write(&pluto.config, config.replace(OFFER, "space = \"0\"")).unwrap();
-        reload_and_wait(pluto);
+        pluto.edit_config(OFFER, "space = \"0\"");
+        pluto.reload();
         cluster.wait_for_backups(DATA, &["mars", "ceres"]);
         cluster.assert_nothing_lost("venus");
         cluster.stop();
@@ -72,7 +65,7 @@ fn lost_backup_node_is_replaced() {
         cluster.node_mut(lost).power_off();
         until(OPERATION_TIMEOUT, "the node is forgotten", || {
             let forget = ["node", "forget", lost, "--yes"];
-            run_with_config(cluster.master(), &forget).status.success()
+            cluster.master().run(&forget).code == 0
         });
         let mut remaining = names[2..].to_vec();
         remaining.retain(|name| *name != lost);
@@ -110,16 +103,9 @@ fn included_directory_is_backed_up_and_restored() {
     });
 }
 
-fn set_zone(cluster: &Cluster, node: &str, zone: &str) {
-    let label = format!("{ZONE}={zone}");
-    let command = ["label", "node", node, &label, "--overwrite"];
-    cluster.master().kubectl(&command).expect("kubectl label");
-    wait_for_zone(cluster.node(node), zone);
-}
-
 fn check_nothing_is_offered_by_default(cluster: &Cluster) {
-    cluster.wait_for_volume(DATA, "is unprotected", |it| it["state"] == "unprotected");
-    cluster.wait_for_volume("blog/cache", "is excluded", |it| it["state"] == "excluded");
+    cluster.wait_for_state(DATA, "unprotected");
+    cluster.wait_for_state("blog/cache", "excluded");
     cluster.wait_for_problem(DATA, true);
     for node in &cluster.nodes {
         assert_eq!(node.volume("list").expect("list")["store"], Value::Null);
@@ -170,7 +156,7 @@ fn check_repositories(cluster: &Cluster) {
 
 fn check_reports(cluster: &Cluster) {
     let master = cluster.master();
-    cluster.wait_for_volume(DATA, "is protected", |it| it["state"] == "protected");
+    cluster.wait_for_state(DATA, "protected");
     cluster.wait_for_problem(DATA, false);
     let status = master.status().expect("status")["volumes"].to_string();
     assert!(status.contains(DATA), "{status}");
@@ -191,18 +177,15 @@ fn check_reports(cluster: &Cluster) {
     within(OPERATION_TIMEOUT, "only the cache has no backup", || {
         let warning = purge_warning(cluster.node("venus"));
         let listed = only_copies(&warning);
-        (listed.contains("blog/cache") && !listed.contains(DATA))
-            .then_some(())
-            .ok_or(warning)
+        ensure(
+            listed.contains("blog/cache") && !listed.contains(DATA),
+            warning,
+        )
     });
 }
 
 fn check_invalid_annotation_is_reported(cluster: &Cluster) {
-    let annotate = |value: Value| {
-        let patch = json!({ "metadata": { "annotations": { "hepto-node/failover": value } } });
-        let patched = cluster.api("PATCH", &claim_path(DATA), &patch);
-        patched.expect("annotate the claim");
-    };
+    let annotate = |value: Value| cluster.annotate(DATA, "hepto-node/failover", value);
     let events = || k3s_log(cluster.master()).matches(" for data\n").count();
     let before = events();
     annotate(json!("sometimes"));
@@ -213,24 +196,11 @@ fn check_invalid_annotation_is_reported(cluster: &Cluster) {
 }
 
 fn purge_warning(node: &Node) -> String {
-    let output = run_with_config(node, &["uninstall", "--purge", "--dry-run"]);
-    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+    node.run(&["uninstall", "--purge", "--dry-run"]).text
 }
 
 /// Returns the indented lines that follow [`ONLY_COPY`].
 fn only_copies(warning: &str) -> String {
     let lines = warning.lines().skip_while(|line| !line.contains(ONLY_COPY));
     lines.skip(1).take_while(|it| it.starts_with(' ')).collect()
-}
-
-fn fetch(node: &Node, path: &str) -> String {
-    let fetch = || {
-        let mut stream = TcpStream::connect(METRICS)?;
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: {METRICS}\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response).map(|_| response)
-    };
-    let response = node.home().space().run(fetch);
-    response.expect("enter the home").expect("a response")
 }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Node, isolated_for, local_path_volume, stdout, within};
+use hepto_tests::{Node, ensure, enter, isolated_for, local_path_volume, stdout, within};
 use serde_json::json;
 
-use super::application::{BLOG, DATA, claim_path};
+use super::application::{BLOG, DATA};
 use super::fixture::{Cluster, NODES, OFFER};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 use crate::PROGRAM;
@@ -57,9 +57,7 @@ fn assert_only_strict_check_fails(node: &Node, code: &str) {
             &["status", "--check", "--strict"],
         ];
         let codes = commands.map(|arguments| node.cli(arguments).status.code());
-        (codes == [Some(0), Some(5)])
-            .then_some(())
-            .ok_or(format!("{codes:?}"))
+        ensure(codes == [Some(0), Some(5)], format!("{codes:?}"))
     });
 }
 
@@ -72,8 +70,7 @@ fn email_recipe_reports_claims_without_backups_and_offline_nodes() {
             wait_for_mail(node, None);
         }
         let exclude = |name: &str| {
-            let patch = json!({ "metadata": { "annotations": { "hepto-node/backup": "false" } } });
-            cluster.api("PATCH", &claim_path(name), &patch).unwrap();
+            cluster.annotate(name, "hepto-node/backup", "false");
             wait_for_mail(cluster.master(), None);
         };
         cluster.create_namespace(BLOG, &json!({}));
@@ -94,7 +91,7 @@ fn email_recipe_reports_claims_without_backups_and_offline_nodes() {
         exclude("blog/static");
 
         let mut pluto = cluster.nodes.pop().unwrap();
-        assert!(pluto.stop(OPERATION_TIMEOUT).success());
+        pluto.shut_down();
         wait_for_mail(&pluto, Some("[E-"));
         wait_for_mail(cluster.node("venus"), Some("pluto: offline"));
         cluster.stop();
@@ -118,23 +115,20 @@ fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
         let before = cluster.master().volume_history(DATA).unwrap();
 
-        assert!(cluster.node_mut("pluto").stop(OPERATION_TIMEOUT).success());
+        cluster.node_mut("pluto").shut_down();
         shell(cluster.node("pluto"), &format!("umount {point:?}"));
         cluster.restart("pluto");
         let pluto = cluster.node("pluto");
         assert_only_strict_check_fails(pluto, "W-BACKUP-DISK");
         assert_only_strict_check_fails(cluster.master(), "W-VOLUME-DEGRADED");
-        cluster.wait_for_volume(DATA, "is degraded", |volume| volume["state"] == "degraded");
-        let written = pluto
-            .home()
-            .space()
-            .run(|| fs::read_dir(&point).unwrap().count());
-        assert_eq!(written.unwrap(), 0);
+        cluster.wait_for_state(DATA, "degraded");
+        assert_eq!(
+            enter(pluto.home().space(), || fs::read_dir(&point)).count(),
+            0
+        );
 
         shell(pluto, &mount);
-        cluster.wait_for_volume(DATA, "is protected", |volume| {
-            volume["state"] == "protected"
-        });
+        cluster.wait_for_state(DATA, "protected");
         let after = cluster.master().volume_history(DATA).unwrap();
         for old in before {
             assert!(after.iter().any(|new| new["snapshot"] == old["snapshot"]));

@@ -106,7 +106,7 @@ fn check_deleted_claim(cluster: &Cluster, expected: &str) {
     until(OPERATION_TIMEOUT, "the volume is reclaimed", || {
         !directory.exists()
     });
-    cluster.wait_for_volume(DATA, "is deleted", |it| it["state"] == "deleted");
+    cluster.wait_for_state(DATA, "deleted");
     cluster.run("restore blog/data --into undeleted");
     assert_files(&cluster.directory("blog/undeleted"), expected);
 }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{isolated_for, local_path_volume, stdout, until};
+use hepto_tests::{isolated_for, stdout, until};
 use serde_json::{Value, json};
 
-use super::application::{DATA, POD, claim_path};
+use super::application::{DATA, POD};
 use super::fixture::{Cluster, text};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
@@ -20,25 +20,13 @@ fn read(cluster: &Cluster, volume: &str) -> String {
     fs::read_to_string(cluster.directory(volume).join("note")).expect("read the note")
 }
 
-/// Creates a claim that no pod uses.
-fn create_volume_on(cluster: &Cluster, name: &str, node: &str) {
-    let [volume, claim] = local_path_volume("blog", name, node);
-    fs::create_dir_all(cluster.node(node).volume_directory(&volume)).expect("create the directory");
-    let claims = "/api/v1/namespaces/blog/persistentvolumeclaims";
-    cluster
-        .api("POST", claims, &claim)
-        .expect("create the claim");
-    cluster
-        .api("POST", "/api/v1/persistentvolumes", &volume)
-        .expect("create the volume");
-}
-
 #[test]
 fn application_in_two_homes_is_restored_together_or_warned_about() {
     isolated_for(TEST_TIMEOUT, || {
         let mut cluster = Cluster::start();
         cluster.deploy(&json!({}), &["data"]);
-        create_volume_on(&cluster, "db", "pluto");
+        // No pod uses this claim.
+        cluster.create_volume_on("pluto", DB, &json!({}));
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
         cluster.wait_for_backups(DB, &["mars", "venus"]);
         let write_both = |content| [DATA, DB].map(|volume| write(&cluster, volume, content));
@@ -84,9 +72,8 @@ fn backups_follow_a_repointed_persistent_volume() {
         write(&cluster, DATA, "old");
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
         let annotate = |value: &str, state: &str| {
-            let patch = json!({ "metadata": { "annotations": { "hepto-node/backup": value } } });
-            cluster.api("PATCH", &claim_path(DATA), &patch).unwrap();
-            cluster.wait_for_volume(DATA, state, |volume| volume["state"] == state);
+            cluster.annotate(DATA, "hepto-node/backup", value);
+            cluster.wait_for_state(DATA, state);
         };
         annotate("false", "excluded");
 

@@ -252,8 +252,7 @@ impl Sequence {
         self.cluster.wait_for_backups(&copy, &self.other_nodes());
         let deleted = self.cluster.api("DELETE", &claim_path(&copy), &Value::Null);
         deleted.expect("delete the claim");
-        self.cluster
-            .wait_for_volume(&copy, "is deleted", |volume| volume["state"] == "deleted");
+        self.cluster.wait_for_state(&copy, "deleted");
     }
 
     /// Runs a command whose last argument is the new primary.

@@ -2,13 +2,12 @@
 
 use std::fs;
 
-use hepto_tests::{Filter, NodeSpec, isolated_for, until, within};
+use hepto_tests::{Filter, NodeSpec, assert_contains, isolated_for, until, within};
 use serde_json::json;
 
 use super::application::{DATA, journal, selected_node};
 use super::fixture::{Cluster, NODES, OFFER, random_bytes};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::snapshot::run_with_config;
 
 #[test]
 fn move_loses_nothing() {
@@ -47,10 +46,8 @@ fn move_loses_nothing() {
         let acknowledged = cluster.acknowledged();
         assert_eq!(acknowledged.writers(), ["venus", "pluto", "ceres"]);
 
-        let drained = run_with_config(cluster.node("ceres"), &["drain"]);
-        let output = [drained.stdout, drained.stderr].concat();
-        let output = String::from_utf8_lossy(&output);
-        assert!(output.contains("volume move blog"), "{output}");
+        let drained = cluster.node("ceres").run(&["drain"]);
+        assert_contains(drained.text, &["volume move blog"]);
         cluster.stop();
     });
 }

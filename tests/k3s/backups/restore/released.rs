@@ -10,7 +10,7 @@ use super::assert_files;
 use crate::backups::application::DATA;
 use crate::backups::fixture::{Cluster, text};
 use crate::backups::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::common::node_path;
+use crate::k3s_node::node_path;
 
 const BACKUP_NODES: [&str; 2] = ["mars", "venus"];
 
@@ -40,7 +40,7 @@ fn import_objects(master: &Node, objects: &[Value]) {
 /// Restarts the cluster with the fixture's state in place of its own.
 fn load(cluster: &mut Cluster, fixture: &Path) {
     for node in cluster.nodes.iter_mut().rev() {
-        assert!(node.stop(OPERATION_TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
         let directories =
             ["volumes", "backups", "rancher/storage"].map(|name| node_path(node, name));
         for directory in directories.iter().filter(|path| path.exists()) {
@@ -105,9 +105,7 @@ fn backups_of_a_release_are_restored_and_continued() {
             load(&mut cluster, &fixture);
             cluster.wait_for_backups(DATA, &BACKUP_NODES);
             cluster.run_with_retries("backup blog");
-            let volume = cluster.wait_for_volume(DATA, "is protected", |volume| {
-                volume["state"] == "protected"
-            });
+            let volume = cluster.wait_for_state(DATA, "protected");
             assert_eq!(volume["primary"], "pluto");
             assert_eq!(volume["diverged"], json!(["venus"]));
             check_snapshots(&cluster, &fixture);

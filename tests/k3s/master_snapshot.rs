@@ -2,51 +2,31 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Output, Stdio};
 
-use hepto_tests::{Lab, Node, NodeSpec, isolated, isolated_for, until};
+use hepto_tests::{Lab, Node, Outcome, assert_lacks, isolated, isolated_for, until};
 
-use crate::common::{generate_operator_key, ready_nodes};
+use crate::k3s_node::generate_operator_key;
 use crate::{
-    PROGRAM, TIMEOUT, k3s_log, node_path, server, start_count, stop_node, wait_for_state, with_k3s,
+    PROGRAM, TIMEOUT, TRIO, add_setting, entries_with_prefix, k3s_log, node_path, server,
+    start_all, start_count, start_ready, stop_node, wait_for_problem_with, wait_for_ready_nodes,
+    wait_for_state, with_k3s,
 };
 
-/// Runs `hepto-node` in the node's home, with its config.
-pub(crate) fn run_with_config(node: &Node, arguments: &[&str]) -> Output {
-    let mut command = node.command(arguments);
-    command
-        .arg("--config")
-        .arg(&node.config)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let child = node.home().space().spawn(&mut command);
-    let child = child.expect("hepto-node starts");
-    child.wait_with_output().expect("wait for the child")
+/// Takes a snapshot on a master and returns its path.
+pub(crate) fn create_master_snapshot(master: &Node) -> PathBuf {
+    master.run(&["snapshot", "now"]).success().trim().into()
 }
 
-pub(crate) fn stderr_of(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
+/// Waits until a master reports copies of its latest snapshot on exactly these nodes.
+pub(crate) fn wait_for_copies(master: &Node, holders: &[&str]) {
+    master.wait_for_field("/snapshot/on", holders);
 }
 
-/// Runs `restore`. Returns its stderr on failure.
-pub(crate) fn restore(
-    node: &Node,
-    from: &Path,
-    key: &Path,
-    extra_args: &[&str],
-) -> Result<(), String> {
+/// Runs `restore`.
+pub(crate) fn restore(node: &Node, from: &Path, key: &Path, extra_args: &[&str]) -> Outcome {
     let (from, key) = (from.display().to_string(), key.display().to_string());
-    let arguments = [
-        &["restore", "--from", &from, "--identity", &key],
-        extra_args,
-    ]
-    .concat();
-    let output = run_with_config(node, &arguments);
-    if output.status.success() {
-        Ok(())
-    } else {
-        Err(stderr_of(&output))
-    }
+    let arguments = ["restore", "--from", &from, "--identity", &key];
+    node.run(&[&arguments, extra_args].concat())
 }
 
 /// A replacement for the master on the machine of `host`, with an empty storage and its own config
@@ -109,41 +89,17 @@ impl<'a> Successor<'a> {
         )
     }
 
-    /// Runs `restore` with `--from` or `--from-agent`. Returns its stderr on failure.
-    fn restore(&self, from: &[&str], extra_args: &[&str]) -> Result<(), String> {
-        let (config, key) = (
-            self.config.display().to_string(),
-            self.key.display().to_string(),
-        );
-        let args = [
-            &["restore", "--config", &config, "--identity", &key],
-            from,
-            extra_args,
-        ]
-        .concat();
-        let mut command = self.host.command(&args);
-        command.stderr(Stdio::piped());
-        let child = self
-            .host
-            .home()
-            .space()
-            .spawn(&mut command)
-            .expect("hepto-node starts");
-        let output = child.wait_with_output().expect("wait for the child");
-        if output.status.success() {
-            Ok(())
-        } else {
-            Err(stderr_of(&output))
-        }
+    /// Runs `restore` with `--from` or `--from-agent`.
+    fn restore(&self, from: &[&str], extra_args: &[&str]) -> Outcome {
+        let mut command = self.host.command(&["restore", "--config"]);
+        command.arg(&self.config).arg("--identity").arg(self.key);
+        command.args(from).args(extra_args);
+        Outcome::in_space(self.host.home().space(), &mut command)
     }
 
     fn assert_refused(&self, from: &[&str], extra_args: &[&str], expected: &[&str]) {
         let before = self.created_files();
-        let stderr = self.restore(from, extra_args).expect_err("refused");
-        assert!(
-            expected.iter().all(|part| stderr.contains(part)),
-            "{expected:?}: {stderr}"
-        );
+        self.restore(from, extra_args).assert_fails(expected);
         assert_eq!(
             self.created_files(),
             before,
@@ -174,24 +130,11 @@ fn identity(node: &Node) -> Vec<u8> {
     fs::read(node_path(node, "identity").join("node.key")).expect("an identity")
 }
 
-/// Starts a master and two agents, with these lines in `[snapshot]`, and waits until they are
-/// ready.
-fn cluster(lab: &Lab, lines: &[&str]) -> Vec<Node> {
-    let node = |(number, name): (u8, &&str)| {
-        let spec = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(number, name)
-        };
-        let spec = lines
-            .iter()
-            .fold(with_k3s(spec), |spec, line| spec.with("snapshot", line));
-        lab.node(&lab.home(number), spec)
-    };
-    let mut nodes: Vec<Node> = (1..).zip(&["mars", "venus", "pluto"]).map(node).collect();
-    nodes.iter_mut().for_each(Node::start);
-    for node in &nodes {
-        wait_for_state(node, "ready");
-    }
+/// Starts a master and two agents, without scheduled snapshots, and waits until they are ready.
+fn start_cluster(lab: &Lab, recipient: &str) -> Vec<Node> {
+    let lines = format!("{recipient}\nevery = \"never\"");
+    let mut nodes = lab.nodes_with(&TRIO, |spec| with_k3s(spec).with("snapshot", &lines));
+    start_all(&mut nodes);
     nodes
 }
 
@@ -200,19 +143,13 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
     isolated_for(6 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
-        let mut nodes = cluster(&lab, &[&recipient, "every = \"never\""]);
+        let mut nodes = start_cluster(&lab, &recipient);
         let mars = nodes.remove(0);
 
         // Take the snapshot while k3s writes 100 times per second.
         let before = committed(&mars);
-        let created = run_with_config(&mars, &["snapshot", "now"]);
-        assert!(created.status.success(), "{}", stderr_of(&created));
-        let path = String::from_utf8(created.stdout).expect("UTF-8");
-        let path = Path::new(path.trim());
-        let holders = || mars.status().unwrap_or_default()["snapshot"]["on"].clone();
-        until(TIMEOUT, "both agents store the snapshot", || {
-            holders() == serde_json::json!(["pluto", "venus"])
-        });
+        let path = &create_master_snapshot(&mars);
+        wait_for_copies(&mars, &["pluto", "venus"]);
         let name = path.file_name().expect("file access");
         let copies = [0, 1].map(|agent: usize| node_path(&nodes[agent], "snapshots").join(name));
         let bytes = fs::read(path).expect("the snapshot");
@@ -221,12 +158,8 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
                 .iter()
                 .all(|copy| fs::read(copy).expect("a copy") == bytes)
         );
-        for secret in ["PRIVATE KEY", "ClusterKeyClusterKey"] {
-            let found = bytes
-                .windows(secret.len())
-                .any(|part| part == secret.as_bytes());
-            assert!(!found, "the snapshot must not contain {secret}");
-        }
+        let secrets = ["PRIVATE KEY", "ClusterKeyClusterKey"];
+        assert_lacks(String::from_utf8_lossy(&bytes), &secrets);
 
         check_restore_on_an_agent_host(&lab, &mars, &nodes[0], &key, path);
         let (overlay, identity_before) = (mars.overlay(), identity(&mars));
@@ -238,10 +171,7 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
         stop_node(mars);
         fs::remove_dir_all(&storage).expect("remove the data");
 
-        let spec = NodeSpec {
-            uplink: lab.spec(4, "mars").uplink,
-            ..with_k3s(lab.spec(4, "mars"))
-        };
+        let spec = with_k3s(lab.spec(4, "mars"));
         let mut mars = lab.node(&lab.home(4), spec.with("snapshot", &recipient));
         let _ = fs::remove_file(mars.config.with_extension("toml.identity"));
         let (other, _) = generate_operator_key(&lab, "other.key");
@@ -252,17 +182,14 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
             (&truncated, &key, "E-RESTORE-DAMAGED"),
             (&mars.config, &key, "E-RESTORE-FORM"),
         ] {
-            let refusal = restore(&mars, from, key, &[]).expect_err("refused");
-            assert!(refusal.contains(code), "{code}: {refusal}");
-            let left: Vec<_> = fs::read_dir(&mars.spec.storage)
-                .expect("the storage")
-                .collect();
+            restore(&mars, from, key, &[]).assert_fails(&[code]);
+            let left = entries_with_prefix(&mars.spec.storage, "");
             assert!(
                 left.is_empty(),
                 "{code} must leave no partial state: {left:?}"
             );
         }
-        restore(&mars, &copies[0], &key, &[]).expect("restored");
+        restore(&mars, &copies[0], &key, &[]).success();
         let timestamp = fs::read_to_string(node_path(&mars, "mesh").join("restored"));
         let timestamp: u64 = timestamp
             .expect("restore marker")
@@ -273,11 +200,9 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
             timestamp > 1_700_000_000,
             "the restore time must supersede the old machine: {timestamp}"
         );
-        let again = restore(&mars, &copies[0], &key, &[]).expect_err("refused");
-        assert!(again.contains("E-RESTORE-OCCUPIED"), "{again}");
+        restore(&mars, &copies[0], &key, &[]).assert_fails(&["E-RESTORE-OCCUPIED"]);
 
-        mars.start();
-        wait_for_state(&mars, "ready");
+        start_ready(&mut mars);
         let restored = rows(&mars);
         assert!(
             restored >= before && before > 0,
@@ -287,9 +212,7 @@ fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
             (mars.overlay(), identity(&mars)),
             (overlay, identity_before)
         );
-        until(TIMEOUT, "the agents follow the name", || {
-            ready_nodes(&mars) == ["mars", "pluto", "venus"]
-        });
+        wait_for_ready_nodes(&mars, &["mars", "pluto", "venus"]);
         for (node, pid) in nodes.iter().zip(pids) {
             let k3s = wait_for_state(node, "ready");
             assert_eq!(
@@ -327,7 +250,7 @@ fn check_restore_on_an_agent_host(
     next.edit_config("name = \"elsewhere\"", &cluster);
     next.assert_refused(&from, &["--unproved"], &["E-RESTORE-ALIVE", agent.name()]);
     next.restore(&from, &["--unproved", "--old-is-gone"])
-        .expect("restored");
+        .success();
     let text = |path: &str| fs::read_to_string(path).expect("a key").trim().to_owned();
     let keys = ["overlay.key", "cluster.key"]
         .map(|name| text(&lab.directory.join(name).display().to_string()));
@@ -342,8 +265,7 @@ fn check_restore_on_an_agent_host(
         &["--old-is-gone"],
         &["E-RESTORE-AGENT", "pluto"],
     );
-    next.restore(&from_agent, &["--old-is-gone"])
-        .expect("restored");
+    next.restore(&from_agent, &["--old-is-gone"]).success();
     assert_eq!(restored_identity(), identity(master));
 }
 
@@ -351,53 +273,30 @@ fn check_restore_on_an_agent_host(
 #[test]
 fn planned_move_archives_the_existing_data() {
     isolated_for(3 * TIMEOUT, || {
-        let (lab, node) = server();
+        let (lab, mut node) = server();
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
-        let spec = node
-            .spec
-            .clone()
-            .with("snapshot", &recipient)
-            .with("snapshot", "agents = 0");
-        let home = node.home().clone();
-        drop(node);
-        let mut node = lab.node(&home, spec);
-        node.start();
-        wait_for_state(&node, "ready");
-        until(TIMEOUT, "the first scheduled snapshot exists", || {
-            node.status().unwrap_or_default()["snapshot"]["kept"] == 1
-        });
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        add_setting(&node, "snapshot", &format!("{recipient}\nagents = 0"));
+        start_ready(&mut node);
+        // The first snapshot is a scheduled one.
+        node.wait_for_field("/snapshot/kept", 1);
+        node.shut_down();
         let out = lab.directory.join("move.age");
         let out_arg = out.display().to_string();
-        let created = run_with_config(&node, &["snapshot", "now", "--out", &out_arg]);
-        assert!(created.status.success(), "{}", stderr_of(&created));
-        let listed = run_with_config(&node, &["snapshot", "list", "--json"]);
-        let listed: serde_json::Value = serde_json::from_slice(&listed.stdout).expect("JSON");
-        assert_eq!(hepto_tests::validate("snapshot-list", &listed), Ok(()));
+        node.run(&["snapshot", "now", "--out", &out_arg]).success();
+        let listed = node.run(&["snapshot", "list", "--json"]);
+        let listed = listed.json("snapshot-list");
         assert_eq!(listed.as_array().map(Vec::len), Some(2), "{listed}");
-        restore(&node, &out, &key, &["--force"]).expect("restored");
-        let archived = fs::read_dir(&node.spec.storage)
-            .expect("the storage")
-            .flatten();
-        let archived = archived.filter(|entry| {
-            entry
-                .file_name()
-                .to_string_lossy()
-                .starts_with("mars.before-")
-        });
-        assert_eq!(archived.count(), 1);
-        node.start();
-        wait_for_state(&node, "ready");
+        restore(&node, &out, &key, &["--force"]).success();
+        let archived = entries_with_prefix(&node.spec.storage, "mars.before-");
+        assert_eq!(archived.len(), 1);
+        start_ready(&mut node);
         // The start counter is not part of the snapshot.
         assert_eq!(start_count(&node), 1);
         assert!(rows(&node) > 0);
-        let twice = restore(&node, &out, &key, &["--force"]).expect_err("node is running");
-        assert!(twice.contains("E-RUN-TWICE"), "{twice}");
+        restore(&node, &out, &key, &["--force"]).assert_fails(&["E-RUN-TWICE"]);
         node.crash();
-        let orphaned = restore(&node, &out, &key, &["--force"]).expect_err("k3s is still running");
-        assert!(orphaned.contains("E-RESTORE-RUNS"), "{orphaned}");
-        node.start();
-        wait_for_state(&node, "ready");
+        restore(&node, &out, &key, &["--force"]).assert_fails(&["E-RESTORE-RUNS"]);
+        start_ready(&mut node);
         assert_eq!(start_count(&node), 1);
         stop_node(node);
     });
@@ -407,23 +306,10 @@ fn planned_move_archives_the_existing_data() {
 fn no_snapshot_without_an_operator_key_and_status_gives_the_fix() {
     isolated(|| {
         let (_lab, mut node) = server();
-        node.start();
-        wait_for_state(&node, "ready");
-        let status = node.status().expect("node is running");
-        let problems = status["problems"].as_array().expect("JSON array");
-        let is_reported = |diagnostic: &serde_json::Value| {
-            diagnostic["code"] == "W-SNAPSHOT-RECIPIENT"
-                && diagnostic["fix"]
-                    .as_str()
-                    .is_some_and(|fix| fix.contains("keys generate operator"))
-        };
-        assert!(problems.iter().any(is_reported), "{status}");
-        let refused = run_with_config(&node, &["snapshot", "now"]);
-        assert!(
-            stderr_of(&refused).contains("W-SNAPSHOT-RECIPIENT"),
-            "{}",
-            stderr_of(&refused)
-        );
+        start_ready(&mut node);
+        let code = "W-SNAPSHOT-RECIPIENT";
+        wait_for_problem_with(&node, code, "fix", &["keys generate operator"]);
+        node.run(&["snapshot", "now"]).assert_fails(&[code]);
         assert!(!node_path(&node, "snapshots").exists());
         stop_node(node);
     });
@@ -434,28 +320,20 @@ fn agent_that_rejoins_without_its_copy_gets_the_snapshot_again() {
     isolated_for(4 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
         let (_, recipient) = generate_operator_key(&lab, "operator.key");
-        let mut nodes = cluster(&lab, &[&recipient, "every = \"never\""]);
+        let mut nodes = start_cluster(&lab, &recipient);
         let (mars, mut venus) = (nodes.remove(0), nodes.remove(0));
-        let created = run_with_config(&mars, &["snapshot", "now"]);
-        assert!(created.status.success(), "{}", stderr_of(&created));
-        let reported_on = |holders: &[&str]| {
-            until(TIMEOUT, &format!("the copies are on {holders:?}"), || {
-                mars.status().unwrap_or_default()["snapshot"]["on"] == serde_json::json!(holders)
-            });
-        };
-        reported_on(&["pluto", "venus"]);
+        create_master_snapshot(&mars);
+        wait_for_copies(&mars, &["pluto", "venus"]);
 
-        assert!(venus.stop(TIMEOUT).success());
+        venus.shut_down();
         fs::remove_dir_all(node_path(&venus, "snapshots")).expect("its copies are lost");
         until(TIMEOUT, "venus is forgotten", || {
-            run_with_config(&mars, &["node", "forget", "venus", "--yes"])
-                .status
-                .success()
+            mars.run(&["node", "forget", "venus", "--yes"]).code == 0
         });
-        reported_on(&["pluto"]);
+        wait_for_copies(&mars, &["pluto"]);
         venus.start();
-        reported_on(&["pluto", "venus"]);
-        let name = mars.status().expect("node is running")["snapshot"]["last"].clone();
+        wait_for_copies(&mars, &["pluto", "venus"]);
+        let name = mars.field("/snapshot")["last"].clone();
         let copy = |node: &Node| {
             fs::read(node_path(node, "snapshots").join(name.as_str().unwrap())).unwrap()
         };

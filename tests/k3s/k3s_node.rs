@@ -1,11 +1,10 @@
-//! The helpers that `tests/mixed` includes too, for the fixtures of the volume tests.
+//! Configures a node with the stand-in, and reads its files and state. `tests/mixed` includes this.
 
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use hepto_tests::{Lab, Node, NodeSpec, stand_in};
-use serde_json::Value;
+use hepto_tests::{Lab, Node, NodeSpec, Outcome, stand_in};
 
 use crate::PROGRAM;
 
@@ -13,8 +12,7 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// Configures a node to run the stand-in as k3s.
 pub fn with_k3s(spec: NodeSpec) -> NodeSpec {
-    let binary = format!("binary = {:?}", stand_in(PROGRAM));
-    spec.without("k3s").with("k3s", &binary)
+    spec.with_k3s(&stand_in(PROGRAM))
 }
 
 /// Returns the host path of an entry in the node's directory.
@@ -32,15 +30,9 @@ pub fn k3s_log(node: &Node) -> String {
     fs::read_to_string(node_path(node, "log").join("k3s.log")).unwrap_or_default()
 }
 
-/// Returns the `k3s` object of `status --json`.
-pub fn k3s(node: &Node) -> Result<Value, String> {
-    Ok(node.status()?["k3s"].clone())
-}
-
 /// Returns the nodes that `kubectl get nodes` lists as Ready.
 pub fn ready_nodes(server: &Node) -> Vec<String> {
-    let output = server.cli(&["kubectl", "get", "nodes"]);
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = server.kubectl(&["get", "nodes"]).unwrap_or_default();
     let lines = text.lines().filter(|line| line.contains(" Ready "));
     lines
         .filter_map(|line| line.split(' ').next())
@@ -51,17 +43,7 @@ pub fn ready_nodes(server: &Node) -> Vec<String> {
 /// Generates an operator key. Returns its path and the recipient line for the master's config.
 pub fn generate_operator_key(lab: &Lab, name: &str) -> (PathBuf, String) {
     let path = lab.directory.join(name);
-    let created = Command::new(PROGRAM)
-        .args(["keys", "generate", "operator", "--out"])
-        .arg(&path)
-        .output();
-    let created = created.expect("hepto-node starts");
-    assert!(created.status.success(), "{created:?}");
-    (
-        path,
-        String::from_utf8(created.stdout)
-            .expect("UTF-8")
-            .trim()
-            .to_owned(),
-    )
+    let generate = ["keys", "generate", "operator", "--out"];
+    let recipient = Outcome::of(Command::new(PROGRAM).args(generate).arg(&path)).success();
+    (path, recipient.trim().to_owned())
 }
