@@ -34,7 +34,7 @@ ACTIONLINT := $(TOOLS)/actionlint-$(ACTIONLINT_VERSION)/actionlint
 CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
 LINT_VENV := $(TOOLS)/lint-venv
 
-.PHONY: help demo test sim fuzz test-cluster test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup processors scale rules picture page
+.PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup processors scale rules picture page
 .PHONY: check messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
 
 help: ## List the targets
@@ -69,10 +69,7 @@ fuzz: toolchain ## Fuzz every decoder with libFuzzer; TIME=10m is the total, TAR
 	@scripts/toolchain.sh c++:g++ >/dev/null
 	@scripts/fuzz.py "$(TIME)" "$(TARGET)"
 
-test-cluster: toolchain ## Real pods on three nodes: upstream's Kubernetes, built here from Go modules (root; minutes)
-	@scripts/cluster.sh kubelab
-
-test-k3s: toolchain ## The same with a real k3s: HEPTO_K3S=/usr/local/bin/k3s make test-k3s (root)
+test-k3s: toolchain ## Test real pods on a real k3s: HEPTO_K3S=/usr/local/bin/k3s make test-k3s (root)
 	@scripts/cluster.sh k3s
 
 test-k3s-release: ## Download and verify a k3s release, then run test-k3s; HEPTO_K3S_VERSION=… selects it (root, systemd, cgroup v2)

@@ -1,7 +1,6 @@
 #!/bin/bash
 # Runs the cluster tests and writes their report to target/cluster-test*.md. Root.
 #
-#   scripts/cluster.sh kubelab      with upstream's Kubernetes, built here from Go modules (tests/kubelab)
 #   HEPTO_K3S=/usr/local/bin/k3s scripts/cluster.sh k3s
 #                                   with a k3s; HEPTO_K3S_IMAGES names a folder of its release's image archives, and
 #                                   HEPTO_K3S_NEXT another version, to which the cluster is upgraded; HEPTO_CALM is for
@@ -18,7 +17,7 @@
 #                                   charts of the first two, from `helm pull`;
 #                                   HEPTO_INGRESS_ROWS selects scenarios (see tests/cluster/ingress.rs)
 #   HEPTO_K3S=... scripts/cluster.sh images
-#                                   the images of the tests' own pods alone, in target/kubelab/images.tar
+#                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -27,7 +26,6 @@ fail() { say "$*"; exit 1; }
 
 kind=${1:-}
 case $kind in
-kubelab) page=target/cluster-test.md ;;
 k3s | apps | ingress | images)
     page=target/cluster-test-$kind.md
     [ -n "${HEPTO_K3S:-}" ] || fail "HEPTO_K3S names no program; try: HEPTO_K3S=/usr/local/bin/k3s make test-$kind"
@@ -38,7 +36,7 @@ k3s | apps | ingress | images)
         fail "HEPTO_K3S_NEXT=$HEPTO_K3S_NEXT is not a program; put the next release's k3s there, executable"
     [ -d "${HEPTO_K3S_IMAGES:-/}" ] || fail "HEPTO_K3S_IMAGES=$HEPTO_K3S_IMAGES is not a folder of image archives"
     ;;
-*) fail "usage: scripts/cluster.sh kubelab|k3s|apps|ingress|images" ;;
+*) fail "usage: scripts/cluster.sh k3s|apps|ingress|images" ;;
 esac
 if [ "$kind" = ingress ]; then
     [ -n "${HEPTO_K3S_IMAGES:-}" ] ||
@@ -48,23 +46,22 @@ if [ "$kind" = ingress ]; then
     # The tests run in another working directory.
     HEPTO_K3S_IMAGES=$(realpath "$HEPTO_K3S_IMAGES") HEPTO_CHARTS=$(realpath "$HEPTO_CHARTS")
 fi
-[ "$(id -u)" = 0 ] || fail "it builds network namespaces and needs root; try: sudo -E make test-cluster"
+[ "$(id -u)" = 0 ] || fail "it builds network namespaces and needs root; try: sudo -E make test-$kind"
 
-built=$PWD/target/kubelab
+built=$PWD/target/cluster
 mkdir -p "$built"
 
 # Programs and their Debian packages. k3s brings its own containerd, runc and CNI plugins.
-programs=(gcc:"gcc libc6-dev" iptables:iptables)
-[ "$kind" != kubelab ] || programs+=(containerd:containerd runc:runc /usr/lib/cni/bridge:containernetworking-plugins)
+programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != ingress ] ||
     programs+=(curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
 [ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs)
-[ -x "$built/go/bin/go" ] || programs+=(go:golang-go)
 scripts/toolchain.sh "${programs[@]}" >/dev/null
 
-# Debian has no Gitea.
+skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
+    # Debian has no Gitea.
     if [ -z "${HEPTO_GITEA:-}" ] && ! HEPTO_GITEA=$(PATH=$PATH:$built/gitea/bin command -v gitea); then
         conda=$(command -v micromamba || command -v conda) ||
             fail "Gitea is missing; set HEPTO_GITEA to a binary from https://dl.gitea.com, or install micromamba"
@@ -75,57 +72,24 @@ if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(realpath "$HEPTO_GITEA") HEPTO_K3S_IMAGES=$(realpath "$HEPTO_K3S_IMAGES")
     export HEPTO_GITEA
 elif [ "$kind" = k3s ]; then
-    say "HEPTO_K3S_IMAGES is not set: the tests with Gitea and the local-path provisioner will NOT RUN"
+    skipped=(volume_guide_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner)
+    say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"
 fi
 
-# Go 1.21 and later fetch by themselves the version that go.mod asks for. Debian 12's is older: it fetches that version as
-# the module that it is, checked by Go's own checksum database.
-[ ! -x "$built/go/bin/go" ] || PATH=$built/go/bin:$PATH
-minor=$(go env GOVERSION | sed -n 's/^go1\.\([0-9]*\).*/\1/p')
-if [ "${minor:-0}" -lt 21 ]; then
-    wanted=$(sed -n 's/^toolchain //p' tests/kubelab/go.mod)
-    module=golang.org/toolchain@v0.0.1-$wanted.linux-$(go env GOARCH)
-    say "fetching $module"
-    folder=$(cd / && GOFLAGS=-modcacherw go mod download -json "$module" | sed -n 's/^.*"Dir": "\(.*\)".*/\1/p')
-    cp -r "$folder" "$built/go"
-    chmod -R +x "$built/go/bin" "$built/go/pkg/tool"
-    PATH=$built/go/bin:$PATH
-fi
+# The name of the pause image depends on the k3s version.
+pause=$("$HEPTO_K3S" agent --help | sed -n 's/.*--pause-image .*default: "\([^"]*\)".*/\1/p')
+[ -n "$pause" ] || fail "$HEPTO_K3S agent --help shows no default for --pause-image; set HEPTO_K3S to a k3s binary"
 
-version=$(sed -n 's/^\tk8s.io\/kubernetes v//p; s/^require k8s.io\/kubernetes v//p' tests/kubelab/go.mod)
-# The image that holds a pod's namespaces: each k3s names its own, and kubelab k3s's of old.
-pause=rancher/mirrored-pause:3.6
-if [ "$kind" != kubelab ]; then
-    pause=$("$HEPTO_K3S" agent --help | sed -n 's/.*--pause-image .*default: "\([^"]*\)".*/\1/p')
-    [ -n "$pause" ] || fail "$HEPTO_K3S agent --help names no default of --pause-image: it is no k3s"
-fi
-
-# One build of kubelab; the second differs by its version alone, so that it is linked anew and not compiled.
-kubelab() {
-    local of=k8s.io/component-base/version tags=netgo,osusergo,providerless,dockerless,sqlite_omit_load_extension
-    CGO_ENABLED=1 go build -p "${KUBELAB_JOBS:-2}" -trimpath -tags $tags \
-        -ldflags "-s -w -X $of.gitVersion=v$version+kubelab$1 -X $of.gitMajor=${version%%.*} \
-            -X $of.gitMinor=$(echo "$version" | cut -d. -f2) -X $of.gitTreeState=clean" \
-        -o "$2" .
-}
-build() {
-    say "building the test's pod and its images"
-    CGO_ENABLED=0 go build -trimpath -ldflags "-s -w" -o "$built/pod" ./pod
-    go run ./archive -out "$built/images.tar" -program "$built/pod" -name /pod -command pause \
-        "$pause" hepto.test/pod:1
-    [ "$kind" = kubelab ] || return 0
-    say "building kubelab: minutes at the first time"
-    kubelab 1 "$built/kubelab"
-    kubelab 2 "$built/kubelab-next"
-    go test ./join ./setting
-}
-(cd tests/kubelab && build)
+say "building the test images"
+(
+    cd tests/pod-image
+    CGO_ENABLED=0 go build -buildvcs=false -trimpath -ldflags "-s -w" -o "$built/pod" ./pod
+    go run ./archive -out "$built/images.tar" -program "$built/pod" -name /pod -command pause "$pause" hepto.test/pod:1
+)
 [ "$kind" != images ] || exit 0
-if [ "$kind" = kubelab ]; then
-    HEPTO_K3S=$built/kubelab HEPTO_K3S_NEXT=$built/kubelab-next
-elif [ "$kind" = k3s ] && [ -z "$HEPTO_K3S_NEXT" ]; then
+if [ "$kind" = k3s ] && [ -z "$HEPTO_K3S_NEXT" ]; then
     say "HEPTO_K3S_NEXT names no other version: the cluster is upgraded to a copy of the same with another digest"
-    # What follows an ELF file's sections is nobody's.
+    # Bytes after the sections of an ELF file are ignored.
     HEPTO_K3S_NEXT=$built/k3s-next
     cp "$HEPTO_K3S" "$HEPTO_K3S_NEXT"
     echo next >>"$HEPTO_K3S_NEXT"
@@ -138,47 +102,30 @@ mkdir "$HEPTO_CLUSTER_RESULT"
 cargo build --workspace --bins --test cluster --locked
 # One after another: each is a cluster of its own.
 tests=(--skip what_people_install --skip ingress_)
-# These disable add-ons with a flag of k3s.
-[ "$kind" != kubelab ] || tests+=(--skip volume_)
+for name in "${skipped[@]}"; do tests+=(--skip "$name"); done
 [ "$kind" != apps ] || tests=(--exact what_people_install)
 [ "$kind" != ingress ] || tests=(ingress_)
 cargo test --workspace --locked --test cluster -- --test-threads=1 "${tests[@]}" "${@:2}"
+compgen -G "$HEPTO_CLUSTER_RESULT/*.md" >/dev/null || fail "no test has run; check the filter: ${*:2}"
 
 build_kind=debug
 [ -z "${HEPTO_NODE:-}" ] || build_kind=separate
-module() { (cd tests/kubelab && go list -m -f '{{.Version}}' "$1"); }
 package() { dpkg-query --show --showformat '${Version}' "$1" 2>/dev/null || echo "unknown"; }
 {
-    if [ "$kind" = kubelab ]; then
-        echo "# The last run of make test-cluster"
-        echo
-        echo "Written by \`make test-cluster\`. In k3s's place was *kubelab* ([tests/kubelab](../tests/kubelab)): upstream's"
-        echo "components behind k3s's command line. It is not k3s."
-        echo
-        echo "| part | version |"
-        echo "|---|---|"
-        echo "| Kubernetes | $version, of Go modules, built by $(cd tests/kubelab && go env GOVERSION) |"
-        echo "| flannel | $(module github.com/flannel-io/flannel), host-gw, both families |"
-        echo "| kine | $(module github.com/k3s-io/kine), on SQLite |"
-        for name in containerd runc containernetworking-plugins iptables; do
+    echo "# The last run of make test-$kind"
+    echo
+    echo "Written by \`make test-$kind\`. A version that names a commit, as in \`+k3s-6ba341e3\`, was built from k3s's source"
+    echo "and is no release."
+    echo
+    echo "| part | version |"
+    echo "|---|---|"
+    echo "| k3s | $("$HEPTO_K3S" --version | head -n 1) |"
+    [ "$kind" != k3s ] || echo "| k3s, upgraded to | $("$HEPTO_K3S_NEXT" --version | head -n 1) |"
+    [ "$kind" != apps ] || echo "| Prometheus | $(package prometheus), Debian's |"
+    if [ "$kind" = ingress ]; then
+        for name in knot unbound pebble miniupnpd-nftables curl; do
             echo "| $name | $(package $name), Debian's |"
         done
-    else
-        echo "# The last run of make test-$kind"
-        echo
-        echo "Written by \`make test-$kind\`. A version that names a commit, as in \`+k3s-6ba341e3\`, was built from k3s's source"
-        echo "and is no release."
-        echo
-        echo "| part | version |"
-        echo "|---|---|"
-        echo "| k3s | $("$HEPTO_K3S" --version | head -n 1) |"
-        [ "$kind" != k3s ] || echo "| k3s, upgraded to | $("$HEPTO_K3S_NEXT" --version | head -n 1) |"
-        [ "$kind" != apps ] || echo "| Prometheus | $(package prometheus), Debian's |"
-        if [ "$kind" = ingress ]; then
-            for name in knot unbound pebble miniupnpd-nftables curl; do
-                echo "| $name | $(package $name), Debian's |"
-            done
-        fi
     fi
     echo "| hepto-node | $("${HEPTO_NODE:-target/debug/hepto-node}" --version | sed 's/^hepto-node //'), $build_kind build |"
     echo "| kernel | $(uname -sr), $(nproc) cores, $(findmnt --noheadings --output FSTYPE /sys/fs/cgroup | sed 's/^tmpfs$/cgroup v1 or hybrid/; s/^cgroup2$/cgroup v2/') |"
@@ -187,6 +134,9 @@ package() { dpkg-query --show --showformat '${Version}' "$1" 2>/dev/null || echo
         echo
         cat "$part"
     done
+    [ ${#skipped[@]} = 0 ] || printf '\n## Skipped tests\n\n| test | result |\n|---|---|\n'
+    for name in "${skipped[@]}"; do echo "| $name | SKIPPED: HEPTO_K3S_IMAGES is not set |"; done
 } >"$page.new"
 mv "$page.new" "$page"
 cat "$page"
+say "skipped tests and checks: $(grep -c '| SKIPPED: ' "$page")"

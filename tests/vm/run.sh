@@ -63,7 +63,7 @@ gather() {
         cp "$HEPTO_K3S" "$share/k3s/k3s"
         cp -r "${HEPTO_K3S_IMAGES:?names no folder of the images of this k3s}" "$share/k3s/images"
         scripts/cluster.sh images
-        cp target/kubelab/images.tar "$share/k3s/own.tar"
+        cp target/cluster/images.tar "$share/k3s/own.tar"
     fi
     # The package of this very program.
     if [[ -z ${TEST:-} || " $TEST " == *" deb "* ]]; then

@@ -1,19 +1,18 @@
-// Pod is the one program of the test's images: a pause, a server that says who asks, and what asks it.
+// Pod is the only program in the test images: a pause container, servers, and their clients.
 //
-//	pod pause                      wait to be ended
-//	pod serve PORT                 tell every caller the pod's name and the caller's address, by TCP
-//	pod web PORT                   serve the test website by HTTP; see web.go
-//	pod ask HOST:PORT              call a server, print its answer
-//	pod echo ADDRESS [SIZE]        one ICMP echo in a packet of SIZE bytes that no one may cut
-//	pod watch ADDRESS SECONDS      an ICMP echo every 20 ms; print the longest silence
-//	pod names NAME SECONDS         look a name up ten times a second; print the longest time that it took
-//	pod silent udp|tcp HOST:PORT … succeed when nobody answers any of them
-//	pod take                       take memory until somebody ends this
-//	pod fill FILE                  write to a file until somebody ends this
+//	pod pause                      wait for SIGTERM
+//	pod serve PORT                 send the pod's name and the client's address to each TCP client
+//	pod web PORT                   serve the test website over HTTP; see web.go
+//	pod ask HOST:PORT              connect to a server and print its response
+//	pod echo ADDRESS [SIZE]        send one ICMP echo request of SIZE bytes, without fragmentation
+//	pod watch ADDRESS SECONDS      send an echo request every 20 ms; print the longest outage
+//	pod names NAME SECONDS         resolve a name every 100 ms; print the highest latency
+//	pod silent udp|tcp HOST:PORT … succeed if none of the servers responds
+//	pod take                       allocate memory until killed
+//	pod fill FILE                  write to a file until killed
 package main
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -24,8 +23,8 @@ import (
 	"time"
 )
 
-// patience is how long an answer may take.
-const patience = 3 * time.Second
+// timeout applies to connecting and to each response.
+const timeout = 3 * time.Second
 
 func main() {
 	words := append(os.Args[1:], "", "", "")
@@ -61,7 +60,7 @@ func main() {
 	}
 }
 
-// pause waits to be ended, and reaps: it may be the first process of a pod whose containers share one.
+// pause waits for a signal. It reaps orphans, because it is PID 1 in a pod with a shared PID namespace.
 func pause() {
 	ended, children := make(chan os.Signal, 1), make(chan os.Signal, 1)
 	signal.Notify(ended, syscall.SIGTERM, syscall.SIGINT)
@@ -78,7 +77,7 @@ func pause() {
 	}
 }
 
-// take writes to all that it gets, since the kernel counts a page when it is first written.
+// take writes to every page, because the kernel charges a page when it is first written.
 func take() {
 	const page = 4096
 	for all := [][]byte{}; ; {
@@ -90,7 +89,7 @@ func take() {
 	}
 }
 
-// fill goes on when the disk is full: there may be room again.
+// fill retries when the disk is full, because space may become free.
 func fill(path string) error {
 	file, err := os.Create(path)
 	if err != nil {
@@ -133,61 +132,63 @@ func serve(port string) error {
 }
 
 func ask(server string) error {
-	connection, err := net.DialTimeout("tcp", server, patience)
+	connection, err := net.DialTimeout("tcp", server, timeout)
 	if err != nil {
 		return err
 	}
 	defer connection.Close()
-	if err := connection.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := connection.SetDeadline(time.Now().Add(timeout)); err != nil {
 		return err
 	}
-	answer, err := io.ReadAll(connection)
-	fmt.Printf("%s", answer)
+	response, err := io.ReadAll(connection)
+	fmt.Printf("%s", response)
 	return err
 }
 
-// names looks a name up again and again. What is not found in time is no error of ours, but takes long.
+// names resolves a name repeatedly, and fails if any lookup does.
 func names(name, seconds string) error {
 	limit, err := strconv.Atoi(seconds)
 	if err != nil {
-		return fmt.Errorf("%q is no number of seconds", seconds)
+		return fmt.Errorf("%q is not a number of seconds", seconds)
 	}
 	end, longest, found := time.Now().Add(time.Duration(limit)*time.Second), time.Duration(0), 0
 	for time.Now().Before(end) {
 		start := time.Now()
-		if _, err := net.LookupHost(name); err == nil {
-			found++
-		} else {
-			fmt.Fprintln(os.Stderr, err)
+		if _, err := net.LookupHost(name); err != nil {
+			return err
 		}
-		longest = max(longest, time.Since(start))
+		found++
+		if took := time.Since(start); took > longest {
+			longest = took
+		}
 		time.Sleep(time.Until(start.Add(100 * time.Millisecond)))
 	}
 	fmt.Printf("%.3f s at most, %d found\n", longest.Seconds(), found)
 	return nil
 }
 
-// silence asks all servers at once.
+// silence probes all servers in parallel.
 func silence(network string, servers []string) error {
-	answers := make(chan error)
+	responses := make(chan error)
 	for _, server := range servers {
-		go func() { answers <- silent(network, server) }()
+		go func() { responses <- silent(network, server) }()
 	}
-	var all []error
 	for range servers {
-		all = append(all, <-answers)
+		if err := <-responses; err != nil {
+			return err
+		}
 	}
-	return errors.Join(all...)
+	return nil
 }
 
 func silent(network, server string) error {
-	connection, err := net.DialTimeout(network, server, patience)
+	connection, err := net.DialTimeout(network, server, timeout)
 	if err != nil {
 		return nil
 	}
 	defer connection.Close()
 	if network == "udp" {
-		if err := connection.SetDeadline(time.Now().Add(patience)); err != nil {
+		if err := connection.SetDeadline(time.Now().Add(timeout)); err != nil {
 			return err
 		}
 		if _, err := connection.Write([]byte("anybody?")); err != nil {
@@ -200,7 +201,7 @@ func silent(network, server string) error {
 	return fmt.Errorf("%s answers by %s", server, network)
 }
 
-// family is what differs between the two.
+// family holds the constants of IPv4 or IPv6.
 type family struct {
 	domain, protocol, header   int
 	request, reply             byte
@@ -212,7 +213,7 @@ var (
 	v6 = family{syscall.AF_INET6, syscall.IPPROTO_ICMPV6, 40, 128, 129, syscall.IPPROTO_IPV6, syscall.IPV6_MTU_DISCOVER, 2}
 )
 
-// prober sends echo requests to one address. The socket is ICMP's own: the kernel sees to identity and sums.
+// prober sends echo requests to one address. On an ICMP socket, the kernel sets the identifier and the checksum.
 type prober struct {
 	socket int
 	kind   family
@@ -220,26 +221,26 @@ type prober struct {
 	host   string
 }
 
-// probe opens a socket towards an address; each answer may take that long.
-func probe(host string, patience time.Duration) (*prober, error) {
+// probe opens a socket for an address, with a timeout for each reply.
+func probe(host string, timeout time.Duration) (*prober, error) {
 	address := net.ParseIP(host)
 	if address == nil {
-		return nil, fmt.Errorf("%q is no address", host)
+		return nil, fmt.Errorf("%q is not an address", host)
 	}
-	p := &prober{kind: v6, to: &syscall.SockaddrInet6{Addr: [16]byte(address.To16())}, host: host}
+	p := &prober{kind: v6, to: &syscall.SockaddrInet6{Addr: *(*[16]byte)(address.To16())}, host: host}
 	if address.To4() != nil {
-		p.kind, p.to = v4, &syscall.SockaddrInet4{Addr: [4]byte(address.To4())}
+		p.kind, p.to = v4, &syscall.SockaddrInet4{Addr: *(*[4]byte)(address.To4())}
 	}
 	socket, err := syscall.Socket(p.kind.domain, syscall.SOCK_DGRAM, p.kind.protocol)
 	if err != nil {
 		return nil, fmt.Errorf("an ICMP socket: %w", err)
 	}
 	p.socket = socket
-	// Never cut, not even by what an earlier packet taught (IP_PMTUDISC_DO).
+	// Never fragment, even to fit a known path MTU (IP_PMTUDISC_DO).
 	if err := syscall.SetsockoptInt(socket, p.kind.level, p.kind.discovery, p.kind.refusing); err != nil {
 		return nil, err
 	}
-	limit := syscall.NsecToTimeval(patience.Nanoseconds())
+	limit := syscall.NsecToTimeval(timeout.Nanoseconds())
 	return p, syscall.SetsockoptTimeval(socket, syscall.SOL_SOCKET, syscall.SO_RCVTIMEO, &limit)
 }
 
@@ -260,7 +261,7 @@ func (p *prober) exchange(length int, serial uint16) error {
 		if err != nil {
 			return fmt.Errorf("no echo of %d bytes from %s: %w", length, p.host, err)
 		}
-		// A late reply to an earlier request is not this one's.
+		// Ignore late replies to earlier requests.
 		if got == len(request) && reply[0] == p.kind.reply && reply[6] == request[6] && reply[7] == request[7] {
 			return nil
 		}
@@ -268,7 +269,7 @@ func (p *prober) exchange(length int, serial uint16) error {
 }
 
 func echo(host, size string) error {
-	p, err := probe(host, patience)
+	p, err := probe(host, timeout)
 	if err != nil {
 		return err
 	}
@@ -276,7 +277,7 @@ func echo(host, size string) error {
 	if size != "" {
 		number, err := strconv.Atoi(size)
 		if err != nil || number < length {
-			return fmt.Errorf("a packet of %q bytes cannot be", size)
+			return fmt.Errorf("invalid packet size %q", size)
 		}
 		length = number
 	}
@@ -288,29 +289,34 @@ func echo(host, size string) error {
 	return nil
 }
 
-// watch asks again and again.
+// watch measures the longest time without a reply, and fails if there is no reply at all.
 func watch(host, seconds string) error {
-	// A machine under load answers late, which is no silence.
+	// A late reply from a busy machine is not an outage.
 	const pace, late = 20 * time.Millisecond, 200 * time.Millisecond
 	limit, err := strconv.Atoi(seconds)
 	if err != nil {
-		return fmt.Errorf("%q is no number of seconds", seconds)
+		return fmt.Errorf("%q is not a number of seconds", seconds)
 	}
 	p, err := probe(host, late)
 	if err != nil {
 		return err
 	}
-	end, heard, silence, answers := time.Now().Add(time.Duration(limit)*time.Second), time.Now(), time.Duration(0), 0
+	end, lastReply, silence, responses := time.Now().Add(time.Duration(limit)*time.Second), time.Now(), time.Duration(0), 0
 	for serial := uint16(0); time.Now().Before(end); serial++ {
 		next := time.Now().Add(pace)
 		lost := p.exchange(p.smallest(), serial) != nil
-		silence = max(silence, time.Since(heard))
+		if gap := time.Since(lastReply); gap > silence {
+			silence = gap
+		}
 		if !lost {
-			heard = time.Now()
-			answers++
+			lastReply = time.Now()
+			responses++
 		}
 		time.Sleep(time.Until(next))
 	}
-	fmt.Printf("%.3f s of silence at most, %d answers\n", silence.Seconds(), answers)
+	if responses == 0 {
+		return fmt.Errorf("no reply from %s", host)
+	}
+	fmt.Printf("unreachable for at most %.3f s, %d replies\n", silence.Seconds(), responses)
 	return nil
 }
