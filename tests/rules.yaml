@@ -1,4 +1,4 @@
-# When the alerts of dist/prometheus come, and when not: `make rules`.
+# Unit tests for the alert rules in dist/prometheus. Run them with `make rules`.
 rule_files: [../dist/prometheus/hepto.rules.yaml]
 evaluation_interval: 5m
 
@@ -61,7 +61,7 @@ tests:
           - {labels: '{alertname="HeptoIngressCertificateInvalid", host="missing"}', value: 1}
           - {labels: '{alertname="HeptoIngressCertificateExpiring", host="3 days"}', value: 1}
 
-  - name: a snapshot is old by what its master's config asks for
+  - name: a snapshot's age is compared with its master's configured interval
     interval: 5m
     input_series:
       # Every six hours, the last thirteen hours ago.
@@ -73,11 +73,11 @@ tests:
       # None yet, and copies on no agent.
       - {series: 'hepto_snapshot_interval_seconds{instance="first"}', values: '21600x24'}
       - {series: 'hepto_snapshot_copies_wanted{instance="first"}', values: '0x24'}
-      # Only when asked for, the last a month ago.
+      # Only on request, the last a month ago.
       - {series: 'hepto_snapshot_age_seconds{instance="never"}', values: '2592000+300x24'}
       - {series: 'hepto_snapshot_copies_wanted{instance="never"}', values: '2x24'}
       - {series: 'hepto_snapshot_copies{instance="never"}', values: '2x24'}
-      # An agent keeps what a master brought that is gone.
+      # An agent still stores the snapshot of a removed master.
       - {series: 'hepto_snapshot_age_seconds{instance="agent"}', values: '2592000+300x24'}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
@@ -86,7 +86,7 @@ tests:
           - {labels: '{alertname="HeptoSnapshotOld", instance="first"}', value: 1}
           - {labels: '{alertname="HeptoSnapshotOld", instance="late"}', value: 1}
 
-  - name: a snapshot without a copy is told of where copies are wanted and there is one
+  - name: a snapshot without a copy alerts only if copies are configured and possible
     interval: 5m
     input_series:
       - {series: 'hepto_snapshot_copies_wanted{instance="alone"}', values: '2x24'}
@@ -103,7 +103,7 @@ tests:
         exp_samples:
           - {labels: '{alertname="HeptoSnapshotWithoutCopy", instance="alone"}', value: 1}
 
-  - name: nobody is called for a hint, nor for a node that its owner has paused
+  - name: hints and paused nodes raise no alert
     interval: 5m
     input_series:
       # A master without a key for snapshots.
@@ -113,7 +113,7 @@ tests:
       - {series: 'hepto_node_problems{instance="paused", code="W-NODE-PAUSED", kind="hint"}', values: '1x24'}
       - {series: 'hepto_node_ready{instance="broken"}', values: '0x24'}
       - {series: 'hepto_node_problems{instance="broken", code="W-K3S-BACKOFF", kind="problem"}', values: '1x24'}
-      # Of a version whose problems have no kind yet.
+      # An earlier release, which has no kind label.
       - {series: 'hepto_node_problems{instance="older", code="W-MESH-MTU"}', values: '1x24'}
     promql_expr_test:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
@@ -123,10 +123,10 @@ tests:
           - {labels: '{alertname="HeptoNodeProblem", instance="broken"}', value: 1}
           - {labels: '{alertname="HeptoNodeProblem", instance="older"}', value: 1}
 
-  - name: a node that is off is told of once, and one that runs by whoever does not reach it
+  - name: an offline node alerts once, and an online node once for each peer that cannot reach it
     interval: 5m
     input_series:
-      # venus does not reach pluto, which runs. Nobody reaches eris.
+      # venus does not reach pluto, which is online. No node reaches eris.
       - {series: 'hepto_mesh_reachable{instance="mars"}', values: '3x24'}
       - {series: 'hepto_peer_session{instance="mars", peer="pluto"}', values: '1x24'}
       - {series: 'hepto_peer_session{instance="mars", peer="eris"}', values: '0x24'}
@@ -136,7 +136,7 @@ tests:
       - {series: 'hepto_peer_gossip_alive{instance="venus", peer="pluto"}', values: '1x24'}
       - {series: 'hepto_peer_session{instance="venus", peer="eris"}', values: '0x24'}
       - {series: 'hepto_peer_gossip_alive{instance="venus", peer="eris"}', values: '0x24'}
-      # Its own line is down.
+      # Its own Internet connection is down.
       - {series: 'hepto_mesh_reachable{instance="ceres"}', values: '1x24'}
       - {series: 'hepto_peer_session{instance="ceres", peer="makemake"}', values: '0x24'}
       - {series: 'hepto_peer_gossip_alive{instance="ceres", peer="makemake"}', values: '0x24'}

@@ -7,18 +7,18 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} gives no metrics"
-          description: "The node or its machine is down, or Prometheus cannot reach it. Look there: hepto-node status"
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "The node or its machine is down, or Prometheus cannot reach it. Run hepto-node status on that machine."
       - alert: HeptoNodeNotReady
-        # A paused node is as its owner wants it.
+        # A pause is intentional, so it raises no alert.
         expr: hepto_node_ready == 0 unless on (instance) hepto_node_problems{code="W-NODE-PAUSED"}
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is not ready"
-          description: "hepto-node status on that machine says what is wrong, and the fix."
+          description: "hepto-node status on that machine shows the cause and the fix."
       - alert: HeptoNodeProblem
-        # Hints are shown by hepto-node status. Nobody has to be called for them.
+        # Hints appear in hepto-node status, and raise no alert.
         expr: hepto_node_problems{kind!="hint"} > 0
         for: 15m
         labels: {severity: warning}
@@ -38,30 +38,30 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} reaches no other node"
-          description: "Check that its mesh port is forwarded, that an anchor runs, and that the overlay keys agree."
+          description: "Check that its mesh port is forwarded, that an anchor is running, and that the overlay keys match."
       - alert: HeptoPeerUnreachable
-        # Gossip hears it through others. One that is off is told of once, below.
+        # Gossip reports the peer as alive. An offline peer raises a single HeptoPeerSilent instead.
         expr: hepto_peer_session == 0 and hepto_peer_gossip_alive == 1
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has no session with {{ $labels.peer }}, which runs"
-          description: "The path between the two is closed. hepto-node status says why, and the fix."
+          summary: "{{ $labels.instance }} has no session with {{ $labels.peer }}, which is online"
+          description: "The path between the two nodes is blocked. hepto-node status shows the cause and the fix."
       - alert: HeptoPeerSilent
-        # A node that reaches nobody says nothing of the others.
+        # Ignores isolated nodes, which see all their peers as offline.
         expr: max by (peer) (hepto_peer_session unless on (instance) hepto_mesh_reachable == 1) == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "nobody reaches {{ $labels.peer }}"
-          description: "It is off, or its home has no Internet. Ask its owner."
+          summary: "no node can reach {{ $labels.peer }}"
+          description: "It is down, or its home has no Internet connection. Contact its owner."
       - alert: HeptoAnchorSilent
         expr: hepto_mesh_anchor_answers == 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "anchor {{ $labels.anchor }} does not answer {{ $labels.instance }}"
-          description: "New nodes find the others through anchors. Check that it runs and that its UDP port is open."
+          summary: "anchor {{ $labels.anchor }} does not respond to {{ $labels.instance }}"
+          description: "New nodes find the others through anchors. Check that it is running and that its UDP port is open."
       - alert: HeptoDNSNameOutdated
         expr: hepto_ddns_up_to_date == 0
         for: 30m
@@ -116,8 +116,8 @@ groups:
         expr: increase(hepto_k3s_restarts_total[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: "k3s of {{ $labels.instance }} restarts again and again"
-          description: "hepto-node status shows why it last ended."
+          summary: "k3s on {{ $labels.instance }} restarts repeatedly"
+          description: "hepto-node status shows why it last exited."
       - alert: HeptoCertificateExpiring
         # The node renews them 80 days ahead.
         expr: hepto_k3s_certificate_expiry_timestamp_seconds{kind="leaf"} - time() < 30 * 86400
@@ -148,23 +148,23 @@ groups:
           summary: "{{ $labels.instance }} ran out of memory, and processes were killed"
           description: "hepto-node status there names the pod. Give it a limit of its own, or ask the machine's owner for a higher limits.memory."
       - alert: HeptoSnapshotOld
-        # The second part: there is none yet. Masters alone have an interval.
+        # The second clause matches a master without any snapshot. Only masters export the interval.
         expr: >-
           hepto_snapshot_age_seconds > 2 * hepto_snapshot_interval_seconds
           or hepto_snapshot_interval_seconds unless hepto_snapshot_age_seconds
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "the master {{ $labels.instance }} makes no snapshots"
-          description: "hepto-node status on the master says what it waits for."
+          summary: "the master {{ $labels.instance }} has no recent snapshot"
+          description: "hepto-node status on the master shows the cause."
       - alert: HeptoSnapshotWithoutCopy
-        # A master that is alone has nobody to give one to.
+        # In a single-node cluster, no other node can store a copy.
         expr: hepto_snapshot_copies_wanted > 0 and hepto_snapshot_copies == 0 unless on (instance) hepto_mesh_members == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "no agent keeps the latest snapshot of {{ $labels.instance }}"
-          description: "If this machine dies now, the cluster dies with it. Check that agents are reachable."
+          summary: "no agent stores the latest snapshot of {{ $labels.instance }}"
+          description: "If this machine fails now, the cluster's state may be lost. Check that agents are reachable."
       # Several nodes report each volume, and a backup node knows only its own copy: the best report counts.
       - alert: HeptoVolumeWithoutBackup
         # The delay leaves time for a first backup.
