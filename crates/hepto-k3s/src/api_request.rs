@@ -11,6 +11,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use hepto_http::local;
+pub use hepto_http::local::Response;
 use hepto_kube::{Credentials, Error};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -21,17 +23,6 @@ use zeroize::Zeroizing;
 const IO_TIMEOUT: Duration = Duration::from_secs(3);
 /// Total timeout for a probe. Without it, a server that trickles bytes could block forever.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-/// Longer responses are truncated. Those of the probe and of snapshots are much shorter.
-const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
-
-/// An HTTP response without its headers.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Response {
-    /// The HTTP status code.
-    pub status: u16,
-    /// The body, truncated to [`MAX_RESPONSE_BYTES`].
-    pub body: String,
-}
 
 /// An HTTP request and its limits.
 #[derive(Debug, Clone)]
@@ -80,7 +71,13 @@ pub fn send(
     request: &Request<'_>,
     credentials: Option<&Credentials>,
 ) -> Result<Response, Error> {
-    let unreachable = |error: std::io::Error| Error::unreachable(address, &error);
+    let unreachable = |error: std::io::Error| match error.kind() {
+        ErrorKind::Unsupported => {
+            let reason = error.to_string();
+            Error::Unreachable { address, reason }
+        }
+        _ => Error::unreachable(address, &error),
+    };
     let deadline = Instant::now() + request.timeout;
     let tls = credentials
         .map(|credentials| session(address, credentials))
@@ -93,15 +90,21 @@ pub fn send(
         deadline,
         io_timeout,
     };
-    let raw = match tls {
-        Some(session) => exchange(StreamOwned::new(session, socket), address, request),
-        None => exchange(socket, address, request),
+    let host = address.to_string();
+    let authorization = request.token.map(|token| {
+        let pair = Zeroizing::new(format!("server:{token}"));
+        Zeroizing::new(format!("Basic {}", STANDARD.encode(pair.as_bytes())))
+    });
+    let mut headers = vec![("Host", host.as_str()), ("Accept", "application/json, */*")];
+    if let Some(authorization) = &authorization {
+        headers.push(("Authorization", authorization));
     }
-    .map_err(unreachable)?;
-    parse(&raw).ok_or_else(|| Error::Unreachable {
-        address,
-        reason: "responds, but not with HTTP".into(),
-    })
+    let (path, json) = (request.path, request.body.as_deref());
+    match tls {
+        Some(session) => local::request(StreamOwned::new(session, socket), path, &headers, json),
+        None => local::request(socket, path, &headers, json),
+    }
+    .map_err(unreachable)
 }
 
 /// A TCP stream with a deadline that applies even while data keeps arriving.
@@ -141,59 +144,6 @@ impl Write for DeadlineStream {
     }
 }
 
-fn exchange(
-    mut stream: impl Read + Write,
-    address: SocketAddr,
-    request: &Request<'_>,
-) -> std::io::Result<Vec<u8>> {
-    let path = request.path;
-    let (method, head, body) = match &request.body {
-        Some(body) => {
-            let length = body.len();
-            let head = format!("Content-Type: application/json\r\nContent-Length: {length}\r\n");
-            ("POST", head, body.as_str())
-        }
-        None => ("GET", String::new(), ""),
-    };
-    let token = request.token.map(|token| {
-        let pair = Zeroizing::new(format!("server:{token}"));
-        Zeroizing::new(format!(
-            "Authorization: Basic {}\r\n",
-            STANDARD.encode(pair.as_bytes())
-        ))
-    });
-    let token = token.as_ref().map_or("", |line| line.as_str());
-    // With HTTP/1.0 the response is not chunked and ends with the connection. Use a single write: a
-    // server that responds to the first part and closes would break the rest.
-    let text = Zeroizing::new(format!(
-        "{method} {path} HTTP/1.0\r\nHost: {address}\r\nAccept: application/json, */*\r\n{token}{head}\r\n{body}"
-    ));
-    stream.write_all(text.as_bytes())?;
-    stream.flush()?;
-    let mut raw = Vec::new();
-    match stream.take(MAX_RESPONSE_BYTES).read_to_end(&mut raw) {
-        // Go closes without a TLS close_notify. The data received up to then is sufficient.
-        Err(error) if error.kind() != ErrorKind::UnexpectedEof || raw.is_empty() => Err(error),
-        _ => Ok(raw),
-    }
-}
-
-fn parse(raw: &[u8]) -> Option<Response> {
-    let text = String::from_utf8_lossy(raw);
-    let (head, body) = text.split_once("\r\n\r\n")?;
-    let mut words = head.lines().next()?.split_whitespace();
-    let status = words
-        .next()?
-        .starts_with("HTTP/1.")
-        .then(|| words.next())??
-        .parse()
-        .ok()?;
-    Some(Response {
-        status,
-        body: body.to_owned(),
-    })
-}
-
 fn session(address: SocketAddr, credentials: &Credentials) -> Result<ClientConnection, Error> {
     let tls_error = |error: rustls::Error| Error::unreachable(address, &error);
     let mut roots = RootCertStore::empty();
@@ -230,39 +180,14 @@ fn pem(path: &Path, error: &rustls::pki_types::pem::Error) -> Error {
 mod tests {
     use super::*;
 
-    #[test]
-    fn request_is_sent_in_one_write() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        const TIMES: usize = 100;
-        let server = std::thread::spawn(move || {
-            for socket in listener.incoming().take(TIMES) {
-                let mut socket = socket.unwrap();
-                let mut first = [0; 1024];
-                let length = socket.read(&mut first).unwrap();
-                let status = match first[..length].ends_with(b"\r\n\r\n") {
-                    true => 200,
-                    false => 400,
-                };
-                socket
-                    .write_all(format!("HTTP/1.0 {status} -\r\n\r\n").as_bytes())
-                    .unwrap();
-            }
-        });
-        for _ in 0..TIMES {
-            assert_eq!(get(address, "/healthz", None).unwrap().status, 200);
-        }
-        server.join().unwrap();
-    }
-
-    /// The full response would take ten seconds, but each byte arrives within the I/O timeout.
+    /// The full response would take two minutes, but each byte arrives within the I/O timeout.
     #[test]
     fn slow_response_hits_request_timeout() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let server = std::thread::spawn(move || {
             let (mut socket, _) = listener.accept().unwrap();
-            let padding = "-".repeat(83);
+            let padding = "-".repeat(1200);
             let text = format!("HTTP/1.0 200 {padding}\r\n\r\n");
             let mut bytes = text.bytes();
             // Write until the client disconnects.
@@ -272,8 +197,8 @@ mod tests {
             })
         });
         let request = Request {
-            path: "/healthz",
             timeout: Duration::from_secs(1),
+            io_timeout: Duration::from_secs(120),
             ..Request::default()
         };
         let response = send(address, &request, None);
@@ -285,32 +210,5 @@ mod tests {
             !server.join().unwrap(),
             "the client read the whole response"
         );
-    }
-
-    #[test]
-    fn parses_status_and_body() {
-        let response =
-            parse(b"HTTP/1.1 500 Internal Server Error\r\nA: b\r\n\r\n[-]etcd failed").unwrap();
-        assert_eq!(
-            response,
-            Response {
-                status: 500,
-                body: "[-]etcd failed".into()
-            }
-        );
-        for not_http in [
-            &b"SSH-2.0-x\r\n\r\n"[..],
-            b"",
-            b"HTTP/1.1 200 OK",
-            b"HTTP/1.1\r\n\r\n",
-            b"HTTP/1.1 many\r\n\r\n",
-        ] {
-            assert_eq!(
-                parse(not_http),
-                None,
-                "{}",
-                String::from_utf8_lossy(not_http)
-            );
-        }
     }
 }

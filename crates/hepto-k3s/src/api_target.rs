@@ -5,10 +5,10 @@ use std::path::Path;
 
 use hepto_kube::{self as kube, Credentials, Target};
 
+use crate::Role;
 use crate::argument::API_PORT;
 use crate::config_files;
 use crate::paths::{DATA_DIR, host_path};
-use crate::role::Role;
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 /// An agent's k3s proxies the API server here.

@@ -4,7 +4,7 @@
 //! within 120 days of expiry (90 in older releases; `CertificateRenewDays` in its
 //! pkg/daemons/config). An agent requests all of its certificates again. The CAs last ten years and
 //! are never renewed. The certificate on port 6443 is not listed here, because k3s renews it while
-//! running.
+//! running. `scheduled_restart/certificate_renewal.rs` decides when to renew.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -14,8 +14,8 @@ use hepto_kube::x509;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use crate::Role;
 use crate::paths::{DATA_DIR, host_path};
-use crate::role::Role;
 
 /// 24 hours, the unit of certificate lifetimes.
 pub const DAY: Duration = Duration::from_secs(86_400);
@@ -128,8 +128,11 @@ impl Certificates {
 
     /// Returns the expiry diagnostics for `status`.
     pub(crate) fn diagnostics(&self, now: SystemTime) -> Vec<Diagnostic> {
-        let leaf = self.leaf.as_ref().and_then(|it| leaf_diagnostic(it, now));
-        let ca = self.ca.as_ref().and_then(|it| ca_diagnostic(it, now));
+        let leaf = self
+            .leaf
+            .as_ref()
+            .and_then(|leaf| leaf_diagnostic(leaf, now));
+        let ca = self.ca.as_ref().and_then(|ca| ca_diagnostic(ca, now));
         leaf.into_iter().chain(ca).collect()
     }
 }

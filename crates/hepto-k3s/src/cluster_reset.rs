@@ -6,12 +6,11 @@
 //! compete for the nodes.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 use hepto_diagnostic::{diagnostic, log};
 
-use super::config_files::ConfigDir;
+use super::config_files::{ConfigDir, remove};
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
 use super::{Error, Role, etcd_snapshot, ha};
 
@@ -48,33 +47,16 @@ pub fn is_requested(directory: &Path) -> bool {
 
 /// Clears k3s's reset flag, and returns the sandbox path of the snapshot to restore, if any.
 pub(crate) fn begin(directory: &Path) -> Result<Option<String>, Error> {
-    let data = host_path(directory, DATA_DIR);
-    let flag = data.join(RESET_FLAG);
-    match fs::remove_file(&flag) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            return Err(Error::file("remove", &flag, error));
-        }
-        _ => {}
-    }
-    let snapshot = etcd_snapshot::restore_path(directory);
-    let sandbox_path = snapshot
-        .strip_prefix(&data)
-        .ok()
-        .filter(|_| snapshot.is_file());
-    Ok(sandbox_path.map(|sandbox_path| format!("{}/{}", DATA_DIR, sandbox_path.display())))
+    remove(&host_path(directory, DATA_DIR).join(RESET_FLAG))?;
+    let exists = etcd_snapshot::restore_path(directory).is_file();
+    Ok(exists.then(|| format!("{DATA_DIR}/{}", etcd_snapshot::RESTORE_PATH)))
 }
 
 /// Records that k3s has completed the reset, and returns the reset time.
 pub(crate) fn finish(directory: &Path) -> Result<u64, Error> {
     let timestamp = read(directory, REQUEST_FILE).unwrap_or_else(|| last_reset_at(directory) + 1);
     write(directory, RESET_TIME_FILE, timestamp)?;
-    let snapshot = etcd_snapshot::restore_path(directory);
-    match fs::remove_file(&snapshot) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            return Err(Error::file("remove", &snapshot, error));
-        }
-        _ => {}
-    }
+    remove(&etcd_snapshot::restore_path(directory))?;
     ConfigDir::open(host_path(directory, CONFIG_DIR))?.remove(REQUEST_FILE)?;
     Ok(timestamp)
 }
@@ -120,9 +102,10 @@ mod tests {
             None,
             "no snapshot to restore"
         );
-        let snapshot = etcd_snapshot::restore_path(path);
-        fs::create_dir_all(snapshot.parent().expect("create directory")).expect("create directory");
-        for file in [&snapshot, &host_path(path, DATA_DIR).join(RESET_FLAG)] {
+        let etcd_snapshot = etcd_snapshot::restore_path(path);
+        fs::create_dir_all(etcd_snapshot.parent().expect("create directory"))
+            .expect("create directory");
+        for file in [&etcd_snapshot, &host_path(path, DATA_DIR).join(RESET_FLAG)] {
             fs::write(file, "").expect("a file");
         }
         let from = begin(path).expect("begin reset");
@@ -133,7 +116,7 @@ mod tests {
             (last_reset_at(path), finish(path).expect("finish reset")),
             (0, 7)
         );
-        assert!(!is_requested(path) && !snapshot.exists() && last_reset_at(path) == 7);
+        assert!(!is_requested(path) && !etcd_snapshot.exists() && last_reset_at(path) == 7);
     }
 
     #[test]

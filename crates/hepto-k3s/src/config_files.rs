@@ -11,6 +11,7 @@ use std::time::UNIX_EPOCH;
 
 use blake2::{Blake2s256, Digest};
 use hepto_base::atomic_file;
+use hepto_base::name::NodeName;
 use zeroize::Zeroizing;
 
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
@@ -23,15 +24,6 @@ const CONFIG: &str = "config.yaml";
 const RESOLV_CONF: &str = "resolv.conf";
 /// Marker file: hepto-node created this cluster, so the defaults for new clusters apply.
 pub(crate) const CREATED_BY_HEPTO_MARKER: &str = "founded-by-hepto";
-
-impl std::fmt::Debug for Secret {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Secret::Server { .. } => "Secret::Server(hidden)",
-            Secret::Agent { .. } => "Secret::Agent(hidden)",
-        })
-    }
-}
 
 /// A directory of k3s config files, by its host path.
 #[derive(Debug)]
@@ -89,9 +81,13 @@ impl ConfigDir {
 
     /// Removes a file if it exists.
     pub fn remove(&self, name: &str) -> Result<(), Error> {
-        let path = self.0.join(name);
-        atomic_file::remove(&path).map_err(|source| Error::file("remove", &path, source))
+        remove(&self.0.join(name))
     }
+}
+
+/// Removes a file if it exists.
+pub(crate) fn remove(path: &Path) -> Result<(), Error> {
+    atomic_file::remove(path).map_err(|source| Error::file("remove", path, source))
 }
 
 /// Holds the digest of the settings with which k3s was last started.
@@ -139,9 +135,9 @@ pub fn last_node_name(directory: &Path) -> Option<String> {
 }
 
 /// Returns the master that k3s was last configured to join through.
-pub fn last_join_target(directory: &Path) -> Option<String> {
+pub fn last_join_target(directory: &Path) -> Option<NodeName> {
     let url = last_value(directory, "server: ")?;
-    argument::master_at(&url).map(str::to_owned)
+    argument::master_at(&url)
 }
 
 /// Returns the server's last configured `bind-address`, if any.

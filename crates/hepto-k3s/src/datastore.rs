@@ -10,6 +10,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use rusqlite::backup::{Backup, StepResult};
 use rusqlite::{Connection, OpenFlags};
@@ -197,12 +198,7 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Error::file("remove", path)(error))
-        }
-        _ => Ok(()),
-    }
+    atomic_file::remove(path).map_err(Error::file("remove", path))
 }
 
 /// Removes a temporary database left by a crash, and its auxiliary files.
@@ -261,17 +257,8 @@ fn backup(from: &Path, temp: &Path) -> rusqlite::Result<Connection> {
 
 /// Syncs the temporary file and renames it to `to`. Returns its length.
 fn commit(temp: &Path, to: &Path) -> Result<u64, Error> {
-    let sync = || {
-        let file = File::open(temp)?;
-        file.sync_all()?;
-        let length = file.metadata()?.len();
-        fs::rename(temp, to)?;
-        // The rename is durable only once the directory is synced.
-        let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty());
-        File::open(dir.unwrap_or(Path::new(".")))?.sync_all()?;
-        Ok(length)
-    };
-    sync().map_err(Error::file("write", to))
+    let committed = atomic_file::commit(temp, to).and_then(|()| fs::metadata(to));
+    Ok(committed.map_err(Error::file("write", to))?.len())
 }
 
 #[cfg(test)]

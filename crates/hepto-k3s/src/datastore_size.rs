@@ -9,8 +9,8 @@ use std::fs;
 use std::path::Path;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_k3s_settings::extra_args::component_setting;
 
-use crate::argument::timers;
 use crate::{datastore, etcd_version, ha};
 
 /// etcd's default `quota-backend-bytes`.
@@ -63,7 +63,7 @@ impl DatastoreSize {
 
 /// Parses the quota as etcd does: 0 is the default, and a negative number disables it.
 fn quota(args: &[String]) -> Option<u64> {
-    let configured = timers::component_setting(args, "etcd-arg", "quota-backend-bytes");
+    let configured = component_setting(args, "etcd-arg", "quota-backend-bytes");
     match configured.and_then(|text| text.parse::<i64>().ok()) {
         None | Some(0) => Some(DEFAULT_QUOTA_BYTES),
         Some(bytes) => bytes.try_into().ok(),

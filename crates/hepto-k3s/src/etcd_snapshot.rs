@@ -10,8 +10,8 @@ use std::time::Duration;
 use hepto_kube::Target;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
 
+use super::acquire::Digest;
 use super::api_request::{self, Request, Response};
 use super::datastore::Error;
 use super::paths::{DATA_DIR, host_path};
@@ -28,7 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 const DIGEST_BYTES: u64 = 32;
 
 /// The snapshot that a cluster reset restores, relative to k3s's data directory.
-const RESTORE_PATH: &str = "server/db/restored-etcd";
+pub(crate) const RESTORE_PATH: &str = "server/db/restored-etcd";
 
 /// Returns the host path of the snapshot that a cluster reset restores on the node in
 /// `<storage>/<node>`.
@@ -129,7 +129,7 @@ fn move_verified(from: &Path, to: &Path) -> Result<u64, Error> {
         }
         moved => moved.map_err(Error::file("move", from))?,
     }
-    let synced = File::open(to).and_then(|snapshot| snapshot.sync_all());
+    let synced = File::open(to).and_then(|file| file.sync_all());
     synced.map_err(Error::file("write", to))?;
     Ok(length)
 }
@@ -138,42 +138,27 @@ fn move_verified(from: &Path, to: &Path) -> Result<u64, Error> {
 ///
 /// # Errors
 /// Fails if the digest does not match or the file cannot be read.
-pub fn verify(snapshot: &Path) -> Result<u64, Error> {
-    let corrupt = |reason: &str| Error::Corrupt {
-        path: snapshot.to_owned(),
-        reason: reason.into(),
-    };
-    let read = || -> io::Result<Option<u64>> {
-        let mut file = File::open(snapshot)?;
+pub fn verify(path: &Path) -> Result<u64, Error> {
+    let verified_length = || -> io::Result<Option<u64>> {
+        let mut file = File::open(path)?;
         let length = file.metadata()?.len();
-        let Some(content) = length
-            .checked_sub(DIGEST_BYTES)
-            .filter(|content| *content > 0)
-        else {
-            return Ok(None);
-        };
-        let mut digest = Sha256::new();
-        let mut buffer = vec![0; 64 * 1024];
-        let mut rest = (&mut file).take(content);
-        loop {
-            match rest.read(&mut buffer)? {
-                0 => break,
-                count => digest.update(&buffer[..count]),
-            }
-        }
+        let digest = Digest::of((&file).take(length.saturating_sub(DIGEST_BYTES)))?;
         let mut end = Vec::new();
         file.read_to_end(&mut end)?;
-        Ok((*digest.finalize() == end[..]).then_some(length))
+        let is_intact = length > DIGEST_BYTES && digest.to_string() == hex::encode(end);
+        Ok(is_intact.then_some(length))
     };
-    match read() {
-        Ok(Some(length)) => Ok(length),
-        Ok(None) => Err(corrupt("its checksum does not match its content")),
-        Err(error) => Err(Error::file("read", snapshot)(error)),
-    }
+    let length = verified_length().map_err(Error::file("read", path))?;
+    length.ok_or_else(|| Error::Corrupt {
+        path: path.to_owned(),
+        reason: "its checksum does not match its content".into(),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
 
     #[test]

@@ -14,8 +14,8 @@ use super::argument::Join;
 use super::config_files::{CREATED_BY_HEPTO_MARKER, ConfigDir};
 use super::lifecycle::Membership;
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
-use super::role::Role;
 use super::{Error, config_files, datastore};
+use crate::Role;
 
 /// etcd's directory, relative to k3s's data directory.
 const ETCD_DIR: &str = "server/db/etcd";

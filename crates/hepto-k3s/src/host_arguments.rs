@@ -50,12 +50,11 @@ impl Host {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::argument::{render, tests::arguments};
-    use crate::role::Role;
+    use crate::argument::render;
 
     #[test]
     fn cgroup_v1_override_depends_on_version() {
-        let base = arguments(Role::Agent);
+        let base = Arguments::new(crate::Role::Agent, "sleepy".parse().unwrap());
         let has_override = |cgroup_v1, version| {
             let version = KubernetesVersion::parse(version).expect("a version");
             let host = Host {

@@ -8,7 +8,6 @@
 pub mod acquire;
 mod api_request;
 pub mod api_target;
-pub mod argument;
 pub mod certificates;
 pub mod cluster_reset;
 pub mod config_files;
@@ -20,19 +19,15 @@ pub mod etcd_version;
 mod exit_reason;
 pub mod ha;
 mod host_arguments;
-mod known_flags;
 pub mod lifecycle;
 mod log_error;
-pub mod maintenance;
 mod no_proxy;
 mod old_versions;
 mod path_overrides;
 pub mod paths;
-pub mod ready;
-mod refused_flags;
+pub mod readiness_probe;
 mod repair;
-mod role;
-pub mod server_settings;
+pub mod scheduled_restart;
 mod settings;
 mod supervisor;
 pub mod unpacking;
@@ -43,10 +38,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
+pub use hepto_k3s_settings::{Role, argument, server_settings};
 
-pub use self::argument::{Arguments, FlagDiagnostic, Join};
+pub use self::argument::{Arguments, Join};
 pub use self::lifecycle::{Lifecycle, State};
-pub use self::role::Role;
 pub use self::settings::{Secret, Settings};
 pub use self::supervisor::{
     Report, Started, Supervisor, cluster_unavailable, ha_conversion_pending, master_unreachable,

@@ -18,7 +18,6 @@
 //! [`Lifecycle::handle_timeout`] at [`Lifecycle::poll_timeout`].
 //! [`upgrade`](super::upgrade) selects the version, and `mesh` decides when a start is allowed.
 
-mod backoff;
 mod cluster;
 mod event;
 mod exit;
@@ -35,7 +34,6 @@ use std::time::Instant;
 
 use hepto_diagnostic::Diagnostic;
 
-use self::backoff::Backoff;
 use self::cluster::HaState;
 pub use self::cluster::{Cluster, Membership};
 pub use self::event::{Action, Event};
@@ -45,9 +43,9 @@ use self::stage::{AfterExit, Probe, Running, Stage};
 pub use self::state::State;
 pub use self::timeouts::Timeouts;
 use super::argument::Join;
-use super::ready::NotReady;
-use super::role::Role;
+use super::readiness_probe::NotReady;
 use super::upgrade::{PersistedState, Plan, Upgrade};
+use crate::Role;
 
 /// State of the restart lock. A master stops k3s only while the other masters are serving, and an
 /// agent upgrades only after the masters.
@@ -65,7 +63,10 @@ enum LockState {
 #[derive(Debug)]
 pub struct Lifecycle {
     timeouts: Timeouts,
-    backoff: Backoff,
+    /// Failures since the last long healthy period: the exponent of the backoff.
+    failures: u32,
+    /// Determines the jitter of the backoff.
+    seed: u64,
     mesh: Mesh,
     upgrade: Upgrade,
     /// k3s was started in this storage before, so the node's overlay addresses stay.
@@ -99,7 +100,8 @@ impl Lifecycle {
         now: Instant,
     ) -> Self {
         Lifecycle {
-            backoff: Backoff::new(timeouts.backoff_min, timeouts.backoff_max, seed),
+            failures: 0,
+            seed,
             mesh: Mesh::new(role),
             has_run: persisted.has_run,
             unpack_requested: false,
@@ -184,7 +186,7 @@ impl Lifecycle {
             }
             Event::DataTooNew => {
                 let reason = self.upgrade.data_too_new();
-                self.restart_unready(now, reason);
+                self.restart_now(now, reason);
             }
             Event::PrepareFailed(reason) => {
                 if matches!(self.stage, Stage::Spawn) {
@@ -381,7 +383,7 @@ impl Lifecycle {
         {
             running.probe = Probe::Due(now);
             let ha = self.mesh.ha.as_ref();
-            let has_no_data = ha.is_some_and(|it| it.membership == Membership::None);
+            let has_no_data = ha.is_some_and(|ha| ha.membership == Membership::None);
             // A master without data and without a join target is still running its former agent.
             if self.mesh.role == Role::Agent || !has_no_data || self.join != Join::Implicit {
                 self.joined();
@@ -401,7 +403,9 @@ impl Lifecycle {
             _ => None,
         };
         let success = result.is_ok();
-        let is_unregistered = result.as_ref().is_err_and(|it| it.is_unregistered);
+        let is_unregistered = result
+            .as_ref()
+            .is_err_and(|failure| failure.is_unregistered);
         self.not_ready = result.err();
         self.last_error = self
             .not_ready
@@ -422,7 +426,7 @@ impl Lifecycle {
             .unresponsive_since
             .filter(|since| now.saturating_duration_since(*since) >= self.timeouts.hang);
         if long_ready {
-            self.backoff.reset();
+            self.failures = 0;
         }
         if hung.is_some() {
             let reason = self.last_error.clone().unwrap_or_default();
@@ -463,7 +467,7 @@ impl Lifecycle {
     /// Clears all state about the sandbox and the k3s in it.
     fn clear_sandbox_state(&mut self) {
         self.upgrade.lost();
-        self.backoff.reset();
+        self.failures = 0;
         self.unpack_requested = false;
         self.actions.clear();
         (self.last_error, self.last_exit_reason, self.not_ready) = (None, None, None);

@@ -1,49 +1,30 @@
 //! The `NO_PROXY` list in k3s's environment.
 
+const PROXY_VARIABLES: [&str; 4] = ["HTTP_PROXY", "HTTPS_PROXY", "http_proxy", "https_proxy"];
+/// Go reads either spelling, but other programs that k3s starts may read only one.
+const NO_PROXY_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
+
 /// Returns `base` (PATH, HOME and the host's proxy variables), with the cluster's `own` names and
 /// prefixes excluded from the proxy.
 pub fn with_exclusions(base: Vec<(String, String)>, own: &[String]) -> Vec<(String, String)> {
-    let is_proxy_variable = |name: &str| {
-        matches!(
-            name,
-            "HTTP_PROXY" | "HTTPS_PROXY" | "http_proxy" | "https_proxy"
-        )
-    };
-    if !base
-        .iter()
-        .any(|(name, value)| is_proxy_variable(name) && !value.is_empty())
-    {
-        return base
-            .into_iter()
-            .filter(|(name, _)| !is_no_proxy_variable(name))
-            .collect();
+    let (inherited, mut environment): (Vec<_>, Vec<_>) = base
+        .into_iter()
+        .partition(|(name, _)| NO_PROXY_VARIABLES.contains(&name.as_str()));
+    let mut set = environment.iter().filter(|(_, value)| !value.is_empty());
+    if !set.any(|(name, _)| PROXY_VARIABLES.contains(&name.as_str())) {
+        return environment;
     }
-    let inherited = base
+    let inherited = inherited
         .iter()
-        .filter(|(name, _)| is_no_proxy_variable(name))
-        .flat_map(|(_, value)| value.split(','));
-    let mut exceptions: Vec<String> = Vec::new();
-    for exception in inherited
-        .map(str::trim)
-        .chain(own.iter().map(String::as_str))
-    {
-        if !exception.is_empty() && !exceptions.iter().any(|existing| existing == exception) {
-            exceptions.push(exception.to_owned());
+        .flat_map(|(_, value)| value.split(',').map(str::trim));
+    let mut exceptions = Vec::new();
+    for exception in inherited.chain(own.iter().map(String::as_str)) {
+        if !exception.is_empty() && !exceptions.contains(&exception) {
+            exceptions.push(exception);
         }
     }
-    let mut environment: Vec<_> = base
-        .into_iter()
-        .filter(|(name, _)| !is_no_proxy_variable(name))
-        .collect();
-    // Go reads either spelling, but other programs that k3s starts may read only one.
-    for name in ["NO_PROXY", "no_proxy"] {
-        environment.push((name.to_owned(), exceptions.join(",")));
-    }
+    environment.extend(NO_PROXY_VARIABLES.map(|name| (name.to_owned(), exceptions.join(","))));
     environment
-}
-
-fn is_no_proxy_variable(name: &str) -> bool {
-    matches!(name, "NO_PROXY" | "no_proxy")
 }
 
 #[cfg(test)]

@@ -134,7 +134,7 @@ mod tests {
         let shim = fixture.version(2).join("bin/containerd-shim-runc-v2");
         fs::copy("/bin/sleep", &shim).unwrap();
         let mut pod = loop {
-            match Command::new(&shim).arg("60").spawn() {
+            match Command::new(&shim).arg("600").spawn() {
                 // A child forked by another test still has the file open for writing.
                 Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {}
                 started => break started.unwrap(),

@@ -2,12 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+pub use hepto_k3s_settings::{CONFIG_DIR, DATA_DIR};
 use hepto_sandbox as sandbox;
-
-/// Sandbox path of k3s's data directory.
-pub const DATA_DIR: &str = "/var/lib/rancher/k3s";
-/// Sandbox path of k3s's config directory.
-pub const CONFIG_DIR: &str = "/etc/rancher/k3s";
 
 /// Maps a sandbox path to its host path under the node directory.
 pub fn host_path(directory: &Path, inside: &str) -> PathBuf {

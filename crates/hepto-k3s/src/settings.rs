@@ -46,3 +46,9 @@ pub enum Secret {
         token: Zeroizing<String>,
     },
 }
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Secret(hidden)")
+    }
+}

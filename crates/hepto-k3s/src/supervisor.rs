@@ -5,9 +5,9 @@
 
 mod coordination;
 mod diagnostics;
-mod maintenance;
 mod probe;
 mod ready_tasks;
+mod scheduled_restart;
 mod start;
 
 use std::time::{Duration, Instant};
@@ -23,8 +23,8 @@ use self::diagnostics::recent_exit_reason;
 pub use self::diagnostics::{
     cluster_unavailable, ha_conversion_pending, master_unreachable, quorum_lost,
 };
-use self::maintenance::Monitor;
 use self::probe::Probe;
+use self::scheduled_restart::Monitor;
 use self::start::DiskWork;
 use super::lifecycle::{Event, Lifecycle, Membership, State};
 use super::paths::host_path;
@@ -57,7 +57,7 @@ pub struct Report {
     pub pid: Option<i32>,
     /// Seconds until k3s is started again.
     pub retry_in_s: Option<u64>,
-    /// The precondition that the node is waiting for.
+    /// "waiting for" and the precondition that is not met yet.
     pub waiting_for: Option<String>,
     /// The last error. Cleared when the node is ready.
     pub last_error: Option<String>,
@@ -272,14 +272,14 @@ impl Supervisor {
     pub fn report(&self, lifecycle: &Lifecycle) -> Report {
         let now = Instant::now();
         let state = lifecycle.state();
-        let waiting_for = match state {
+        let awaited = match state {
             state if state == State::MeshUp || lifecycle.awaits_master() => {
                 let awaited = lifecycle.awaited().map(str::to_owned);
                 let master = self.settings.arguments.first_master();
                 Some(awaited.unwrap_or_else(|| format!("the master {master} to be a live peer")))
             }
             State::Joining => Some("k3s to be ready".into()),
-            _ => None,
+            _ => self.coordinator.awaited(lifecycle),
         };
         // The exit reason of the previous k3s is relevant only shortly after the restart.
         let last_error = match (state, lifecycle.not_ready()) {
@@ -292,7 +292,7 @@ impl Supervisor {
             retry_in_s: lifecycle
                 .retry_at()
                 .map(|at| at.saturating_duration_since(now).as_secs()),
-            waiting_for: waiting_for.or_else(|| self.coordinator.awaited(lifecycle)),
+            waiting_for: awaited.map(|awaited| format!("waiting for {awaited}")),
             last_error: last_error.or_else(|| self.startup_error(lifecycle)),
         }
     }
@@ -419,7 +419,7 @@ fn target(settings: &Settings, role: Role) -> Target {
     let bind_address = overlay.filter(|_| arguments.bind_overlay);
     api_target::new(
         role,
-        arguments.node.clone(),
+        arguments.node.to_string(),
         &settings.directory,
         bind_address,
     )

@@ -2,25 +2,17 @@
 //! neither the mesh nor the main loop blocks on the network or the disk.
 
 use std::fmt;
-use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hepto_diagnostic::{Diagnostic, diagnostic, log, text};
 use tokio::sync::watch;
 
 use super::{
     AcquireRequest, Acquired, BinaryInfo, Cancel, Error, History, PROGRAM, Stage, Store, acquire,
+    retry_delay,
 };
-
-/// Backoff after the first failure.
-const MIN_BACKOFF: Duration = Duration::from_secs(5);
-/// Maximum backoff after a transient failure, such as a network or server outage.
-const MAX_TRANSIENT_BACKOFF: Duration = Duration::from_secs(300);
-/// Maximum backoff after a failure that needs manual repair, such as a full disk or a wrong digest.
-/// Retries continue because the repair may happen without a reload.
-const MAX_PERSISTENT_BACKOFF: Duration = Duration::from_secs(1800);
 
 /// A failed attempt, as reported to the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -204,35 +196,4 @@ fn fallback(request: &AcquireRequest) -> Option<Acquired> {
         name,
         images: None,
     })
-}
-
-/// Returns the delay before the next attempt, given the number of previous failures.
-pub fn retry_delay(failures: u32, is_transient: bool) -> Duration {
-    backoff(failures, is_transient, RandomState::new().hash_one(0))
-}
-
-/// Doubles the delay with each failure, and adds up to 20 % derived from `jitter`.
-fn backoff(failures: u32, is_transient: bool, jitter: u64) -> Duration {
-    let max = match is_transient {
-        true => MAX_TRANSIENT_BACKOFF,
-        false => MAX_PERSISTENT_BACKOFF,
-    };
-    let delay = (MIN_BACKOFF * 2u32.saturating_pow(failures.min(16))).min(max);
-    delay + delay.mul_f64((jitter % 1000) as f64 / 5000.0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backoff_doubles_up_to_maximum() {
-        let delays: Vec<u64> = (0..12)
-            .map(|failures| backoff(failures, true, 0).as_secs())
-            .collect();
-        assert_eq!(delays[..7], [5, 10, 20, 40, 80, 160, 300]);
-        assert_eq!(delays[11], 300);
-        assert_eq!(backoff(30, false, 0), MAX_PERSISTENT_BACKOFF);
-        assert_eq!(backoff(0, true, 999).as_millis(), 5_999);
-    }
 }

@@ -10,7 +10,7 @@ use super::Error;
 /// Checks that `path` is a non-empty executable file.
 ///
 /// # Errors
-/// [`Error::Binary`] with the reason if it is not.
+/// `E-K3S-BINARY` with the reason if it is not.
 pub fn check(path: &Path) -> Result<(), Error> {
     let reason = match std::fs::metadata(path) {
         Err(error) => Text::verbatim(error),
@@ -22,8 +22,7 @@ pub fn check(path: &Path) -> Result<(), Error> {
         Ok(metadata) if metadata.len() == 0 => text!(k3s_binary_empty),
         Ok(_) => return Ok(()),
     };
-    let path = path.to_owned();
-    Err(Error::Binary { path, reason })
+    Err(Error::binary(path, reason))
 }
 
 #[cfg(test)]
@@ -32,24 +31,23 @@ mod tests {
 
     use super::*;
 
-    fn reason(path: &Path) -> Text {
-        match check(path) {
-            Err(Error::Binary { reason, .. }) => reason,
-            other => panic!("{other:?}"),
-        }
+    fn assert_rejected(path: &Path, reason: Text) {
+        let expected = Error::binary(path, reason).diagnostic();
+        assert_eq!(check(path).unwrap_err().diagnostic(), expected);
     }
 
     #[test]
     fn invalid_binary_is_rejected_with_reason() {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("k3s");
-        assert!(reason(&program).to_string().contains("No such file"));
+        let missing = check(&program).unwrap_err();
+        assert!(missing.to_string().contains("No such file"));
         fs::write(&program, "").unwrap();
-        assert_eq!(reason(&program), text!(k3s_binary_not_executable));
+        assert_rejected(&program, text!(k3s_binary_not_executable));
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-        assert_eq!(reason(&program), text!(k3s_binary_empty));
+        assert_rejected(&program, text!(k3s_binary_empty));
         fs::write(&program, "k3s").unwrap();
         check(&program).unwrap();
-        assert_eq!(reason(dir.path()), text!(k3s_binary_not_a_file));
+        assert_rejected(dir.path(), text!(k3s_binary_not_a_file));
     }
 }

@@ -1,35 +1,32 @@
 //! Cancellation of blocking work on another thread.
 
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Condvar, Mutex};
+use std::time::Duration;
+
+use hepto_base::sync::lock;
 
 /// A cancellation token that interrupts sleeps and HTTP transfers.
 #[derive(Debug, Default)]
 pub struct Cancel {
     cancelled: Mutex<bool>,
     changed: Condvar,
-    agents: Mutex<Vec<ureq::Agent>>,
+    /// An acquisition uses one agent at a time.
+    agent: Mutex<Option<ureq::Agent>>,
 }
 
 impl Cancel {
     /// Cancels the work and wakes it if it is blocked.
     pub fn cancel(&self) {
-        *self
-            .cancelled
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = true;
+        *lock(&self.cancelled) = true;
         self.changed.notify_all();
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
-        agents.drain(..).for_each(ureq::Agent::shutdown);
+        if let Some(agent) = lock(&self.agent).take() {
+            agent.shutdown();
+        }
     }
 
     /// Registers `agent`, so that cancellation shuts down its connections.
     pub(super) fn register(&self, agent: &ureq::Agent) {
-        let mut agents = self.agents.lock().unwrap_or_else(PoisonError::into_inner);
-        // An acquisition uses one agent at a time.
-        agents.clear();
-        agents.push(agent.clone());
-        drop(agents);
+        *lock(&self.agent) = Some(agent.clone());
         if self.is_cancelled() {
             self.cancel();
         }
@@ -37,30 +34,13 @@ impl Cancel {
 
     /// Returns whether [`Cancel::cancel`] has been called.
     pub fn is_cancelled(&self) -> bool {
-        *self
-            .cancelled
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.cancelled)
     }
 
     /// Sleeps for `duration`. Returns `true` early if cancelled.
     pub fn sleep(&self, duration: Duration) -> bool {
-        let deadline = Instant::now() + duration;
-        let mut cancelled = self
-            .cancelled
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        while !*cancelled {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
-                return false;
-            }
-            cancelled = self
-                .changed
-                .wait_timeout(cancelled, remaining)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
-        true
+        let (guard, is_running) = (lock(&self.cancelled), |cancelled: &mut bool| !*cancelled);
+        drop(self.changed.wait_timeout_while(guard, duration, is_running));
+        self.is_cancelled()
     }
 }

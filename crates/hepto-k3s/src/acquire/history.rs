@@ -3,9 +3,11 @@
 
 use std::fs;
 use std::io;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
+use hepto_base::sync::lock;
 use serde::{Deserialize, Serialize};
 
 use super::write_atomic;
@@ -68,12 +70,7 @@ impl History {
             Ok(text) => toml::from_str(&text).map_err(io::Error::other),
             // The storage directory also contains entries that are not nodes, including plain
             // files.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                ) =>
-            {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
                 Ok(History::default())
             }
             Err(error) => Err(error),
@@ -87,7 +84,7 @@ impl History {
     pub fn update(node_directory: &Path, change: impl FnOnce(&mut History)) -> Result<(), Error> {
         // Serialize updates: k3s is acquired and started on different threads.
         static UPDATE_LOCK: Mutex<()> = Mutex::new(());
-        let _guard = UPDATE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock(&UPDATE_LOCK);
         let before = History::read(node_directory);
         let mut after = before.clone();
         change(&mut after);
@@ -110,15 +107,24 @@ impl History {
     }
 }
 
+/// Returns the k3s of this number.
+#[cfg(test)]
+pub fn version(number: u8) -> BinaryInfo {
+    BinaryInfo {
+        sha256: Digest::of(&[number][..]).unwrap(),
+        name: format!("v{number}"),
+        images: None,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn binary(byte: u8) -> BinaryInfo {
         BinaryInfo {
-            sha256: Digest::of(&[byte][..]).unwrap(),
-            name: format!("v1.33.{byte}+k3s1"),
             images: (byte == 2).then(|| Digest::of(&b"images"[..]).unwrap()),
+            ..version(byte)
         }
     }
 

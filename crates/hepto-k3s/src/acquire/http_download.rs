@@ -1,16 +1,17 @@
 //! Resumable HTTPS download into a partial file (RFC 9110, §13.1.5 and §14).
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use hepto_base::atomic_file;
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use ureq::Agent;
 use ureq::http::{HeaderMap, Response, StatusCode};
 
-use super::https_client::{self, Timeouts};
-use super::{Cancel, Error};
+use super::{Cancel, Error, Timeouts, https_client};
 
 /// Progress of one download.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,27 +66,20 @@ fn validator_path(partial: &Path) -> PathBuf {
 /// Removes a partial file and its validator.
 pub fn discard(partial: &Path) -> Result<(), Error> {
     for path in [validator_path(partial), partial.to_owned()] {
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Error::disk("remove", &path, error));
-            }
-            _ => {}
-        }
+        atomic_file::remove(&path).map_err(|error| Error::disk("remove", &path, error))?;
     }
     Ok(())
 }
 
 impl Download<'_> {
-    /// Downloads a small text file. Returns `None` if the server does not have it.
+    /// Downloads a small text file.
     ///
     /// # Errors
     /// Fails on network and HTTP errors, or if the file exceeds `max_bytes`.
-    pub fn text(&self, url: &str, max_bytes: u64) -> Result<Option<String>, Error> {
+    pub fn text(&self, url: &str, max_bytes: u64) -> Result<String, Error> {
         let mut response = self.send(url, None)?;
-        match response.status() {
-            StatusCode::OK => {}
-            StatusCode::NOT_FOUND | StatusCode::GONE => return Ok(None),
-            status => return Err(status_error(url, status)),
+        if response.status() != StatusCode::OK {
+            return Err(status_error(url, response.status()));
         }
         let mut bytes = Vec::new();
         let read = response
@@ -97,7 +91,7 @@ impl Download<'_> {
         if bytes.len() as u64 > max_bytes {
             return Err(too_large(url, max_bytes));
         }
-        Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Downloads a file of at most `max_bytes`, resuming a previous attempt if possible. Returns
@@ -116,7 +110,7 @@ impl Download<'_> {
         let resumed = match (response.status(), &resume) {
             (StatusCode::OK, _) => false,
             (StatusCode::PARTIAL_CONTENT, Some(_))
-                if starts_at(response.headers(), existing_len) =>
+                if range_start(response.headers()) == Some(existing_len) =>
             {
                 true
             }
@@ -125,11 +119,6 @@ impl Download<'_> {
                 // over.
                 discard(partial)?;
                 return self.file(url, partial, max_bytes);
-            }
-            (StatusCode::NOT_FOUND | StatusCode::GONE, _) => {
-                return Err(Error::NotFound {
-                    url: url.to_owned(),
-                });
             }
             (status, _) => return Err(status_error(url, status)),
         };
@@ -143,7 +132,7 @@ impl Download<'_> {
         let written = self
             .check_free_space(partial, remaining.unwrap_or(0))
             .and_then(|()| self.receive(url, &mut response, &mut file, start, total, max_bytes));
-        if let Err(Error::Disk { .. } | Error::TooLarge { .. }) = written {
+        if let Err(Error::Persistent(_)) = written {
             // Do not leave the disk full.
             discard(partial)?;
         }
@@ -174,14 +163,10 @@ impl Download<'_> {
         let free = rustix::fs::statvfs(partial)
             .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
             .map_err(|error| Error::disk("check the free space of", partial, error.into()))?;
-        match free < wanted {
-            true => Err(Error::disk(
-                "write",
-                partial,
-                io::ErrorKind::StorageFull.into(),
-            )),
-            false => Ok(()),
+        if free < wanted {
+            return Err(Error::disk("write", partial, ErrorKind::StorageFull.into()));
         }
+        Ok(())
     }
 
     fn receive(
@@ -209,12 +194,12 @@ impl Download<'_> {
                 Ok(0) => {
                     return Err(self.body_error(
                         url,
-                        io::ErrorKind::UnexpectedEof.into(),
+                        ErrorKind::UnexpectedEof.into(),
                         done - start,
                     ));
                 }
                 Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(self.body_error(url, error, done - start)),
             };
             done += length as u64;
@@ -229,11 +214,9 @@ impl Download<'_> {
             let (since, before) = window;
             if since.elapsed() >= self.timeouts.idle {
                 if (done - before) / self.timeouts.idle.as_secs().max(1) < self.timeouts.min_rate {
-                    return Err(Error::Stall {
-                        url: url.to_owned(),
-                        seconds: self.timeouts.idle.as_secs(),
-                        received: done - start,
-                    });
+                    let seconds = self.timeouts.idle.as_secs();
+                    let stall = diagnostic!(E_K3S_STALL, url, seconds);
+                    return Err(incomplete(stall, done - start));
                 }
                 window = (Instant::now(), done);
             }
@@ -246,33 +229,31 @@ impl Download<'_> {
             return Error::Cancelled;
         }
         let reason = error.to_string();
-        match https_client::convert_error(url, error.into(), self.timeouts) {
-            Error::Stall { url, seconds, .. } => Error::Stall {
-                url,
-                seconds,
-                received,
-            },
-            _ => Error::Interrupted {
-                url: url.to_owned(),
-                reason,
-                received,
-            },
+        let converted = https_client::convert_error(url, error.into(), self.timeouts);
+        if converted.code() == Code::E_K3S_STALL {
+            return incomplete(converted.into(), received);
         }
+        incomplete(diagnostic!(E_K3S_CUT, url, error = reason), received)
+    }
+}
+
+/// Builds the error of a transfer that ended after `received` bytes of this attempt.
+fn incomplete(diagnostic: Diagnostic, received: u64) -> Error {
+    match received {
+        0 => Error::Transient(diagnostic),
+        _ => Error::Interrupted(diagnostic),
     }
 }
 
 fn status_error(url: &str, status: StatusCode) -> Error {
-    Error::Status {
-        url: url.to_owned(),
-        status: status.as_u16(),
+    match status.as_u16() {
+        404 | 410 => Error::Persistent(diagnostic!(E_K3S_RELEASE, url)),
+        status => Error::Transient(diagnostic!(E_K3S_STATUS, url, status)),
     }
 }
 
-fn too_large(url: &str, max_bytes: u64) -> Error {
-    Error::TooLarge {
-        url: url.to_owned(),
-        max_bytes,
-    }
+fn too_large(url: &str, limit: u64) -> Error {
+    Error::Persistent(diagnostic!(E_K3S_LENGTH, url, limit))
 }
 
 /// Opens the partial file for appending. Unless `resumed`, recreates it and saves the validator for
@@ -308,18 +289,9 @@ fn length(headers: &HeaderMap) -> Option<u64> {
     headers.get("content-length")?.to_str().ok()?.parse().ok()
 }
 
-/// Returns whether a partial response begins at `start`: `Content-Range: bytes 5-9/10`.
-fn starts_at(headers: &HeaderMap, start: u64) -> bool {
-    let range = headers
-        .get("content-range")
-        .and_then(|value| value.to_str().ok());
-    let first = range.and_then(|range| {
-        range
-            .strip_prefix("bytes ")?
-            .split('-')
-            .next()?
-            .parse()
-            .ok()
-    });
-    first == Some(start)
+/// Returns the offset of a partial response: `Content-Range: bytes 5-9/10`.
+fn range_start(headers: &HeaderMap) -> Option<u64> {
+    let range = headers.get("content-range")?.to_str().ok()?;
+    let first = range.strip_prefix("bytes ")?.split('-').next()?;
+    first.parse().ok()
 }

@@ -3,27 +3,16 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use hepto_base::atomic_file;
+use hepto_k3s_settings::source::ARCHIVE_EXTENSIONS;
 
 use super::{Cancel, Digest, Error, Images, store};
 use crate::paths::{DATA_DIR, host_path};
 
 /// File name of our archive in k3s's image directory, without the extension.
 const ARCHIVE_STEM: &str = "hepto-airgap-images";
-
-/// File extensions of the archive formats that k3s imports.
-pub const ARCHIVE_EXTENSIONS: [&str; 6] = [
-    ".tar", ".tar.gz", ".tgz", ".tar.zst", ".tar.bz2", ".tar.lz4",
-];
-
-/// Source of the image archive: `k3s.airgap_images`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Archive {
-    /// A local archive supplied by the host's owner.
-    File(PathBuf),
-    /// The archive published with the release, verified like the binary.
-    Release,
-}
 
 /// Computes the digest of a local archive.
 pub(super) fn local(path: &Path) -> Result<Images, Error> {
@@ -59,16 +48,11 @@ pub(super) fn install(
     for previous in
         ARCHIVE_EXTENSIONS.map(|extension| dir.join(format!("{ARCHIVE_STEM}{extension}")))
     {
-        if wanted.as_ref().is_none_or(|(_, path)| *path != previous) {
-            match fs::remove_file(&previous) {
-                Err(error)
-                    if error.kind() != io::ErrorKind::NotFound
-                        && error.kind() != io::ErrorKind::NotADirectory =>
-                {
-                    return Err(Error::disk("remove", &previous, error));
-                }
-                _ => {}
-            }
+        if wanted.as_ref().is_none_or(|(_, path)| *path != previous)
+            && let Err(error) = atomic_file::remove(&previous)
+            && error.kind() != io::ErrorKind::NotADirectory
+        {
+            return Err(Error::disk("remove", &previous, error));
         }
     }
     let Some((images, path)) = wanted else {
@@ -86,7 +70,7 @@ pub(super) fn install(
     let source = File::open(&images.path);
     let source = source.map_err(|error| Error::disk("read", &images.path, error))?;
     store::copy(&source, &partial, cancel)?;
-    fs::rename(&partial, &path).map_err(|error| Error::disk("write", &path, error))
+    atomic_file::commit(&partial, &path).map_err(|error| Error::disk("write", &path, error))
 }
 
 #[cfg(test)]
@@ -99,7 +83,7 @@ mod tests {
         let dir = host_path(node.path(), &format!("{}/agent/images", DATA_DIR));
         let installed = || -> Vec<(String, String)> {
             let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
-            let read = |path: PathBuf| fs::read_to_string(path).unwrap();
+            let read = |path| fs::read_to_string(path).unwrap();
             entries
                 .map(|entry| (entry.file_name().into_string().unwrap(), read(entry.path())))
                 .collect()

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use hepto_diagnostic::{Code, diagnostic};
+
 use super::http_download::{self, Download};
 use super::lock_file::LockFile;
 use super::release::{self, Assets};
@@ -18,6 +20,16 @@ const MAX_IMAGES_BYTES: u64 = 4 << 30;
 /// Size limit for the checksum file.
 const MAX_CHECKSUMS_BYTES: u64 = 256 << 10;
 
+/// A file of a release.
+struct Asset {
+    /// Its name in the release.
+    file: &'static str,
+    /// Its name in the store.
+    name: &'static str,
+    pin: Option<Digest>,
+    max_bytes: u64,
+}
+
 /// Fetches those files of a release that the store lacks.
 pub(super) struct Fetch<'a> {
     request: &'a AcquireRequest,
@@ -31,14 +43,15 @@ impl<'a> Fetch<'a> {
     /// Creates a fetch for this machine's architecture.
     ///
     /// # Errors
-    /// [`Error::UnsupportedArch`] if k3s has no release for it.
+    /// Fails if k3s has no release for it.
     pub fn new(
         request: &'a AcquireRequest,
         release: &'a Release,
         cancel: &'a Cancel,
         report: &'a dyn Fn(Stage),
     ) -> Result<Self, Error> {
-        let assets = Assets::current().ok_or(Error::UnsupportedArch)?;
+        let unsupported = diagnostic!(E_K3S_MACHINE, architecture = std::env::consts::ARCH);
+        let assets = Assets::current().ok_or(Error::Persistent(unsupported))?;
         Ok(Fetch {
             request,
             release,
@@ -58,51 +71,49 @@ impl<'a> Fetch<'a> {
         from_store(self.request, self.cancel, self.report, lookup, fetch)
     }
 
-    fn wants_images(&self) -> bool {
-        self.request.images == Some(Archive::Release)
-    }
-
-    /// Lists each file as (asset name, name in the store, pinned digest, size limit, is required).
-    fn files(&self) -> [(&'static str, &'static str, Option<Digest>, u64, bool); 2] {
-        let Assets {
-            program, images, ..
-        } = self.assets;
-        [
-            (program, PROGRAM, self.release.pin, MAX_PROGRAM_BYTES, true),
-            (images, images, None, MAX_IMAGES_BYTES, self.wants_images()),
-        ]
+    /// Lists the required files.
+    fn files(&self) -> Vec<Asset> {
+        let mut files = vec![Asset {
+            file: self.assets.program,
+            name: PROGRAM,
+            pin: self.release.pin,
+            max_bytes: MAX_PROGRAM_BYTES,
+        }];
+        if self.request.images == Some(Archive::Release) {
+            files.push(Asset {
+                file: self.assets.images,
+                name: self.assets.images,
+                pin: None,
+                max_bytes: MAX_IMAGES_BYTES,
+            });
+        }
+        files
     }
 
     /// Reads the lock file, or rebuilds a lost one from the nodes' histories. Treating it as empty
     /// would keep a stored k3s from starting without an Internet connection.
     fn lock_file(&self, store: &Store) -> Result<LockFile, Error> {
         let dir = store.dir();
-        match LockFile::is_lost(&dir) {
-            true => {
-                let Assets {
-                    program, images, ..
-                } = self.assets;
-                Ok(LockFile::of(&store.used_binaries(), program, images))
-            }
-            false => LockFile::read(&dir),
+        if !LockFile::is_lost(&dir) {
+            return LockFile::read(&dir);
         }
+        let (program, images) = (self.assets.program, self.assets.images);
+        Ok(LockFile::of(&store.used_binaries(), program, images))
     }
 
     /// Returns the release if all required files are in the store and intact.
     fn lookup(&self, store: &Store) -> Result<Option<Acquired>, Error> {
         let lock_file = self.lock_file(store)?;
         let mut found = Vec::new();
-        for (file, name, pin, _, wanted) in self.files() {
-            if wanted {
-                let expected = pin.or_else(|| lock_file.digest(&self.release.version, file));
-                let Some(digest) = expected else {
-                    return Ok(None);
-                };
-                let Some(path) = store.verified(&digest, name)? else {
-                    return Ok(None);
-                };
-                found.push((path, digest));
-            }
+        for asset in self.files() {
+            let recorded = lock_file.digest(&self.release.version, asset.file);
+            let Some(digest) = asset.pin.or(recorded) else {
+                return Ok(None);
+            };
+            let Some(path) = store.verified(&digest, asset.name)? else {
+                return Ok(None);
+            };
+            found.push((path, digest));
         }
         Ok(Some(self.acquired(found)))
     }
@@ -132,23 +143,14 @@ impl<'a> Fetch<'a> {
             report: &report,
         };
         let mut found = Vec::new();
-        for (file, name, pin, max_bytes, wanted) in self.files() {
-            if !wanted {
-                continue;
-            }
-            let (digest, published) = match pin {
+        for asset in self.files() {
+            let (digest, published) = match asset.pin {
                 Some(pin) => (pin, None),
-                None => self.published(&download, locked, file)?,
+                None => self.published(&download, locked, asset.file)?,
             };
-            let path = match locked.store().verified(&digest, name)? {
+            let path = match locked.store().verified(&digest, asset.name)? {
                 Some(path) => path,
-                None => self.file(
-                    &download,
-                    locked,
-                    (file, name, max_bytes),
-                    &digest,
-                    published,
-                )?,
+                None => self.file(&download, locked, &asset, &digest, published)?,
             };
             found.push((path, digest));
         }
@@ -167,18 +169,13 @@ impl<'a> Fetch<'a> {
         let recorded = self
             .lock_file(locked.store())?
             .digest(&self.release.version, file);
-        let Some(text) = download.text(&url, MAX_CHECKSUMS_BYTES)? else {
-            return Err(Error::NotFound { url });
-        };
-        let file = file.to_owned();
-        match (release::checksum(&text, &file), recorded) {
-            (None, _) => Err(Error::Checksum { url, file }),
-            (Some(published), Some(recorded)) if published != recorded => Err(Error::Changed {
-                url,
-                file,
-                published,
-                recorded,
-            }),
+        let text = download.text(&url, MAX_CHECKSUMS_BYTES)?;
+        match (release::checksum(&text, file), recorded) {
+            (None, _) => Err(Error::Persistent(diagnostic!(E_K3S_CHECKSUM, url, file))),
+            (Some(published), Some(recorded)) if published != recorded => {
+                let changed = diagnostic!(E_K3S_CHANGED, url, file, published, recorded);
+                Err(Error::Persistent(changed))
+            }
             (Some(published), _) => Ok((published, Some(url))),
         }
     }
@@ -188,27 +185,22 @@ impl<'a> Fetch<'a> {
         &self,
         download: &Download<'_>,
         locked: &Locked,
-        (file, name, max_bytes): (&str, &str, u64),
+        asset: &Asset,
         digest: &Digest,
         published: Option<String>,
     ) -> Result<PathBuf, Error> {
-        let url = self.release.url(file);
+        let (file, url) = (asset.file, self.release.url(asset.file));
         tracing::info!(url, sha256 = %digest, "downloading {file} of k3s {}", self.release.version);
         let partial = locked.partial(digest)?;
-        let mut resumed = download.file(&url, &partial, max_bytes)?;
         loop {
-            let checked = locked.check(&partial, digest, &url);
-            match checked {
-                // The resumed part may belong to different content: retry once from the start.
-                Err(Error::Digest { .. }) if resumed => {
-                    http_download::discard(&partial)?;
-                    resumed = download.file(&url, &partial, max_bytes)?;
-                }
-                Err(error) => {
-                    http_download::discard(&partial)?;
-                    return Err(error);
-                }
-                Ok(()) => break,
+            let resumed = download.file(&url, &partial, asset.max_bytes)?;
+            let Err(error) = locked.check(&partial, digest, &url) else {
+                break;
+            };
+            http_download::discard(&partial)?;
+            // The resumed part may belong to different content: retry once from the start.
+            if !resumed || error.code() != Code::E_K3S_DIGEST {
+                return Err(error);
             }
         }
         if let Some(from) = published {
@@ -216,7 +208,7 @@ impl<'a> Fetch<'a> {
             let lock_file = self.lock_file(locked.store())?;
             lock_file.record(&dir, &self.release.version, file, *digest, &from)?;
         }
-        let path = locked.commit(&partial, digest, name)?;
+        let path = locked.commit(&partial, digest, asset.name)?;
         http_download::discard(&partial)?;
         Ok(path)
     }

@@ -59,7 +59,7 @@ impl LocalBinary<'_> {
         binary::check(path)?;
         let opened = File::open(path).and_then(|file| Ok((fingerprint(&file)?, file)));
         let (fingerprint, file) =
-            opened.map_err(|error| binary_error(path, Text::verbatim(error)))?;
+            opened.map_err(|error| Error::binary(path, Text::verbatim(error)))?;
         Ok(LocalBinary {
             path,
             file,
@@ -75,20 +75,13 @@ impl LocalBinary<'_> {
         store::copy(&self.file, &partial, cancel)?;
         if fingerprint(&self.file).ok() != Some(self.fingerprint) {
             let _ = fs::remove_file(&partial);
-            return Err(binary_error(self.path, text!(k3s_binary_modified)));
+            return Err(Error::binary(self.path, text!(k3s_binary_modified)));
         }
         let digest = File::open(&partial).and_then(Digest::of);
         let digest = digest.map_err(|error| Error::disk("read", &partial, error))?;
         // An existing file with this digest must be corrupt, or it would have matched. Log that.
         locked.store().verified(&digest, PROGRAM)?;
         Ok((locked.commit(&partial, &digest, PROGRAM)?, digest))
-    }
-}
-
-fn binary_error(path: &Path, reason: Text) -> Error {
-    Error::Binary {
-        path: path.to_owned(),
-        reason,
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use hepto_diagnostic::diagnostic;
 use serde::{Deserialize, Serialize};
 
 use super::write_atomic;
@@ -44,9 +45,8 @@ impl LockFile {
     pub fn read(dir: &Path) -> Result<LockFile, Error> {
         let path = dir.join(FILE_NAME);
         match fs::read_to_string(&path) {
-            Ok(text) => toml::from_str(&text).map_err(|error| Error::LockFile {
-                path,
-                reason: error.to_string(),
+            Ok(text) => toml::from_str(&text).map_err(|error| {
+                Error::Persistent(diagnostic!(E_K3S_LOCK, path = path.display(), error))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(LockFile::default()),
             Err(error) => Err(Error::disk("read", &path, error)),

@@ -17,9 +17,6 @@
 mod acquisition;
 pub mod binary;
 mod cancel;
-#[cfg(test)]
-mod compression;
-mod digest;
 mod embedded;
 mod error;
 mod history;
@@ -29,52 +26,31 @@ mod images;
 mod install;
 mod local_binary;
 mod lock_file;
-mod release;
 mod store;
+mod timeouts;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
+pub use hepto_k3s_settings::digest::Digest;
+use hepto_k3s_settings::release::{self, Release, Version};
+pub use hepto_k3s_settings::source::{Archive, EMBEDDED, Embedded, Source};
 
-pub use self::acquisition::{Acquisition, Failure, retry_delay};
+pub use self::acquisition::{Acquisition, Failure};
 pub use self::cancel::Cancel;
-pub use self::digest::{Digest, ParseDigestError};
-pub use self::embedded::{EMBEDDED, Embedded};
 pub use self::error::Error;
+#[cfg(test)]
+pub(crate) use self::history::version;
 pub use self::history::{BinaryInfo, History};
 pub use self::http_download::Progress;
-pub use self::https_client::{Timeouts, roots};
-pub use self::images::{ARCHIVE_EXTENSIONS, Archive};
 use self::install::Fetch;
-pub use self::release::{DEFAULT_MIRROR, ParseVersionError, Release, Version};
 use self::store::Locked;
 pub use self::store::Store;
+pub use self::timeouts::{Timeouts, retry_delay};
 
 /// File name of the binary in the store.
 pub const PROGRAM: &str = "k3s";
-
-/// The configured source of k3s.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Source {
-    /// `k3s.binary`: a binary supplied by the host's owner.
-    Binary(PathBuf),
-    /// The k3s embedded in the hepto-node binary.
-    Embedded(Embedded),
-    /// `k3s.version`: a release, downloaded once.
-    Release(Release),
-}
-
-impl std::fmt::Display for Source {
-    /// Writes the name shown to the operator.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Source::Binary(path) => write!(f, "{}", path.display()),
-            Source::Embedded(_) => f.write_str("the embedded k3s"),
-            Source::Release(release) => write!(f, "k3s {}", release.version),
-        }
-    }
-}
 
 /// Parameters of an acquisition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,34 +90,27 @@ pub struct Images {
 }
 
 /// The current step of an acquisition.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, derive_more::Display)]
 pub enum Stage {
     /// Verifying stored files.
     #[default]
+    #[display("verifying the existing files")]
     Verifying,
     /// Waiting for the store lock, which another node of this storage holds.
+    #[display("waiting for another node that shares this storage to fetch it")]
     Waiting,
     /// Unpacking or copying a local binary.
+    #[display("writing it to node.storage")]
     Storing,
     /// Contacting the mirror and requesting the release's checksums.
+    #[display("requesting the release's checksums")]
     Requesting,
     /// Downloading a file.
+    #[display("downloading {_0}")]
     Downloading(Progress),
     /// Waiting to retry after a failure.
+    #[display("pausing")]
     Backoff,
-}
-
-impl std::fmt::Display for Stage {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Stage::Verifying => "verifying the existing files",
-            Stage::Waiting => "waiting for another node that shares this storage to fetch it",
-            Stage::Storing => "writing it to node.storage",
-            Stage::Requesting => "requesting the release's checksums",
-            Stage::Downloading(progress) => return write!(f, "downloading {progress}"),
-            Stage::Backoff => "pausing",
-        })
-    }
 }
 
 /// Acquires the requested k3s and records it in the node's history. Blocks; a stored binary takes
@@ -192,7 +161,7 @@ fn acquire_embedded(
     let fetch = |locked: &Locked| {
         report(Stage::Storing);
         let partial = locked.partial(&digest)?;
-        let unpacked = embedded.unpack(&partial, cancel);
+        let unpacked = embedded::unpack(embedded, &partial, cancel);
         // Do not leave the disk full.
         unpacked.inspect_err(|_| drop(fs::remove_file(&partial)))?;
         let from = request.source.to_string();

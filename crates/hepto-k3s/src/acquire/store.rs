@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hepto_base::atomic_file;
 use hepto_diagnostic::{diagnostic, log};
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
@@ -170,20 +171,17 @@ impl Locked {
     /// Syncs a file, reads it back and verifies its digest.
     ///
     /// # Errors
-    /// [`Error::Digest`] with `from` as the origin, or a disk error.
+    /// `E-K3S-DIGEST` with `from` as the origin, or a disk error.
     pub fn check(&self, partial: &Path, digest: &Digest, from: &str) -> Result<(), Error> {
         let failed = |source| Error::disk("read", partial, source);
         let file = File::open(partial).map_err(failed)?;
         file.sync_all().map_err(failed)?;
         let actual = Digest::of(&file).map_err(failed)?;
-        match actual == *digest {
-            true => Ok(()),
-            false => Err(Error::Digest {
-                from: from.to_owned(),
-                actual,
-                expected: *digest,
-            }),
+        if actual != *digest {
+            let mismatch = diagnostic!(E_K3S_DIGEST, source = from, actual, expected = digest);
+            return Err(Error::Persistent(mismatch));
         }
+        Ok(())
     }
 
     /// Verifies a complete file and commits it. A file with the wrong digest is removed.
@@ -212,17 +210,12 @@ impl Locked {
     pub fn commit(&self, partial: &Path, digest: &Digest, name: &str) -> Result<PathBuf, Error> {
         let path = self.store.path(digest, name);
         let failed = |source| Error::disk("write", &path, source);
-        let file = File::open(partial).map_err(failed)?;
-        file.set_permissions(Permissions::from_mode(0o755))
-            .and_then(|()| file.sync_all())
-            .map_err(failed)?;
-        let dir = self.store.dir();
-        let digest_dir = dir.join(digest.to_string());
-        create_dir(&digest_dir)?;
-        fs::rename(partial, &path)
-            .and_then(|()| sync_dir(&digest_dir))
-            .and_then(|()| sync_dir(&dir))
-            .map_err(failed)?;
+        fs::set_permissions(partial, Permissions::from_mode(0o755)).map_err(failed)?;
+        create_dir(atomic_file::folder(&path))?;
+        atomic_file::commit(partial, &path).map_err(failed)?;
+        // The new directory must survive a power failure too.
+        let store = File::open(self.store.dir());
+        store.and_then(|store| store.sync_all()).map_err(failed)?;
         Ok(path)
     }
 
@@ -233,25 +226,19 @@ impl Locked {
     /// Fails on [`Cancel`], or if the store cannot be locked.
     pub fn prune(&self, wanted: &[Digest], cancel: &Cancel) -> Result<(), Error> {
         let _prune_lock = self.store.lock_pruning(cancel)?;
-        match self.removable(wanted) {
-            Ok(paths) => {
-                for path in paths {
-                    let removed = match path.is_dir() {
-                        true => fs::remove_dir_all(&path),
-                        false => fs::remove_file(&path),
-                    };
-                    match removed {
-                        Ok(()) => {
-                            tracing::debug!(path = %path.display(), "removed: no node uses it")
-                        }
-                        Err(error) => {
-                            log!(WARN, diagnostic!(W_K3S_KEPT::remove), path = %path.display(), %error);
-                        }
-                    }
-                }
-            }
-            Err(error) => {
-                log!(WARN, diagnostic!(W_K3S_KEPT::unknown_use), %error);
+        let removable = self
+            .removable(wanted)
+            .inspect_err(|error| log!(WARN, diagnostic!(W_K3S_KEPT::unknown_use), %error));
+        for path in removable.unwrap_or_default() {
+            let removed = if path.is_dir() {
+                fs::remove_dir_all(&path)
+            } else {
+                fs::remove_file(&path)
+            };
+            let path = path.display();
+            match removed {
+                Ok(()) => tracing::debug!(%path, "removed: no node uses it"),
+                Err(error) => log!(WARN, diagnostic!(W_K3S_KEPT::remove), %path, %error),
             }
         }
         Ok(())
@@ -347,11 +334,3 @@ fn same_content(one: &File, other: &Path) -> io::Result<bool> {
     }
     Ok(true)
 }
-
-/// Makes a rename in the directory survive a power failure.
-fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
-}
-
-#[cfg(test)]
-mod tests;

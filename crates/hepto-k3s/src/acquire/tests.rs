@@ -2,6 +2,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use hepto_diagnostic::{Code, diagnostic, text};
+use hepto_k3s_settings::compression;
 
 use super::*;
 
@@ -16,6 +17,7 @@ fn embedded(program: &[u8]) -> Embedded {
 
 struct Fixture {
     directory: tempfile::TempDir,
+    store: Store,
 }
 
 impl Fixture {
@@ -24,7 +26,15 @@ impl Fixture {
         for node in ["mars", "venus"] {
             fs::create_dir(directory.path().join(node)).unwrap();
         }
-        Fixture { directory }
+        let store = Store::of(directory.path());
+        Fixture { directory, store }
+    }
+
+    /// Lists the store's incomplete files.
+    fn partial_files(&self) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.store.dir().join("partial"));
+        let entries = entries.into_iter().flatten();
+        entries.map(|entry| entry.unwrap().path()).collect()
     }
 
     fn request(&self, node: &str, source: Source) -> AcquireRequest {
@@ -36,6 +46,18 @@ impl Fixture {
             timeouts: Timeouts::default(),
         }
     }
+}
+
+fn digest(content: &[u8]) -> Digest {
+    Digest::of(content).unwrap()
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+fn modified(path: &Path) -> std::time::SystemTime {
+    fs::metadata(path).unwrap().modified().unwrap()
 }
 
 fn get(request: &AcquireRequest) -> Result<Acquired, Error> {
@@ -52,23 +74,16 @@ fn embedded_binary_is_unpacked_once_and_repaired() {
     let request = fixture.request("mars", Source::Embedded(embedded(&program)));
     let acquired = get(&request).unwrap();
     assert_eq!(fs::read(&acquired.path).unwrap(), program);
-    assert_eq!(
-        fs::metadata(&acquired.path).unwrap().permissions().mode() & 0o777,
-        0o755
-    );
+    assert_eq!(mode(&acquired.path), 0o755);
     assert_eq!(
         History::read(&request.node_directory).acquired,
         Some((&acquired).into())
     );
 
-    let written = fs::metadata(&acquired.path).unwrap().modified().unwrap();
+    let written = modified(&acquired.path);
     let other = fixture.request("venus", request.source.clone());
     assert_eq!(get(&other).unwrap(), acquired);
-    assert_eq!(
-        fs::metadata(&acquired.path).unwrap().modified().unwrap(),
-        written,
-        "unpacked once"
-    );
+    assert_eq!(modified(&acquired.path), written, "unpacked once");
 
     fs::write(&acquired.path, "damaged").unwrap();
     assert_eq!(get(&request).unwrap(), acquired);
@@ -106,23 +121,14 @@ fn local_binary_is_copied_and_replacement_is_detected() {
     let install = |program: &[u8]| hepto_tests::replace_file(&path, program);
     install(b"one");
     let one = get(&request).unwrap();
-    let digest = Digest::of(&b"one"[..]).unwrap();
-    let store = Store::of(fixture.directory.path());
-    assert_eq!(
-        (one.digest, &one.path, &one.name),
-        (
-            digest,
-            &store.path(&digest, PROGRAM),
-            &path.display().to_string()
-        )
-    );
-    let mode = fs::metadata(&one.path).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o755);
+    assert_eq!(one.digest, digest(b"one"));
+    assert_eq!(one.path, fixture.store.path(&one.digest, PROGRAM));
+    assert_eq!(one.name, path.display().to_string());
+    assert_eq!(mode(&one.path), 0o755);
 
-    let written = fs::metadata(&one.path).unwrap().modified().unwrap();
+    let written = modified(&one.path);
     assert_eq!(get(&request).unwrap(), one);
-    let again = fs::metadata(&one.path).unwrap().modified().unwrap();
-    assert_eq!(again, written, "copied once");
+    assert_eq!(modified(&one.path), written, "copied once");
     fs::write(&one.path, "damaged").unwrap();
     assert_eq!(get(&request).unwrap(), one);
 
@@ -167,3 +173,4 @@ fn upgrade_keeps_last_good_and_prunes_older() {
 
 mod concurrency;
 mod download;
+mod store;

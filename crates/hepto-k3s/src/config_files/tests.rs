@@ -69,21 +69,7 @@ fn debug_output_hides_secrets() {
 fn settings(role: Role, directory: &Path) -> Settings {
     let token = zeroize::Zeroizing::new("a-token-of-the-cluster".to_owned());
     Settings {
-        arguments: Arguments {
-            role,
-            node: "grumpy".into(),
-            masters: vec!["grumpy".into()],
-            join: crate::Join::Implicit,
-            addresses: vec!["10.44.7.9".parse().unwrap()],
-            pods: vec!["10.42.0.0/16".parse().unwrap()],
-            services: vec!["10.43.0.0/16".parse().unwrap()],
-            link: "hepto0".into(),
-            external: vec![],
-            bind_overlay: false,
-            created_by_hepto: false,
-            kubelet: Vec::new(),
-            extra: vec![],
-        },
+        arguments: Arguments::new(role, "grumpy".parse().unwrap()),
         held: None,
         secret: match role {
             Role::Server => Secret::Server {
@@ -112,30 +98,15 @@ fn files_are_root_only_and_config_has_no_secret() {
         let mut names: Vec<String> = Vec::new();
         for entry in std::fs::read_dir(&etc).unwrap() {
             let entry = entry.unwrap();
-            assert_eq!(
-                entry.metadata().unwrap().permissions().mode() & 0o777,
-                0o600,
-                "{entry:?}"
-            );
+            assert_eq!(mode(&entry.path()), 0o600, "{entry:?}");
             names.push(entry.file_name().into_string().unwrap());
         }
         names.sort();
-        let server = [
-            "agent-token",
-            "config.yaml",
-            "founded-by-hepto",
-            "resolv.conf",
-            "token",
-        ];
-        let agent = ["config.yaml", "resolv.conf", "token"];
-        assert_eq!(
-            names,
-            if role == Role::Server {
-                &server[..]
-            } else {
-                &agent[..]
-            }
-        );
+        let expected = match role {
+            Role::Server => "agent-token config.yaml founded-by-hepto resolv.conf token",
+            Role::Agent => "config.yaml resolv.conf token",
+        };
+        assert_eq!(names.join(" "), expected);
         let config = std::fs::read_to_string(etc.join("config.yaml")).unwrap();
         assert!(!config.contains("a-token-of-the-cluster"));
         assert_eq!(
@@ -218,7 +189,7 @@ fn only_ha_member_holds_previous_server_settings() {
     for (masters, has_etcd, is_held) in [(3, true, true), (3, false, false), (1, true, false)] {
         let temp = tempfile::tempdir().unwrap();
         let mut settings = settings(Role::Server, temp.path());
-        let names = ["grumpy", "sleepy", "happy"].map(str::to_owned);
+        let names = ["grumpy", "sleepy", "happy"].map(|name| name.parse().unwrap());
         settings.arguments.masters = names[..masters].to_vec();
         let start = |settings: &mut Settings| {
             let changed = prepare(settings, has_etcd).unwrap();

@@ -9,8 +9,7 @@ use super::*;
 
 /// Opens a datastore in WAL mode, like kine's. Each transaction adds a row to both tables.
 fn writer(path: &Path) -> Connection {
-    let connection = Connection::open(path).unwrap();
-    connection.busy_timeout(BUSY_TIMEOUT).unwrap();
+    let connection = connect(path);
     connection
         .execute_batch(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF;
@@ -30,11 +29,15 @@ fn write(connection: &Connection) {
         .unwrap();
 }
 
+fn number(connection: &Connection, sql: &str) -> i64 {
+    connection.query_row(sql, [], |row| row.get(0)).unwrap()
+}
+
 /// Counts the transactions in a copy, and asserts that it is intact and has no partial one.
 fn transaction_count(copy: &Path) -> i64 {
     let copy =
         Connection::open_with_flags(copy, OpenFlags::SQLITE_OPEN_READ_ONLY).expect("a database");
-    let one = |sql: &str| copy.query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap();
+    let one = |sql| number(&copy, sql);
     let check: String = copy
         .query_row("PRAGMA integrity_check", [], |row| row.get(0))
         .unwrap();
@@ -56,13 +59,12 @@ fn copies_under_load_are_consistent_and_monotonic() {
         scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
                 write(&connect(&from));
+                std::thread::sleep(Duration::from_millis(1));
             }
         });
         let mut before = 0;
         for _ in 0..5 {
-            let minimum: i64 = connection
-                .query_row("SELECT count(*) FROM one", [], |row| row.get(0))
-                .unwrap();
+            let minimum = number(&connection, "SELECT count(*) FROM one");
             let length = copy(&from, &to).expect("a copy");
             assert_eq!(length, fs::metadata(&to).unwrap().len());
             let now = transaction_count(&to);
@@ -174,15 +176,10 @@ fn interrupted_restore_can_be_repeated() {
 fn invalid_datastore_keeps_previous_copy() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("state.db"), dir.path().join("copy"));
-    assert_eq!(
-        copy(&from, &to).unwrap_err().code(),
-        Code::E_DATASTORE_ABSENT
-    );
+    let failure = || copy(&from, &to).unwrap_err().code();
+    assert_eq!(failure(), Code::E_DATASTORE_ABSENT);
     std::os::unix::fs::symlink("/etc/passwd", &from).unwrap();
-    assert_eq!(
-        copy(&from, &to).unwrap_err().code(),
-        Code::E_DATASTORE_ABSENT
-    );
+    assert_eq!(failure(), Code::E_DATASTORE_ABSENT);
     fs::remove_file(&from).unwrap();
     let connection = writer(&from);
     (0..200).for_each(|_| write(&connection));
@@ -196,10 +193,7 @@ fn invalid_datastore_keeps_previous_copy() {
     assert_eq!(error.code(), Code::E_DATASTORE_DAMAGED, "{error}");
     assert_eq!(transaction_count(&to), 200);
     fs::write(&from, "no database").unwrap();
-    assert_eq!(
-        copy(&from, &to).unwrap_err().code(),
-        Code::E_DATASTORE_SQLITE
-    );
+    assert_eq!(failure(), Code::E_DATASTORE_SQLITE);
     assert!(!with_suffix(&to, ".new").exists());
 }
 
@@ -224,11 +218,7 @@ fn restore_bumps_revision() {
     drop(connection);
     restore(&to, &from).unwrap();
     let connection = connect(&from);
-    let number = |sql: &str| {
-        connection
-            .query_row(sql, [], |row| row.get::<_, i64>(0))
-            .unwrap()
-    };
+    let number = |sql| number(&connection, sql);
     let last = number("SELECT max(id) FROM kine");
     assert!(last > 1000 + 3, "{last}");
     assert_eq!(

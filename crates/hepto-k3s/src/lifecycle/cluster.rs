@@ -6,9 +6,11 @@
 
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
+
 use super::timeouts::{ADDRESS_SYNC_DELAY, PEER_WAIT_TIMEOUT};
+use crate::Role;
 use crate::argument::Join;
-use crate::role::Role;
 
 /// State of the cluster, as reported by the other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,7 +22,7 @@ pub enum Cluster {
     /// No cluster exists: every other master reports no data, and this node is the first master.
     Absent,
     /// This master is reachable, and its API server responds.
-    Serving(String),
+    Serving(NodeName),
 }
 
 /// This node's membership in an HA cluster, according to its disk.

@@ -2,10 +2,10 @@
 
 use hepto_diagnostic::Diagnostic;
 
-use super::super::acquire::BinaryInfo;
-use super::super::ready::NotReady;
-use super::super::upgrade::Plan;
 use super::cluster::Cluster;
+use crate::acquire::BinaryInfo;
+use crate::readiness_probe::NotReady;
+use crate::upgrade::Plan;
 
 /// An input to the state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]

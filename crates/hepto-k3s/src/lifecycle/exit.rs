@@ -1,8 +1,10 @@
 //! Handling of requested and unexpected exits of k3s.
 
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Instant;
 
 use super::stage::{AfterExit, Running, Stage, Terminating};
+use super::timeouts::BACKOFF;
 use super::{Action, Lifecycle, LockState, Role};
 
 impl Lifecycle {
@@ -15,6 +17,14 @@ impl Lifecycle {
             (Stage::Running(_), Some(reason)) if can_wait && self.needs_restart_lock() => {
                 self.restart_lock = LockState::Waiting(reason);
             }
+            (_, reason) => self.restart_now(now, reason),
+        }
+    }
+
+    /// Restarts k3s without the restart lock. One that can never become ready serves no clients, so
+    /// it needs none.
+    pub(super) fn restart_now(&mut self, now: Instant, reason: Option<String>) {
+        match (&self.stage, reason) {
             (Stage::Running(_), Some(reason)) => {
                 self.last_error = Some(reason);
                 self.terminate(now, AfterExit::Restart);
@@ -22,18 +32,6 @@ impl Lifecycle {
             // Skip the backoff: the change may have removed the cause of the exit.
             (Stage::Backoff { .. }, Some(_)) => self.stage = Stage::MeshUp,
             _ => {}
-        }
-    }
-
-    /// Restarts a k3s that can never become ready. It serves no clients, so it needs no restart
-    /// lock.
-    pub(super) fn restart_unready(&mut self, now: Instant, reason: Option<String>) {
-        match (&self.stage, reason) {
-            (Stage::Running(_), Some(reason)) => {
-                self.last_error = Some(reason);
-                self.terminate(now, AfterExit::Restart);
-            }
-            (_, reason) => self.restart(now, reason),
         }
     }
 
@@ -58,7 +56,7 @@ impl Lifecycle {
             Stage::Spawn => self.on_failure(now, format!("k3s exited: {exit_reason}"), exit_reason),
             Stage::Running(running) => {
                 if running.health.is_long_ready(&self.timeouts, now) {
-                    self.backoff.reset();
+                    self.failures = 0;
                 }
                 self.on_failure(now, format!("k3s exited: {exit_reason}"), exit_reason);
             }
@@ -88,7 +86,10 @@ impl Lifecycle {
 
     /// Schedules the next start after a backoff delay.
     pub(super) fn back_off(&mut self, now: Instant, reason: String) {
-        let delay = self.backoff.next();
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let random = hasher.hash_one((self.seed, self.restarts));
+        let delay = BACKOFF.delay_with_jitter(self.failures, random);
+        self.failures = self.failures.saturating_add(1);
         self.restarts = self.restarts.saturating_add(1);
         self.last_exit_reason = Some(reason.clone());
         self.not_ready = None;

@@ -7,9 +7,9 @@
 
 use std::time::Instant;
 
-use super::super::role::Role;
 use super::cluster::HaState;
 use super::timeouts::{ADDRESS_SYNC_DELAY, PEER_WAIT_TIMEOUT};
+use crate::Role;
 
 /// The lifecycle's view of the mesh.
 #[derive(Debug)]

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use super::backoff;
+use hepto_base::Backoff;
 
+/// Delay before a restart after an exit of k3s.
+pub(super) const BACKOFF: Backoff = Backoff::from_secs(1, 60);
 /// Time after the first session until the mesh knows every node's address. The peer stores are
 /// synchronized during the handshake and again after it.
 pub(super) const ADDRESS_SYNC_DELAY: Duration = Duration::from_millis(500);
@@ -19,10 +21,6 @@ pub(super) const JOIN_TARGET_TIMEOUT: Duration = Duration::from_secs(60);
 /// Tunable durations and thresholds of the lifecycle.
 #[derive(Debug, Clone)]
 pub struct Timeouts {
-    /// Initial and minimum backoff after an exit of k3s.
-    pub backoff_min: Duration,
-    /// Upper limit of the backoff.
-    pub backoff_max: Duration,
     /// Time in READY after which the backoff is reset.
     pub backoff_reset_after: Duration,
     /// Probe interval while the node is joining or degraded.
@@ -46,8 +44,6 @@ pub struct Timeouts {
 impl Default for Timeouts {
     fn default() -> Self {
         Timeouts {
-            backoff_min: backoff::MIN_DELAY,
-            backoff_max: backoff::MAX_DELAY,
             backoff_reset_after: Duration::from_secs(600),
             probe_joining: Duration::from_secs(1),
             probe_ready: Duration::from_secs(10),

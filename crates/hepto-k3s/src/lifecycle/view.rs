@@ -2,15 +2,15 @@
 
 use std::time::Instant;
 
-use super::super::acquire::BinaryInfo;
-use super::super::argument::Join;
-use super::super::ready::NotReady;
-use super::super::role::Role;
-use super::super::upgrade::{Attempt, Stage as UpgradeStage};
 use super::cluster::Membership;
 use super::health::Health;
 use super::stage::{Probe, Running, Stage};
 use super::{Lifecycle, LockState, State};
+use crate::Role;
+use crate::acquire::BinaryInfo;
+use crate::argument::Join;
+use crate::readiness_probe::NotReady;
+use crate::upgrade::{Attempt, Stage as UpgradeStage};
 
 impl Lifecycle {
     /// Returns the state shown to the operator.
@@ -61,7 +61,7 @@ impl Lifecycle {
 
     /// Returns the time of the last reset of this node's cluster, in Unix seconds; 0 for never.
     pub fn reset_at(&self) -> u64 {
-        self.mesh.ha.as_ref().map_or(0, |it| it.reset_at)
+        self.mesh.ha.as_ref().map_or(0, |ha| ha.reset_at)
     }
 
     /// Returns the join method of the last started k3s.
@@ -85,13 +85,11 @@ impl Lifecycle {
 
     /// Whether this node has joined a cluster of several masters, or has begun to create one.
     pub fn is_member(&self) -> bool {
-        let ha = self.mesh.ha.as_ref();
-        ha.is_some_and(|it| {
-            matches!(
-                it.membership,
-                Membership::Bootstrapping | Membership::Joined
-            )
-        })
+        let membership = self.mesh.ha.as_ref().map(|ha| ha.membership);
+        matches!(
+            membership,
+            Some(Membership::Bootstrapping | Membership::Joined)
+        )
     }
 
     /// Returns the precondition for converting a single master to HA. It keeps serving meanwhile.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::ha::{LockStatus, Progress};
 use hepto_kube::{Kube, Task};
@@ -10,8 +11,7 @@ use hepto_kube::{Kube, Task};
 use super::{Supervisor, target};
 use crate::acquire::PROGRAM;
 use crate::lifecycle::{Event, Lifecycle, State};
-use crate::version::KubernetesVersion;
-use crate::{Error, Role, api_target, config_files, ha};
+use crate::{Error, Role, api_target, config_files, ha, version};
 
 /// Leaving etcd finishes within this time unless it is blocked.
 const LEAVE_WARNING_DELAY: Duration = Duration::from_secs(30);
@@ -24,17 +24,13 @@ pub(super) struct Coordinator {
     restart_lock: Option<Task<LockStatus>>,
     leaving: Option<Task<Progress>>,
     /// The joining masters, and the task that promotes them.
-    joining: Option<(BTreeSet<String>, Task<()>)>,
+    joining: Option<(BTreeSet<NodeName>, Task<()>)>,
 }
 
 impl Coordinator {
     /// Waits for a task's update, or forever if none is running. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Event> {
-        let Coordinator {
-            restart_lock,
-            leaving,
-            ..
-        } = self;
+        let (restart_lock, leaving) = (&mut self.restart_lock, &mut self.leaving);
         tokio::select! {
             status = next_update(restart_lock) => match status {
                 Some(LockStatus::Waiting(message)) => {
@@ -92,7 +88,7 @@ impl Supervisor {
 
     /// Promotes etcd learners as soon as possible. `joining` are the masters that have data but are
     /// not serving. Call it periodically.
-    pub fn promote_learners(&mut self, joining: BTreeSet<String>) {
+    pub fn promote_learners(&mut self, joining: BTreeSet<NodeName>) {
         if self.role != Role::Server || self.reported_state != State::Ready || joining.is_empty() {
             self.coordinator.joining = None;
             return;
@@ -138,7 +134,7 @@ impl Supervisor {
             (Role::Agent, Some(new)) => {
                 let program = self.settings.store.path(&new.sha256, PROGRAM);
                 let name = new.name.clone();
-                let detect = move || KubernetesVersion::detect(&program, &name).minor();
+                let detect = move || version::detect(&program, &name).minor();
                 let detected = tokio::task::spawn_blocking(detect);
                 // An unknown version counts as the oldest, so any master will do.
                 let minor = async { detected.await.ok().flatten().unwrap_or(0) };

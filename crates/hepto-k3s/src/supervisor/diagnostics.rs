@@ -7,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, Text, diagnostic, log, text};
 use super::Supervisor;
 use crate::lifecycle::{Lifecycle, State};
 use crate::paths::host_path;
-use crate::ready::NotReady;
+use crate::readiness_probe::NotReady;
 use crate::{Arguments, LOG_PATH, config_files, log_error};
 
 /// A master that starts at the same time as its agents is reachable within this time.

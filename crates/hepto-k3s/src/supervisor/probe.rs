@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Supervisor;
 use crate::lifecycle::Event;
-use crate::ready::{self, NotReady};
+use crate::readiness_probe::{self, NotReady};
 
 /// The probe of a node that is not ready waits this long for its registration, and completes as
 /// soon as that is there. Connecting, listing and uncordoning take about ten round trips.
@@ -37,7 +37,7 @@ impl Supervisor {
             pid,
             role: target.role,
             was_ready: self.is_ready(),
-            step: Step::Local(ready::probe_local(target, self.enter.clone())),
+            step: Step::Local(readiness_probe::probe_local(target, self.enter.clone())),
         });
     }
 }
@@ -75,7 +75,7 @@ impl Probe {
             // After a timeout, the report has the reason.
             let _ = timeout_at(*deadline, registered(kube)).await;
         }
-        ready::check_registration(self.role, kube.report().registration)
+        readiness_probe::check_registration(self.role, kube.report().registration)
     }
 }
 

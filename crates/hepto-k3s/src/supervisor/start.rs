@@ -12,7 +12,7 @@ use crate::host_arguments::Host;
 use crate::lifecycle::{Event, Lifecycle};
 use crate::paths::{CONFIG_DIR, DATA_DIR, host_path};
 use crate::upgrade::{Attempt, Plan, Stage, progress_file};
-use crate::version::KubernetesVersion;
+use crate::version::{self, KubernetesVersion};
 use crate::{
     Error, Join, LOG_PATH, PROGRAM_ID, Role, Supervisor, argument, cluster_reset, config_files,
     containerd, ha, log_error, no_proxy, repair,
@@ -56,7 +56,7 @@ impl Supervisor {
             progress_file::prepare(&directory, &store, &work)?;
             let binary = work.binary();
             let program = store.path(&binary.sha256, PROGRAM);
-            Ok(KubernetesVersion::detect(&program, &binary.name))
+            Ok(version::detect(&program, &binary.name))
         };
         self.disk_work = Some((plan, tokio::task::spawn_blocking(work)));
         None

@@ -5,13 +5,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use hepto_base::atomic_file;
+use hepto_base::{StateFile, atomic_file};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 
 use super::{Attempt, Plan};
 use crate::acquire::{BinaryInfo, PROGRAM, Store};
 use crate::etcd_version::EtcdVersion;
-use crate::{Error, datastore};
+use crate::{Error, config_files, datastore};
 
 const UPGRADE_DIR: &str = "upgrade";
 const STATE_FILE: &str = "state.json";
@@ -22,13 +22,15 @@ const ETCD_VERSION: &str = "etcd-version";
 
 /// Reads the current or failed attempt. Returns `None` if the file is missing or unreadable.
 pub fn read(directory: &Path) -> Option<Attempt> {
-    let path = directory.join(UPGRADE_DIR).join(STATE_FILE);
-    let text = fs::read(&path).ok()?;
-    let read = serde_json::from_slice(&text);
-    read.inspect_err(|error| {
-        log!(WARN, diagnostic!(W_K3S_NOTE::read), %error, path = %path.display());
+    let file = state_file(directory);
+    file.read().unwrap_or_else(|error| {
+        log!(WARN, diagnostic!(W_K3S_NOTE::read), %error, path = %file.path().display());
+        None
     })
-    .ok()
+}
+
+fn state_file(directory: &Path) -> StateFile<Attempt> {
+    StateFile::new(directory.join(UPGRADE_DIR).join(STATE_FILE))
 }
 
 /// Writes the attempt atomically. With `None`, removes the whole directory.
@@ -41,11 +43,7 @@ pub fn write(directory: &Path, attempt: Option<&Attempt>) -> io::Result<()> {
         };
     };
     create_dir(&dir)?;
-    atomic_file::write(
-        &dir.join(STATE_FILE),
-        0o600,
-        &serde_json::to_vec_pretty(attempt)?,
-    )
+    state_file(directory).save(attempt)
 }
 
 fn create_dir(dir: &Path) -> io::Result<()> {
@@ -113,12 +111,7 @@ fn back_up(datastore: &Path, backup: &Path) -> Result<(), Diagnostic> {
     }
     match datastore::copy(datastore, backup) {
         Ok(_) => Ok(()),
-        Err(datastore::Error::Absent(_)) => match fs::remove_file(backup) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(Error::file("remove", backup, error).into())
-            }
-            _ => Ok(()),
-        },
+        Err(datastore::Error::Absent(_)) => Ok(config_files::remove(backup)?),
         Err(error) => Err(error.into()),
     }
 }

@@ -1,15 +1,7 @@
 use super::*;
-use crate::acquire::Digest;
+use crate::acquire::version;
 
 const MINUTE: Duration = Duration::from_secs(60);
-
-fn version(number: u8) -> BinaryInfo {
-    BinaryInfo {
-        sha256: Digest::of(&[number][..]).unwrap(),
-        name: format!("v{number}"),
-        images: None,
-    }
-}
 
 /// Returns a node that is running version 1 and has been ready with it.
 fn node() -> Upgrade {
@@ -65,6 +57,14 @@ fn run_plans(upgrade: &mut Upgrade, now: Instant) -> (u8, Vec<&'static str>) {
     }
 }
 
+/// Version 2 has replaced version 1 at the returned time, and is not ready yet.
+fn trying() -> (Upgrade, Instant) {
+    let (mut upgrade, now) = (node(), Instant::now());
+    upgrade.set_desired(version(2));
+    run_plans(&mut upgrade, now);
+    (upgrade, now)
+}
+
 #[test]
 fn running_version_is_not_restarted() {
     let mut upgrade = node();
@@ -105,9 +105,7 @@ fn ready_version_passes_probation() {
 
 #[test]
 fn timed_out_upgrade_rolls_back_and_is_not_retried() {
-    let (mut upgrade, now) = (node(), Instant::now());
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
+    let (mut upgrade, now) = trying();
     let late = now + 10 * MINUTE;
     let due = upgrade.handle_timeout(late, true, Some("the API server returned 500"));
     assert!(due.is_some_and(|reason| reason.starts_with("v2 is rolled back: it was not ready")));
@@ -183,9 +181,7 @@ fn settings_change_waits_for_acquisition() {
 
 #[test]
 fn repeated_exits_trigger_rollback() {
-    let (mut upgrade, now) = (node(), Instant::now());
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
+    let (mut upgrade, now) = trying();
     for _ in 1..5 {
         assert_eq!(upgrade.exited("exit code 1"), None);
         assert_eq!(run_plans(&mut upgrade, now + MINUTE), (2, vec![]));
@@ -201,9 +197,7 @@ fn repeated_exits_trigger_rollback() {
 
 #[test]
 fn timeout_is_extended_while_master_is_offline() {
-    let (mut upgrade, now) = (node(), Instant::now());
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
+    let (mut upgrade, now) = trying();
     let late = now + 10 * MINUTE;
     assert_eq!(upgrade.handle_timeout(late, false, None), None);
     assert_eq!(upgrade.poll_timeout(), Some(late + 10 * MINUTE));
@@ -211,9 +205,7 @@ fn timeout_is_extended_while_master_is_offline() {
 
 #[test]
 fn third_version_starts_from_restored_datastore() {
-    let (mut upgrade, now) = (node(), Instant::now());
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
+    let (mut upgrade, now) = trying();
     assert_eq!(upgrade.set_desired(version(3)), restart_reason(3));
     assert_eq!(run_plans(&mut upgrade, now), (3, vec!["return", "copy"]));
     assert_eq!(upgrade.set_desired(version(1)), restart_reason(1));
@@ -223,9 +215,7 @@ fn third_version_starts_from_restored_datastore() {
 
 #[test]
 fn upgrade_resumes_after_supervisor_crash() {
-    let (mut upgrade, now) = (node(), Instant::now());
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
+    let (mut upgrade, now) = trying();
     let attempt = upgrade.attempt().cloned();
     // During the attempt: the timeout restarts, and there is no second backup.
     let mut next = adopted(version(2), attempt.clone(), "settings");
@@ -272,22 +262,16 @@ fn upgrade_is_refused_if_backup_fails() {
 }
 
 /// Version 2 has replaced version 1 and has timed out.
-fn timed_out(now: Instant) -> Upgrade {
-    let mut upgrade = node();
-    upgrade.set_desired(version(2));
-    run_plans(&mut upgrade, now);
-    assert!(
-        upgrade
-            .handle_timeout(now + 10 * MINUTE, true, None)
-            .is_some()
-    );
-    upgrade
+fn timed_out() -> (Upgrade, Instant) {
+    let (mut upgrade, now) = trying();
+    let rollback = upgrade.handle_timeout(now + 10 * MINUTE, true, None);
+    assert!(rollback.is_some());
+    (upgrade, now)
 }
 
 #[test]
 fn cancelled_rollback_keeps_the_new_version() {
-    let now = Instant::now();
-    let mut upgrade = timed_out(now);
+    let (mut upgrade, now) = timed_out();
     assert!(upgrade.cancel_rollback("etcd is at 3.7"));
     assert_eq!(run_plans(&mut upgrade, now), (2, vec![]));
     assert!((0..20).all(|_| upgrade.exited("exit code 1").is_none()));
@@ -302,8 +286,7 @@ fn cancelled_rollback_keeps_the_new_version() {
 
 #[test]
 fn cancelled_rollback_is_forgotten_once_the_new_version_is_ready() {
-    let now = Instant::now();
-    let mut upgrade = timed_out(now);
+    let (mut upgrade, now) = timed_out();
     upgrade.cancel_rollback("etcd is at 3.7");
     run_plans(&mut upgrade, now);
     upgrade.ready(now);
@@ -313,11 +296,8 @@ fn cancelled_rollback_is_forgotten_once_the_new_version_is_ready() {
 
 #[test]
 fn reverting_the_config_does_not_start_a_k3s_that_cannot_open_the_data() {
-    let now = Instant::now();
     for (configured, started) in [(1, (2, vec![])), (3, (3, vec!["copy"]))] {
-        let mut upgrade = node();
-        upgrade.set_desired(version(2));
-        run_plans(&mut upgrade, now);
+        let (mut upgrade, now) = trying();
         upgrade.set_desired(version(configured));
         assert_eq!(upgrade.next(), Some(Plan::Rollback(version(1))));
         assert!(upgrade.cancel_rollback("etcd is at 3.7"));
@@ -328,8 +308,7 @@ fn reverting_the_config_does_not_start_a_k3s_that_cannot_open_the_data() {
 
 #[test]
 fn rollback_that_etcd_rejects_is_undone() {
-    let now = Instant::now();
-    let mut upgrade = timed_out(now);
+    let (mut upgrade, now) = timed_out();
     assert_eq!(run_plans(&mut upgrade, now), (1, vec!["return"]));
     assert!(upgrade.data_too_new().is_some());
     assert_eq!(run_plans(&mut upgrade, now), (2, vec![]));

@@ -3,23 +3,18 @@
 use std::sync::Arc;
 use std::sync::mpsc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hepto_tests::Fault;
 
-use super::download::{Scenario, assets, digest, path};
+use super::download::{Scenario, assets};
 use super::*;
 
 #[test]
 fn two_nodes_share_one_download() {
     let scenario = Scenario::new();
-    scenario
-        .mirror
-        .fault(&path(assets().program), Some(Fault::StallAfter(1000)));
-    let slow = AcquireRequest {
-        timeouts: Timeouts::default(),
-        ..scenario.request()
-    };
+    scenario.inject(Some(Fault::StallAfter(1000)));
+    let slow = scenario.request();
     let (sender, receiver) = mpsc::channel();
     let first = thread::spawn(move || {
         acquire(&slow, &Cancel::default(), &|stage| {
@@ -40,7 +35,7 @@ fn two_nodes_share_one_download() {
     });
     waits.recv().expect("the second node waits for the lock");
     // The first download is interrupted, and the second resumes its partial file.
-    scenario.mirror.fault(&path(assets().program), None);
+    scenario.inject(None);
     assert_eq!(first.join().unwrap().unwrap_err().code(), Code::E_K3S_CUT);
     let acquired = second.join().unwrap().unwrap();
     assert_eq!(fs::read(acquired.path).unwrap(), scenario.program);
@@ -50,13 +45,10 @@ fn two_nodes_share_one_download() {
 #[test]
 fn cancel_interrupts_stalled_download() {
     let scenario = Scenario::new();
-    scenario
-        .mirror
-        .fault(&path(assets().program), Some(Fault::StallAfter(1000)));
-    let request = AcquireRequest {
-        timeouts: Timeouts::default(),
-        ..scenario.request()
-    };
+    scenario.inject(Some(Fault::StallAfter(1000)));
+    let mut request = scenario.request();
+    // Only cancellation can end the download.
+    request.timeouts.idle = Duration::from_secs(86_400);
     let cancel = Arc::new(Cancel::default());
     let (sender, receiver) = mpsc::channel();
     let thread_cancel = cancel.clone();
@@ -68,11 +60,9 @@ fn cancel_interrupts_stalled_download() {
         })
     });
     receiver.recv().expect("the download starts");
-    let before = Instant::now();
     cancel.cancel();
+    hepto_tests::until(Duration::from_secs(120), "it stops", || work.is_finished());
     assert!(matches!(work.join().unwrap(), Err(Error::Cancelled)));
-    // Without cancellation, the idle timeout is one minute.
-    assert!(before.elapsed() < Duration::from_secs(30));
 }
 
 #[tokio::test]
@@ -128,29 +118,16 @@ fn full_disk_is_reported_and_cleaned_up() {
     // Use a separate thread: its mount namespace and mounts disappear with it.
     let test = thread::spawn(|| {
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
-        mount(
-            None::<&str>,
-            "/",
-            None::<&str>,
-            MsFlags::MS_REC | MsFlags::MS_PRIVATE,
-            None::<&str>,
-        )
-        .unwrap();
+        let (none, tmpfs) = (None::<&str>, Some("tmpfs"));
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
         let scenario = Scenario::new();
-        let dir = Store::of(scenario.fixture.directory.path()).dir();
+        let dir = scenario.fixture.store.dir();
         fs::create_dir_all(&dir).unwrap();
-        mount(
-            Some("tmpfs"),
-            &dir,
-            Some("tmpfs"),
-            MsFlags::empty(),
-            Some("size=1m"),
-        )
-        .unwrap();
+        mount(tmpfs, &dir, tmpfs, MsFlags::empty(), Some("size=1m")).unwrap();
         // Fails before the first write, or mid-transfer if the server sends no length.
         for fault in [None, Some(Fault::NoLength)] {
-            scenario.mirror.fault(&path(assets().program), fault);
-            let error = get(&scenario.request()).unwrap_err();
+            scenario.inject(fault);
+            let error = scenario.failure();
             assert_eq!(error.code(), Code::E_K3S_ROOM, "{error}");
             scenario.assert_nothing_usable();
             assert_eq!(scenario.partial(), 0, "the disk is free again");

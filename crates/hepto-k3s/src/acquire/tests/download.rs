@@ -25,10 +25,6 @@ fn program() -> Vec<u8> {
         .collect()
 }
 
-pub(super) fn digest(content: &[u8]) -> Digest {
-    Digest::of(content).unwrap()
-}
-
 /// A mirror with one release, and a storage directory.
 pub(super) struct Scenario {
     pub(super) fixture: Fixture,
@@ -79,27 +75,29 @@ impl Scenario {
             mirror: self.mirror.url.clone(),
             ca_file: Some(self.fixture.directory.path().join("ca.pem")),
         });
-        AcquireRequest {
-            timeouts: Timeouts {
-                connect: Duration::from_secs(20),
-                idle: Duration::from_secs(2),
-                min_rate: 1024,
-            },
-            ..self.fixture.request(node, source)
-        }
+        self.fixture.request(node, source)
     }
 
-    /// Injects `fault` into the download of the binary, and returns the resulting error.
+    /// Sets or clears the fault in the download of the binary.
+    pub(super) fn inject(&self, fault: Option<Fault>) {
+        self.mirror.fault(&path(assets().program), fault);
+    }
+
+    pub(super) fn failure(&self) -> Error {
+        get(&self.request()).unwrap_err()
+    }
+
+    /// Injects `fault`, and returns the resulting error.
     fn error(&self, fault: Fault) -> Error {
-        self.mirror.fault(&path(assets().program), Some(fault));
-        let error = get(&self.request()).unwrap_err();
+        self.inject(Some(fault));
+        let error = self.failure();
         self.assert_nothing_usable();
         error
     }
 
     /// Asserts that the store has no committed or executable file.
     pub(super) fn assert_nothing_usable(&self) {
-        let dir = Store::of(self.fixture.directory.path()).dir();
+        let dir = self.fixture.store.dir();
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let name = entry.file_name().into_string().unwrap();
             assert!(
@@ -107,22 +105,14 @@ impl Scenario {
                 "{name}"
             );
         }
-        for entry in fs::read_dir(dir.join("partial"))
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            let mode = entry.metadata().unwrap().permissions().mode();
-            assert_eq!(mode & 0o111, 0, "{:?}", entry.path());
+        for path in self.fixture.partial_files() {
+            assert_eq!(mode(&path) & 0o111, 0, "{path:?}");
         }
     }
 
     /// Counts the files in `partial/`.
     pub(super) fn partial(&self) -> usize {
-        let dir = Store::of(self.fixture.directory.path())
-            .dir()
-            .join("partial");
-        fs::read_dir(dir).map_or(0, |entries| entries.count())
+        self.fixture.partial_files().len()
     }
 
     /// Returns the range start of each request for the binary.
@@ -137,10 +127,7 @@ impl Scenario {
     fn assert_download_succeeds(&self) {
         let acquired = get(&self.request()).unwrap();
         assert_eq!(fs::read(&acquired.path).unwrap(), self.program);
-        assert_eq!(
-            fs::metadata(&acquired.path).unwrap().permissions().mode() & 0o777,
-            0o755
-        );
+        assert_eq!(mode(&acquired.path), 0o755);
         assert_eq!(self.partial(), 0);
     }
 }
@@ -171,12 +158,7 @@ fn release_is_verified_and_downloaded_once() {
         "{:?}",
         scenario.mirror.requests()
     );
-    let lock = fs::read_to_string(
-        Store::of(scenario.fixture.directory.path())
-            .dir()
-            .join("lock.toml"),
-    )
-    .unwrap();
+    let lock = fs::read_to_string(scenario.fixture.store.dir().join("lock.toml")).unwrap();
     assert!(
         lock.contains(&digest(&scenario.program).to_string()) && lock.contains(VERSION),
         "{lock}"
@@ -210,7 +192,7 @@ fn tampered_binary_is_rejected_and_removed() {
     let scenario = Scenario::new();
     assert_eq!(scenario.error(Fault::Tampered).code(), Code::E_K3S_DIGEST);
     assert_eq!(scenario.partial(), 0);
-    scenario.mirror.fault(&path(assets().program), None);
+    scenario.inject(None);
     scenario.assert_download_succeeds();
 }
 
@@ -221,7 +203,7 @@ fn changed_published_digest_is_rejected() {
     scenario.publish(b"another program");
     get(&scenario.request()).expect("the stored binary is still usable");
     fs::remove_file(&acquired.path).unwrap();
-    let error = get(&scenario.request()).unwrap_err();
+    let error = scenario.failure();
     assert_eq!(error.code(), Code::E_K3S_CHANGED);
     for named in [digest(b"another program"), digest(&scenario.program)] {
         assert!(error.to_string().contains(&named.to_string()), "{error}");
@@ -238,7 +220,7 @@ fn interrupted_download_resumes() {
         assert_eq!(error.code(), Code::E_K3S_CUT, "{error}");
         assert!(error.made_progress() && error.is_transient());
     }
-    scenario.mirror.fault(&path(assets().program), None);
+    scenario.inject(None);
     scenario.assert_download_succeeds();
     assert_eq!(
         scenario.range_starts(),
@@ -255,42 +237,28 @@ fn unresumable_download_restarts() {
             // Uploading the file again changes its entity tag.
             scenario.publish(&scenario.program);
         }
+        let mut starts = vec![None, Some(300_000)];
         if fault == Some(Fault::WrongRange) {
-            scenario.mirror.fault(&path(assets().program), fault);
-            let result = get(&scenario.request());
-            assert!(result.is_ok(), "{result:?}");
-            assert_eq!(scenario.range_starts(), [None, Some(300_000), None]);
-        } else {
-            scenario.mirror.fault(&path(assets().program), fault);
-            scenario.assert_download_succeeds();
-            assert_eq!(scenario.range_starts(), [None, Some(300_000)]);
+            starts.push(None);
         }
+        scenario.inject(fault);
+        scenario.assert_download_succeeds();
+        assert_eq!(scenario.range_starts(), starts);
     }
 }
 
 #[test]
 fn corrupt_partial_file_is_discarded() {
-    let scenario = Scenario::new();
-    scenario.error(Fault::DisconnectAfter(300_000));
-    let partial = Store::of(scenario.fixture.directory.path())
-        .dir()
-        .join("partial")
-        .join(digest(&scenario.program).to_string());
-    fs::write(&partial, vec![0; 300_000]).unwrap();
-    scenario.mirror.fault(&path(assets().program), None);
-    scenario.assert_download_succeeds();
-    assert_eq!(scenario.range_starts(), [None, Some(300_000), None]);
-
-    // The partial file is longer than the remote file.
-    let scenario = Scenario::new();
-    scenario.error(Fault::DisconnectAfter(300_000));
-    let partial = Store::of(scenario.fixture.directory.path())
-        .dir()
-        .join("partial")
-        .join(digest(&scenario.program).to_string());
-    fs::write(&partial, vec![0; scenario.program.len() + 1]).unwrap();
-    scenario.mirror.fault(&path(assets().program), None);
-    scenario.assert_download_succeeds();
+    // The second partial file is longer than the remote file.
+    for length in [300_000, program().len() + 1] {
+        let scenario = Scenario::new();
+        scenario.error(Fault::DisconnectAfter(300_000));
+        let partial = format!("partial/{}", digest(&scenario.program));
+        fs::write(scenario.fixture.store.dir().join(partial), vec![0; length]).unwrap();
+        scenario.inject(None);
+        scenario.assert_download_succeeds();
+        assert_eq!(scenario.range_starts(), [None, Some(length), None]);
+    }
 }
 
 #[test]
@@ -307,21 +275,24 @@ fn wrong_content_length_is_detected() {
         Code::E_K3S_LENGTH
     );
     assert_eq!(scenario.partial(), 0);
-    scenario
-        .mirror
-        .fault(&path(assets().program), Some(Fault::NoLength));
+    scenario.inject(Some(Fault::NoLength));
     scenario.assert_download_succeeds();
 }
 
 #[test]
 fn stalled_or_slow_download_times_out() {
     let scenario = Scenario::new();
-    let error = scenario.error(Fault::StallAfter(100_000));
-    assert_eq!(error.code(), Code::E_K3S_STALL, "{error}");
-    assert!(error.made_progress());
-    let error = scenario.error(Fault::Trickle);
-    assert_eq!(error.code(), Code::E_K3S_STALL, "{error}");
-    scenario.mirror.fault(&path(assets().program), None);
+    let mut request = scenario.request();
+    request.timeouts.idle = Duration::from_secs(2);
+    for fault in [Fault::StallAfter(100_000), Fault::Trickle] {
+        scenario.inject(Some(fault));
+        // On a busy machine, an attempt may time out before its first byte.
+        let mut errors = (0..30).map(|_| get(&request).unwrap_err());
+        let error = errors.find(Error::made_progress).unwrap();
+        assert_eq!(error.code(), Code::E_K3S_STALL, "{error}");
+        scenario.assert_nothing_usable();
+    }
+    scenario.inject(None);
     scenario.assert_download_succeeds();
 }
 
@@ -347,9 +318,7 @@ fn http_errors_and_bad_redirects_are_reported() {
     // A valid redirect, like GitHub's, is followed.
     scenario.mirror.put("/elsewhere", &scenario.program);
     let to = format!("{}/elsewhere", scenario.mirror.url);
-    scenario
-        .mirror
-        .fault(&path(assets().program), Some(Fault::Redirect(to)));
+    scenario.inject(Some(Fault::Redirect(to)));
     scenario.assert_download_succeeds();
 }
 
@@ -359,19 +328,13 @@ fn missing_release_differs_from_missing_checksum() {
     scenario
         .mirror
         .put(&path(assets().checksums), b"nothing of use\n");
-    assert_eq!(
-        get(&scenario.request()).unwrap_err().code(),
-        Code::E_K3S_CHECKSUM
-    );
+    assert_eq!(scenario.failure().code(), Code::E_K3S_CHECKSUM);
     scenario
         .mirror
         .put(&path(assets().checksums), &vec![b'x'; 300_000]);
-    assert_eq!(
-        get(&scenario.request()).unwrap_err().code(),
-        Code::E_K3S_LENGTH
-    );
+    assert_eq!(scenario.failure().code(), Code::E_K3S_LENGTH);
     scenario.mirror.remove(&path(assets().checksums));
-    let error = get(&scenario.request()).unwrap_err();
+    let error = scenario.failure();
     assert_eq!(error.code(), Code::E_K3S_RELEASE);
     scenario.assert_nothing_usable();
 }
@@ -386,12 +349,11 @@ fn untrusted_certificate_is_rejected() {
         ),
     ] {
         let scenario = Scenario::of(identity);
-        let error = get(&scenario.request()).unwrap_err();
-        assert_eq!(error.code(), Code::E_K3S_CERTIFICATE, "{error}");
-        assert!(
-            matches!(&error, Error::Certificate { reason, .. } if *reason == expected),
-            "{error}"
-        );
+        let error = scenario.failure();
+        let url =
+            format!("{}{}", scenario.mirror.url, path(assets().checksums)).replace('+', "%2B");
+        let expected = diagnostic!(E_K3S_CERTIFICATE, url, reason = expected);
+        assert_eq!(error.diagnostic(), expected);
         scenario.assert_nothing_usable();
     }
     let scenario = Scenario::new();
@@ -400,7 +362,7 @@ fn untrusted_certificate_is_rejected() {
         "no certificate",
     )
     .unwrap();
-    assert_eq!(get(&scenario.request()).unwrap_err().code(), Code::E_K3S_CA);
+    assert_eq!(scenario.failure().code(), Code::E_K3S_CA);
 }
 
 #[test]

@@ -151,18 +151,9 @@ pub fn check(name: &str, role: Role) -> Option<Diagnostic> {
     if SERVER_FLAGS.contains(&name) {
         return (role == Role::Agent).then(|| diagnostic!(E_K3S_ARG_ROLE, name));
     }
-    let candidates: Vec<&str> = [
-        COMMON_FLAGS,
-        if role == Role::Server {
-            SERVER_FLAGS
-        } else {
-            &[]
-        },
-    ]
-    .concat()
-    .into_iter()
-    .filter(|known| refused_flags::for_flag(known).is_none())
-    .collect();
+    let server_flags = SERVER_FLAGS.iter().filter(|_| role == Role::Server);
+    let mut candidates = Vec::from_iter(COMMON_FLAGS.iter().chain(server_flags).copied());
+    candidates.retain(|known| refused_flags::for_flag(known).is_none());
     let unknown = match role {
         Role::Server => diagnostic!(W_K3S_ARG::server, name),
         Role::Agent => diagnostic!(W_K3S_ARG::agent, name),

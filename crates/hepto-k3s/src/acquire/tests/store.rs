@@ -1,18 +1,6 @@
-use hepto_diagnostic::Code;
+//! Tests of the store: verification, locking and pruning.
 
-use super::super::Acquired;
 use super::*;
-
-struct Fixture {
-    directory: tempfile::TempDir,
-    store: Store,
-}
-
-fn fixture() -> Fixture {
-    let directory = tempfile::tempdir().unwrap();
-    let store = Store::of(directory.path());
-    Fixture { directory, store }
-}
 
 impl Fixture {
     fn lock(&self) -> Locked {
@@ -28,13 +16,9 @@ impl Fixture {
     }
 }
 
-fn digest(content: &[u8]) -> Digest {
-    Digest::of(content).unwrap()
-}
-
 #[test]
 fn stored_file_is_executable_and_verified() {
-    let fixture = fixture();
+    let fixture = Fixture::new();
     let digest = digest(b"k3s");
     assert_eq!(fixture.store.verified(&digest, "k3s").unwrap(), None);
     let path = fixture.put(b"k3s", &digest).unwrap();
@@ -42,21 +26,13 @@ fn stored_file_is_executable_and_verified() {
         fixture.store.verified(&digest, "k3s").unwrap(),
         Some(path.clone())
     );
-    assert_eq!(
-        fs::metadata(path).unwrap().permissions().mode() & 0o777,
-        0o755
-    );
-    assert_eq!(
-        fs::read_dir(fixture.store.dir().join("partial"))
-            .unwrap()
-            .count(),
-        0
-    );
+    assert_eq!(mode(&path), 0o755);
+    assert_eq!(fixture.partial_files().len(), 0);
 }
 
 #[test]
 fn digest_mismatch_leaves_no_file() {
-    let fixture = fixture();
+    let fixture = Fixture::new();
     let wanted = digest(b"k3s");
     let error = fixture.put(b"evil", &wanted).unwrap_err();
     assert_eq!(error.code(), Code::E_K3S_DIGEST);
@@ -64,17 +40,12 @@ fn digest_mismatch_leaves_no_file() {
         assert!(error.to_string().contains(&named.to_string()), "{error}");
     }
     assert!(!fixture.store.path(&wanted, "k3s").exists());
-    assert_eq!(
-        fs::read_dir(fixture.store.dir().join("partial"))
-            .unwrap()
-            .count(),
-        0
-    );
+    assert_eq!(fixture.partial_files().len(), 0);
 }
 
 #[test]
 fn modified_file_fails_verification() {
-    let fixture = fixture();
+    let fixture = Fixture::new();
     let digest = digest(b"k3s");
     let path = fixture.put(b"k3s", &digest).unwrap();
     fs::write(&path, b"k3z").unwrap();
@@ -85,7 +56,7 @@ fn modified_file_fails_verification() {
 
 #[test]
 fn lock_is_exclusive_and_wait_is_cancellable() {
-    let fixture = fixture();
+    let fixture = Fixture::new();
     let held = fixture.lock();
     let (store, cancel) = (
         fixture.store.clone(),
@@ -106,24 +77,18 @@ fn lock_is_exclusive_and_wait_is_cancellable() {
 
 #[test]
 fn prune_keeps_binaries_in_any_history() {
-    let fixture = fixture();
+    let fixture = Fixture::new();
     let all: Vec<Digest> = [&b"1"[..], b"2", b"3", b"4"].map(digest).to_vec();
     for (content, digest) in [&b"1"[..], b"2", b"3", b"4"].iter().zip(&all) {
         fixture.put(content, digest).unwrap();
     }
     for (node, digest) in [("mars", all[0]), ("venus", all[1])] {
         let directory = fixture.directory.path().join(node);
-        fs::create_dir(&directory).unwrap();
-        let acquired = Acquired {
-            path: fixture.store.path(&digest, "k3s"),
-            digest,
-            name: "x".into(),
-            images: None,
+        let binary = BinaryInfo {
+            sha256: digest,
+            ..version(1)
         };
-        History::update(&directory, |history| {
-            history.last_good = Some((&acquired).into())
-        })
-        .unwrap();
+        History::update(&directory, |history| history.last_good = Some(binary)).unwrap();
     }
     // The storage directory also contains entries that are not nodes.
     fs::write(fixture.directory.path().join("notes"), "x").unwrap();
@@ -137,9 +102,7 @@ fn prune_keeps_binaries_in_any_history() {
         all.iter().map(exists).collect::<Vec<_>>(),
         [true, true, true, false]
     );
-    let partial: Vec<_> = fs::read_dir(fixture.store.dir().join("partial"))
-        .unwrap()
-        .collect();
+    let partial = fixture.partial_files();
     assert_eq!(partial.len(), 1, "{partial:?}");
 
     // An unreadable history could refer to any binary.

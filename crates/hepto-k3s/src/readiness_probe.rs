@@ -37,12 +37,9 @@ pub struct NotReady {
 impl NotReady {
     /// Builds a failure of the local k3s, whose log has the details.
     fn local(message: Text, liveness_failed: bool) -> Self {
-        let fix = text!(k3s_fix_local);
         NotReady {
-            message,
-            fix,
             liveness_failed,
-            is_unregistered: false,
+            ..NotReady::external(message, text!(k3s_fix_local))
         }
     }
 

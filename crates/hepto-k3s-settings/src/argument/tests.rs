@@ -4,41 +4,37 @@ use hepto_diagnostic::Code;
 use proptest::prelude::*;
 
 use super::*;
+use crate::extra_args::check;
+use crate::refused_flags;
 
 /// Returns the default arguments for this crate's tests.
 pub fn arguments(role: Role) -> Arguments {
+    let node = match role {
+        Role::Server => "grumpy",
+        Role::Agent => "sleepy",
+    };
     Arguments {
-        role,
-        node: if role == Role::Server {
-            "grumpy".into()
-        } else {
-            "sleepy".into()
-        },
-        masters: vec!["grumpy".into()],
-        join: Join::Implicit,
-        addresses: vec![
-            "10.44.7.9".parse().unwrap(),
-            "fd12:3456:789a::9".parse().unwrap(),
-        ],
-        pods: vec![
-            "10.42.0.0/16".parse().unwrap(),
-            "fd12:3456:789a:100::/56".parse().unwrap(),
-        ],
-        services: vec![
-            "10.43.0.0/16".parse().unwrap(),
-            "fd12:3456:789a:200::/112".parse().unwrap(),
-        ],
+        masters: words("grumpy"),
+        addresses: words("10.44.7.9 fd12:3456:789a::9"),
+        pods: words("10.42.0.0/16 fd12:3456:789a:100::/56"),
+        services: words("10.43.0.0/16 fd12:3456:789a:200::/112"),
         link: "hepto0".into(),
-        external: vec![],
-        bind_overlay: false,
-        created_by_hepto: true,
-        kubelet: Vec::new(),
-        extra: vec![],
+        ..Arguments::new(role, node.parse().unwrap())
     }
 }
 
-fn words(line: &str) -> Vec<String> {
-    line.split_whitespace().map(str::to_owned).collect()
+/// Parses each word of `line`.
+pub fn words<T: std::str::FromStr<Err: fmt::Debug>>(line: &str) -> Vec<T> {
+    let words = line.split_whitespace();
+    words.map(|word| word.parse().unwrap()).collect()
+}
+
+/// Renders the config of a server with these `k3s.args`.
+pub fn render_server(extra: &str) -> String {
+    render(&Arguments {
+        extra: words(extra),
+        ..arguments(Role::Server)
+    })
 }
 
 /// Parses a rendered file into flag names and values.
@@ -78,7 +74,7 @@ fn reservations_are_passed_to_kubelet() {
 #[test]
 fn ha_cluster_gets_etcd_and_lease_timers() {
     let ha = Arguments {
-        masters: ["grumpy", "sleepy", "happy"].map(str::to_owned).into(),
+        masters: words("grumpy sleepy happy"),
         extra: vec!["--etcd-arg=election-timeout=5000".into()],
         ..arguments(Role::Server)
     };
@@ -147,10 +143,7 @@ fn lists_are_extended_and_single_values_replaced() {
 #[test]
 fn empty_disable_name_is_dropped() {
     let disabled = |extra: &str| {
-        let settings = read(&render(&Arguments {
-            extra: words(extra),
-            ..arguments(Role::Server)
-        }));
+        let settings = read(&render_server(extra));
         settings.get("disable").map(ToString::to_string)
     };
     assert_eq!(disabled("--disable="), None);
@@ -177,10 +170,7 @@ fn without_ipv6_removes_all_ipv6_addresses() {
     for role in [Role::Server, Role::Agent] {
         let mut input = arguments(role);
         input.services.reverse();
-        input.external = vec![
-            "203.0.113.9".parse().unwrap(),
-            "2001:db8::9".parse().unwrap(),
-        ];
+        input.external = words("203.0.113.9 2001:db8::9");
         let settings = read(&render(&input.without_ipv6()));
         assert_eq!(settings["node-ip"], "10.44.7.9");
         assert_eq!(settings["node-external-ip"], "203.0.113.9");

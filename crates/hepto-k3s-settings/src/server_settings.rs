@@ -11,7 +11,7 @@ use blake2::{Blake2s256, Digest};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::argument::{self, Arguments, Join};
+use crate::argument::{self, Arguments};
 use crate::role::Role;
 
 /// The method of comparing a flag's values.
@@ -72,7 +72,10 @@ impl Kind {
             single => vec![text(single)],
         };
         let last = values.last().map_or(self.default(), String::as_str);
-        let items = values.iter().flat_map(|it| it.split(',')).map(str::trim);
+        let items = values
+            .iter()
+            .flat_map(|list| list.split(','))
+            .map(str::trim);
         let items = items.filter(|item| !item.is_empty());
         match self {
             Kind::Switch => matches!(&*last.to_lowercase(), "1" | "t" | "true").to_string(),
@@ -92,36 +95,27 @@ impl ServerSettings {
     /// hepto-node created can have several masters, so its defaults apply.
     pub fn configured(args: &[String], pods: &[IpNet], services: &[IpNet]) -> ServerSettings {
         ServerSettings::of(&Arguments {
-            role: Role::Server,
-            node: String::new(),
-            masters: Vec::new(),
-            join: Join::Implicit,
-            addresses: Vec::new(),
             pods: pods.to_vec(),
             services: services.to_vec(),
-            link: String::new(),
-            external: Vec::new(),
-            bind_overlay: false,
-            created_by_hepto: true,
-            kubelet: Vec::new(),
             extra: args.to_vec(),
+            ..Arguments::new(Role::Server, "any".parse().expect("a valid name"))
         })
     }
 
     /// Returns the settings of a master with these arguments.
-    pub(crate) fn of(arguments: &Arguments) -> ServerSettings {
+    pub fn of(arguments: &Arguments) -> ServerSettings {
         ServerSettings::parse(&argument::render(arguments))
     }
 
     /// Returns whether ServiceLB is disabled, and no other cloud controller replaces k3s's.
-    pub(crate) fn disables_service_lb(&self) -> bool {
+    pub fn disables_service_lb(&self) -> bool {
         let disabled = self.0.get("disable").map_or("", String::as_str);
         disabled.split(',').any(|name| name == "servicelb")
             && !self.0.contains_key("disable-cloud-controller")
     }
 
     /// Extracts the settings from a config file that [`argument::render`] wrote.
-    pub(crate) fn parse(config: &str) -> ServerSettings {
+    pub fn parse(config: &str) -> ServerSettings {
         let values = config.lines().filter_map(|line| {
             let (name, kind, value) = split(line)?;
             let value = kind.normalize(&serde_json::from_str(value).ok()?);
@@ -132,7 +126,7 @@ impl ServerSettings {
 
     /// Returns `config` with these settings in place of its own. Lines that already agree are
     /// unchanged.
-    pub(crate) fn apply_to(&self, config: &str) -> String {
+    pub fn apply_to(&self, config: &str) -> String {
         let own = ServerSettings::parse(config);
         let differs = |name: &str| own.0.get(name) != self.0.get(name);
         let kept = config
@@ -239,11 +233,7 @@ impl fmt::Display for SettingsDigest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::argument::tests::arguments;
-
-    fn words(args: &str) -> Vec<String> {
-        args.split_whitespace().map(str::to_owned).collect()
-    }
+    use crate::argument::tests::{render_server as config, words};
 
     fn settings(args: &str) -> ServerSettings {
         ServerSettings::configured(&words(args), &[], &[])
@@ -311,13 +301,6 @@ mod tests {
 
     #[test]
     fn previous_settings_replace_only_the_shared_flags() {
-        let config = |args: &str| {
-            argument::render(&Arguments {
-                created_by_hepto: true,
-                extra: words(args),
-                ..arguments(Role::Server)
-            })
-        };
         let revert = |previous: &str, new: &str| {
             ServerSettings::parse(&config(previous)).apply_to(&config(new))
         };

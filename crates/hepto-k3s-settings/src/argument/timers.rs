@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use hepto_diagnostic::diagnostic;
-
-use super::{Arguments, FlagDiagnostic, Role, parse};
-use crate::version::KubernetesVersion;
+use super::Arguments;
+use crate::extra_args::{MIN_GRACE_PERIOD, component_setting, sets_update_frequency};
+use crate::{KubernetesVersion, Role};
 
 /// Tuned for RTTs of up to 200 ms between homes. etcd recommends a heartbeat interval of about one
 /// RTT and an election timeout of ten. If the leader's home goes offline, writes resume within 4 s,
@@ -50,7 +49,7 @@ pub(super) const LEADER_LEASE: &[&str] = &[
 ];
 /// Sets the same retry period for k3s's own two leases, which have no flag (pkg/leader in
 /// rancher/wrangler).
-pub(crate) const LEADER_RETRY_ENV: (&str, &str) = ("CATTLE_ELECTION_RETRY_PERIOD", "8s");
+pub const LEADER_RETRY_ENV: (&str, &str) = ("CATTLE_ELECTION_RETRY_PERIOD", "8s");
 
 /// Time that masters wait for a node's heartbeat, and so its lease duration. The kubelet renews the
 /// lease four times in this period.
@@ -58,9 +57,6 @@ pub(super) const NODE_GRACE_PERIOD: Duration = Duration::from_secs(120);
 /// Evicts pods from an offline home one minute after it is marked unreachable. The Kubernetes
 /// default is five minutes.
 pub(super) const TOLERATION: &str = "default-unreachable-toleration-seconds=60";
-/// The default node lease duration of Kubernetes, and the shortest grace period that fits ours.
-const MIN_GRACE_PERIOD: Duration = Duration::from_secs(40);
-
 /// kubelet deletes an image that no container has used for this long; by default only once the disk
 /// is 85 % full. The age counts from the last start of k3s at the earliest, so it must be shorter
 /// than the time between two certificate renewals. Images from `agent/images` are pinned, and stay.
@@ -68,7 +64,7 @@ const IMAGE_MAX_AGE_HOURS: u32 = 90 * 24;
 
 /// Renders the kubelet settings that have no flag. If `extra` (`k3s.args`) sets the status update
 /// frequency, the default lease duration is kept.
-pub(crate) fn kubelet_file(extra: &[String]) -> String {
+pub fn kubelet_file(extra: &[String]) -> String {
     let lease = if sets_update_frequency(extra) {
         MIN_GRACE_PERIOD
     } else {
@@ -83,7 +79,7 @@ pub(crate) fn kubelet_file(extra: &[String]) -> String {
 /// Returns the arguments that reduce an idle master's writes and traffic, except those that conflict
 /// with `k3s.args`. They are added when k3s starts, and are not part of the settings digest, so an
 /// upgrade does not restart k3s for them. Masters with and without them can share a cluster.
-pub(crate) fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersion) -> Vec<String> {
+pub fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersion) -> Vec<String> {
     let (extra, mut added) = (&arguments.extra, Vec::new());
     if arguments.role != Role::Server {
         return added;
@@ -97,7 +93,7 @@ pub(crate) fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersio
         "peer-ca-file",
         "peer-advertise-",
     ];
-    let has_conflict = |word: &String| conflicts.iter().any(|it| word.contains(it));
+    let has_conflict = |word: &String| conflicts.iter().any(|flag| word.contains(flag));
     if kubernetes.has_optional_peer_leases() && !extra.iter().any(has_conflict) {
         let mut gates = vec![NO_PEER_LEASES];
         if arguments.is_ha() && !is_set("kube-apiserver-arg", COUNT_PERIOD) {
@@ -116,37 +112,13 @@ pub(crate) fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersio
     added
 }
 
-/// Warns if `k3s.args` sets a grace period that can expire between two heartbeats.
-pub(super) fn check(extra: &[String]) -> Option<FlagDiagnostic> {
-    let flag = "kube-controller-manager-arg";
-    let grace = component_setting(extra, flag, "node-monitor-grace-period")?;
-    let is_short = humantime::parse_duration(&grace).ok()? < MIN_GRACE_PERIOD;
-    (is_short && !sets_update_frequency(extra))
-        .then(|| FlagDiagnostic::new(diagnostic!(W_K3S_ARG_GRACE), Some(flag)))
-}
-
-fn sets_update_frequency(extra: &[String]) -> bool {
-    component_setting(extra, "kubelet-arg", "node-status-update-frequency").is_some()
-}
-
-/// Returns the last value that k3s's `flag` assigns to a component's `setting`.
-pub(crate) fn component_setting(extra: &[String], flag: &str, setting: &str) -> Option<String> {
-    let arguments = parse(extra).unwrap_or_default();
-    arguments.iter().rev().find_map(|argument| {
-        let (name, value) = argument.value.as_deref()?.split_once('=')?;
-        (argument.name == flag && name.trim_start_matches('-') == setting).then(|| value.to_owned())
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use hepto_diagnostic::Code;
 
     use super::*;
-
-    fn words(text: &str) -> Vec<String> {
-        text.split_whitespace().map(str::to_owned).collect()
-    }
+    use crate::argument::tests::{arguments, words};
+    use crate::extra_args::check_grace_period;
 
     const FREQUENCY_ARG: &str = "--kubelet-arg --node-status-update-frequency=4s";
 
@@ -161,7 +133,7 @@ mod tests {
         let arguments = Arguments {
             masters: words(masters),
             extra: words(extra),
-            ..crate::argument::tests::arguments(Role::Server)
+            ..arguments(Role::Server)
         };
         idle_arguments(&arguments, KubernetesVersion::parse(version).unwrap()).join(" ")
     }
@@ -177,7 +149,7 @@ mod tests {
                  {gates},SizeBasedListCostEstimate=false --etcd-arg=heartbeat-interval=400"
             )
         );
-        let agent = crate::argument::tests::arguments(Role::Agent);
+        let agent = arguments(Role::Agent);
         let version = KubernetesVersion::parse("v1.36.3").unwrap();
         assert!(idle_arguments(&agent, version).is_empty());
     }
@@ -218,7 +190,7 @@ mod tests {
             let extra = words(&format!(
                 "--kube-controller-manager-arg=node-monitor-grace-period={rest}"
             ));
-            check(&extra).map(|warning| warning.diagnostic.code())
+            check_grace_period(&extra).map(|warning| warning.diagnostic.code())
         };
         assert_eq!(code("30s"), Some(Code::W_K3S_ARG_GRACE));
         for valid in ["40s", "1m30s", &format!("20s {FREQUENCY_ARG}")] {

@@ -10,7 +10,7 @@ use crate::certificates::Certificates;
 use crate::datastore_size::DatastoreSize;
 use crate::lifecycle::{Event, Lifecycle, State};
 use crate::log_error;
-use crate::maintenance::{Conditions, Maintenance, Observation};
+use crate::scheduled_restart::{Conditions, Maintenance, Observation};
 
 /// Interval between reads of the disk. It is also read whenever k3s changes its state.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);

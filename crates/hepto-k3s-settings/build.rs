@@ -6,7 +6,7 @@ use std::error::Error;
 use std::fs;
 use std::path::Path;
 
-#[path = "src/acquire/compression.rs"]
+#[path = "src/compression.rs"]
 mod compression;
 
 /// Offset and length of `e_machine` in the header of an ELF file, little-endian (System V ABI,
@@ -15,7 +15,7 @@ const MACHINE: std::ops::Range<usize> = 18..20;
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=build.rs");
-    println!("cargo:rerun-if-changed=src/acquire/compression.rs");
+    println!("cargo:rerun-if-changed=src/compression.rs");
     println!("cargo:rerun-if-env-changed=EMBED_K3S");
     let out = env::var("OUT_DIR")?;
     let out = Path::new(&out);
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 fn embed(path: &Path, out: &Path) -> Result<String, Box<dyn Error>> {
     let shown = path.display();
     if !path.is_absolute() {
-        return Err(format!("EMBED_K3S={shown} has to be a whole path, from / on").into());
+        return Err(format!("EMBED_K3S={shown} has to be an absolute path").into());
     }
     println!("cargo:rerun-if-changed={shown}");
     let program = fs::read(path).map_err(|error| format!("EMBED_K3S={shown}: {error}"))?;
@@ -49,7 +49,7 @@ fn embed(path: &Path, out: &Path) -> Result<String, Box<dyn Error>> {
     let file = out.join("k3s.deflate");
     fs::write(&file, &compressed.bytes)?;
     Ok(format!(
-        "Some(Embedded {{ sha256: {:?}, length: {}, packed: include_bytes!({:?}) }})",
+        "Some(({:?}, {}, include_bytes!({:?}).as_slice()))",
         compressed.sha256,
         compressed.length,
         file.display().to_string()

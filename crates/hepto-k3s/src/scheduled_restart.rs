@@ -2,16 +2,14 @@
 //! defragmenting etcd. This module is pure: the time is an argument. Pods keep running, and masters
 //! restart one at a time, as for any other restart.
 
+mod certificate_renewal;
+
 use std::time::{Duration, Instant, SystemTime};
 
+use self::certificate_renewal::renewal;
 use crate::certificates::{Certificates, DAY};
 use crate::datastore_size::DatastoreSize;
 
-/// Certificates are renewed with this much left. It must be below 90 days, or an older k3s would
-/// keep them.
-const RENEW_BEFORE: Duration = DAY.saturating_mul(80);
-/// With less left, renewal no longer waits for an offline master.
-const URGENT_BEFORE: Duration = DAY.saturating_mul(7);
 /// Minimum interval between restarts of a ready node, if the first did not help.
 const RETRY_INTERVAL: Duration = DAY;
 /// Minimum interval between restarts while the node is not ready.
@@ -113,14 +111,6 @@ impl Maintenance {
     }
 }
 
-fn renewal(observed: &Observation, wall: SystemTime) -> Option<Urgency> {
-    match observed.certificates.leaf.as_ref()?.remaining(wall) {
-        Duration::ZERO => Some(Urgency::Overdue),
-        remaining if remaining < URGENT_BEFORE => Some(Urgency::Urgent),
-        remaining => (remaining < RENEW_BEFORE).then_some(Urgency::Routine),
-    }
-}
-
 fn defragmentation(observed: &Observation) -> Option<Urgency> {
     match observed.datastore? {
         size if size.is_full() => Some(Urgency::Overdue),
@@ -188,7 +178,7 @@ mod tests {
             if self.renews
                 && leaf
                     .as_ref()
-                    .is_none_or(|it| it.remaining(wall) <= 90 * DAY)
+                    .is_none_or(|leaf| leaf.remaining(wall) <= 90 * DAY)
             {
                 *leaf = Some(Expiry {
                     file: "leaf.crt".into(),

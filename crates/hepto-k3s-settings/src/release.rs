@@ -1,20 +1,20 @@
 //! k3s releases: exact versions, asset names and published checksums.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use derive_more::Display;
 use hepto_diagnostic::text;
 use serde::{Deserialize, Serialize};
 
-use super::Digest;
+use crate::digest::Digest;
 
 /// Base URL of the official k3s releases.
 pub const DEFAULT_MIRROR: &str = "https://github.com/k3s-io/k3s/releases/download";
 
 /// An exact version, such as `v1.36.2+k3s1`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Display, Serialize, Deserialize)]
+#[serde(try_from = "String")]
 pub struct Version(String);
 
 /// Error for text that is not an exact version.
@@ -70,18 +70,6 @@ fn is_exact(text: &str) -> bool {
         )
     };
     parts().unwrap_or(false)
-}
-
-impl fmt::Display for Version {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl From<Version> for String {
-    fn from(version: Version) -> String {
-        version.0
-    }
 }
 
 impl TryFrom<String> for Version {
@@ -150,8 +138,8 @@ impl Release {
 
 /// Finds the digest of `file` in sha256sum(1) output.
 pub fn checksum(text: &str, file: &str) -> Option<Digest> {
-    text.lines().find_map(|series| {
-        let (digest, name) = series.trim().split_once(char::is_whitespace)?;
+    text.lines().find_map(|line| {
+        let (digest, name) = line.trim().split_once(char::is_whitespace)?;
         // An asterisk marks binary mode.
         let name = name.trim_start().trim_start_matches('*');
         (name == file).then(|| digest.parse().ok())?

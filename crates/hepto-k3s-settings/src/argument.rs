@@ -4,17 +4,16 @@
 //! repeated flag. Every string is written as a JSON string. That is a valid YAML scalar, and keeps
 //! YAML from reinterpreting `0600`, `yes` or `fd00::1`.
 
-pub(crate) mod timers;
+pub mod timers;
 
 use std::fmt;
 use std::net::IpAddr;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_base::name::NodeName;
 use ipnet::IpNet;
 
-use super::paths::{CONFIG_DIR, DATA_DIR};
-use super::role::Role;
-use super::{known_flags, refused_flags};
+use crate::extra_args::{Argument, parse};
+use crate::{CONFIG_DIR, DATA_DIR, Role};
 
 /// Volume plugin directory for the kubelet and the controller manager. They create it, by default
 /// in the host's /usr/libexec. This path is private to the node.
@@ -38,7 +37,7 @@ pub enum Join {
     /// Create the cluster as the first of several masters (`cluster-init`).
     Bootstrap,
     /// Join through this master, which is serving.
-    Via(String),
+    Via(NodeName),
     /// Reset the cluster to this master alone (`cluster-reset`), from its own data or from a
     /// snapshot. k3s exits when the reset is complete.
     Reset {
@@ -53,9 +52,9 @@ pub struct Arguments {
     /// Selects the server or agent flags.
     pub role: Role,
     /// Name of this node, in the mesh and in Kubernetes.
-    pub node: String,
+    pub node: NodeName,
     /// Names of the masters, in config order. Agents connect by name, so that masters can move.
-    pub masters: Vec<String>,
+    pub masters: Vec<NodeName>,
     /// Join method in an HA cluster. Chosen again for each start.
     pub join: Join,
     /// This node's overlay addresses, IPv4 first.
@@ -83,9 +82,28 @@ pub struct Arguments {
 }
 
 impl Arguments {
+    /// Returns the arguments of a node in a new cluster, without any masters or addresses.
+    pub fn new(role: Role, node: NodeName) -> Arguments {
+        Arguments {
+            role,
+            node,
+            masters: Vec::new(),
+            join: Join::Implicit,
+            addresses: Vec::new(),
+            pods: Vec::new(),
+            services: Vec::new(),
+            link: String::new(),
+            external: Vec::new(),
+            bind_overlay: false,
+            created_by_hepto: true,
+            kubelet: Vec::new(),
+            extra: Vec::new(),
+        }
+    }
+
     /// Returns the only master, or the first of several.
     pub fn first_master(&self) -> &str {
-        self.masters.first().map_or("", String::as_str)
+        self.masters.first().map_or("", NodeName::as_str)
     }
 
     /// Returns whether the cluster has several masters (high availability).
@@ -127,7 +145,7 @@ impl fmt::Display for Value {
 }
 
 /// Returns a YAML double-quoted scalar. All JSON escapes are valid in YAML. JSON does not escape
-/// control characters above U+007E, but [`check`] has rejected those.
+/// control characters above U+007E, but `extra_args::check` has rejected those.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
@@ -202,13 +220,6 @@ fn split_names(values: &[Option<String>]) -> Vec<Option<String>> {
         .collect()
 }
 
-/// One argument in `k3s.args`: `--name=value`, `--name value` or `--name`.
-#[derive(Debug, PartialEq, Eq)]
-struct Argument {
-    name: String,
-    value: Option<String>,
-}
-
 /// Groups the values by flag name, in order of first appearance.
 fn grouped(arguments: Vec<Argument>) -> Vec<(String, Vec<Option<String>>)> {
     let mut groups: Vec<(String, Vec<Option<String>>)> = Vec::new();
@@ -221,133 +232,14 @@ fn grouped(arguments: Vec<Argument>) -> Vec<(String, Vec<Option<String>>)> {
     groups
 }
 
-/// Parses `k3s.args` as k3s would. A bare value belongs to the preceding flag. The word after a
-/// component flag (`--kubelet-arg`) is its value, even if it starts with a dash.
-///
-/// # Errors
-/// Returns the zero-based positions of words that belong to no flag.
-fn parse(extra: &[String]) -> Result<Vec<Argument>, Vec<usize>> {
-    let mut arguments: Vec<Argument> = Vec::new();
-    let mut stray = Vec::new();
-    let mut expects_value = false;
-    for (position, word) in extra.iter().enumerate() {
-        let carrier = arguments
-            .last()
-            .is_some_and(|last| last.name.ends_with("-arg"));
-        let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
-        match name.filter(|_| !(expects_value && carrier)) {
-            Some(name) if !name.is_empty() && !name.starts_with(['-', '=']) => {
-                let (name, value) = match name.split_once('=') {
-                    Some((name, value)) => (name, Some(value.to_owned())),
-                    None => (name, None),
-                };
-                expects_value = value.is_none();
-                arguments.push(Argument {
-                    name: name.to_owned(),
-                    value,
-                });
-            }
-            None if expects_value => {
-                if let Some(last) = arguments.last_mut() {
-                    last.value = Some(word.clone());
-                }
-                expects_value = false;
-            }
-            _ => stray.push(position),
-        }
-    }
-    if stray.is_empty() {
-        Ok(arguments)
-    } else {
-        Err(stray)
-    }
-}
-
-/// A diagnostic about `k3s.args`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FlagDiagnostic {
-    /// The error or warning.
-    pub diagnostic: Diagnostic,
-    /// The affected k3s flag, without leading dashes.
-    pub flag: Option<String>,
-}
-
-impl FlagDiagnostic {
-    fn new(diagnostic: Diagnostic, flag: Option<&str>) -> Self {
-        let flag = flag.map(str::to_owned);
-        FlagDiagnostic { diagnostic, flag }
-    }
-}
-
-/// Validates `k3s.args` before anything is created. Returns a diagnostic for each argument that k3s
-/// could not parse or that would break the sandbox. Values are omitted, because they may be secret.
-pub fn check(extra: &[String]) -> Vec<FlagDiagnostic> {
-    let mut diagnostics = Vec::new();
-    let mut report = |diagnostic, flag| diagnostics.push(FlagDiagnostic::new(diagnostic, flag));
-    for (position, word) in (1..).zip(extra) {
-        if word.chars().any(char::is_control) {
-            report(
-                diagnostic!(E_K3S_ARG_FORM::control_character, position),
-                None,
-            );
-        }
-    }
-    let arguments = parse(extra).unwrap_or_else(|stray| {
-        for index in stray {
-            report(
-                diagnostic!(E_K3S_ARG_FORM::stray, position = index + 1),
-                None,
-            );
-        }
-        Vec::new()
-    });
-    for Argument { name, value } in &arguments {
-        if !name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
-        {
-            report(diagnostic!(E_K3S_ARG_FORM::invalid_name), None);
-        } else if let Some(refusal) = refused_flags::for_flag(name) {
-            let flag = format!("--{}", refusal.flag);
-            report((refusal.diagnostic)(&flag), Some(name.as_str()));
-        } else if let Some(value) = value
-            && let Some(refusal) = refused_flags::for_component(name, value)
-        {
-            let flag = format!("--{name}={}", refusal.flag);
-            report((refusal.diagnostic)(&flag), Some(name.as_str()));
-        }
-    }
-    diagnostics
-}
-
-/// Reports arguments that pass [`check`] but that k3s would ignore, exit on, or work badly with.
-/// Most are typos.
-pub fn warnings(extra: &[String], role: Role) -> Vec<FlagDiagnostic> {
-    let arguments = parse(extra).unwrap_or_default();
-    let mut names: Vec<&str> = arguments
-        .iter()
-        .map(|argument| argument.name.as_str())
-        .collect();
-    names.dedup();
-    let check_name = |name: &&str| {
-        let diagnostic = known_flags::check(name, role)?;
-        Some(FlagDiagnostic::new(diagnostic, Some(name)))
-    };
-    names
-        .iter()
-        .filter_map(check_name)
-        .chain(timers::check(extra))
-        .collect()
-}
-
 /// Renders k3s's config file.
 ///
-/// `arguments.extra` must have passed [`check`]. It is ignored if it cannot be parsed.
+/// `arguments.extra` must have passed [`check`](crate::extra_args::check). It is ignored if it
+/// cannot be parsed.
 pub fn render(arguments: &Arguments) -> String {
     let mut flags = common(arguments);
-    match arguments.role {
-        Role::Server => server(&mut flags, arguments),
-        Role::Agent => {}
+    if arguments.role == Role::Server {
+        server(&mut flags, arguments);
     }
     match (&arguments.join, arguments.role) {
         (Join::Via(master), _) => flags.text("server", url(master)),
@@ -376,17 +268,17 @@ fn url(master: &str) -> String {
     format!("https://{master}:{API_PORT}")
 }
 
-/// Extracts the master's name from a URL built by [`url`].
-pub(crate) fn master_at(url: &str) -> Option<&str> {
+/// Extracts the master's name from a URL that [`render`] wrote.
+pub fn master_at(url: &str) -> Option<NodeName> {
     let (master, _) = url.strip_prefix("https://")?.rsplit_once(':')?;
-    Some(master)
+    master.parse().ok()
 }
 
 /// Returns the flags shared by servers and agents.
 fn common(arguments: &Arguments) -> Flags {
     let mut flags = Flags::default();
     flags.text("data-dir", DATA_DIR);
-    flags.text("node-name", &arguments.node);
+    flags.text("node-name", arguments.node.as_str());
     // The same families as the CIDRs.
     flags.text("node-ip", joined(&arguments.addresses));
     if !arguments.external.is_empty() {
@@ -429,11 +321,9 @@ fn server(flags: &mut Flags, arguments: &Arguments) {
         .masters
         .iter()
         .filter(|name| **name != arguments.node);
-    let names = std::iter::once(&arguments.node).chain(others).cloned();
-    flags.list(
-        "tls-san",
-        names.chain(arguments.addresses.iter().map(IpAddr::to_string)),
-    );
+    let names = std::iter::once(&arguments.node).chain(others);
+    let addresses = arguments.addresses.iter().map(IpAddr::to_string);
+    flags.list("tls-san", names.map(NodeName::to_string).chain(addresses));
     // Plain routes over the overlay, which the tunnel follows. A second encapsulation would cost 50
     // bytes.
     flags.text("flannel-backend", "host-gw");
@@ -446,24 +336,15 @@ fn server(flags: &mut Flags, arguments: &Arguments) {
     flags.text("agent-token-file", format!("{CONFIG_DIR}/agent-token"));
     flags.text("write-kubeconfig-mode", "0600");
     flags.list("kube-apiserver-arg", [timers::TOLERATION]);
-    let lease_args = match arguments.is_ha() {
-        true => timers::LEADER_LEASE,
-        false => &[],
-    };
-    flags.list(
-        "kube-controller-manager-arg",
-        [
-            format!(
-                "node-monitor-grace-period={}s",
-                timers::NODE_GRACE_PERIOD.as_secs()
-            )
-            .as_str(),
-            &format!("flex-volume-plugin-dir={VOLUME_PLUGIN_DIR}"),
-        ]
-        .iter()
-        .chain(lease_args)
-        .copied(),
-    );
+    let grace_seconds = timers::NODE_GRACE_PERIOD.as_secs();
+    let mut controller_args = vec![
+        format!("node-monitor-grace-period={grace_seconds}s"),
+        format!("flex-volume-plugin-dir={VOLUME_PLUGIN_DIR}"),
+    ];
+    if arguments.is_ha() {
+        controller_args.extend(timers::LEADER_LEASE.iter().map(ToString::to_string));
+    }
+    flags.list("kube-controller-manager-arg", controller_args);
     if arguments.is_ha() {
         flags.list("etcd-arg", timers::ETCD.iter().copied());
         for component in ["kube-scheduler-arg", "kube-cloud-controller-manager-arg"] {
@@ -490,11 +371,7 @@ fn advertised(arguments: &Arguments) -> Option<IpAddr> {
 }
 
 fn joined<T: ToString>(items: &[T]) -> String {
-    items
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(",")
+    Vec::from_iter(items.iter().map(T::to_string)).join(",")
 }
 
 #[cfg(test)]
