@@ -30,7 +30,9 @@ impl Backoff {
         let builder = ExponentialBuilder::new().with_min_delay(self.min);
         let mut delays = builder.with_max_delay(self.max).without_max_times().build();
         // 64 doublings reach any maximum.
-        delays.nth(retries.min(64) as usize).unwrap_or(self.max)
+        let delay = delays.nth(retries.min(64) as usize).unwrap_or(self.max);
+        // backon multiplies in `f32`, in which twice 100 ms is not 200 ms.
+        Duration::from_millis((delay.as_secs_f64() * 1000.0).round() as u64)
     }
 
     /// Shortens the delay by up to half, so that nodes do not all retry at once. `random` is

@@ -3,17 +3,16 @@
 //!
 //! [`archive`] defines the content and `hepto-age` the encryption. `store` manages the files,
 //! `transfer` sends them, and `schedule` (pure) decides when. `create` takes a snapshot and
-//! [`restore`] turns one into a node's storage. A running node does this work on `hepto-snapshot`
-//! threads in its network namespace: `master` creates and sends a master's own snapshots, and
-//! `agent` receives those of other masters on any node. They never block the main loop, and nothing
-//! depends on them.
+//! [`restore`] turns one into a node's storage. In a running node, `producer` creates and sends a
+//! master's own snapshots on the `hepto-snapshot` thread, and `receiver` handles the requests of
+//! other masters. They never block the main loop, and nothing depends on them.
 //!
-//! Start reading at [`MasterSnapshots`], then `master.rs`.
+//! Start reading at [`MasterSnapshots`], then `producer.rs`.
 
-mod agent;
 pub mod archive;
 mod create;
-mod master;
+mod producer;
+mod receiver;
 pub mod restore;
 mod schedule;
 mod status;
@@ -21,21 +20,21 @@ mod store;
 mod transfer;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv6Addr};
-use std::os::fd::{AsFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
-use hepto_config::{Config, FirewallMode, Snapshot};
+use hepto_base::sync::{Wakeup, lock};
+use hepto_config::{Config, FirewallMode};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_net::Netns;
-use rustix::event::{EventfdFlags, PollFd, PollFlags, Timespec, eventfd, poll};
+use hepto_rpc::{Members, Service, access};
 use tokio::sync::oneshot;
 
+use receiver::Receiver;
 use store::Retention;
 use transfer::SendError;
 
@@ -43,16 +42,17 @@ pub use create::Job;
 pub use status::{MasterSnapshot, MasterSnapshotStatus};
 pub use store::MasterSnapshotStore;
 
-/// The time that a stopping node waits for the workers. Unfinished files are removed at the next
+/// The time that a stopping node waits for the producer. Unfinished files are removed at the next
 /// start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The snapshot workers of a running node.
+/// The master snapshots of a running node.
 pub struct MasterSnapshots {
     /// Creates and sends this master's snapshots.
     producer: Option<Worker>,
     /// Receives the snapshots of other masters.
-    receiver: Option<Worker>,
+    receiver: Option<Arc<Receiver>>,
+    requests: Arc<Service>,
     /// A configuration warning that `status` shows for as long as this config is in use.
     config_warning: Option<Diagnostic>,
     master: bool,
@@ -61,25 +61,22 @@ pub struct MasterSnapshots {
     every: Option<Duration>,
 }
 
-/// A worker thread and its shared state.
+/// The producer's thread and its shared state.
 struct Worker {
     shared: Arc<Shared>,
     thread: JoinHandle<()>,
 }
 
-/// State shared between a worker and the main loop.
+/// State shared between the producer and the main loop.
 struct Shared {
     state: Mutex<State>,
-    wake: OwnedFd,
+    wakeup: Wakeup,
+    members: Members,
     stopping: AtomicBool,
 }
 
 #[derive(Default)]
 struct State {
-    /// The overlay addresses of the other nodes.
-    members: BTreeMap<NodeName, Ipv6Addr>,
-    /// This node's own overlay address.
-    local_address: Option<Ipv6Addr>,
     /// Clients waiting for a snapshot that they requested.
     requests: Vec<Responder>,
     report: Report,
@@ -88,7 +85,7 @@ struct State {
 /// Delivers the result of a requested snapshot to the client.
 type Responder = Box<dyn FnOnce(Result<MasterSnapshot, Diagnostic>) + Send>;
 
-/// The status that a worker publishes.
+/// The status that the producer or the receiver publishes.
 #[derive(Debug, Default, Clone)]
 struct Report {
     stored: Vec<MasterSnapshot>,
@@ -102,49 +99,43 @@ struct Report {
     last_error: Option<Diagnostic>,
     /// The error of the last failed push of the latest snapshot, by agent.
     push_errors: BTreeMap<NodeName, Arc<SendError>>,
-    /// The number of connections from peers that are not masters.
-    rejected_connections: u64,
 }
 
 impl MasterSnapshots {
     /// Starts the producer on a master that has a recipient, and the receiver on a node that stores
     /// other masters' snapshots.
-    pub fn start(config: &Config, entry: Netns) -> Result<MasterSnapshots, Diagnostic> {
+    pub fn start(
+        config: &Config,
+        entry: Netns,
+        requests: &Arc<Service>,
+    ) -> Result<MasterSnapshots, Diagnostic> {
         let settings = &config.snapshot;
         let wanted = wanted_copies(config.is_master(), config.network.firewall, settings.agents);
-        let (config_warning, producer_work) = producer_work(config, wanted);
-        let start = |work: Work| Worker::start(work, entry.clone());
+        let (job, every, rate) = (Job::new(config), settings.every, settings.rate);
+        let start = |job: Job| {
+            let run = move |shared: &Shared| producer::run(shared, &job, every, wanted, rate);
+            Worker::start(run, entry, requests.members().clone())
+        };
         Ok(MasterSnapshots {
-            producer: producer_work.map(start).transpose()?,
-            receiver: receiver_work(config).map(start).transpose()?,
-            config_warning,
+            config_warning: job.as_ref().err().cloned(),
+            producer: job.ok().flatten().map(start).transpose()?,
+            receiver: start_receiver(config, requests),
+            requests: requests.clone(),
             master: config.is_master(),
             wanted,
             every: settings.every.filter(|_| config.is_master()),
         })
     }
 
-    fn workers(&self) -> impl Iterator<Item = &Worker> {
-        self.producer.iter().chain(&self.receiver)
+    fn reports(&self) -> impl Iterator<Item = Report> {
+        let own = (self.producer.iter()).map(|worker| worker.shared.lock().report.clone());
+        own.chain((self.receiver.iter()).map(|receiver| lock(&receiver.report).clone()))
     }
 
-    /// Updates the member list. The first entry is this node.
-    pub fn set_members(&self, entries: &[(NodeName, Vec<IpAddr>)]) {
-        let mut v6 = entries.iter().filter_map(|(name, addresses)| {
-            let v6 = addresses.iter().find_map(|address| match address {
-                IpAddr::V6(v6) => Some(*v6),
-                IpAddr::V4(_) => None,
-            });
-            Some((name.clone(), v6?))
-        });
-        let own = v6.next().map(|(_, address)| address);
-        let members: BTreeMap<NodeName, Ipv6Addr> = v6.collect();
-        for Worker { shared, .. } in self.workers() {
-            let mut state = shared.lock();
-            state.local_address = own;
-            state.members.clone_from(&members);
-            drop(state);
-            shared.wake();
+    /// Call it after [`Service::set_members`].
+    pub fn on_members_changed(&self) {
+        if let Some(producer) = &self.producer {
+            producer.shared.wakeup.wake();
         }
     }
 
@@ -164,20 +155,16 @@ impl MasterSnapshots {
             (true, None, None) => diagnostic!(E_SNAPSHOT_AGENT::without_k3s),
             (true, None, Some(Worker { shared, .. })) => {
                 shared.lock().requests.push(respond);
-                return shared.wake();
+                return shared.wakeup.wake();
             }
         };
         respond(Err(error));
     }
 
-    /// Returns the state for `status`, which on a master describes its own snapshots. `None` if no
-    /// worker runs.
+    /// Returns the state for `status`, which on a master describes its own snapshots. `None` if the
+    /// node neither creates nor stores any.
     pub fn report(&self) -> Option<MasterSnapshotStatus> {
-        let rejected = self
-            .workers()
-            .map(|it| it.shared.lock().report.rejected_connections);
-        let rejected = rejected.sum();
-        let report = self.workers().next()?.shared.lock().report.clone();
+        let report = self.reports().next()?;
         let last = report.stored.last();
         Some(MasterSnapshotStatus {
             last: last.map(|last| last.name.clone()),
@@ -192,14 +179,13 @@ impl MasterSnapshots {
                 .next
                 .map(|next| next.saturating_duration_since(Instant::now()).as_secs()),
             doing: report.activity,
-            rejected_connections: rejected,
+            rejected_connections: self.requests.denied_count(access::MASTER_SNAPSHOT),
         })
     }
 
     /// Returns the current problems, given the number of other nodes in the cluster.
     pub fn problems(&self, others: usize) -> Vec<Diagnostic> {
-        let errors = self.workers();
-        let errors = errors.filter_map(|it| it.shared.lock().report.last_error.clone());
+        let errors = self.reports().filter_map(|report| report.last_error);
         let mut problems: Vec<Diagnostic> =
             self.config_warning.iter().cloned().chain(errors).collect();
         let Some(producer) = &self.producer else {
@@ -234,15 +220,15 @@ impl MasterSnapshots {
         problems
     }
 
-    /// Signals the workers to stop and waits briefly. Any that remain exit with the process.
+    /// Signals the producer to stop and waits briefly. If it remains, it exits with the process.
     pub async fn stop(self) {
-        for Worker { shared, .. } in self.workers() {
-            shared.stopping.store(true, Ordering::Relaxed);
-            shared.wake();
-        }
-        let is_running = || self.workers().any(|it| !it.thread.is_finished());
+        let Some(Worker { shared, thread }) = self.producer else {
+            return;
+        };
+        shared.stopping.store(true, Ordering::Relaxed);
+        shared.wakeup.wake();
         let deadline = tokio::time::Instant::now() + STOP_TIMEOUT;
-        while is_running() && tokio::time::Instant::now() < deadline {
+        while !thread.is_finished() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -250,17 +236,16 @@ impl MasterSnapshots {
 
 impl Worker {
     /// Runs `work` on a new thread in the node's network namespace.
-    fn start(work: Work, entry: Netns) -> Result<Worker, Diagnostic> {
-        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
-        let wake = eventfd(0, flags).map_err(|errno| {
-            diagnostic!(
-                E_SNAPSHOT_THREAD::eventfd,
-                error = std::io::Error::from(errno)
-            )
-        })?;
+    fn start(
+        work: impl FnOnce(&Shared) + Send + 'static,
+        entry: Netns,
+        members: Members,
+    ) -> Result<Worker, Diagnostic> {
         let shared = Arc::new(Shared {
             state: Mutex::default(),
-            wake,
+            wakeup: Wakeup::new()
+                .map_err(|error| diagnostic!(E_SNAPSHOT_THREAD::eventfd, error))?,
+            members,
             stopping: AtomicBool::new(false),
         });
         let worker_shared = shared.clone();
@@ -269,8 +254,7 @@ impl Worker {
                 log!(ERROR, diagnostic!(E_RUN_THREAD::snapshot_namespace), %error);
                 return;
             }
-            // The mesh and k3s have priority.
-            let _ = rustix::process::nice(10);
+            lower_thread_priority();
             work(&worker_shared);
         };
         let builder = std::thread::Builder::new().name("hepto-snapshot".into());
@@ -283,8 +267,10 @@ impl Worker {
 /// The time that a snapshot may have too few copies before `status` warns.
 const REPLICATION_GRACE_PERIOD: Duration = Duration::from_secs(600);
 
-/// A worker's main function, which runs until the node stops.
-type Work = Box<dyn FnOnce(&Shared) + Send>;
+/// The mesh and k3s have priority.
+fn lower_thread_priority() {
+    let _ = rustix::process::nice(10);
+}
 
 /// Returns the number of agents that should hold the latest snapshot. Without the firewall, which
 /// keeps unauthenticated peers from the port, no node sends or receives any.
@@ -295,70 +281,27 @@ fn wanted_copies(is_master: bool, firewall: FirewallMode, agents: usize) -> usiz
     }
 }
 
-/// Returns the receiver's work, if there are other masters and space for their snapshots.
-fn receiver_work(config: &Config) -> Option<Work> {
-    let Snapshot { keep, space, .. } = config.snapshot;
+/// Starts the receiver, if there are other masters and space for their snapshots.
+fn start_receiver(config: &Config, requests: &Service) -> Option<Arc<Receiver>> {
+    let (keep, space) = (config.snapshot.keep, config.snapshot.space);
     // Without the firewall anyone on the LAN could reach the port.
     let unfiltered = config.network.firewall == FirewallMode::None;
-    let masters = config.cluster.masters.iter();
-    let masters = masters.filter(|master| **master != config.node.name);
-    let masters: Vec<NodeName> = masters.cloned().collect();
-    if unfiltered || keep == 0 || space == 0 || masters.is_empty() {
+    let is_only_master = (config.cluster.masters.iter()).all(|master| *master == config.node.name);
+    if unfiltered || keep == 0 || space == 0 || is_only_master {
         return None;
     }
     let store = MasterSnapshotStore::for_node(&config.node_directory());
-    let retention = Retention { keep, space };
-    Some(Box::new(move |shared: &Shared| {
-        agent::run(shared, &store, &masters, retention);
-    }))
-}
-
-/// Returns a warning if the recipient is missing, and otherwise the producer's work. `agents` is
-/// the number of copies to send.
-fn producer_work(config: &Config, agents: usize) -> (Option<Diagnostic>, Option<Work>) {
-    let settings = &config.snapshot;
-    match Job::new(config) {
-        Ok(Some(job)) => {
-            let (every, rate) = (settings.every, settings.rate);
-            let run = move |shared: &Shared| master::run(shared, &job, every, agents, rate);
-            (None, Some(Box::new(run)))
-        }
-        Ok(None) => (None, None),
-        Err(warning) => (Some(warning), None),
-    }
+    Some(Receiver::start(store, Retention { keep, space }, requests))
 }
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Every update leaves the state consistent, so poisoning can be ignored.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn stopping(&self) -> bool {
         self.stopping.load(Ordering::Relaxed)
-    }
-
-    fn wake(&self) {
-        // A full counter means that a wakeup is already pending.
-        let _ = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
-    }
-
-    /// Blocks until a wakeup, a connection on `listener` or the deadline, then resets the eventfd.
-    fn wait(&self, listener: Option<&dyn AsFd>, until: Option<Instant>) {
-        let remaining = until.map(|until| until.saturating_duration_since(Instant::now()));
-        // Round up, so that the deadline has passed on return.
-        let timeout = remaining
-            .and_then(|remaining| Timespec::try_from(remaining + Duration::from_millis(1)).ok());
-        let mut watched = vec![PollFd::new(&self.wake, PollFlags::IN)];
-        let listener = listener.map(AsFd::as_fd);
-        watched.extend(
-            listener
-                .as_ref()
-                .map(|listener| PollFd::new(listener, PollFlags::IN)),
-        );
-        // Ignore EINTR: the caller rechecks its state anyway.
-        let _ = poll(&mut watched, timeout.as_ref());
-        let _ = rustix::io::read(&self.wake, &mut [0; 8]);
     }
 }
 

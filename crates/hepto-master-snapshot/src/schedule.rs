@@ -9,29 +9,27 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use hepto_base::Backoff;
 use hepto_base::name::NodeName;
 
 use super::transfer::CopyState;
 
 /// The retry interval while k3s has not yet created its datastore.
 const NOT_READY_RETRY: Duration = Duration::from_secs(5);
-/// The initial backoff after snapshot creation fails; it doubles each time.
-const CREATE_BACKOFF: Duration = Duration::from_secs(60);
-const MAX_CREATE_BACKOFF: Duration = Duration::from_secs(3600);
-/// The initial backoff after a push fails; it doubles each time.
-const PUSH_BACKOFF: Duration = Duration::from_secs(5);
-const MAX_PUSH_BACKOFF: Duration = Duration::from_secs(600);
+/// After the creation of a snapshot fails.
+const CREATE_BACKOFF: Backoff = Backoff::from_secs(60, 3600);
+/// After a push fails.
+const PUSH_BACKOFF: Backoff = Backoff::from_secs(5, 600);
 /// The interval between checks of a holder.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The check interval for a holder of an earlier release, which reads the whole file each time.
-const CHECK_INTERVAL_LEGACY: Duration = Duration::from_secs(600);
+const UNCACHED_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Consecutive checks without a response after which a holder no longer counts. A reload misses
 /// fewer.
 const MAX_MISSED_CHECKS: u32 = 3;
-/// Initial backoff for an agent that loses the same snapshot repeatedly: one that lacks the space
+/// For an agent that loses the same snapshot repeatedly: one that lacks the space
 /// for the snapshots of all masters deletes one for each that it receives.
-const RESEND_BACKOFF: Duration = Duration::from_secs(600);
-const MAX_RESEND_BACKOFF: Duration = Duration::from_secs(24 * 3600);
+const RESEND_BACKOFF: Backoff = Backoff::from_secs(600, 24 * 3600);
 
 /// The next action for the worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,11 +123,7 @@ impl Schedule {
             (_, None) => None,
             (Outcome::NotReady, Some(_)) => Some(now + NOT_READY_RETRY),
             (Outcome::Failed, Some(every)) => {
-                let wait = exponential_backoff(
-                    CREATE_BACKOFF,
-                    self.failures,
-                    MAX_CREATE_BACKOFF.min(every),
-                );
+                let wait = CREATE_BACKOFF.delay(self.failures).min(every);
                 self.failures += 1;
                 Some(now + wait)
             }
@@ -148,7 +142,7 @@ impl Schedule {
             return;
         }
         let (until, failures) = self.backoffs.entry(agent.clone()).or_insert((now, 0));
-        *until = now + exponential_backoff(PUSH_BACKOFF, *failures, MAX_PUSH_BACKOFF);
+        *until = now + PUSH_BACKOFF.delay(*failures);
         *failures += 1;
     }
 
@@ -161,22 +155,22 @@ impl Schedule {
             Some(CopyState::Intact) => {
                 (holder.next_check, holder.missed_checks) = (now + CHECK_INTERVAL, 0);
             }
-            Some(CopyState::IntactLegacy) => {
-                (holder.next_check, holder.missed_checks) = (now + CHECK_INTERVAL_LEGACY, 0);
+            Some(CopyState::IntactUncached) => {
+                (holder.next_check, holder.missed_checks) = (now + UNCACHED_CHECK_INTERVAL, 0);
             }
             Some(CopyState::Missing) => {
                 self.holders.remove(agent);
                 self.previous_holders.insert(agent.clone());
                 let losses = self.losses.entry(agent.clone()).or_default();
                 if let Some(repeats) = losses.checked_sub(1) {
-                    let backoff = exponential_backoff(RESEND_BACKOFF, repeats, MAX_RESEND_BACKOFF);
+                    let backoff = RESEND_BACKOFF.delay(repeats);
                     self.backoffs.insert(agent.clone(), (now + backoff, 0));
                 }
                 *losses += 1;
             }
             None if holder.missed_checks + 1 < MAX_MISSED_CHECKS => {
                 holder.missed_checks += 1;
-                holder.next_check = now + PUSH_BACKOFF * holder.missed_checks;
+                holder.next_check = now + PUSH_BACKOFF.min * holder.missed_checks;
             }
             None => {
                 self.holders.remove(agent);
@@ -239,10 +233,6 @@ impl Schedule {
             .map(|name| (due(name), name))
             .min_by_key(|(at, name)| (*at, !self.previous_holders.contains(*name), *name))
     }
-}
-
-fn exponential_backoff(initial: Duration, times: u32, max: Duration) -> Duration {
-    initial.saturating_mul(1 << times.min(16)).min(max)
 }
 
 #[cfg(test)]
@@ -332,16 +322,16 @@ mod tests {
         schedule.pushed(&name("doc"), false, now);
         assert_eq!(
             schedule.next(now, &members),
-            Action::Wait(Some(now + PUSH_BACKOFF))
+            Action::Wait(Some(now + PUSH_BACKOFF.min))
         );
         assert_eq!(
-            schedule.next(now + PUSH_BACKOFF, &members),
+            schedule.next(now + PUSH_BACKOFF.min, &members),
             Action::Push(name("doc"))
         );
         (0..12).for_each(|_| schedule.pushed(&name("doc"), false, now));
         assert_eq!(
             schedule.next(now, &members),
-            Action::Wait(Some(now + MAX_PUSH_BACKOFF))
+            Action::Wait(Some(now + PUSH_BACKOFF.max))
         );
         assert_eq!(schedule.next(now, &[]), Action::Wait(None), "no members");
     }
@@ -361,7 +351,7 @@ mod tests {
         assert_eq!(schedule.next(now, &members), Action::Check(doc.clone()));
         for (copy, interval) in [
             (CopyState::Intact, CHECK_INTERVAL),
-            (CopyState::IntactLegacy, CHECK_INTERVAL_LEGACY),
+            (CopyState::IntactUncached, UNCACHED_CHECK_INTERVAL),
         ] {
             schedule.checked(&doc, Some(copy), now);
             assert_eq!(
@@ -380,8 +370,8 @@ mod tests {
         let mut schedule = held_by_doc(now);
         for expected in [
             Action::Push(doc.clone()),
-            Action::Wait(Some(now + RESEND_BACKOFF)),
-            Action::Wait(Some(now + 2 * RESEND_BACKOFF)),
+            Action::Wait(Some(now + RESEND_BACKOFF.min)),
+            Action::Wait(Some(now + 2 * RESEND_BACKOFF.min)),
         ] {
             schedule.pushed(&doc, true, now);
             schedule.checked(&doc, Some(CopyState::Missing), now);

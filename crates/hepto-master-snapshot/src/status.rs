@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 /// A stored snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename = "Kept")]
-#[schemars(rename = "StoredSnapshot")]
 pub struct MasterSnapshot {
     /// The file's name.
     pub name: String,

@@ -100,9 +100,7 @@ impl MasterSnapshotStore {
     /// # Errors
     /// Any I/O error. Older snapshots are unaffected.
     pub(crate) fn commit(&self, temp: &str, name: &str, retention: Retention) -> io::Result<()> {
-        File::open(self.path(temp))?.sync_all()?;
-        fs::rename(self.path(temp), self.path(name))?;
-        File::open(&self.dir)?.sync_all()?;
+        hepto_base::atomic_file::commit(&self.path(temp), &self.path(name))?;
         self.rotate(name, retention)
     }
 

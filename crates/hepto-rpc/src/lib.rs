@@ -18,6 +18,8 @@ pub mod frame;
 mod listener;
 mod members;
 mod service;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
 

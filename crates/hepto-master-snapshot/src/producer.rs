@@ -1,13 +1,12 @@
 //! The master's worker: creates snapshots on schedule and sends the latest to agents.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
-use hepto_config::SNAPSHOT_PORT;
 use hepto_diagnostic::{Code, Diagnostic, text};
+use hepto_rpc::Route;
 
 use super::create::Job;
 use super::schedule::{Action, Outcome, Schedule};
@@ -29,12 +28,8 @@ pub(super) fn run(shared: &Shared, job: &Job, every: Option<Duration>, agents: u
     let mut offer: Option<Offer> = None;
     publish(shared, job, &schedule, |_| {});
     while !shared.stopping() {
-        let (members, requested) = {
-            let state = shared.lock();
-            let names: Vec<NodeName> = state.members.keys().cloned().collect();
-            (names, !state.requests.is_empty())
-        };
-        if requested {
+        let members = shared.members.peers();
+        if !shared.lock().requests.is_empty() {
             schedule.request(Instant::now());
         }
         schedule.retain_members(&members);
@@ -66,7 +61,10 @@ pub(super) fn run(shared: &Shared, job: &Job, every: Option<Duration>, agents: u
                 publish_holders(shared, &schedule);
                 publish(shared, job, &schedule, |_| {});
             }
-            Action::Wait(until) => shared.wait(None, until),
+            Action::Wait(until) => {
+                let timeout = until.map(|until| until.saturating_duration_since(Instant::now()));
+                shared.wakeup.wait(&[], timeout);
+            }
         }
     }
 }
@@ -137,17 +135,16 @@ fn log(result: &Result<MasterSnapshot, Diagnostic>, outcome: Outcome) {
     }
 }
 
-/// Returns the agent's address and the offer for the latest snapshot, which is cached in `offer`.
+/// Returns the route to the agent and the offer for the latest snapshot, which is cached in `offer`.
 fn prepare<'a>(
     shared: &Shared,
     store: &MasterSnapshotStore,
     agent: &NodeName,
     latest: Option<&MasterSnapshot>,
     offer: &'a mut Option<Offer>,
-) -> Result<(SocketAddr, &'a Offer), SendError> {
+) -> Result<(Route, &'a Offer), SendError> {
     let latest = latest.ok_or(SendError::SnapshotGone)?;
-    let address = shared.lock().members.get(agent).copied();
-    let to = SocketAddr::from((address.ok_or(SendError::NotMember)?, SNAPSHOT_PORT));
+    let to = shared.members.route(agent)?;
     let current = match offer.take().filter(|offer| offer.name == latest.name) {
         Some(cached) => cached,
         None => Offer::of(store, latest)?,
@@ -164,7 +161,7 @@ fn check(
     offer: &mut Option<Offer>,
 ) -> Option<CopyState> {
     let copy = prepare(shared, store, agent, latest, offer)
-        .and_then(|(to, offer)| Ok(transfer::check(to, offer)?));
+        .and_then(|(to, offer)| transfer::check(to, offer));
     match &copy {
         Ok(CopyState::Missing) => tracing::info!(%agent, "the agent no longer has the snapshot"),
         Ok(_) => {}
