@@ -250,15 +250,8 @@ impl Source {
     /// Clamps a span to the text and to character boundaries: a parser's span may end past the last
     /// byte.
     fn clamp(&self, span: Range<usize>) -> Range<usize> {
-        let boundary = |at: usize| {
-            let mut at = at.min(self.text.len());
-            while !self.text.is_char_boundary(at) {
-                at -= 1;
-            }
-            at
-        };
-        let start = boundary(span.start);
-        start..boundary(span.end).max(start)
+        let start = self.text.floor_char_boundary(span.start);
+        start..self.text.floor_char_boundary(span.end).max(start)
     }
 }
 

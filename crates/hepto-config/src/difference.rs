@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use hepto_k3s::server_settings::SettingsDigest;
+use hepto_k3s_settings::server_settings::SettingsDigest;
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -18,8 +18,9 @@ mod file;
 mod load;
 mod masters;
 mod mention;
+mod network;
+mod owner_settings;
 pub mod paths;
-mod renew;
 pub mod secret;
 mod shared_settings;
 mod show;
@@ -27,7 +28,7 @@ mod syntax;
 mod text;
 pub mod text_file;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -35,11 +36,10 @@ use std::time::Duration;
 use hepto_age::Recipient;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::units;
-use hepto_k3s::acquire;
+use hepto_k3s_settings::source;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::key::{AgentKey, ClusterKey, OverlayKey};
 use ipnet::IpNet;
-use serde::{Deserialize, Serialize};
 
 use crate::paths::RunDirectory;
 
@@ -53,12 +53,14 @@ pub use ddns::Ddns;
 pub use diagnostic::{Report, Severity, Source, SpannedDiagnostic};
 pub use difference::{ComparedNode, Comparison};
 pub use file::File;
+pub use hepto_rpc::{DATAGRAM_PORT, LINE_PORT, STREAM_PORT};
 pub use load::{
     host_errors, key_files, read, read_before_keys, read_from_copy, read_lenient, read_shared,
 };
 pub use masters::Masters;
 pub use mention::Mention;
-pub use renew::renew;
+pub use network::{Bursts, FirewallMode, Gateway, Mode, Network, OpenPort, Protocol};
+pub use owner_settings::renew;
 pub use shared_settings::{SETTINGS, SharedSettings};
 pub use show::EffectiveConfig;
 pub use text::{masters_in, read as read_text, read_table};
@@ -70,7 +72,7 @@ pub static DEFAULT: LazyLock<String> =
 
 /// The k3s release of a new cluster.
 pub fn default_k3s() -> &'static str {
-    hepto_kube::pins::get("K3S")
+    hepto_k3s_settings::pins::get("K3S")
 }
 
 /// The default of `mesh.port`, and the port of an anchor that has no explicit one. For an anchor,
@@ -79,16 +81,6 @@ pub const DEFAULT_PORT: u16 = 51820;
 
 /// The gossip port inside the overlay, TCP and UDP. It is fixed because all nodes must agree on it.
 pub const GOSSIP_PORT: u16 = 7947;
-
-/// The TCP port inside the overlay on which agents receive snapshots. It is fixed for the same
-/// reason.
-pub const SNAPSHOT_PORT: u16 = 7948;
-
-/// The TCP port inside the overlay on which nodes exchange volume backups. It is fixed too.
-pub const VOLUME_PORT: u16 = 7949;
-
-/// The UDP port inside the overlay on which nodes request checks of ingress nodes. It is fixed too.
-pub const INGRESS_CHECK_PORT: u16 = 7950;
 
 /// The TCP ports that an ingress node opens to visitors: HTTP and HTTPS.
 pub const INGRESS_PORTS: [u16; 2] = [80, 443];
@@ -115,7 +107,7 @@ pub struct Config {
     /// `[mesh]`.
     pub mesh: Mesh,
     /// `[snapshot]`.
-    pub snapshot: Snapshot,
+    pub snapshot: MasterSnapshotSettings,
     /// `[backup]`.
     pub backup: Backup,
     /// `[k3s]`; `None` with `enabled = false`, which runs the mesh without a sandbox.
@@ -139,131 +131,6 @@ pub struct Node {
     pub storage: PathBuf,
     /// Existing host directories that pods see at the same path.
     pub data: Vec<PathBuf>,
-}
-
-/// The node's connection to its home's network.
-#[derive(Debug)]
-pub struct Network {
-    /// The host interface; it may not exist yet.
-    pub interface: String,
-    /// The kind of uplink created on that interface.
-    pub mode: Mode,
-    /// Static addresses: unique, usable and not the host's own. There is at least one unless `auto`
-    /// is set. Empty in NAT mode.
-    pub addresses: Vec<IpNet>,
-    /// Whether IPv6 addresses and routes are also taken from router advertisements.
-    pub auto: bool,
-    /// At most one per address family, and only for families that have an address.
-    pub gateways: Vec<Gateway>,
-    /// DNS resolvers; if empty, the host's are used.
-    pub dns: Vec<IpAddr>,
-    /// The smallest path MTU between any two nodes, 1280 to 9216 bytes.
-    pub mtu: u16,
-    /// Ports open to the home's network, in addition to the mesh port.
-    pub open: Vec<OpenPort>,
-    /// Filtering of incoming traffic.
-    pub firewall: FirewallMode,
-    /// Whether to enable UDP GRO forwarding on the host interface while the node runs.
-    pub tune_host: bool,
-    /// UDP segmentation offload for the tunnel.
-    pub udp_bursts: Bursts,
-    /// Whether to create a link through which the host and the node can reach each other.
-    pub host_link: bool,
-}
-
-impl Network {
-    /// The node's addresses on the local network, except those from `auto`. In NAT mode these are
-    /// the current addresses of the host's interface.
-    pub fn local_addresses(&self) -> Vec<IpNet> {
-        if self.mode != Mode::Nat {
-            return self.addresses.clone();
-        }
-        let shared = hepto_net::shared_addresses(&self.interface).unwrap_or_default();
-        shared.iter().map(|address| address.net).collect()
-    }
-}
-
-/// The kind of uplink created on the host interface.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Mode {
-    /// Shares the interface's MAC address, so it works on Wi-Fi.
-    #[default]
-    Ipvlan,
-    /// Has its own MAC address, as MetalLB's layer 2 mode requires.
-    Macvlan,
-    /// Shares the interface's addresses: a veth pair to the host, masqueraded.
-    Nat,
-}
-
-impl Mode {
-    /// Reads the mode from an unvalidated `[network]` section. A missing or unknown value gives
-    /// the default.
-    pub fn of(network: &toml::Value) -> Mode {
-        let name = network.get("mode").and_then(toml::Value::as_str);
-        name.and_then(Mode::from_name).unwrap_or_default()
-    }
-
-    /// Parses a value of `network.mode`. The match is case-sensitive.
-    pub fn from_name(name: &str) -> Option<Mode> {
-        let modes = [Mode::Ipvlan, Mode::Macvlan, Mode::Nat];
-        modes.into_iter().find(|mode| mode.name() == name)
-    }
-
-    /// The spelling in `network.mode`, in `--mode` and in `status`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Mode::Ipvlan => "ipvlan",
-            Mode::Macvlan => "macvlan",
-            Mode::Nat => "nat",
-        }
-    }
-}
-
-/// Whether the tunnel sends several datagrams per system call (UDP GSO).
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Bursts {
-    /// Enabled for each peer that a probe shows to receive them.
-    Auto,
-    /// Always enabled, without probing.
-    On,
-    /// Disabled.
-    Off,
-}
-
-/// A default gateway.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Gateway {
-    /// The next-hop address.
-    pub via: IpAddr,
-    /// Whether it is directly reachable although it is outside every prefix.
-    pub onlink: bool,
-}
-
-/// A port open to the home's network.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct OpenPort {
-    /// TCP or UDP.
-    pub protocol: Protocol,
-    /// Port number, never 0.
-    pub port: u16,
-}
-
-/// A transport protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Protocol {
-    /// TCP.
-    Tcp,
-    /// UDP.
-    Udp,
-}
-
-/// Filtering of incoming traffic.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FirewallMode {
-    /// Table `inet hepto` in the node's namespace.
-    On,
-    /// No filtering; gossip is disabled.
-    None,
 }
 
 /// Settings shared by all nodes.
@@ -350,7 +217,7 @@ pub enum Relay {
 
 /// Settings for snapshots, which a master creates and stores locally and on agents.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct MasterSnapshotSettings {
     /// The snapshot interval; `None` means on request only.
     pub every: Option<Duration>,
     /// The public key to which snapshots are encrypted. Without it, none are created.
@@ -403,9 +270,9 @@ pub struct Ingress {
 #[derive(Debug)]
 pub struct K3s {
     /// The source of the k3s binary.
-    pub source: acquire::Source,
+    pub source: source::Source,
     /// An image archive to import before pods start.
-    pub images: Option<acquire::Archive>,
+    pub images: Option<source::Archive>,
     /// The k3s token: the cluster key on a master, the agent key elsewhere.
     pub secret: ClusterSecret,
     /// Additional arguments for k3s, passed unchanged.

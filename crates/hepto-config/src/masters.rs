@@ -6,54 +6,42 @@ use hepto_base::name::NodeName;
 
 /// A non-empty list of distinct masters. The first one bootstraps the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Masters {
-    first: NodeName,
-    others: Vec<NodeName>,
-}
+pub struct Masters(Vec<NodeName>);
 
 impl Masters {
     /// Creates a list with a single master.
     pub fn single(name: NodeName) -> Masters {
-        let others = Vec::new();
-        Masters {
-            first: name,
-            others,
-        }
+        Masters(vec![name])
     }
 
     /// Creates a list in the given order; `None` if `names` is empty.
-    pub fn new(mut names: Vec<NodeName>) -> Option<Masters> {
-        let others = names.split_off(names.len().min(1));
-        let first = names.pop()?;
-        Some(Masters { first, others })
+    pub fn new(names: Vec<NodeName>) -> Option<Masters> {
+        (!names.is_empty()).then_some(Masters(names))
     }
 
     /// Returns the master that bootstraps the cluster.
     pub fn first(&self) -> &NodeName {
-        &self.first
+        &self.0[0]
     }
 
     /// Whether there is more than one master.
     pub fn is_ha(&self) -> bool {
-        !self.others.is_empty()
+        self.0.len() > 1
     }
 
     /// Iterates over the masters in config order.
     pub fn iter(&self) -> impl Iterator<Item = &NodeName> {
-        [&self.first].into_iter().chain(&self.others)
+        self.0.iter()
     }
 
     /// Whether `name` is a master.
     pub fn contains(&self, name: &NodeName) -> bool {
-        self.iter().any(|master| master == name)
+        self.0.contains(name)
     }
 }
 
 impl Display for Masters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.first)?;
-        self.others
-            .iter()
-            .try_for_each(|other| write!(f, ", {other}"))
+        f.write_str(&self.0.join(", "))
     }
 }

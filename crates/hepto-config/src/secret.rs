@@ -247,15 +247,11 @@ impl TryRng for SystemRandom {
     type Error = std::convert::Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Self::Error> {
-        let mut bytes = [0; 4];
-        self.try_fill_bytes(&mut bytes)?;
-        Ok(u32::from_ne_bytes(bytes))
+        rand_core::utils::next_word_via_fill(self)
     }
 
     fn try_next_u64(&mut self) -> Result<u64, Self::Error> {
-        let mut bytes = [0; 8];
-        self.try_fill_bytes(&mut bytes)?;
-        Ok(u64::from_ne_bytes(bytes))
+        rand_core::utils::next_word_via_fill(self)
     }
 
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Self::Error> {
@@ -330,14 +326,10 @@ mod tests {
         let mode = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS).expect("unshare succeeds");
             rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o777));
-            let folder = std::env::temp_dir().join(format!("hepto-umask-{}", std::process::id()));
-            fs::create_dir(&folder).expect("directory exists");
-            let path = folder.join("key");
-            let written = write_new(&path, "key");
-            let mode = fs::metadata(&path).map(|metadata| metadata.mode() & 0o7777);
-            fs::remove_dir_all(&folder).expect("removed");
-            written.expect("written");
-            mode.expect("a mode")
+            let folder = tempfile::tempdir().unwrap();
+            let path = folder.path().join("key");
+            write_new(&path, "key").unwrap();
+            fs::metadata(&path).unwrap().mode() & 0o7777
         });
         assert_eq!(mode.join().expect("no panic"), 0o600);
     }

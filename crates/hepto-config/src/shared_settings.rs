@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_k3s::server_settings::SettingsDigest;
+use hepto_k3s_settings::server_settings::SettingsDigest;
 use serde::{Deserialize, Serialize};
 
 use super::text;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use hepto_base::units;
-use hepto_k3s::acquire::{Archive, Source};
+use hepto_k3s_settings::source::{Archive, Source};
 use hepto_mesh::identity::format_fingerprint;
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::ddns::ShownDdns;
 use super::file::AUTO;
 use super::paths::BACKUP_DIRECTORY;
-use super::{Anchor, Bursts, Config, FirewallMode, Gateway, OpenPort, Protocol};
+use super::{Anchor, Config, FirewallMode, Gateway, OpenPort, Protocol};
 
 /// Output of `config show`. The sections form an equivalent config file.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -31,7 +31,7 @@ struct Sections {
     network: Network,
     cluster: Cluster,
     mesh: Mesh,
-    snapshot: Snapshot,
+    snapshot: MasterSnapshot,
     backup: Backup,
     k3s: K3s,
     limits: Limits,
@@ -119,7 +119,8 @@ struct Mesh {
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
-struct Snapshot {
+#[schemars(rename = "Snapshot")]
+struct MasterSnapshot {
     every: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     recipient: Option<String>,
@@ -232,7 +233,7 @@ impl EffectiveConfig {
                         }
                     },
                 },
-                snapshot: snapshot(&config.snapshot),
+                snapshot: master_snapshot(&config.snapshot),
                 backup: backup(config),
                 k3s: k3s(config.k3s.as_ref()),
                 limits: limits(&config.limits),
@@ -295,11 +296,7 @@ fn network(network: &super::Network) -> Network {
             FirewallMode::None => "none",
         },
         tune_host: network.tune_host,
-        udp_bursts: match network.udp_bursts {
-            Bursts::Auto => "auto",
-            Bursts::On => "on",
-            Bursts::Off => "off",
-        },
+        udp_bursts: network.udp_bursts.name(),
         host_link: network.host_link,
     }
 }
@@ -336,9 +333,9 @@ fn cluster(cluster: &super::Cluster) -> Cluster {
     }
 }
 
-fn snapshot(snapshot: &super::Snapshot) -> Snapshot {
+fn master_snapshot(snapshot: &super::MasterSnapshotSettings) -> MasterSnapshot {
     let every = snapshot.every.map(humantime::format_duration);
-    Snapshot {
+    MasterSnapshot {
         every: every.map_or("never".into(), |every| every.to_string()),
         recipient: snapshot.recipient.as_ref().map(ToString::to_string),
         keep: snapshot.keep,

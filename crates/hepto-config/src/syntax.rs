@@ -32,6 +32,12 @@ pub struct Parsed {
     pub pruned: BTreeSet<String>,
 }
 
+impl Parsed {
+    fn report(&mut self, diagnostic: SpannedDiagnostic) {
+        self.diagnostics.push(diagnostic);
+    }
+}
+
 /// Parses as much of the text as possible.
 pub fn parse(text: &str) -> Parsed {
     let (mut root, errors) = DeTable::parse_recoverable(text);
@@ -42,9 +48,7 @@ pub fn parse(text: &str) -> Parsed {
             _ => diagnostic!(E_CONFIG_SYNTAX::other),
         });
         let span = error.span().unwrap_or(0..0);
-        parsed
-            .diagnostics
-            .push(diagnostic.at(span).label(error.message()));
+        parsed.report(diagnostic.at(span).label(error.message()));
         parsed.pruned.extend(broken_key(text, error.span()));
     }
     prune_unknown(root.get_mut(), &mut parsed);
@@ -56,14 +60,10 @@ pub fn parse(text: &str) -> Parsed {
                 let Some(pruned) = prune(root.get_mut(), &span, "") else {
                     // No value covers the span: a vague error is better than none.
                     let diagnostic = diagnostic!(E_CONFIG_TYPE::other, error = error.message());
-                    parsed
-                        .diagnostics
-                        .push(SpannedDiagnostic::new(diagnostic).at(span));
+                    parsed.report(SpannedDiagnostic::new(diagnostic).at(span));
                     return parsed;
                 };
-                parsed
-                    .diagnostics
-                    .push(wrong_type(&pruned, error.message()));
+                parsed.report(wrong_type(&pruned, error.message()));
                 parsed.pruned.insert(pruned.path);
                 continue;
             }
@@ -101,7 +101,7 @@ fn prune(table: &mut DeTable<'_>, span: &Range<usize>, path: &str) -> Option<Pru
     };
     let key = table
         .iter()
-        .find(|(_, value)| covers(value) || covers_nested(value, span))?
+        .find(|(_, value)| covers_nested(value, span))?
         .0
         .clone();
     let name = key.get_ref().as_ref();
@@ -199,7 +199,7 @@ fn prune_unknown(root: &mut DeTable<'_>, parsed: &mut Parsed) {
     for (key, value) in root.iter_mut() {
         let section = key.get_ref().as_ref();
         let Some(known) = known_keys(section) else {
-            parsed.diagnostics.push(unknown_section(
+            parsed.report(unknown_section(
                 section,
                 key.span(),
                 value.get_ref(),
@@ -214,9 +214,7 @@ fn prune_unknown(root: &mut DeTable<'_>, parsed: &mut Parsed) {
         parsed.sections.insert(section.to_owned(), key.span());
         let kind = value.get_ref().type_str();
         let DeValue::Table(table) = value.get_mut() else {
-            parsed
-                .diagnostics
-                .push(not_a_section(section, kind, value.span()));
+            parsed.report(not_a_section(section, kind, value.span()));
             parsed.pruned.insert(section.to_owned());
             unknown.push(section.to_owned());
             continue;
@@ -228,7 +226,7 @@ fn prune_unknown(root: &mut DeTable<'_>, parsed: &mut Parsed) {
             parsed
                 .pruned
                 .extend(nearest(&name, known).map(|near| format!("{section}.{near}")));
-            parsed.diagnostics.push(diagnostic);
+            parsed.report(diagnostic);
         }
     }
     for section in unknown {

@@ -1,7 +1,7 @@
 //! Decodes hand-edited text files: configs, keys, inventories and age identities.
 //!
 //! An editor may add a byte order mark (BOM) or save as UTF-16, a keyboard may produce no-break
-//! spaces, a comment may contain accents in a legacy encoding, and a word processor may insert
+//! spaces, a comment may contain accents in an 8-bit encoding, and a word processor may insert
 //! typographic quotes. None of these changes a file's meaning, and all must yield the same key,
 //! because a different key means a different cluster.
 

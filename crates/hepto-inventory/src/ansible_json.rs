@@ -7,8 +7,8 @@ use std::ops::Range;
 use hepto_config::SpannedDiagnostic;
 use hepto_diagnostic::diagnostic;
 
+use super::ini::{comment_start, stripped_comments_warning};
 use super::json::{self, SpannedJson};
-use super::read::{comment_start, stripped_comments_warning};
 use super::{ALL, Inventory, Literal, Variable};
 
 /// The variable that is unique to each node. Any other value may be shared by many hosts, and its
@@ -59,7 +59,7 @@ fn add_group(
     content: &SpannedJson,
     variables: Option<&SpannedJson>,
 ) {
-    inventory.groups.entry(name.to_owned()).or_default();
+    inventory.group(name);
     for (host, location) in content.get("hosts").unwrap_or(content).strings() {
         let location = variables
             .and_then(|all| all.get(host))
@@ -74,13 +74,13 @@ fn add_group(
     {
         // Ansible never prints cycles, but a script might.
         if !inventory.is_descendant(name, child) {
-            let child = inventory.groups.entry(child.to_owned()).or_default();
+            let child = inventory.group(child);
             child.parents.insert(name.to_owned());
         }
     }
     for (variable, value) in content.get("vars").map_or(&[][..], SpannedJson::members) {
         let (value, span) = (value.literal(), value.span.clone());
-        let group = inventory.groups.entry(name.to_owned()).or_default();
+        let group = inventory.group(name);
         group
             .variables
             .insert(variable.clone(), Variable { value, span });

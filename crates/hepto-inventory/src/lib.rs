@@ -1,22 +1,22 @@
 //! Reads the Ansible inventory of the original hepto guide as Ansible does, and converts it to
 //! config files.
 //!
-//! `read` parses INI lines, using `words`, `literal` and `range` for Ansible's syntax.
+//! `ini` parses INI lines, using `words`, `literal` and `range` for Ansible's syntax.
 //! `ansible_json` reads Ansible's merged output, and `group_vars` detects variables defined outside
-//! the file. `node` validates the inventory, `draft` generates each node's config, and `terms`
-//! translates setting names in diagnostics. Nothing here writes a file or prints a key.
+//! the file. `node` validates the inventory, `node_config` generates each node's config, and
+//! `setting_names` translates names in diagnostics. Nothing here writes a file or prints a key.
 //!
 //! Start reading at [`read()`], then [`nodes`].
 
 mod ansible_json;
-mod draft;
 mod group_vars;
+mod ini;
 mod json;
 mod literal;
 mod node;
+mod node_config;
 mod range;
-mod read;
-mod terms;
+mod setting_names;
 mod variables;
 mod words;
 
@@ -95,10 +95,10 @@ pub fn unsupported_format(text: &str) -> Option<Text> {
 
 /// Parses an INI or JSON inventory, and returns it with its diagnostics.
 pub fn read(text: &str) -> (Inventory, Vec<SpannedDiagnostic>) {
-    match ansible_json::is_json(text) {
-        true => ansible_json::read(text),
-        false => read::read(text),
+    if is_json(text) {
+        return ansible_json::read(text);
     }
+    ini::read(text)
 }
 
 /// The ancestor of all groups.
@@ -108,6 +108,10 @@ const ALL: &str = "all";
 const UNGROUPED: &str = "ungrouped";
 
 impl Inventory {
+    fn group(&mut self, name: &str) -> &mut Group {
+        self.groups.entry(name.to_owned()).or_default()
+    }
+
     fn host(&mut self, name: &str) -> &mut Host {
         if !self.hosts.contains_key(name) {
             self.order.push(name.to_owned());

@@ -8,11 +8,11 @@ use blake2::{Blake2s256, Digest};
 use hepto_config::SpannedDiagnostic;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use hepto_mesh::core::NAMES_MAX;
-use hepto_mesh::key::{ClusterKey, KeyError, OverlayKey};
+use hepto_mesh::key::{ClusterKey, OverlayKey};
 use ipnet::IpNet;
 use zeroize::Zeroizing;
 
-use super::draft::Draft;
+use super::node_config::Draft;
 use super::variables;
 use super::{Inventory, Variable};
 
@@ -38,6 +38,9 @@ const REQUIRED: &[(&str, Example)] = &[
         text!(inventory_key_example, kind = "cluster")
     }),
 ];
+
+/// Each node's merged variables.
+type Merged<'a> = BTreeMap<&'a str, BTreeMap<&'a str, &'a Variable>>;
 
 /// Builds an example assignment of a variable.
 type Example = fn() -> Text;
@@ -100,7 +103,7 @@ pub fn nodes(inventory: &Inventory, key_dir: &Path) -> (Option<Nodes>, Vec<Spann
         diagnostics.push(SpannedDiagnostic::new(error).at(inventory.location(last)));
         return (None, diagnostics);
     }
-    let variables: BTreeMap<&str, BTreeMap<&str, &Variable>> = names
+    let variables: Merged<'_> = names
         .iter()
         .map(|name| (*name, inventory.variables(name)))
         .collect();
@@ -213,7 +216,7 @@ fn skipped_hosts_warning(inventory: &Inventory, hosts: &[&str]) -> Option<Spanne
 fn check_missing(
     inventory: &Inventory,
     names: &[&str],
-    variables: &BTreeMap<&str, BTreeMap<&str, &Variable>>,
+    variables: &Merged<'_>,
     diagnostics: &mut Vec<SpannedDiagnostic>,
 ) {
     for (name, example) in REQUIRED {
@@ -261,10 +264,7 @@ pub(super) fn known() -> impl Iterator<Item = &'static str> {
 
 /// Warns about unknown variables: separately for each likely typo, and once for the rest, which
 /// other tools may use. Ansible's own connection variables are ignored.
-fn check_unknown(
-    variables: &BTreeMap<&str, BTreeMap<&str, &Variable>>,
-    diagnostics: &mut Vec<SpannedDiagnostic>,
-) {
+fn check_unknown(variables: &Merged<'_>, diagnostics: &mut Vec<SpannedDiagnostic>) {
     let known: Vec<&str> = known().collect();
     let mut report = |warning: Diagnostic, at: &Variable| {
         diagnostics.push(SpannedDiagnostic::new(warning).at(at.span.clone()));
@@ -296,11 +296,7 @@ fn check_unknown(
     report(warning, first);
 }
 
-fn check_common(
-    names: &[&str],
-    variables: &BTreeMap<&str, BTreeMap<&str, &Variable>>,
-    diagnostics: &mut Vec<SpannedDiagnostic>,
-) {
+fn check_common(names: &[&str], variables: &Merged<'_>, diagnostics: &mut Vec<SpannedDiagnostic>) {
     for name in CLUSTER_WIDE {
         let set = names
             .iter()
@@ -316,11 +312,7 @@ fn check_common(
     }
 }
 
-fn check_master(
-    names: &[&str],
-    variables: &BTreeMap<&str, BTreeMap<&str, &Variable>>,
-    diagnostics: &mut Vec<SpannedDiagnostic>,
-) {
+fn check_master(names: &[&str], variables: &Merged<'_>, diagnostics: &mut Vec<SpannedDiagnostic>) {
     let named = names
         .iter()
         .flat_map(|node| variables::masters(&variables[node]));
@@ -341,7 +333,7 @@ fn check_master(
 /// because routers use the same ranges.
 fn check_addresses(
     names: &[&str],
-    variables: &BTreeMap<&str, BTreeMap<&str, &Variable>>,
+    variables: &Merged<'_>,
     diagnostics: &mut Vec<SpannedDiagnostic>,
 ) {
     let nets = |node: &str| -> Vec<IpNet> {
@@ -392,20 +384,16 @@ fn keys(
     diagnostics: &mut Vec<SpannedDiagnostic>,
 ) -> Option<(Zeroizing<String>, Zeroizing<String>)> {
     let (overlay, cluster) = (variables.get(OVERLAY_KEY)?, variables.get(CLUSTER_KEY)?);
-    let mut report = |error: KeyError, variable: &Variable| {
-        diagnostics.push(SpannedDiagnostic::new(error.diagnostic()).at(variable.span.clone()));
-    };
     let overlay_text = overlay.text().unwrap_or_default();
     let cluster_text = cluster.text().unwrap_or_default();
-    let overlay_valid = overlay_text
-        .parse::<OverlayKey>()
-        .map_err(|error| report(error, overlay))
-        .is_ok();
-    let cluster_valid = cluster_text
-        .parse::<ClusterKey>()
-        .map_err(|error| report(error, cluster))
-        .is_ok();
-    if !overlay_valid || !cluster_valid {
+    let errors = [
+        overlay_text.parse::<OverlayKey>().err().zip(Some(overlay)),
+        cluster_text.parse::<ClusterKey>().err().zip(Some(cluster)),
+    ];
+    for (error, variable) in errors.iter().flatten() {
+        diagnostics.push(SpannedDiagnostic::new(error.diagnostic()).at(variable.span.clone()));
+    }
+    if errors.iter().any(Option::is_some) {
         return None;
     }
     if overlay_text == cluster_text {

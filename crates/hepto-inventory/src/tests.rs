@@ -39,6 +39,11 @@ fn import(text: &str) -> (Option<super::Nodes>, String) {
     (nodes, report.render(false))
 }
 
+fn valid(text: &str) -> super::Nodes {
+    let (nodes, output) = import(text);
+    nodes.expect(&output)
+}
+
 /// Keeps snapshots independent of the default k3s version.
 fn without_pin(config: &str) -> String {
     config.replace(hepto_config::default_k3s(), "K3S_VERSION")
@@ -118,9 +123,8 @@ fn guide_inventory_is_converted() {
     assert_eq!(nodes.keys.overlay.as_str(), OVERLAY);
     assert_eq!(nodes.keys.cluster.as_str(), CLUSTER);
     assert!(nodes.keys.agent.len() == 32 && *nodes.keys.agent != *nodes.keys.cluster);
-    let (again, _) = import(GUIDE);
     assert_eq!(
-        again.expect("input is valid").cluster,
+        valid(GUIDE).cluster,
         nodes.cluster,
         "the derived name is stable"
     );
@@ -177,26 +181,20 @@ fn optional_variables_and_alternative_syntax() {
 
 #[test]
 fn default_storage_is_written_explicitly() {
-    let (nodes, output) = import(&GUIDE.replace("storage_base=/srv", "#"));
-    let nodes = nodes.unwrap_or_else(|| panic!("{output}"));
+    let nodes = valid(&GUIDE.replace("storage_base=/srv", "#"));
     assert!(nodes.nodes[0].config.contains("storage = \"/srv\"\n"));
 }
 
 #[test]
 fn owner_settings_are_imported() {
     let text = GUIDE.replace("[cluster:vars]", "[cluster:vars]\ntune_host=True\nmetrics_listen=127.0.0.1:9586\nlimits_memory=4G\nlimits_cpu=1.5\nlimits_pids=4096\nlimits_disk=50G\nlimits_bandwidth={'up': '20M', 'down': '100M'}\nsnapshot_every=30m\nsnapshot_keep=4\nsnapshot_space=2G\nsnapshot_agents=3\nbackup_space=200G\nbackup_directory=/mnt/usb/backups\nsnapshot_rate=1M");
-    let (nodes, output) = import(&text);
-    let nodes = nodes.unwrap_or_else(|| panic!("{output}"));
+    let nodes = valid(&text);
     insta::assert_snapshot!("owner", without_pin(&nodes.nodes[1].config));
 }
 
 #[test]
 fn ingress_section_is_written_only_if_its_variable_is_set() {
-    let config = |text: &str| {
-        let (nodes, output) = import(text);
-        let mut nodes = nodes.unwrap_or_else(|| panic!("{output}"));
-        nodes.nodes.remove(0).config
-    };
+    let config = |text: &str| valid(text).nodes.remove(0).config;
     assert!(!config(GUIDE).contains("\n[ingress]"));
     let opted_in = GUIDE.replace("[cluster:vars]", "[cluster:vars]\ningress_enabled=True");
     assert!(config(&opted_in).contains("\n[ingress]\nenabled = true\n"));
@@ -247,15 +245,12 @@ fn encrypted_key_is_not_reported_missing() {
 
 #[test]
 fn numeric_key_is_preserved() {
-    let digits = "12345678901234567890123456789012";
-    let (nodes, _) = import(&GUIDE.replace(OVERLAY, digits));
-    assert_eq!(nodes.expect("input is valid").keys.overlay.as_str(), digits);
-    let exponent = "1234567890123456789012345678901e5";
-    let (nodes, _) = import(&GUIDE.replace(OVERLAY, &exponent[1..]));
-    assert_eq!(
-        nodes.expect("input is valid").keys.overlay.as_str(),
-        &exponent[1..]
-    );
+    for key in [
+        "12345678901234567890123456789012",
+        "234567890123456789012345678901e5",
+    ] {
+        assert_eq!(*valid(&GUIDE.replace(OVERLAY, key)).keys.overlay, key);
+    }
 }
 
 #[test]
@@ -313,8 +308,7 @@ fn ranges_groups_and_their_variables() {
         .replace("gw=2001:1234::ffff,192.168.123.254", "gw=192.168.123.254")
         .replace("[cluster]\n", "[attic]\nn1 ip=192.168.123.2/24\nn2 ip=192.168.123.3/24\n[attic:vars]\niface=wlan0\nmtu=1400\n[cluster:children]\nattic\n[cluster]\n")
         .replace("iface=ens1 gw=192.168.123.254 network_mode", "gw=192.168.123.254 network_mode");
-    let (nodes, output) = import(&text);
-    let nodes = nodes.unwrap_or_else(|| panic!("{output}"));
+    let nodes = valid(&text);
     let names: Vec<&str> = nodes.nodes.iter().map(|node| node.name.as_str()).collect();
     assert_eq!(names, ["n1", "n2", "nodename"]);
     assert!(

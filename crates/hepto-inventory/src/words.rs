@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
 /// A word of a host line.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -14,102 +14,44 @@ pub struct Word {
     pub span: Range<usize>,
 }
 
-/// An error splitting a line.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SplitError {
-    /// A quote is not closed.
-    Quote,
-    /// The line ends with a backslash.
-    Backslash,
-}
-
-impl_error!(SplitError);
-
-impl SplitError {
-    /// Returns the code, message and suggested fix.
-    pub fn diagnostic(&self) -> Diagnostic {
-        match self {
-            SplitError::Quote => diagnostic!(E_INV_LINE::open_quote),
-            SplitError::Backslash => diagnostic!(E_INV_LINE::trailing_backslash),
-        }
-    }
-}
-
-#[derive(Clone, Copy)]
-enum State {
-    Between,
-    Bare,
-    Quoted(char),
-    /// After a backslash, with the enclosing quote if there is one.
-    Escaped(Option<char>),
-}
-
 /// Splits a line. A `#` outside quotes starts a comment, even inside a word.
-pub fn split(line: &str) -> Result<Vec<Word>, SplitError> {
-    let mut words = Vec::new();
-    let mut word: Option<Word> = None;
-    let mut state = State::Between;
-    for (at, character) in line.char_indices() {
-        let open = |word: &mut Option<Word>| {
-            word.get_or_insert_with(|| Word {
-                text: String::new(),
-                span: at..at,
-            });
-        };
-        state = match (state, character) {
-            (State::Between | State::Bare, '#') => break,
-            (State::Between | State::Bare, ' ' | '\t' | '\r' | '\n') => {
-                words.extend(word.take());
-                State::Between
+pub fn split(line: &str) -> Result<Vec<Word>, Diagnostic> {
+    let (mut words, mut current, mut quote) = (Vec::new(), None, None);
+    let mut characters = line.char_indices();
+    while let Some((at, character)) = characters.next() {
+        match (quote, character) {
+            (None, '#') => break,
+            (None, ' ' | '\t' | '\r' | '\n') => {
+                words.extend(current.take());
+                continue;
             }
-            (State::Between | State::Bare, '\'' | '"') => {
-                open(&mut word);
-                State::Quoted(character)
-            }
-            (State::Between | State::Bare, '\\') => {
-                open(&mut word);
-                State::Escaped(None)
-            }
-            (State::Between | State::Bare, _) => {
-                open(&mut word);
-                push(&mut word, character);
-                State::Bare
-            }
-            (State::Quoted(quote), _) if character == quote => State::Bare,
-            (State::Quoted('"'), '\\') => State::Escaped(Some('"')),
-            (State::Quoted(_), _) => {
-                push(&mut word, character);
-                state
-            }
-            (State::Escaped(None), _) => {
-                push(&mut word, character);
-                State::Bare
-            }
-            (State::Escaped(Some(quote)), _) => {
-                if character != '\\' && character != quote {
-                    push(&mut word, '\\');
-                }
-                push(&mut word, character);
-                State::Quoted(quote)
-            }
-        };
-        if let Some(word) = &mut word {
-            word.span.end = at + character.len_utf8();
+            _ => {}
         }
+        let word = current.get_or_insert_with(|| Word {
+            text: String::new(),
+            span: at..at,
+        });
+        match (quote, character) {
+            (None, '\'' | '"') => quote = Some(character),
+            (Some(open), _) if character == open => quote = None,
+            (None | Some('"'), '\\') => {
+                let Some((_, escaped)) = characters.next() else {
+                    return Err(diagnostic!(E_INV_LINE::trailing_backslash));
+                };
+                if quote.is_some() && !matches!(escaped, '\\' | '"') {
+                    word.text.push('\\');
+                }
+                word.text.push(escaped);
+            }
+            _ => word.text.push(character),
+        }
+        word.span.end = characters.offset();
     }
-    match state {
-        State::Quoted(_) => return Err(SplitError::Quote),
-        State::Escaped(_) => return Err(SplitError::Backslash),
-        State::Between | State::Bare => {}
+    if quote.is_some() {
+        return Err(diagnostic!(E_INV_LINE::open_quote));
     }
-    words.extend(word);
+    words.extend(current);
     Ok(words)
-}
-
-fn push(word: &mut Option<Word>, character: char) {
-    if let Some(word) = word {
-        word.text.push(character);
-    }
 }
 
 #[cfg(test)]
@@ -144,8 +86,9 @@ mod tests {
 
     #[test]
     fn unterminated_lines_are_rejected() {
-        assert_eq!(split("a 'b"), Err(SplitError::Quote));
-        assert_eq!(split("a \"b\\"), Err(SplitError::Backslash));
-        assert_eq!(split("a \\"), Err(SplitError::Backslash));
+        assert_eq!(split("a 'b"), Err(diagnostic!(E_INV_LINE::open_quote)));
+        let backslash = Err(diagnostic!(E_INV_LINE::trailing_backslash));
+        assert_eq!(split("a \"b\\"), backslash);
+        assert_eq!(split("a \\"), backslash);
     }
 }

@@ -20,12 +20,12 @@ const SUGGESTED_PODS: &str = "172.20.0.0/16";
 const SUGGESTED_SERVICES: &str = "172.21.0.0/16";
 
 pub(super) fn addressing(file: &MeshSection, checker: &mut Checker<'_>) -> Option<Addressing> {
-    let Some(text) = &file.addressing else {
-        return (!checker.already_reported("mesh", "addressing")).then(Addressing::default);
-    };
+    if file.addressing.is_none() && checker.already_reported("mesh", "addressing") {
+        return None;
+    }
     let known = [Addressing::Hepto, Addressing::Wesher];
     let named = known.map(|scheme| (scheme.name(), scheme));
-    one_of(text, "mesh.addressing", &named, checker)
+    one_of(&file.addressing, "mesh.addressing", &named, checker)
 }
 
 pub(super) fn default_ipv4(addressing: Addressing) -> Ipv4Net {

@@ -27,10 +27,10 @@ pub(super) fn backup(
     disabled: Option<Disabled>,
     checker: &mut Checker<'_>,
 ) -> Option<Backup> {
-    let space = match &file.space {
-        Some(text) => space(text, checker),
-        None => Some(0),
-    };
+    let space = checker.optional(&file.space, |value: &str| {
+        let invalid = |error| explain(error, diagnostic!(E_BACKUP_SPACE, value));
+        Backup::parse_space(value).map_err(invalid)
+    });
     let node = node?;
     let directory = directory(file.directory.as_ref(), node, checker);
     let texts = file.include.iter().flatten();
@@ -45,22 +45,10 @@ pub(super) fn backup(
     include.sort();
     include.dedup();
     Some(Backup {
-        space: space?,
+        space: space.unwrap_or(0),
         directory: directory?,
         include,
     })
-}
-
-fn space(text: &Text, checker: &mut Checker<'_>) -> Option<u64> {
-    let value = text.get_ref();
-    let space = Backup::parse_space(value);
-    if let Err(error) = space {
-        checker.report_at(
-            text.span(),
-            explain(error, diagnostic!(E_BACKUP_SPACE, value)),
-        );
-    }
-    space.ok()
 }
 
 fn directory(text: Option<&Text>, node: &Node, checker: &mut Checker<'_>) -> Option<PathBuf> {
@@ -88,8 +76,7 @@ fn directory(text: Option<&Text>, node: &Node, checker: &mut Checker<'_>) -> Opt
         })
     };
     if let Some(diagnostic) = conflict {
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     // Not fatal for a node that has run: an unplugged backup disk must not stop its pods.
     if let Some(diagnostic) = checker.host_interfaces.and_then(|_| check_exists(&path)) {
@@ -121,8 +108,7 @@ fn included(text: &Text, node: &Node, checker: &mut Checker<'_>) -> Option<PathB
         return Some(path.components().collect());
     }
     let diagnostic = diagnostic!(E_BACKUP_INCLUDE, path = path.display());
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 fn warn_unused(key: &str, text: Option<&Text>, disabled: Disabled, checker: &mut Checker<'_>) {

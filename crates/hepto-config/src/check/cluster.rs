@@ -1,21 +1,19 @@
 //! `[cluster]`: names, anchors and keys.
 
 use std::net::{IpAddr, Ipv6Addr};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
-use hepto_mesh::address::Prefixes;
 use hepto_mesh::identity::parse_fingerprint;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use zeroize::Zeroizing;
 
 use super::network::is_reachable;
-use super::{Checker, KeyFilePolicy, SpannedDiagnostic, k3s, reject_inside_overlay};
+use super::{Checker, KeyFilePolicy, SpannedDiagnostic, k3s};
 use crate::DEFAULT_PORT;
-use crate::file::{ClusterSection, K3sSection, Text};
+use crate::file::{ClusterSection, File, Text};
 use crate::secret::{self, SystemRandom, quote};
 use crate::{Anchor, ClusterSecret, KeyFiles, Masters};
 
@@ -29,7 +27,7 @@ pub(super) struct Identity {
 }
 
 pub(super) fn identity(file: &ClusterSection, checker: &mut Checker<'_>) -> Option<Identity> {
-    let name = checker.required("cluster", "name", file.name.as_ref());
+    let name = checker.required("cluster", "name", &file.name);
     let name = name.and_then(|text| checker.parse_name(text));
     let masters = masters(file, checker);
     Some(Identity {
@@ -43,19 +41,17 @@ fn masters(file: &ClusterSection, checker: &mut Checker<'_>) -> Option<Masters> 
         if checker.already_reported("cluster", "masters") {
             return None;
         }
-        let master = checker.required("cluster", "master", file.master.as_ref());
+        let master = checker.required("cluster", "master", &file.master);
         return Some(Masters::single(checker.parse_name(master?)?));
     };
     if let Some(master) = &file.master {
-        checker.report_at(master.span(), diagnostic!(E_CONFIG_MASTERS::both_keys));
-        return None;
+        return checker.reject(master, diagnostic!(E_CONFIG_MASTERS::both_keys));
     }
     let mut names: Vec<NodeName> = Vec::new();
     for text in texts {
         let name = checker.parse_name(text)?;
         if names.contains(&name) {
-            checker.report_at(text.span(), diagnostic!(E_CONFIG_MASTERS::duplicate, name));
-            return None;
+            return checker.reject(text, diagnostic!(E_CONFIG_MASTERS::duplicate, name));
         }
         names.push(name);
     }
@@ -104,7 +100,7 @@ pub(super) fn anchors(
 }
 
 /// Parses `host`, `host:port`, `v4`, `v4:port`, `v6`, `[v6]` or `[v6]:port`.
-fn anchor(written: &str) -> Result<Anchor, Diagnostic> {
+pub(super) fn anchor(written: &str) -> Result<Anchor, Diagnostic> {
     let (host, port) = split_port(written)?;
     let port = match port.map(str::parse) {
         None => DEFAULT_PORT,
@@ -179,21 +175,6 @@ fn is_host_name(host: &str) -> bool {
     host.len() <= MAX_HOST_LEN && host.split('.').all(label) && last.parse::<u64>().is_err()
 }
 
-/// Rejects anchors inside the overlay.
-pub(super) fn check_outside_overlay(
-    file: &ClusterSection,
-    prefixes: &Prefixes,
-    checker: &mut Checker<'_>,
-) {
-    let address =
-        |text: &Text| Some((anchor(text.get_ref()).ok()?.host.parse().ok()?, text.span()));
-    let addresses: Vec<(IpAddr, Range<usize>)> =
-        file.anchors.iter().flatten().filter_map(address).collect();
-    reject_inside_overlay(checker, prefixes, &addresses, |address| {
-        diagnostic!(E_NET_INNER::anchor, address)
-    });
-}
-
 /// Parses the fingerprint of the operator key, if one is set.
 pub(super) fn operator(file: &ClusterSection, checker: &mut Checker<'_>) -> Option<[u8; 20]> {
     let text = file.operator.as_ref()?;
@@ -220,17 +201,13 @@ pub(super) struct Keys {
 }
 
 pub(super) fn keys(
-    file: &ClusterSection,
-    k3s: &K3sSection,
+    file: &File,
     identity: Option<&Identity>,
     own_name: Option<&NodeName>,
     checker: &mut Checker<'_>,
 ) -> Option<Keys> {
-    let overlay_file = checker.required(
-        "cluster",
-        "overlay_key_file",
-        file.overlay_key_file.as_ref(),
-    );
+    let (has_k3s, file) = (k3s::is_enabled(&file.k3s), &file.cluster);
+    let overlay_file = checker.required("cluster", "overlay_key_file", &file.overlay_key_file);
     let (overlay_path, overlay) = key_file(overlay_file, "overlay", checker).unzip();
     let (cluster_path, cluster) =
         key_file(file.cluster_key_file.as_ref(), "cluster", checker).unzip();
@@ -248,7 +225,7 @@ pub(super) fn keys(
     let is_master = identity
         .zip(own_name)
         .map(|(identity, name)| identity.masters.contains(name));
-    let secret = match (k3s::is_enabled(k3s), is_master) {
+    let secret = match (has_k3s, is_master) {
         (true, Some(true)) => {
             master_needs_cluster_key(file, checker);
             cluster.map(ClusterSecret::Master)
@@ -278,11 +255,7 @@ fn master_needs_cluster_key(file: &ClusterSection, checker: &mut Checker<'_>) {
     if let Some(text) = &file.agent_key_file {
         checker.report_at(text.span(), diagnostic!(E_KEY_ROLE));
     }
-    checker.required(
-        "cluster",
-        "cluster_key_file",
-        file.cluster_key_file.as_ref(),
-    );
+    checker.required("cluster", "cluster_key_file", &file.cluster_key_file);
 }
 
 fn agent_needs_one_key(file: &ClusterSection, checker: &mut Checker<'_>) {
@@ -315,8 +288,7 @@ fn key_file(
         // The value may be the key itself.
         checker.secrets.push(text.span());
         let diagnostic = diagnostic!(E_PATH_RELATIVE::key_file, kind = purpose);
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     checker.host_interfaces?;
     match secret::read_lenient(path) {
@@ -370,9 +342,6 @@ fn parse_key<T: FromStr<Err = KeyError>>(
 ) -> Option<T> {
     match key?.parse::<T>() {
         Ok(key) => Some(key),
-        Err(error) => {
-            checker.report_at(location?.span(), error.diagnostic());
-            None
-        }
+        Err(error) => checker.reject(location?, error.diagnostic()),
     }
 }

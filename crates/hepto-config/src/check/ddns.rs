@@ -3,13 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use hepto_ddns::{Families, Provider, Settings, check_url, is_valid_name};
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_sandbox::mask;
 
 use super::node::resolve;
 use super::{Checker, k3s};
 use crate::Ddns;
-use crate::file::{DdnsSection, File, Spanned, Text};
+use crate::file::{DdnsSection, File, Text};
 
 /// Returns `None` if the section is invalid, and `Some(None)` if it is empty.
 pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns>> {
@@ -26,19 +26,16 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
     {
         return Some(None);
     }
-    let provider = checker.required("ddns", "provider", section.provider.as_ref());
+    let provider = checker.required("ddns", "provider", &section.provider);
     let provider = provider.and_then(|text| parse_provider(text, checker));
-    let name = checker.required("ddns", "name", section.name.as_ref());
+    let name = checker.required("ddns", "name", &section.name);
     let name = name.and_then(|text| parse_name(text, provider, checker));
     let username = provider.and_then(|provider| username(section, provider, checker));
     let url = provider.and_then(|provider| url(section, provider, checker));
-    let families = match &section.families {
-        Some(list) => families(list, checker).map(Some),
-        None => Some(None),
-    };
+    let families = checker.optional(&section.families, families);
     let combine_addresses =
         provider.and_then(|provider| combine_addresses(section, provider, checker));
-    let token_text = checker.required("ddns", "token_file", section.token_file.as_ref())?;
+    let token_text = checker.required("ddns", "token_file", &section.token_file)?;
     let ddns = Ddns {
         token_file: token_file(token_text, file, checker)?,
         settings: Settings {
@@ -46,7 +43,7 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
             provider: provider?,
             url: url?,
             username: username?,
-            families: families?,
+            families,
             combine_addresses: combine_addresses?,
         },
     };
@@ -65,7 +62,8 @@ pub(super) fn ddns(file: &File, checker: &mut Checker<'_>) -> Option<Option<Ddns
 
 fn parse_provider(text: &Text, checker: &mut Checker<'_>) -> Option<Provider> {
     let value = text.get_ref();
-    let provider = (Provider::ALL.into_iter()).find(|it| it.name().eq_ignore_ascii_case(value));
+    let provider =
+        (Provider::ALL.into_iter()).find(|known| known.name().eq_ignore_ascii_case(value));
     if provider.is_none() {
         let providers = Provider::ALL.map(Provider::name).join(", ");
         let diagnostic = diagnostic!(E_DDNS_SETTING::provider, value, providers);
@@ -92,8 +90,7 @@ fn parse_name(
     } else {
         return Some(name);
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 fn username(
@@ -101,7 +98,7 @@ fn username(
     provider: Provider,
     checker: &mut Checker<'_>,
 ) -> Option<Option<String>> {
-    let text = match (provider, section.username.as_ref()) {
+    let text = match (provider, &section.username) {
         (Provider::Ovh | Provider::Dyndns2, text) => checker.required("ddns", "username", text)?,
         (_, Some(text)) => text,
         (_, None) => return Some(None),
@@ -116,30 +113,26 @@ fn username(
     } else {
         return Some(Some(value.clone()));
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 fn url(section: &DdnsSection, provider: Provider, checker: &mut Checker<'_>) -> Option<String> {
     if let (None, Some(default)) = (&section.url, provider.default_url()) {
         return Some(default.to_owned());
     }
-    let text = checker.required("ddns", "url", section.url.as_ref())?;
+    let text = checker.required("ddns", "url", &section.url)?;
     if let Err(diagnostic) = check_url(text.get_ref(), provider, section.username.is_some()) {
         checker.secrets.push(text.span());
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     Some(text.get_ref().clone())
 }
 
-fn families(list: &Spanned<Vec<String>>, checker: &mut Checker<'_>) -> Option<Families> {
-    let names = list.get_ref();
+fn families(names: &[String]) -> Result<Families, Diagnostic> {
     if names.is_empty() || names.iter().any(|name| name != "ipv4" && name != "ipv6") {
-        checker.report_at(list.span(), diagnostic!(E_DDNS_SETTING::families));
-        return None;
+        return Err(diagnostic!(E_DDNS_SETTING::families));
     }
-    Some(Families::from_names(names))
+    Ok(Families::from_names(names))
 }
 
 fn combine_addresses(
@@ -157,8 +150,7 @@ fn combine_addresses(
             setting = "ddns.combine_addresses",
             provider = provider.name()
         );
-        checker.report_at(value.span(), diagnostic);
-        return None;
+        return checker.reject(value, diagnostic);
     }
     Some(enabled.is_some())
 }
@@ -168,8 +160,7 @@ fn token_file(text: &Text, file: &File, checker: &mut Checker<'_>) -> Option<Pat
     if !path.is_absolute() {
         // The value may be the token itself.
         checker.secrets.push(text.span());
-        checker.report_at(text.span(), diagnostic!(E_DDNS_TOKEN::path));
-        return None;
+        return checker.reject(text, diagnostic!(E_DDNS_TOKEN::path));
     }
     // A reload cannot add a mask to the sandbox, so the token must be below the overlay key's.
     let is_on_host = checker.host_interfaces.is_some();
@@ -182,8 +173,7 @@ fn token_file(text: &Text, file: &File, checker: &mut Checker<'_>) -> Option<Pat
         && !masked(&path).starts_with(masked(Path::new(key.get_ref())))
     {
         let diagnostic = diagnostic!(E_DDNS_TOKEN::visible, path = path.display());
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     Some(path)
 }

@@ -48,11 +48,7 @@ fn gateway(
 ) -> Option<Gateway> {
     let GatewayValue { via, onlink } = text.get_ref();
     let Ok(via) = via.parse::<IpAddr>() else {
-        checker.report_at(
-            text.span(),
-            diagnostic!(E_NET_GW_FORM::malformed, value = via),
-        );
-        return None;
+        return checker.reject(text, diagnostic!(E_NET_GW_FORM::malformed, value = via));
     };
     // Invalid addresses are absent here and already reported: suppress follow-up errors.
     let addresses_valid = file.addresses.as_ref().is_some_and(|texts| {
@@ -87,8 +83,7 @@ fn gateway(
             onlink: *onlink,
         });
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 fn family(address: IpAddr) -> &'static str {

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::time::Duration;
 
 use hepto_base::units;
-use hepto_diagnostic::diagnostic;
-use hepto_k3s::acquire::{Archive, EMBEDDED, Source};
-use hepto_k3s::{Role, argument};
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_k3s_settings::source::EMBEDDED;
+use hepto_k3s_settings::{Role, extra_args};
 
 use super::units::explain;
 use super::{Checker, k3s_source};
 use crate::file::{K3sSection, Text};
+use crate::{ClusterSecret, K3s};
 
 /// The default timeout for evicting pods when the node stops.
 pub const DEFAULT_DRAIN: Duration = Duration::from_secs(60);
@@ -35,48 +36,35 @@ const SECRET_FLAGS: &[&str] = &[
 /// Arguments whose value is a secret that hepto-node itself passes to k3s.
 const TOKEN_FLAGS: &[&str] = &["--token", "-t", "--agent-token", "--cluster-secret"];
 
-/// The validated `[k3s]` section, without the cluster secret.
-pub(super) struct K3sSettings {
-    pub(super) source: Source,
-    pub(super) images: Option<Archive>,
-    pub(super) args: Vec<String>,
-    pub(super) drain: Duration,
-    pub(super) upgrade_timeout: Duration,
-}
-
-/// Returns `Some(None)` if k3s is disabled. `is_master` is `None` if the names that determine it
-/// are invalid.
+/// Returns `None` if k3s is disabled, or has no source or secret. `is_master` is `None` if the
+/// names that determine it are invalid.
 pub(super) fn k3s(
     file: &K3sSection,
     is_master: Option<bool>,
+    secret: Option<ClusterSecret>,
     checker: &mut Checker<'_>,
-) -> Option<Option<K3sSettings>> {
+) -> Option<K3s> {
     // Only an agent that runs k3s is restricted to the flags of an agent.
     let role = match is_master {
         Some(false) if is_enabled(file) => Role::Agent,
         _ => Role::Server,
     };
     let args = arguments(file.args.as_ref(), role, checker);
-    let drain = match &file.drain {
-        Some(text) => drain(text, checker),
-        None => Some(DEFAULT_DRAIN),
-    };
-    let upgrade_timeout = match &file.upgrade_timeout {
-        Some(text) => upgrade_timeout(text, checker),
-        None => Some(DEFAULT_UPGRADE_TIMEOUT),
-    };
+    let drain = checker.optional(&file.drain, drain);
+    let upgrade_timeout = checker.optional(&file.upgrade_timeout, upgrade_timeout);
     if !is_enabled(file) {
-        return Some(None);
+        return None;
     }
     let source = k3s_source::source(file, EMBEDDED, checker);
     let images = k3s_source::images(file, source.as_ref(), checker);
-    Some(Some(K3sSettings {
+    Some(K3s {
         source: source?,
-        images: images?,
+        images,
+        secret: secret?,
         args,
-        drain: drain?,
-        upgrade_timeout: upgrade_timeout?,
-    }))
+        drain: drain.unwrap_or(DEFAULT_DRAIN),
+        upgrade_timeout: upgrade_timeout.unwrap_or(DEFAULT_UPGRADE_TIMEOUT),
+    })
 }
 
 pub(super) fn is_enabled(file: &K3sSection) -> bool {
@@ -103,8 +91,8 @@ fn arguments(texts: Option<&Vec<Text>>, role: Role, checker: &mut Checker<'_>) -
         }
     }
     let arguments: Vec<String> = texts.iter().map(|text| text.get_ref().clone()).collect();
-    let errors = argument::check(&arguments).into_iter();
-    for issue in errors.chain(argument::warnings(&arguments, role)) {
+    let errors = extra_args::check(&arguments).into_iter();
+    for issue in errors.chain(extra_args::warnings(&arguments, role)) {
         checker.report_at(flag_span(issue.flag.as_deref(), texts), issue.diagnostic);
     }
     arguments
@@ -125,26 +113,20 @@ fn flag_span(flag: Option<&str>, texts: &[Text]) -> Range<usize> {
         .unwrap_or_default()
 }
 
-fn drain(text: &Text, checker: &mut Checker<'_>) -> Option<Duration> {
-    let written = text.get_ref();
-    let diagnostic = match units::parse_duration(written) {
-        Ok(drain) if drain <= MAX_DRAIN => return Some(drain),
-        Ok(_) => diagnostic!(E_K3S_DRAIN::too_long, value = written),
-        Err(error) => explain(error, diagnostic!(E_K3S_DRAIN::malformed, value = written)),
-    };
-    checker.report_at(text.span(), diagnostic);
-    None
+fn drain(value: &str) -> Result<Duration, Diagnostic> {
+    match units::parse_duration(value) {
+        Ok(drain) if drain <= MAX_DRAIN => Ok(drain),
+        Ok(_) => Err(diagnostic!(E_K3S_DRAIN::too_long, value)),
+        Err(error) => Err(explain(error, diagnostic!(E_K3S_DRAIN::malformed, value))),
+    }
 }
 
-fn upgrade_timeout(text: &Text, checker: &mut Checker<'_>) -> Option<Duration> {
-    let written = text.get_ref();
+fn upgrade_timeout(value: &str) -> Result<Duration, Diagnostic> {
     let bounds = MIN_UPGRADE_TIMEOUT..=MAX_UPGRADE_TIMEOUT;
-    let invalid = diagnostic!(E_K3S_UPGRADE_TIMEOUT, value = written);
-    let diagnostic = match units::parse_duration(written) {
-        Ok(timeout) if bounds.contains(&timeout) => return Some(timeout),
-        Ok(_) => invalid,
-        Err(error) => explain(error, invalid),
-    };
-    checker.report_at(text.span(), diagnostic);
-    None
+    let invalid = diagnostic!(E_K3S_UPGRADE_TIMEOUT, value);
+    match units::parse_duration(value) {
+        Ok(timeout) if bounds.contains(&timeout) => Ok(timeout),
+        Ok(_) => Err(invalid),
+        Err(error) => Err(explain(error, invalid)),
+    }
 }

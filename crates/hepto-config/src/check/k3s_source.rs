@@ -6,10 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
-use hepto_k3s::acquire::{
-    ARCHIVE_EXTENSIONS, Archive, DEFAULT_MIRROR, Digest, Embedded, ParseVersionError, Release,
-    Source, Version,
-};
+use hepto_k3s_settings::digest::Digest;
+use hepto_k3s_settings::release::{DEFAULT_MIRROR, Release, Version};
+use hepto_k3s_settings::source::{ARCHIVE_EXTENSIONS, Archive, Embedded, Source};
 
 use super::{Checker, SpannedDiagnostic};
 use crate::default_k3s;
@@ -71,39 +70,28 @@ fn reject_download_settings(file: &K3sSection, checker: &mut Checker<'_>) {
     }
 }
 
-fn parse_version(text: &Text, checker: &mut Checker<'_>) -> Option<Version> {
-    let report = |error: &ParseVersionError| {
-        let diagnostic = diagnostic!(E_K3S_VERSION, error, version = default_k3s());
-        checker.report_at(text.span(), diagnostic);
-    };
-    text.get_ref().parse().inspect_err(report).ok()
-}
-
 /// Checks all download settings, even if no version is set.
 fn release(file: &K3sSection, checker: &mut Checker<'_>) -> Option<Release> {
-    let version = file.version.as_ref();
-    let version = version.and_then(|text| parse_version(text, checker));
-    let pin = match &file.sha256 {
-        Some(text) => digest(text, checker).map(Some),
-        None => Some(None),
-    };
-    let mirror = match &file.mirror {
-        Some(text) => mirror(text, checker),
-        None => Some(DEFAULT_MIRROR.to_owned()),
-    };
-    let ca_file = match &file.ca_file {
-        Some(text) => ca_file(text, checker).map(Some),
-        None => Some(None),
-    };
+    let version = checker.optional(&file.version, |text: &str| {
+        let version = text.parse::<Version>();
+        version.map_err(|error| diagnostic!(E_K3S_VERSION, error, version = default_k3s()))
+    });
+    let pin = checker.optional(&file.sha256, |text: &str| {
+        let digest = text.trim().parse::<Digest>();
+        digest.map_err(|error| diagnostic!(E_K3S_SHA256, error))
+    });
+    let mirror = file.mirror.as_ref().and_then(|text| mirror(text, checker));
+    let ca_file = ca_file(file, checker);
     Some(Release {
         version: version?,
-        pin: pin?,
-        mirror: mirror?,
-        ca_file: ca_file?,
+        pin,
+        mirror: mirror.unwrap_or_else(|| DEFAULT_MIRROR.to_owned()),
+        ca_file,
     })
 }
 
-fn ca_file(text: &Text, checker: &mut Checker<'_>) -> Option<PathBuf> {
+fn ca_file(file: &K3sSection, checker: &mut Checker<'_>) -> Option<PathBuf> {
+    let text = file.ca_file.as_ref()?;
     let path = checker.path(text, "k3s.ca_file")?;
     // Not fatal: an installed k3s no longer needs the file.
     if let Some(reason) = checker.host_interfaces.and_then(|_| read_error(&path)) {
@@ -111,16 +99,6 @@ fn ca_file(text: &Text, checker: &mut Checker<'_>) -> Option<PathBuf> {
         checker.report_host_error(text.span(), diagnostic);
     }
     Some(path)
-}
-
-fn digest(text: &Text, checker: &mut Checker<'_>) -> Option<Digest> {
-    match text.get_ref().trim().parse::<Digest>() {
-        Ok(digest) => Some(digest),
-        Err(error) => {
-            checker.report_at(text.span(), diagnostic!(E_K3S_SHA256, error));
-            None
-        }
-    }
 }
 
 fn mirror(text: &Text, checker: &mut Checker<'_>) -> Option<String> {
@@ -134,8 +112,7 @@ fn mirror(text: &Text, checker: &mut Checker<'_>) -> Option<String> {
         Some(("http", _)) => diagnostic!(E_K3S_MIRROR::http),
         _ => diagnostic!(E_K3S_MIRROR::malformed),
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 /// Whether `rest` is a host, port and path without credentials, query or fragment.
@@ -144,24 +121,19 @@ fn is_plain_location(rest: &str) -> bool {
     !rest.is_empty() && !rest.starts_with(['/', ':']) && rest.bytes().all(plain)
 }
 
-/// Checks `k3s.airgap_images`; `Some(None)` if it is not set.
+/// Checks `k3s.airgap_images`.
 pub(super) fn images(
     file: &K3sSection,
     source: Option<&Source>,
     checker: &mut Checker<'_>,
-) -> Option<Option<Archive>> {
-    let Some(text) = &file.airgap_images else {
-        return Some(None);
-    };
+) -> Option<Archive> {
+    let text = file.airgap_images.as_ref()?;
     if text.get_ref() == "release" {
         return match source {
-            Some(Source::Release(_)) => Some(Some(Archive::Release)),
+            Some(Source::Release(_)) => Some(Archive::Release),
             // The invalid version has already been reported.
             None if file.version.is_some() => None,
-            _ => {
-                checker.report_at(text.span(), diagnostic!(E_K3S_IMAGES::needs_version));
-                None
-            }
+            _ => checker.reject(text, diagnostic!(E_K3S_IMAGES::needs_version)),
         };
     }
     let path = checker.path(text, "k3s.airgap_images")?;
@@ -171,15 +143,14 @@ pub(super) fn images(
     {
         let extensions = ARCHIVE_EXTENSIONS.join(", ");
         let diagnostic = diagnostic!(E_K3S_IMAGES::extension, path = path.display(), extensions);
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     // Not fatal: an installed k3s no longer needs the file.
     if let Some(reason) = checker.host_interfaces.and_then(|_| read_error(&path)) {
         let diagnostic = diagnostic!(E_K3S_IMAGES::configured_file, path = path.display(), reason);
         checker.report_host_error(text.span(), diagnostic);
     }
-    Some(Some(Archive::File(path)))
+    Some(Archive::File(path))
 }
 
 /// Returns the reason why `path` is not a readable file, if it is not.

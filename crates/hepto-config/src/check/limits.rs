@@ -7,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Checker;
 use super::units::explain;
 use crate::Limits;
-use crate::file::{BandwidthValue, LimitsSection, Spanned, Text};
+use crate::file::{BandwidthValue, LimitsSection, Spanned};
 
 /// The k3s documentation requires 512 MB for an agent. A server with its datastore needs about
 /// twice that before any pod runs.
@@ -19,6 +19,8 @@ const MIN_MILLICORES: u32 = 250;
 const MAX_CORES: f64 = 8192.0;
 /// k3s and its shims run a few hundred threads before the first pod.
 const MIN_PIDS: u32 = 512;
+/// The kernel's `PID_MAX_LIMIT`.
+const MAX_PIDS: u32 = 4 << 20;
 /// The unpacked k3s images take 1 GB, and the kubelet evicts pods before the last 10% of the rest
 /// is used.
 const MIN_DISK: u64 = 2 << 30;
@@ -29,42 +31,24 @@ const MIN_RATE: u64 = 1_000_000;
 /// In bits per second. The kernel's traffic class stores bytes per second in 32 bits.
 const MAX_RATE: u64 = 32_000_000_000;
 
-/// Returns the limits, or `None` if any is invalid.
 pub(super) fn limits(
     file: &LimitsSection,
     k3s: bool,
     is_master: bool,
     checker: &mut Checker<'_>,
-) -> Option<Limits> {
+) -> Limits {
     if !k3s {
         warn_unused(file, checker);
     }
-    let memory = file.memory.as_ref();
-    let memory = memory.map(|text| parse_memory(text, is_master, checker));
-    let cpu = file.cpu.as_ref().map(|value| parse_cpu(value, checker));
-    let pids = file.pids.as_ref().map(|value| parse_pids(value, checker));
-    let disk = file.disk.as_ref().map(|text| parse_disk(text, checker));
-    let bandwidth = file.bandwidth.as_ref();
-    let bandwidth = bandwidth.map(|value| parse_bandwidth(value, checker));
-    let (up, down) = bandwidth.unwrap_or(Some((None, None)))?;
-    Some(Limits {
-        memory: valid_or_unset(memory)?,
-        cpu: valid_or_unset(cpu)?,
-        pids: valid_or_unset(pids)?,
-        disk: valid_or_unset(disk)?,
+    let (up, down) = parse_bandwidth(&file.bandwidth, checker);
+    Limits {
+        memory: checker.optional(&file.memory, |value| parse_memory(value, is_master)),
+        cpu: checker.optional(&file.cpu, parse_cpu),
+        pids: checker.optional(&file.pids, parse_pids),
+        disk: checker.optional(&file.disk, parse_disk),
         up,
         down,
         auto_shaping: file.auto_shaping.as_ref().is_none_or(|on| *on.get_ref()),
-    })
-}
-
-/// Returns `None` if the value is invalid, and `Some(None)` if it is not set.
-#[allow(clippy::option_option)]
-fn valid_or_unset<T>(value: Option<Option<T>>) -> Option<Option<T>> {
-    match value {
-        Some(None) => None,
-        Some(valid) => Some(valid),
-        None => Some(None),
     }
 }
 
@@ -82,115 +66,73 @@ fn warn_unused(file: &LimitsSection, checker: &mut Checker<'_>) {
     }
 }
 
-fn parse_memory(text: &Text, is_master: bool, checker: &mut Checker<'_>) -> Option<u64> {
-    let min = match is_master {
-        true => MIN_MASTER_MEMORY,
-        false => MIN_MEMORY,
-    };
-    let written = text.get_ref();
-    let diagnostic = match units::parse_size(written) {
-        Ok(bytes) if bytes >= min => return Some(bytes),
-        Ok(_) => {
-            let min = units::format_size(min);
-            match is_master {
-                true => diagnostic!(E_LIMITS_MEMORY::too_low_for_master, size = written, min),
-                false => diagnostic!(E_LIMITS_MEMORY::too_low, size = written, min),
-            }
+fn parse_memory(size: &str, is_master: bool) -> Result<u64, Diagnostic> {
+    let malformed = |error| explain(error, diagnostic!(E_LIMITS_MEMORY::malformed, value = size));
+    match units::parse_size(size).map_err(malformed)? {
+        ..MIN_MASTER_MEMORY if is_master => {
+            let min = units::format_size(MIN_MASTER_MEMORY);
+            Err(diagnostic!(E_LIMITS_MEMORY::too_low_for_master, size, min))
         }
-        Err(error) => explain(
-            error,
-            diagnostic!(E_LIMITS_MEMORY::malformed, value = written),
-        ),
-    };
-    checker.report_at(text.span(), diagnostic);
-    None
+        ..MIN_MEMORY => {
+            let min = units::format_size(MIN_MEMORY);
+            Err(diagnostic!(E_LIMITS_MEMORY::too_low, size, min))
+        }
+        bytes => Ok(bytes),
+    }
 }
 
-fn parse_disk(text: &Text, checker: &mut Checker<'_>) -> Option<u64> {
+fn parse_disk(size: &str) -> Result<u64, Diagnostic> {
     const MIB: u64 = 1 << 20;
-    let written = text.get_ref();
-    let diagnostic = match units::parse_size(written) {
-        Ok(bytes) if (MIN_DISK..=MAX_DISK).contains(&bytes) => return Some(bytes / MIB * MIB),
-        Ok(bytes) if bytes < MIN_DISK => {
-            let min = units::format_size(MIN_DISK);
-            diagnostic!(E_LIMITS_DISK::too_low, size = written, min)
-        }
-        Ok(_) => diagnostic!(E_LIMITS_DISK::too_high, size = written),
-        Err(error) => explain(
-            error,
-            diagnostic!(E_LIMITS_DISK::malformed, value = written),
-        ),
-    };
-    checker.report_at(text.span(), diagnostic);
-    None
+    let malformed = |error| explain(error, diagnostic!(E_LIMITS_DISK::malformed, value = size));
+    let min = units::format_size(MIN_DISK);
+    match units::parse_size(size).map_err(malformed)? {
+        ..MIN_DISK => Err(diagnostic!(E_LIMITS_DISK::too_low, size, min)),
+        bytes @ MIN_DISK..=MAX_DISK => Ok(bytes / MIB * MIB),
+        _ => Err(diagnostic!(E_LIMITS_DISK::too_high, size)),
+    }
 }
 
-fn parse_cpu(value: &Spanned<f64>, checker: &mut Checker<'_>) -> Option<u32> {
-    let cores = *value.get_ref();
+fn parse_cpu(&cores: &f64) -> Result<u32, Diagnostic> {
     let millicores = (cores * 1000.0).round();
-    if (f64::from(MIN_MILLICORES)..=MAX_CORES * 1000.0).contains(&millicores) {
+    if millicores < f64::from(MIN_MILLICORES) {
+        Err(diagnostic!(E_LIMITS_CPU::too_low, cores))
+    } else if millicores <= MAX_CORES * 1000.0 {
         // Within this range the value is a small positive integer.
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
-        return Some(millicores as u32);
-    }
-    let diagnostic = if millicores < f64::from(MIN_MILLICORES) {
-        diagnostic!(E_LIMITS_CPU::too_low, cores)
+        Ok(millicores as u32)
     } else {
-        diagnostic!(E_LIMITS_CPU::too_high, cores)
-    };
-    checker.report_at(value.span(), diagnostic);
-    None
+        Err(diagnostic!(E_LIMITS_CPU::too_high, cores))
+    }
 }
 
-fn parse_pids(value: &Spanned<i64>, checker: &mut Checker<'_>) -> Option<u32> {
-    // The kernel's `PID_MAX_LIMIT`.
-    const MAX_PIDS: u32 = 4 << 20;
-    let written = *value.get_ref();
-    match u32::try_from(written) {
-        Ok(pids) if (MIN_PIDS..=MAX_PIDS).contains(&pids) => return Some(pids),
-        _ => {}
+fn parse_pids(&count: &i64) -> Result<u32, Diagnostic> {
+    let (min, max) = (MIN_PIDS, MAX_PIDS);
+    match u32::try_from(count) {
+        Ok(pids @ MIN_PIDS..=MAX_PIDS) => Ok(pids),
+        _ if count < min.into() => Err(diagnostic!(E_LIMITS_PIDS::too_low, count, min, max)),
+        _ => Err(diagnostic!(E_LIMITS_PIDS::too_high, count, min, max)),
     }
-    let (count, min, max) = (written, MIN_PIDS, MAX_PIDS);
-    let diagnostic = if count < min.into() {
-        diagnostic!(E_LIMITS_PIDS::too_low, count, min, max)
-    } else {
-        diagnostic!(E_LIMITS_PIDS::too_high, count, min, max)
-    };
-    checker.report_at(value.span(), diagnostic);
-    None
 }
 
 type Rates = (Option<u64>, Option<u64>);
 
-fn parse_bandwidth(value: &Spanned<BandwidthValue>, checker: &mut Checker<'_>) -> Option<Rates> {
-    let BandwidthValue { up, down } = value.get_ref();
-    let symmetric = up == down;
-    let mut rate = |text: Option<&String>| -> Option<Option<u64>> {
-        let Some(text) = text else { return Some(None) };
-        match parse_rate(text) {
-            Ok(rate) => Some(Some(rate)),
-            Err(diagnostic) => {
-                checker.report_at(value.span(), diagnostic);
-                None
-            }
-        }
+fn parse_bandwidth(value: &Option<Spanned<BandwidthValue>>, checker: &mut Checker<'_>) -> Rates {
+    let Some(value) = value else {
+        return (None, None);
     };
-    if symmetric {
-        let rate = rate(up.as_ref())?;
-        return Some((rate, rate));
-    }
-    let (up, down) = (rate(up.as_ref()), rate(down.as_ref()));
-    Some((up?, down?))
+    let BandwidthValue { up, down } = value.get_ref();
+    let mut rate = |text: &Option<String>| {
+        parse_rate(text.as_ref()?).map_or_else(|error| checker.reject(value, error), Some)
+    };
+    let up_rate = rate(up);
+    // One rate for both directions gets one error.
+    (up_rate, if up == down { up_rate } else { rate(down) })
 }
 
-fn parse_rate(text: &str) -> Result<u64, Diagnostic> {
-    match units::parse_bit_rate(text) {
-        Ok(rate) if (MIN_RATE..=MAX_RATE).contains(&rate) => Ok(rate),
-        Ok(rate) if rate < MIN_RATE => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_low, rate = text)),
-        Ok(_) => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_high, rate = text)),
-        Err(error) => Err(explain(
-            error,
-            diagnostic!(E_LIMITS_BANDWIDTH::malformed, value = text),
-        )),
+fn parse_rate(rate: &str) -> Result<u64, Diagnostic> {
+    let malformed = diagnostic!(E_LIMITS_BANDWIDTH::malformed, value = rate);
+    match units::parse_bit_rate(rate).map_err(|error| explain(error, malformed))? {
+        ..MIN_RATE => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_low, rate)),
+        bits @ MIN_RATE..=MAX_RATE => Ok(bits),
+        _ => Err(diagnostic!(E_LIMITS_BANDWIDTH::too_high, rate)),
     }
 }

@@ -12,7 +12,7 @@ use super::addressing::{addressing, default_ipv4, suggested_cidrs};
 use super::cluster::Identity;
 use super::network::is_reachable;
 use super::units::explain;
-use super::{Checker, SpannedDiagnostic, reject_inside_overlay};
+use super::{Checker, SpannedDiagnostic};
 use crate::DEFAULT_PORT;
 use crate::file::{AUTO, ClusterSection, MeshSection, NetworkSection, RelayValue, Spanned, Text};
 use crate::{GOSSIP_PORT, Mesh, Relay};
@@ -78,14 +78,9 @@ pub(super) fn plan(
         .as_ref()
         .map(|text| (checker.prefix(text), text));
     let ipv4 = mesh.ipv4.as_ref().map(|text| (checker.prefix(text), text));
-    let pods = dual_stack(
-        cluster.pod_cidrs.as_ref(),
-        "pod_cidrs",
-        &POD_LENGTHS,
-        checker,
-    );
+    let pods = dual_stack(&cluster.pod_cidrs, "pod_cidrs", &POD_LENGTHS, checker);
     let services = dual_stack(
-        cluster.service_cidrs.as_ref(),
+        &cluster.service_cidrs,
         "service_cidrs",
         &SERVICE_LENGTHS,
         checker,
@@ -120,12 +115,9 @@ pub(super) fn plan(
         }
     };
     let span = |text: Option<&Text>| text.map(Spanned::span);
-    let pods = pods?.or_default(DEFAULT_PODS_IPV4, prefixes.pods_v6(), span(ula_text));
-    let services = services?.or_default(
-        DEFAULT_SERVICES_IPV4,
-        prefixes.services_v6(),
-        span(ula_text),
-    );
+    let default = |ipv4, ipv6| [(IpNet::V4(ipv4), None), (IpNet::V6(ipv6), span(ula_text))];
+    let pods = pods?.unwrap_or(default(DEFAULT_PODS_IPV4, prefixes.pods_v6()));
+    let services = services?.unwrap_or(default(DEFAULT_SERVICES_IPV4, prefixes.services_v6()));
     let labeled = |net, name, key, span| LabeledNetwork {
         net,
         name,
@@ -149,34 +141,17 @@ pub(super) fn plan(
         ),
         labeled(IpNet::V4(ipv4), overlay, ipv4_key, span(ipv4_text)),
     ];
-    let mut add_networks = |dual_stack: &[(IpNet, Option<Range<usize>>)],
-                            name: hepto_diagnostic::Text,
-                            key,
-                            suggestion: Option<String>| {
-        networks.extend(dual_stack.iter().map(|(net, span)| LabeledNetwork {
+    let mut add = |nets: [_; 2], name: hepto_diagnostic::Text, key, suggestion: Option<String>| {
+        networks.extend(nets.clone().map(|(net, span)| LabeledNetwork {
             suggestion: suggestion.clone(),
-            ..labeled(*net, name.clone(), key, span.clone())
+            ..labeled(net, name.clone(), key, span)
         }));
+        nets.map(|(net, _)| net).to_vec()
     };
-    add_networks(
-        &pods,
-        text!(overlap_network_pods),
-        "cluster.pod_cidrs",
-        suggested.0,
-    );
-    add_networks(
-        &services,
-        text!(overlap_network_services),
-        "cluster.service_cidrs",
-        suggested.1,
-    );
-    let nets = |dual_stack: &[(IpNet, _)]| {
-        dual_stack
-            .iter()
-            .map(|(net, _)| *net)
-            .collect::<Vec<IpNet>>()
-    };
-    let (pods, services) = (nets(&pods), nets(&services));
+    let name = text!(overlap_network_pods);
+    let pods = add(pods, name, "cluster.pod_cidrs", suggested.0);
+    let name = text!(overlap_network_services);
+    let services = add(services, name, "cluster.service_cidrs", suggested.1);
     let prefixes = prefixes.with_inner(pods.iter().chain(&services).copied());
     Some(AddressPlan {
         prefixes,
@@ -211,30 +186,18 @@ fn wrong_family(
 }
 
 /// One prefix per address family with its span; `None` if the default applies.
-struct DualStack(Option<[(IpNet, Option<Range<usize>>); 2]>);
-
-impl DualStack {
-    fn or_default(
-        self,
-        ipv4: Ipv4Net,
-        ipv6: ipnet::Ipv6Net,
-        ula: Option<Range<usize>>,
-    ) -> [(IpNet, Option<Range<usize>>); 2] {
-        self.0
-            .unwrap_or([(IpNet::V4(ipv4), None), (IpNet::V6(ipv6), ula)])
-    }
-}
+type DualStack = Option<[(IpNet, Option<Range<usize>>); 2]>;
 
 /// Parses exactly one prefix per address family, and returns IPv4 first.
 fn dual_stack(
-    texts: Option<&Vec<Text>>,
+    texts: &Option<Vec<Text>>,
     key: &str,
     lengths: &PrefixLengths,
     checker: &mut Checker<'_>,
 ) -> Option<DualStack> {
     let path = format!("cluster.{key}");
     let Some(texts) = texts else {
-        return (!checker.already_reported("cluster", key)).then_some(DualStack(None));
+        return (!checker.already_reported("cluster", key)).then_some(None);
     };
     let mut valid = Vec::new();
     for text in texts {
@@ -246,15 +209,14 @@ fn dual_stack(
         };
         if !(min..=max).contains(&net.prefix_len()) {
             let diagnostic = diagnostic!(E_K3S_CIDR::length, network = net, key, min, max);
-            checker.report_at(text.span(), diagnostic);
-            return None;
+            return checker.reject(text, diagnostic);
         }
         valid.push((net, Some(text.span())));
     }
     valid.sort_by_key(|(net, _)| net.addr().is_ipv6());
     match <[_; 2]>::try_from(valid) {
         Ok(dual_stack) if dual_stack[0].0.addr().is_ipv4() && dual_stack[1].0.addr().is_ipv6() => {
-            Some(DualStack(Some(dual_stack)))
+            Some(Some(dual_stack))
         }
         _ => {
             let span = texts
@@ -347,11 +309,8 @@ fn report_overlap(one: &LabeledNetwork, other: &LabeledNetwork, checker: &mut Ch
     checker.report(diagnostic);
 }
 
-pub(super) fn mesh(file: &MeshSection, checker: &mut Checker<'_>) -> Option<Mesh> {
-    let port = match &file.port {
-        Some(value) => port(value, checker),
-        None => Some(DEFAULT_PORT),
-    };
+pub(super) fn mesh(file: &MeshSection, checker: &mut Checker<'_>) -> Mesh {
+    let port = file.port.as_ref().and_then(|value| port(value, checker));
     let mut endpoints = Vec::new();
     for text in file.endpoints.iter().flatten() {
         match endpoint(text.get_ref()) {
@@ -361,31 +320,26 @@ pub(super) fn mesh(file: &MeshSection, checker: &mut Checker<'_>) -> Option<Mesh
     }
     endpoints.sort_unstable();
     endpoints.dedup();
-    Some(Mesh {
-        port: port?,
+    Mesh {
+        port: port.unwrap_or(DEFAULT_PORT),
         endpoints,
         open_port: file.open_port.as_ref().is_none_or(|open| *open.get_ref()),
-        relay: match &file.relay {
-            Some(value) => relay(value, checker)?,
-            None => Relay::Auto,
-        },
-    })
+        relay: checker.optional(&file.relay, relay).unwrap_or(Relay::Auto),
+    }
 }
 
-fn relay(value: &Spanned<RelayValue>, checker: &mut Checker<'_>) -> Option<Relay> {
-    let text = match value.get_ref() {
-        RelayValue::Bool(true) => return Some(Relay::On),
-        RelayValue::Bool(false) => return Some(Relay::Off),
-        RelayValue::Text(text) if text == AUTO => return Some(Relay::Auto),
+fn relay(value: &RelayValue) -> Result<Relay, Diagnostic> {
+    let value = match value {
+        RelayValue::Bool(true) => return Ok(Relay::On),
+        RelayValue::Bool(false) => return Ok(Relay::Off),
+        RelayValue::Text(text) if text == AUTO => return Ok(Relay::Auto),
         RelayValue::Text(text) => text,
     };
-    let diagnostic = match units::parse_bit_rate(text) {
-        Ok(rate) if rate >= MIN_RELAY_RATE => return Some(Relay::Limited(rate)),
-        Ok(_) => diagnostic!(E_MESH_RELAY::too_low, rate = text),
-        Err(error) => explain(error, diagnostic!(E_MESH_RELAY::malformed, value = text)),
-    };
-    checker.report_at(value.span(), diagnostic);
-    None
+    match units::parse_bit_rate(value) {
+        Ok(rate @ MIN_RELAY_RATE..) => Ok(Relay::Limited(rate)),
+        Ok(_) => Err(diagnostic!(E_MESH_RELAY::too_low, rate = value)),
+        Err(error) => Err(explain(error, diagnostic!(E_MESH_RELAY::malformed, value))),
+    }
 }
 
 fn port(value: &Spanned<i64>, checker: &mut Checker<'_>) -> Option<u16> {
@@ -400,8 +354,7 @@ fn port(value: &Spanned<i64>, checker: &mut Checker<'_>) -> Option<u16> {
             return Some(port);
         }
     };
-    checker.report_at(value.span(), diagnostic);
-    None
+    checker.reject(value, diagnostic)
 }
 
 fn endpoint(written: &str) -> Result<SocketAddr, Diagnostic> {
@@ -417,23 +370,4 @@ fn endpoint(written: &str) -> Result<SocketAddr, Diagnostic> {
         )),
         Err(_) => Err(diagnostic!(E_MESH_ENDPOINT::malformed, value = written)),
     }
-}
-
-/// Rejects endpoints inside the overlay.
-pub(super) fn check_outside_overlay(
-    file: &MeshSection,
-    prefixes: &Prefixes,
-    checker: &mut Checker<'_>,
-) {
-    let address =
-        |text: &Text| Some((text.get_ref().parse::<SocketAddr>().ok()?.ip(), text.span()));
-    let addresses: Vec<(IpAddr, Range<usize>)> = file
-        .endpoints
-        .iter()
-        .flatten()
-        .filter_map(address)
-        .collect();
-    reject_inside_overlay(checker, prefixes, &addresses, |address| {
-        diagnostic!(E_NET_INNER::endpoint, address)
-    });
 }

@@ -9,16 +9,18 @@ mod ingress;
 mod k3s;
 mod k3s_source;
 mod limits;
+mod master_snapshot;
 mod mesh;
 mod metrics;
 mod nat;
 mod network;
 mod node;
+mod overlay_addresses;
 mod resolver;
 mod shared_settings;
-mod snapshot;
 mod units;
 
+use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::Range;
@@ -27,7 +29,6 @@ use std::str::FromStr;
 
 use hepto_base::name::NameError;
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
-use hepto_mesh::address::Prefixes;
 use hepto_net::Interface;
 use ipnet::IpNet;
 
@@ -113,51 +114,40 @@ fn config(path: &Path, file: &File, checker: &mut Checker<'_>) -> Option<Config>
     if let Some(plan) = &plan
         && plan.disjoint(&file.network, checker)
     {
-        network::check_outside_overlay(&file.network, &plan.prefixes, checker);
-        cluster::check_outside_overlay(&file.cluster, &plan.prefixes, checker);
-        mesh::check_outside_overlay(&file.mesh, &plan.prefixes, checker);
+        overlay_addresses::reject(file, &plan.prefixes, checker);
     }
     let own_name = node.as_ref().map(|node| &node.name);
     if let Some((name, plan)) = own_name.zip(plan.as_ref()) {
         addressing::reject_reserved_address(&file.node, name, &plan.prefixes, checker);
     }
-    let keys = cluster::keys(
-        &file.cluster,
-        &file.k3s,
-        identity.as_ref(),
-        own_name,
-        checker,
-    );
+    let mut keys = cluster::keys(file, identity.as_ref(), own_name, checker);
     let operator = cluster::operator(&file.cluster, checker);
     let anchors = cluster::anchors(&file.cluster, identity.as_ref(), own_name, checker);
-    let snapshot = snapshot::snapshot(&file.snapshot, checker);
+    let snapshot = master_snapshot::settings(&file.snapshot, checker);
     let is_master = (own_name.zip(identity.as_ref())).map(|(own, ids)| ids.masters.contains(own));
-    let k3s = k3s::k3s(&file.k3s, is_master, checker);
-    let limits = limits::limits(
-        &file.limits,
-        k3s::is_enabled(&file.k3s),
-        is_master == Some(true),
-        checker,
-    );
-    let has_no_firewall = (network.as_ref()).is_some_and(|it| it.firewall == FirewallMode::None);
-    let disabled = match k3s::is_enabled(&file.k3s) {
-        true => has_no_firewall.then_some(backup::Disabled::NoFirewall),
-        false => Some(backup::Disabled::NoK3s),
+    let has_k3s = k3s::is_enabled(&file.k3s);
+    let secret = keys.as_mut().and_then(|keys| keys.cluster.take());
+    let k3s = k3s::k3s(&file.k3s, is_master, secret, checker);
+    let limits = limits::limits(&file.limits, has_k3s, is_master == Some(true), checker);
+    let disabled = match network.as_ref().map(|network| network.firewall) {
+        _ if !has_k3s => Some(backup::Disabled::NoK3s),
+        Some(FirewallMode::None) => Some(backup::Disabled::NoFirewall),
+        _ => None,
     };
     let backup = backup::backup(&file.backup, node.as_ref(), disabled, checker);
     let metrics = metrics::metrics(&file.metrics, checker);
     let ddns = ddns::ddns(file, checker);
-    let ingress = ingress::ingress(&file.ingress, k3s::is_enabled(&file.k3s), checker);
+    let ingress = ingress::ingress(&file.ingress, has_k3s, checker);
     node::check_data_exposure(&file.node, node.as_ref(), keys.as_ref(), checker);
 
-    let (identity, plan, keys, k3s) = (identity?, plan?, keys?, k3s?);
+    let (identity, plan, keys) = (identity?, plan?, keys?);
     Some(Config {
         path: super::config_path(path),
         text_path: path.to_owned(),
         node: node?,
         network: network?,
-        mesh: mesh?,
-        snapshot: snapshot?,
+        mesh,
+        snapshot,
         backup: backup?,
         cluster: super::Cluster {
             name: identity.name,
@@ -170,19 +160,9 @@ fn config(path: &Path, file: &File, checker: &mut Checker<'_>) -> Option<Config>
             operator,
             key_files: keys.files,
         },
-        k3s: match k3s {
-            None => None,
-            Some(k3s) => Some(super::K3s {
-                source: k3s.source,
-                images: k3s.images,
-                secret: keys.cluster?,
-                args: k3s.args,
-                drain: k3s.drain,
-                upgrade_timeout: k3s.upgrade_timeout,
-            }),
-        },
-        limits: limits?,
-        metrics: metrics?,
+        k3s: if has_k3s { Some(k3s?) } else { None },
+        limits,
+        metrics,
         ddns: ddns?,
         ingress,
     })
@@ -225,6 +205,23 @@ impl<'a> Checker<'a> {
         self.report(SpannedDiagnostic::new(diagnostic).at(span));
     }
 
+    /// Reports an error about `value`, which then has no result.
+    fn reject<V, T>(&mut self, value: &Spanned<V>, error: Diagnostic) -> Option<T> {
+        self.report_at(value.span(), error);
+        None
+    }
+
+    /// Parses an optional setting. An invalid one also gives `None`; its error rejects the file, so
+    /// the caller may continue with the default.
+    fn optional<V: Borrow<B>, B: ?Sized, T>(
+        &mut self,
+        value: &Option<Spanned<V>>,
+        parse: impl FnOnce(&B) -> Result<T, Diagnostic>,
+    ) -> Option<T> {
+        let value = value.as_ref()?;
+        parse(value.get_ref().borrow()).map_or_else(|error| self.reject(value, error), Some)
+    }
+
     /// Reports that the host's current state does not match the setting at `span`.
     fn report_host_error(&mut self, span: Range<usize>, diagnostic: Diagnostic) {
         self.report(SpannedDiagnostic::new(diagnostic).at(span).caused_by_host());
@@ -258,14 +255,14 @@ impl<'a> Checker<'a> {
     }
 
     /// Reports a missing value, unless an invalid one has already been reported for this key.
-    fn required<'v, T>(&mut self, section: &str, key: &str, value: Option<&'v T>) -> Option<&'v T> {
+    fn required<'v, T>(&mut self, section: &str, key: &str, value: &'v Option<T>) -> Option<&'v T> {
         let path = format!("{section}.{key}");
         if value.is_none() && !self.already_reported(section, key) {
             let fix = example(&path).map(|example| text!(config_add_example, section, example));
             let diagnostic = diagnostic!(E_CONFIG_MISSING::key, key, section).with_fix(fix);
             self.report_at(self.section(section), diagnostic);
         }
-        value
+        value.as_ref()
     }
 
     /// Whether an invalid value has already been reported for this key.
@@ -285,10 +282,7 @@ impl<'a> Checker<'a> {
     fn parse_name<T: FromStr<Err = NameError>>(&mut self, text: &Text) -> Option<T> {
         match text.get_ref().parse::<T>() {
             Ok(name) => Some(name),
-            Err(error) => {
-                self.report_at(text.span(), error.diagnostic());
-                None
-            }
+            Err(error) => self.reject(text, error.diagnostic()),
         }
     }
 
@@ -300,8 +294,7 @@ impl<'a> Checker<'a> {
             Ok(net) => diagnostic!(E_NET_PREFIX::host_bits, value, network = net.trunc()),
             Err(_) => diagnostic!(E_NET_PREFIX::malformed, value),
         };
-        self.report_at(text.span(), diagnostic);
-        None
+        self.reject(text, diagnostic)
     }
 
     /// Parses an absolute path.
@@ -310,8 +303,7 @@ impl<'a> Checker<'a> {
         if written.is_absolute() {
             return Some(written);
         }
-        self.report_at(text.span(), diagnostic!(E_PATH_RELATIVE::setting, key));
-        None
+        self.reject(text, diagnostic!(E_PATH_RELATIVE::setting, key))
     }
 
     /// Returns the host interface that has this address.
@@ -320,26 +312,6 @@ impl<'a> Checker<'a> {
             |host: &&Interface| host.addresses.iter().any(|net| net.addr() == address);
         self.host_interfaces?.iter().find(has_address)
     }
-}
-
-/// Rejects addresses inside the overlay, where no external host can be reached.
-fn reject_inside_overlay(
-    checker: &mut Checker<'_>,
-    prefixes: &Prefixes,
-    texts: &[(IpAddr, Range<usize>)],
-    error: fn(IpAddr) -> Diagnostic,
-) {
-    for (address, span) in texts {
-        if prefixes.is_inner(*address) {
-            checker.report_at(span.clone(), error(*address));
-        }
-    }
-}
-
-/// Returns the values that parse as addresses, with their spans.
-fn addresses_of(texts: Option<&Vec<Text>>) -> Vec<(IpAddr, Range<usize>)> {
-    let parsed = |text: &Spanned<String>| Some((text.get_ref().parse().ok()?, text.span()));
-    texts.into_iter().flatten().filter_map(parsed).collect()
 }
 
 fn is_link_local(address: IpAddr) -> bool {

@@ -1,19 +1,17 @@
 //! `[network]`: interface, addresses, MTU, ports and firewall. See also `gateway` and `resolver`.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
-use hepto_mesh::address::Prefixes;
 use hepto_net::{Interface, MIN_UNFRAGMENTED_MTU};
 use ipnet::IpNet;
 
 use super::gateway::gateways;
 use super::resolver::resolvers;
-use super::{Checker, SpannedDiagnostic, addresses_of, nat, reject_inside_overlay};
-use crate::file::{AUTO, GatewayValue, NetworkSection, Spanned, Text};
+use super::{Checker, SpannedDiagnostic, nat};
+use crate::file::{AUTO, NetworkSection, Spanned, Text};
 use crate::{
-    Bursts, FirewallMode, GOSSIP_PORT, Mode, Network, OpenPort, Protocol, SNAPSHOT_PORT,
-    VOLUME_PORT,
+    Bursts, FirewallMode, GOSSIP_PORT, LINE_PORT, Mode, Network, OpenPort, Protocol, STREAM_PORT,
 };
 
 /// The path MTU that the original hepto guide assumes between any two nodes, in bytes.
@@ -27,21 +25,10 @@ const MAX_MTU: u16 = 9216;
 const MAX_INTERFACE_NAME_LEN: usize = 127;
 
 pub(super) fn network(file: &NetworkSection, checker: &mut Checker<'_>) -> Option<Network> {
-    let interface = checker.required("network", "interface", file.interface.as_ref());
+    let interface = checker.required("network", "interface", &file.interface);
     let interface = interface.and_then(|text| interface_name(text, checker));
-    let mode = match &file.mode {
-        Some(text) => one_of(
-            text,
-            "network.mode",
-            &[
-                ("ipvlan", Mode::Ipvlan),
-                ("macvlan", Mode::Macvlan),
-                ("nat", Mode::Nat),
-            ],
-            checker,
-        ),
-        None => Some(Mode::Ipvlan),
-    };
+    let modes = Mode::ALL.map(|mode| (mode.name(), mode));
+    let mode = one_of(&file.mode, "network.mode", &modes, checker);
     let (addresses, gateways) = if file.is_nat() {
         nat::reject_addressing(file, checker);
         (Vec::new(), Vec::new())
@@ -60,23 +47,13 @@ pub(super) fn network(file: &NetworkSection, checker: &mut Checker<'_>) -> Optio
         None if file.is_nat() => Vec::new(),
         texts => open(texts.as_ref(), checker),
     };
-    let firewall = match &file.firewall {
-        Some(text) => firewall(text, checker),
-        None => Some(FirewallMode::On),
-    };
-    let udp_bursts = match &file.udp_bursts {
-        Some(text) => one_of(
-            text,
-            "network.udp_bursts",
-            &[
-                ("auto", Bursts::Auto),
-                ("on", Bursts::On),
-                ("off", Bursts::Off),
-            ],
-            checker,
-        ),
-        None => Some(Bursts::Auto),
-    };
+    let modes = [("on", FirewallMode::On), ("none", FirewallMode::None)];
+    let firewall = one_of(&file.firewall, "network.firewall", &modes, checker);
+    if let (Some(text), Some(FirewallMode::None)) = (&file.firewall, firewall) {
+        checker.report_at(text.span(), diagnostic!(W_NET_FIREWALL));
+    }
+    let modes = [Bursts::Auto, Bursts::On, Bursts::Off].map(|mode| (mode.name(), mode));
+    let udp_bursts = one_of(&file.udp_bursts, "network.udp_bursts", &modes, checker);
     Some(Network {
         interface: interface?,
         mode: mode?,
@@ -112,8 +89,7 @@ fn interface_name(text: &Text, checker: &mut Checker<'_>) -> Option<String> {
         warn_if_absent(text, checker);
         return Some(name.clone());
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 /// Warns if the interface does not exist. It may be plugged in later, but is usually a typo.
@@ -160,12 +136,16 @@ fn check_parent_mtu(file: &NetworkSection, name: &str, mtu: u16, checker: &mut C
     checker.report(diagnostic);
 }
 
+/// Looks up a setting among the `known` values, the first of which is the default.
 pub(super) fn one_of<T: Copy>(
-    text: &Text,
+    text: &Option<Text>,
     key: &str,
     known: &[(&str, T)],
     checker: &mut Checker<'_>,
 ) -> Option<T> {
+    let Some(text) = text else {
+        return Some(known[0].1);
+    };
     if let Some((_, value)) = known.iter().find(|(name, _)| name == text.get_ref()) {
         return Some(*value);
     }
@@ -174,25 +154,11 @@ pub(super) fn one_of<T: Copy>(
         .map(|(name, _)| format!("\"{name}\""))
         .collect();
     let (value, values) = (text.get_ref(), names.join(" or "));
-    checker.report_at(text.span(), diagnostic!(E_CONFIG_VALUE, key, value, values));
-    None
-}
-
-fn firewall(text: &Text, checker: &mut Checker<'_>) -> Option<FirewallMode> {
-    let mode = one_of(
-        text,
-        "network.firewall",
-        &[("on", FirewallMode::On), ("none", FirewallMode::None)],
-        checker,
-    )?;
-    if mode == FirewallMode::None {
-        checker.report_at(text.span(), diagnostic!(W_NET_FIREWALL));
-    }
-    Some(mode)
+    checker.reject(text, diagnostic!(E_CONFIG_VALUE, key, value, values))
 }
 
 fn addresses(file: &NetworkSection, checker: &mut Checker<'_>) -> Vec<IpNet> {
-    let Some(texts) = checker.required("network", "addresses", file.addresses.as_ref()) else {
+    let Some(texts) = checker.required("network", "addresses", &file.addresses) else {
         return Vec::new();
     };
     let mut valid: Vec<(IpNet, &Text)> = Vec::new();
@@ -236,8 +202,7 @@ fn address(text: &Text, checker: &mut Checker<'_>) -> Option<IpNet> {
             Err(_) => diagnostic!(E_NET_ADDR_FORM, value = written),
         },
     };
-    checker.report_at(text.span(), diagnostic);
-    None
+    checker.reject(text, diagnostic)
 }
 
 /// Rejects an address that the host has. A DHCP server unaware of the node may have assigned it
@@ -328,12 +293,12 @@ fn open_port(text: &Text, checker: &mut Checker<'_>) -> Option<OpenPort> {
         })
     });
     let diagnostic = match parsed {
-        Some(open) if [GOSSIP_PORT, SNAPSHOT_PORT].contains(&open.port) => {
+        Some(open) if [GOSSIP_PORT, LINE_PORT].contains(&open.port) => {
             diagnostic!(E_NET_OPEN::reserved, port = open.port)
         }
         Some(open) => {
             // Only a warning, because earlier releases accepted this port.
-            if (open.protocol, open.port) == (Protocol::Tcp, VOLUME_PORT) {
+            if (open.protocol, open.port) == (Protocol::Tcp, STREAM_PORT) {
                 let warning = diagnostic!(W_NET_OPEN_VOLUME, port = open.port);
                 checker.report_at(text.span(), warning);
             }
@@ -341,39 +306,14 @@ fn open_port(text: &Text, checker: &mut Checker<'_>) -> Option<OpenPort> {
         }
         None => diagnostic!(E_NET_OPEN::malformed, value = written),
     };
-    checker.report_at(text.span(), diagnostic);
-    None
-}
-
-/// Rejects gateways and resolvers inside the overlay.
-pub(super) fn check_outside_overlay(
-    file: &NetworkSection,
-    prefixes: &Prefixes,
-    checker: &mut Checker<'_>,
-) {
-    reject_inside_overlay(
-        checker,
-        prefixes,
-        &addresses_of(file.dns.as_ref()),
-        |address| diagnostic!(E_NET_INNER::resolver, address),
-    );
-    let gateway =
-        |text: &Spanned<GatewayValue>| Some((text.get_ref().via.parse().ok()?, text.span()));
-    let gateways: Vec<_> = file.gateways.iter().flatten().filter_map(gateway).collect();
-    reject_inside_overlay(checker, prefixes, &gateways, |address| {
-        diagnostic!(E_NET_INNER::gateway, address)
-    });
+    checker.reject(text, diagnostic)
 }
 
 /// Whether this address could be reachable from another network.
 pub(super) fn is_reachable(address: IpAddr) -> bool {
     let local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
-        IpAddr::V6(v6) => {
-            v6.is_unicast_link_local()
-                || v6.to_ipv4_mapped().is_some()
-                || v6 == Ipv6Addr::UNSPECIFIED
-        }
+        IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
     };
     !local && !address.is_loopback() && !address.is_multicast() && !address.is_unspecified()
 }

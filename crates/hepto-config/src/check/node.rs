@@ -45,7 +45,7 @@ const SANDBOX_DIRS: &[&str] = &[
 ];
 
 pub(super) fn node(file: &NodeSection, checker: &mut Checker<'_>) -> Option<Node> {
-    let name = checker.required("node", "name", file.name.as_ref());
+    let name = checker.required("node", "name", &file.name);
     let name = name.and_then(|text| {
         let name: hepto_base::name::NodeName = checker.parse_name(text)?;
         if name.as_str().len() > RECOMMENDED_NAME_LEN {
@@ -162,8 +162,7 @@ fn data_directory(text: &Text, checker: &mut Checker<'_>) -> Option<PathBuf> {
         .find(|own| overlap(&resolved, Path::new(own)))
     {
         let diagnostic = diagnostic!(E_DATA_SYSTEM, path = path.display(), directory = taken);
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     let error = checker
         .host_interfaces

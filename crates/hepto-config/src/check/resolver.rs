@@ -43,8 +43,7 @@ fn resolver(
 ) -> Option<IpAddr> {
     let Ok(address) = text.get_ref().parse::<IpAddr>() else {
         let diagnostic = diagnostic!(E_NET_DNS_FORM, value = text.get_ref());
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     };
     // The host link reaches only the addresses of the parent interface.
     let is_parent = |host: &Interface| {
@@ -64,8 +63,7 @@ fn resolver(
         None
     };
     if let Some(diagnostic) = file_error {
-        checker.report_at(text.span(), diagnostic);
-        return None;
+        return checker.reject(text, diagnostic);
     }
     // A host error: the host may have acquired this address after the config was written.
     let diagnostic = match host {

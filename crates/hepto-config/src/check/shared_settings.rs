@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::anyhow;
 use hepto_base::name::ClusterName;
-use hepto_k3s::server_settings::ServerSettings;
+use hepto_k3s_settings::server_settings::ServerSettings;
 use hepto_mesh::identity::format_fingerprint;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use ipnet::IpNet;

@@ -47,9 +47,9 @@ impl Fixture {
             .expect("directory exists");
         let root = directory.path();
         for dir in ["srv", "data", "keys"] {
-            fs::create_dir(root.join(dir)).expect("directory operation succeeds");
+            fs::create_dir(root.join(dir)).unwrap();
         }
-        fs::write(root.join("k3s"), "#!/bin/true\n").expect("file operation succeeds");
+        fs::write(root.join("k3s"), "#!/bin/true\n").unwrap();
         set_mode(&root.join("k3s"), 0o755);
         for (name, key) in [
             ("overlay", KEY),
@@ -57,7 +57,7 @@ impl Fixture {
             ("agent", OTHER_KEY),
         ] {
             let path = root.join("keys").join(name);
-            fs::write(&path, format!("{key}\n")).expect("file operation succeeds");
+            fs::write(&path, format!("{key}\n")).unwrap();
             set_mode(&path, 0o600);
         }
         let text = include_str!("tests/good.toml").replace("DIR", &root.display().to_string());
@@ -75,17 +75,40 @@ impl Fixture {
         }
     }
 
+    fn dir(&self) -> &str {
+        self.directory.path().to_str().unwrap()
+    }
+
     fn path(&self, relative: &str) -> PathBuf {
         self.directory.path().join(relative)
     }
 
     /// Replaces the first occurrence of `from`, which must exist.
     fn edit(mut self, from: &str, to: &str) -> Fixture {
-        let dir = self.directory.path().display().to_string();
-        let (from, to) = (from.replace("DIR", &dir), to.replace("DIR", &dir));
+        let [from, to] = [from, to].map(|text| text.replace("DIR", self.dir()));
         assert!(self.text.contains(&from), "no {from:?} in the config");
         self.text = self.text.replacen(&from, &to, 1);
         self
+    }
+
+    /// Returns a valid config with a new section of these lines.
+    fn with_section(section: &str, lines: &str) -> Fixture {
+        Fixture::new().edit("[mesh]", &format!("[{section}]\n{lines}\n[mesh]"))
+    }
+
+    fn config(&self) -> Config {
+        self.check().unwrap().0
+    }
+
+    fn report(&self) -> Report {
+        let (Ok((_, report)) | Err(report)) = self.check();
+        report
+    }
+
+    /// Returns the output of `config show`.
+    fn shown(&self) -> String {
+        let shown = crate::EffectiveConfig::new(&self.config());
+        shown.to_toml().unwrap()
     }
 
     /// Validates as `config check` does.
@@ -100,22 +123,15 @@ impl Fixture {
 
     /// Returns the codes of all diagnostics for the config, in source order.
     fn codes(&self) -> Vec<Code> {
-        let (Ok((_, report)) | Err(report)) = self.check();
-        report.diagnostics.iter().map(|it| it.code()).collect()
+        let diagnostics = self.report().diagnostics;
+        diagnostics.iter().map(|found| found.code()).collect()
     }
 
     /// Renders all diagnostics for the config.
     fn output(&self) -> String {
-        let report = match self.check() {
-            Ok((_, report)) | Err(report) => report,
-        };
-        let output = report
-            .render(false)
-            .replace(crate::default_k3s(), "K3S_VERSION");
-        output.replace(
-            &self.directory.path().display().to_string(),
-            TEMP_DIR_PLACEHOLDER,
-        )
+        let output = self.report().render(false);
+        let output = output.replace(crate::default_k3s(), "K3S_VERSION");
+        output.replace(self.dir(), TEMP_DIR_PLACEHOLDER)
     }
 }
 
@@ -220,23 +236,13 @@ fn invalid_key_is_not_also_reported_missing() {
         ("[network]", "[networks]"),
     ] {
         let fixture = Fixture::new().edit(from, to);
-        assert_eq!(
-            fixture.check().expect_err("config is invalid").errors(),
-            1,
-            "{}",
-            fixture.output()
-        );
+        assert_eq!(fixture.report().errors(), 1, "{}", fixture.output());
     }
 
     let fixture = Fixture::new()
         .edit("interface = \"ens1\"", "interface = 1")
         .edit("master = \"grumpy\"", "master = grumpy");
-    assert_eq!(
-        fixture.check().expect_err("config is invalid").errors(),
-        2,
-        "{}",
-        fixture.output()
-    );
+    assert_eq!(fixture.report().errors(), 2, "{}", fixture.output());
 }
 
 #[test]
@@ -260,7 +266,8 @@ fn every_code_has_a_snapshot() {
         include_str!("mesh.rs"),
         include_str!("network.rs"),
         include_str!("node.rs"),
-        include_str!("snapshot.rs"),
+        include_str!("overlay_addresses.rs"),
+        include_str!("master_snapshot.rs"),
         include_str!("../syntax.rs"),
     ];
     let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
@@ -285,19 +292,13 @@ fn every_code_has_a_snapshot() {
 #[test]
 fn default_file_is_valid_without_placeholders() {
     let mut fixture = Fixture::new();
-    let dir = fixture.directory.path().display().to_string();
     fixture.text = crate::DEFAULT
-        .replace("/srv", &format!("{dir}/srv"))
-        .replace(
-            "/etc/hepto/acides.overlay.key",
-            &format!("{dir}/keys/overlay"),
-        )
-        .replace(
-            "/etc/hepto/acides.cluster.key",
-            &format!("{dir}/keys/cluster"),
-        )
+        .replace("/srv", "DIR/srv")
+        .replace("/etc/hepto/acides.overlay.key", "DIR/keys/overlay")
+        .replace("/etc/hepto/acides.cluster.key", "DIR/keys/cluster")
         .replace("age1...", RECIPIENT)
-        .replace("/usr/local/bin/k3s", &format!("{dir}/k3s"));
+        .replace("/usr/local/bin/k3s", "DIR/k3s")
+        .replace("DIR", fixture.dir());
     assert_eq!(fixture.output(), "");
 
     // It stays valid with every setting uncommented, except the data directory and mutually
@@ -320,10 +321,10 @@ fn default_file_is_valid_without_placeholders() {
         .edit("include = ", "include = [] #")
         .edit("\nbinary = ", "\n#")
         .edit("\"desec\"\n", "\"dyndns2\"\n")
-        .edit("/etc/hepto/ddns.token", &format!("{dir}/keys/cluster"))
+        .edit("/etc/hepto/ddns.token", "DIR/keys/cluster")
         .edit("ca_file = ", "#");
     assert_eq!(fixture.output(), "");
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     assert_eq!(
         config.mesh.endpoints.len(),
         1,
@@ -343,25 +344,15 @@ fn shown_config_round_trips() {
             "[mesh]",
             "[mesh]\nport = 7\nendpoints = [\"203.0.113.7:51821\"]",
         );
-    let (config, _) = fixture.check().expect("input is valid");
-    let shown = super::super::EffectiveConfig::new(&config)
-        .to_toml()
-        .expect("TOML");
-    let dir = fixture.directory.path().display().to_string();
-    insta::assert_snapshot!(shown.replace(&dir, TEMP_DIR_PLACEHOLDER));
+    let shown = fixture.shown();
+    insta::assert_snapshot!(shown.replace(fixture.dir(), TEMP_DIR_PLACEHOLDER));
     assert!(
         !shown.contains(KEY) && !shown.contains(OTHER_KEY),
         "a key leaked into the output"
     );
     fixture.text = shown.clone();
-    let (reparsed, report) = fixture.check().expect("shown config is valid");
-    assert_eq!(report.diagnostics.len(), 0, "{}", report.render(false));
-    assert_eq!(
-        super::super::EffectiveConfig::new(&reparsed)
-            .to_toml()
-            .expect("TOML"),
-        shown
-    );
+    assert_eq!(fixture.output(), "");
+    assert_eq!(fixture.shown(), shown);
 }
 
 proptest! {
@@ -378,9 +369,7 @@ proptest! {
     #[test]
     fn damaged_file_never_panics(at in 0usize..900, cut in 0usize..40, insert in "[\\[\\]{}=\"'#,.\n a-z0-9:/é]{0,12}") {
         let mut fixture = Fixture::new();
-        let boundary = |text: &str, at: usize| (0..=at.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
-        let start = boundary(&fixture.text, at);
-        let end = boundary(&fixture.text, at + cut);
+        let [start, end] = [at, at + cut].map(|at| fixture.text.floor_char_boundary(at));
         fixture.text.replace_range(start..end, &insert);
         match fixture.check() {
             Ok((_, report)) => prop_assert_eq!(report.errors(), 0),
@@ -419,7 +408,7 @@ fn host_errors_are_distinguished_from_file_errors() {
     set_mode(&fixture.path("keys/overlay"), 0o644);
     tolerates(&fixture, Code::E_KEY_MODE);
     let fixture = Fixture::new();
-    fs::remove_dir(fixture.path("data")).expect("directory operation succeeds");
+    fs::remove_dir(fixture.path("data")).unwrap();
     let config = tolerates(&fixture, Code::E_DATA_ABSENT);
     assert_eq!(
         config.node.data.len(),
@@ -427,19 +416,19 @@ fn host_errors_are_distinguished_from_file_errors() {
         "the directory must not be dropped silently"
     );
     let fixture = Fixture::new();
-    fs::remove_file(fixture.path("k3s")).expect("file operation succeeds");
+    fs::remove_file(fixture.path("k3s")).unwrap();
     tolerates(&fixture, Code::E_K3S_ABSENT);
 
     // The node cannot start without these, but a retry may find them.
     for removed in ["srv", "keys"] {
         let fixture = Fixture::new();
-        fs::remove_dir_all(fixture.path(removed)).expect("directory operation succeeds");
+        fs::remove_dir_all(fixture.path(removed)).unwrap();
         let report = fixture.check_lenient().expect_err("no config can be built");
         assert!(!report.has_file_errors(), "{}", report.render(false));
     }
     // A host error does not mask a file error.
     let fixture = Fixture::new().edit("mtu = 1400", "mtuu = 1400");
-    fs::remove_dir_all(fixture.path("srv")).expect("directory operation succeeds");
+    fs::remove_dir_all(fixture.path("srv")).unwrap();
     assert!(
         fixture
             .check_lenient()

@@ -5,14 +5,10 @@ use std::fs;
 use hepto_diagnostic::Code;
 
 use super::Fixture;
-use crate::{Backup, EffectiveConfig};
+use crate::Backup;
 
 fn with_backup(lines: &str) -> Fixture {
-    Fixture::new().edit("[mesh]", &format!("[backup]\n{lines}\n[mesh]"))
-}
-
-fn parsed(fixture: &Fixture) -> Backup {
-    fixture.check().expect("input is valid").0.backup
+    Fixture::with_section("backup", lines)
 }
 
 #[test]
@@ -23,7 +19,7 @@ fn nothing_is_offered_by_default() {
         directory: fixture.path("srv/grumpy/backups"),
         include: Vec::new(),
     };
-    assert_eq!(parsed(&fixture), expected);
+    assert_eq!(fixture.config().backup, expected);
 }
 
 #[test]
@@ -36,10 +32,9 @@ fn settings_are_parsed_and_shown() {
         directory: fixture.path("usb"),
         include: vec![fixture.path("data")],
     };
-    let (config, _) = fixture.check().expect("input is valid");
-    assert_eq!(config.backup, expected);
-    fixture.text = EffectiveConfig::new(&config).to_toml().expect("TOML");
-    assert_eq!(parsed(&fixture), expected);
+    assert_eq!(fixture.config().backup, expected);
+    fixture.text = fixture.shown();
+    assert_eq!(fixture.config().backup, expected);
 }
 
 #[test]
@@ -97,7 +92,7 @@ fn open_volume_port_is_only_a_warning() {
     let mut fixture = Fixture::new();
     fixture.text = fixture.text.replace("\nopen = ", "\n#open = ");
     let fixture = fixture.edit("[network]\n", open);
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     assert_eq!(config.network.open.len(), 2);
     insta::assert_snapshot!(fixture.output());
 }

@@ -19,7 +19,7 @@ fn anchors() {
     let valid =
         r#"["h", "h:1", "1.2.3.4", "1.2.3.4:5", "::2", "[::2]", "[::2]:7", "x.example.org."] #"#;
     let fixture = Fixture::new().edit("anchors = ", &format!("anchors = {valid}"));
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     let shown: Vec<String> = config
         .cluster
         .anchors
@@ -44,7 +44,7 @@ fn operator_is_a_key_fingerprint() {
     let valid = "mzxw6ytbmzxw6ytbmzxw6ytbmzxw6ytb";
     let name = "name = \"acides\"";
     let fixture = Fixture::new().edit(name, &format!("operator = {valid:?}\n{name}"));
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     assert_eq!(config.cluster.operator, Some(*b"foobafoobafoobafooba"));
     let secret = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
     let output = [&valid[1..], RECIPIENT, secret].map(|text| {
@@ -79,7 +79,7 @@ fn masters() {
     ]));
     let three = r#"masters = ["sleepy", "grumpy", "happy"] #"#;
     let fixture = Fixture::new().edit("master = ", three);
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     assert!(config.is_master(), "every listed node is a master");
     assert_eq!(config.cluster.masters.to_string(), "sleepy, grumpy, happy");
     let snapshots = format!("[snapshot]\nrecipient = \"{RECIPIENT}\"\n\n[mesh]");
@@ -101,17 +101,17 @@ fn key_files() {
     let owner = Fixture::new();
     chown(owner.path("keys/overlay"), Some(1000), None).expect("the tests need root");
     let content = Fixture::new();
-    fs::write(content.path("keys/overlay"), "SECRETKEY\n").expect("file operation succeeds");
-    fs::write(content.path("keys/cluster"), [0xff; 32]).expect("file operation succeeds");
+    fs::write(content.path("keys/overlay"), "SECRETKEY\n").unwrap();
+    fs::write(content.path("keys/cluster"), [0xff; 32]).unwrap();
     let long = Fixture::new();
-    fs::write(long.path("keys/overlay"), "x".repeat(70_000)).expect("file operation succeeds");
+    fs::write(long.path("keys/overlay"), "x".repeat(70_000)).unwrap();
     fs::write(
         long.path("keys/cluster"),
         "K10defghijklmnopqrstuvwxyz012345",
     )
-    .expect("file operation succeeds");
+    .unwrap();
     let same = Fixture::new();
-    fs::write(same.path("keys/cluster"), KEY).expect("file operation succeeds");
+    fs::write(same.path("keys/cluster"), KEY).unwrap();
     let rest = output_after(&[
         ("DIR/keys/overlay", "DIR/keys/nothing"),
         ("DIR/keys/overlay", "DIR/keys"),
@@ -180,9 +180,7 @@ fn keys_by_role() {
         ""
     );
 
-    let (config, _) = agent("cluster_key_file")
-        .check()
-        .expect("valid, with a warning");
+    let config = agent("cluster_key_file").config();
     let key: hepto_mesh::key::ClusterKey = OTHER_KEY.parse().expect("a key");
     match config.k3s.expect("k3s").secret {
         crate::ClusterSecret::Agent(agent) => {
@@ -281,7 +279,7 @@ fn wesher_addressing_works_with_suggested_cidrs() {
         assert!(output.contains(&format!("write `{line}`")), "{output}");
     }
     assert_eq!(fixture.output(), "");
-    let (config, _) = fixture.check().expect("input is valid");
+    let config = fixture.config();
     let own = config
         .cluster
         .prefixes

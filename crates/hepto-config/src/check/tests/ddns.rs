@@ -1,37 +1,33 @@
 //! `[ddns]` and its token file.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use hepto_diagnostic::Code;
 
-use super::Fixture;
-use crate::EffectiveConfig;
+use super::{Fixture, set_mode};
 
 const SECRET: &str = "s3cret";
 const VALID: &str =
     "name = \"Mars.dedyn.io.\"\nprovider = \"desec\"\ntoken_file = \"DIR/keys/ddns\"";
 
 fn with_ddns(lines: &str, token: &str, mode: u32) -> Fixture {
-    let fixture = Fixture::new().edit("[mesh]", &format!("[ddns]\n{lines}\n[mesh]"));
+    let fixture = Fixture::with_section("ddns", lines);
     let path = fixture.path("keys/ddns");
     fs::write(&path, token).expect("a token file");
-    fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("chmod");
+    set_mode(&path, mode);
     fixture
 }
 
 /// Returns the codes of the diagnostics, after asserting that they do not show the token.
 fn codes(fixture: &Fixture) -> Vec<Code> {
-    let (Ok((_, report)) | Err(report)) = fixture.check();
-    let output = report.render(false);
+    let output = fixture.output();
     assert!(!output.contains(SECRET), "{output}");
-    let diagnostics = report.diagnostics.iter();
-    diagnostics.map(|it| it.diagnostic.code()).collect()
+    fixture.codes()
 }
 
 #[test]
 fn empty_section_disables_updates() {
-    let (config, _) = with_ddns("", SECRET, 0o600).check().expect("valid");
+    let config = with_ddns("", SECRET, 0o600).config();
     assert_eq!(config.ddns, None);
 }
 
@@ -40,13 +36,13 @@ fn settings_are_parsed_and_shown() {
     let lines = format!("{VALID}\nfamilies = [\"ipv6\"]");
     let mut fixture = with_ddns(&lines, "\u{feff}s3cret\r\n", 0o600);
     assert_eq!(codes(&fixture), []);
-    let (config, _) = fixture.check().expect("valid");
+    let config = fixture.config();
     let ddns = config.ddns.as_ref().expect("a section");
     assert_eq!(ddns.settings.name, "mars.dedyn.io");
     assert_eq!(*ddns.read_token().expect("a token").0, SECRET);
-    fixture.text = EffectiveConfig::new(&config).to_toml().expect("TOML");
+    fixture.text = fixture.shown();
     assert!(!fixture.text.contains(SECRET));
-    assert_eq!(fixture.check().expect("valid").0.ddns, config.ddns);
+    assert_eq!(fixture.config().ddns, config.ddns);
 }
 
 #[test]
@@ -58,9 +54,8 @@ fn only_generic_providers_combine_addresses() {
     );
     let lines = lines.replace("desec", "dyndns2") + "\nusername = 'a'\nurl = 'https://a.example/'";
     let mut fixture = with_ddns(&lines, SECRET, 0o600);
-    let (config, _) = fixture.check().expect("valid");
-    fixture.text = EffectiveConfig::new(&config).to_toml().expect("TOML");
-    let shown = fixture.check().expect("valid").0.ddns.expect("a section");
+    fixture.text = fixture.shown();
+    let shown = fixture.config().ddns.expect("a section");
     assert!(shown.settings.combine_addresses);
 }
 

@@ -3,10 +3,10 @@
 use hepto_diagnostic::Code;
 
 use super::Fixture;
-use crate::{EffectiveConfig, renew};
+use crate::renew;
 
 fn with_ingress(line: &str) -> Fixture {
-    Fixture::new().edit("[mesh]", &format!("[ingress]\n{line}\n[mesh]"))
+    Fixture::with_section("ingress", line)
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn only_an_explicit_opt_in_enables_ingress() {
         let (config, report) = fixture.check().expect("input is valid");
         assert!(report.diagnostics.is_empty(), "{report}");
         assert_eq!(config.ingress.enabled, expected);
-        let shown = EffectiveConfig::new(&config).to_toml().expect("TOML");
+        let shown = fixture.shown();
         assert_eq!(shown.contains("[ingress]\nenabled = true"), expected);
     }
     assert!(with_ingress("enabled = \"yes\"").check().is_err());

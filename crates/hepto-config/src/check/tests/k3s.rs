@@ -1,6 +1,6 @@
 //! Semantic errors in `[k3s]`.
 
-use hepto_k3s::acquire::{Archive, Source};
+use hepto_k3s_settings::source::{Archive, Source};
 
 use super::{Fixture, output_after, output_with, set_mode};
 
@@ -11,7 +11,7 @@ fn mesh_only_node_needs_no_binary_or_cluster_key() {
         .edit("binary", "#")
         .edit("cluster_key_file", "#");
     assert_eq!(fixture.output(), "");
-    assert!(fixture.check().expect("input is valid").0.k3s.is_none());
+    assert!(fixture.config().k3s.is_none());
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn release_is_parsed() {
     );
     let fixture = Fixture::new().edit("binary = \"DIR/k3s\"", &lines);
     assert_eq!(fixture.output(), "");
-    let k3s = fixture.check().expect("input is valid").0.k3s.expect("k3s");
+    let k3s = fixture.config().k3s.expect("k3s");
     let Source::Release(release) = k3s.source else {
         panic!("{:?}", k3s.source);
     };

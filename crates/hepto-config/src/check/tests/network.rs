@@ -59,7 +59,7 @@ fn nat_mode_takes_no_addresses_and_opens_no_ports_by_default() {
     assert_eq!(nat().codes(), [Code::E_NET_NAT_ADDR; 2]);
     let fixture = nat().edit("addresses =", "#").edit("gateways =", "#");
     assert_eq!(fixture.output(), "");
-    assert_eq!(fixture.check().expect("input is valid").0.network.open, []);
+    assert_eq!(fixture.config().network.open, []);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn addresses_from_routers() {
                 &format!("gateways = {gateways}\ndns = [\"2001:db8::53\"] #"),
             );
         assert_eq!(fixture.output(), "", "{addresses} {gateways}");
-        assert!(fixture.check().expect("input is valid").0.network.auto);
+        assert!(fixture.config().network.auto);
     }
     let fixture = Fixture::new().edit("addresses = ", "addresses = \"automatic\" #");
     assert!(
@@ -155,7 +155,7 @@ fn resolver_on_host_needs_host_link() {
             "mtu = 1400\nhost_link = true\ndns = [\"192.168.1.2\"]",
         )
     };
-    let (config, _) = linked().check().expect("resolver is reachable");
+    let config = linked().config();
     assert!(config.network.host_link);
     assert_eq!(config.network.dns, [address("192.168.1.2")]);
     // The host link does not reach other interfaces.
@@ -215,7 +215,7 @@ fn mtu() {
     ]));
     let tunnel = |mtu: u16| {
         let fixture = Fixture::new().edit("mtu = 1400", &format!("mtu = {mtu}"));
-        fixture.check().expect("input is valid").0.tunnel_mtu()
+        fixture.config().tunnel_mtu()
     };
     assert_eq!(
         [1280, 1359, 1360, 1361, 1500].map(tunnel),

@@ -33,7 +33,7 @@ fn storage() {
 #[test]
 fn storage_with_foreign_content() {
     let fixture = Fixture::new();
-    fs::create_dir_all(fixture.path("srv/grumpy/wesher")).expect("directory operation succeeds");
+    fs::create_dir_all(fixture.path("srv/grumpy/wesher")).unwrap();
     insta::assert_snapshot!(fixture.output());
 }
 
@@ -66,8 +66,7 @@ fn storage_on_a_read_only_disk() {
 #[test]
 fn data() {
     let link = Fixture::new().edit("data = [\"DIR/data\"]", "data = [\"DIR/link\"]");
-    std::os::unix::fs::symlink(link.path("keys"), link.path("link"))
-        .expect("symlink operation succeeds");
+    std::os::unix::fs::symlink(link.path("keys"), link.path("link")).unwrap();
     let rest = output_after(&[
         (
             "data = [\"DIR/data\"]",
@@ -96,9 +95,7 @@ fn metrics() {
     .map(|line| with(line).output())
     .into();
     insta::assert_snapshot!(output.join("\n\n"));
-    let (config, _) = with("listen = \"[::1]:9586\"")
-        .check()
-        .expect("input is valid");
+    let config = with("listen = \"[::1]:9586\"").config();
     let listen = config.metrics.listen.expect("given");
     assert_eq!(listen.to_string(), "[::1]:9586");
 }
@@ -129,12 +126,7 @@ fn limits() {
     insta::assert_snapshot!(output.join("\n\n--------\n\n"));
 
     let valid = "[limits]\nmemory = \"4G\"\ncpu = 2\npids = 4096\ndisk = \"50G\"\nbandwidth = { up = \"20M\" }\n[k3s]";
-    let limits = Fixture::new()
-        .edit("[k3s]", valid)
-        .check()
-        .expect("input is valid")
-        .0
-        .limits;
+    let limits = Fixture::new().edit("[k3s]", valid).config().limits;
     let expected = crate::Limits {
         memory: Some(4 << 30),
         cpu: Some(2000),
@@ -154,7 +146,7 @@ fn limits() {
 }
 
 #[test]
-fn snapshot() {
+fn master_snapshot() {
     let edits = [
         "every = \"often\"",
         "every = \"5s\"",
@@ -175,22 +167,15 @@ fn snapshot() {
 }
 
 #[test]
-fn snapshot_settings_are_parsed() {
-    let text = "[snapshot]\nevery = \"90m\"\nkeep = 0\nspace = \"20M\"\nagents = 0\nrate = \"64K\"\n[mesh]";
-    let (config, _) = Fixture::new()
-        .edit("[mesh]", text)
-        .check()
-        .expect("input is valid");
-    let snapshot = config.snapshot;
-    assert_eq!(snapshot.every, Some(std::time::Duration::from_secs(5400)));
+fn master_snapshot_settings_are_parsed() {
+    let text = "every = \"90m\"\nkeep = 0\nspace = \"20M\"\nagents = 0\nrate = \"64K\"";
+    let settings = Fixture::with_section("snapshot", text).config().snapshot;
+    assert_eq!(settings.every, Some(std::time::Duration::from_secs(5400)));
     assert_eq!(
-        (snapshot.keep, snapshot.agents, snapshot.recipient),
+        (settings.keep, settings.agents, settings.recipient),
         (0, 0, None)
     );
-    assert_eq!((snapshot.space, snapshot.rate), (20 << 20, 64 << 10));
+    assert_eq!((settings.space, settings.rate), (20 << 20, 64 << 10));
     let never = Fixture::new().edit("[mesh]", "[snapshot]\nevery = \"never\"\n[mesh]");
-    assert_eq!(
-        never.check().expect("input is valid").0.snapshot.every,
-        None
-    );
+    assert_eq!(never.config().snapshot.every, None);
 }

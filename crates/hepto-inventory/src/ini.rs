@@ -13,7 +13,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::literal::{self, Literal};
 use super::range::expand;
 use super::words::{self, Word};
-use super::{Group, Inventory, UNGROUPED, Variable};
+use super::{Inventory, UNGROUPED, Variable};
 
 /// Parses as much as possible, and returns the diagnostics for the rest.
 pub fn read(text: &str) -> (Inventory, Vec<SpannedDiagnostic>) {
@@ -26,10 +26,7 @@ pub fn read(text: &str) -> (Inventory, Vec<SpannedDiagnostic>) {
         section: Section::Hosts,
     };
     for name in [super::ALL, UNGROUPED] {
-        reader
-            .inventory
-            .groups
-            .insert(name.to_owned(), Group::default());
+        reader.inventory.group(name);
     }
     let mut at = 0;
     for line in text.split_inclusive('\n') {
@@ -109,13 +106,13 @@ impl Reader {
                 SpannedDiagnostic::new(diagnostic!(E_INV_GROUP::only_variables, group)).at(span);
             self.pending.entry(group.to_owned()).or_insert(error);
         }
-        self.inventory.groups.entry(group.to_owned()).or_default();
+        self.inventory.group(group);
     }
 
     fn host(&mut self, line: &str, start: usize) {
         let words = match words::split(line) {
             Ok(words) => words,
-            Err(error) => return self.report(error.diagnostic(), start..start + line.len()),
+            Err(error) => return self.report(error, start..start + line.len()),
         };
         let Some((pattern, assignments)) = words.split_first() else {
             return;
@@ -184,7 +181,7 @@ impl Reader {
             value,
             span: value_start..value_start + bare.len(),
         };
-        let group = self.inventory.groups.entry(self.group.clone()).or_default();
+        let group = self.inventory.group(&self.group);
         group.variables.insert(name, variable);
     }
 
@@ -201,7 +198,7 @@ impl Reader {
                 SpannedDiagnostic::new(diagnostic!(E_INV_GROUP::no_section, group = name)).at(span);
             self.pending.entry(name.to_owned()).or_insert(error);
         }
-        let child = self.inventory.groups.entry(name.to_owned()).or_default();
+        let child = self.inventory.group(name);
         child.parents.insert(self.group.clone());
     }
 }

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use hepto_config::SpannedDiagnostic;
 use hepto_diagnostic::Code;
-use hepto_k3s::acquire::EMBEDDED;
+use hepto_k3s_settings::source::EMBEDDED;
 
 use super::variables::{SECTIONS, VARIABLES, masters, quoted, value};
-use super::{Variable, terms};
+use super::{Variable, setting_names};
 
 /// The comment at the top of a generated config.
 const HEADER: &str = "\
@@ -140,7 +140,8 @@ impl Draft {
     /// Returns all diagnostics, including those of `config check`, with spans in the inventory.
     pub fn diagnostics(&self) -> Vec<SpannedDiagnostic> {
         let path = Path::new(&self.name);
-        let report = hepto_config::check_portable_with(path, &self.text, terms::format_setting);
+        let report =
+            hepto_config::check_portable_with(path, &self.text, setting_names::format_setting);
         let relevant =
             report
                 .diagnostics
