@@ -2,280 +2,42 @@
 //! to trust. The time is an argument; results go in and the next step comes out.
 
 use std::collections::VecDeque;
-use std::fmt;
-use std::net::{IpAddr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Instant;
 
-use serde::{Deserialize, Serialize};
-
-use crate::port::{Port, Transport};
-
-/// The requested lifetime of a mapping. The port stays open this long after a node dies, or after
-/// it stops if the router ignores deletions.
-pub const LEASE: Duration = Duration::from_secs(1200);
-/// A restarted router loses its mappings, so they are renewed at least this often, regardless of
-/// the lease.
-pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
-/// UPnP routers send no restart announcement that the node receives, so a port forward is checked
-/// this often.
-const UPNP_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum time between two rounds that the router's own messages trigger.
-const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(3);
-/// Lower bound for routers with short leases.
-const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
-/// Delay after the first round in which no protocol mapped the port. It starts short and doubles,
-/// because router and node often boot together.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(30);
-const MAX_BACKOFF: Duration = Duration::from_secs(900);
-/// Limit of the backoff while a fixed port is unavailable, so that a second ingress node in the
-/// home takes it soon after the first has stopped.
-const MAX_CONFLICT_BACKOFF: Duration = Duration::from_secs(120);
-/// Consecutive rounds without a response after which a mapping counts as lost.
-const MAX_UNANSWERED_ROUNDS: u32 = 2;
-/// Limit for deletion requests that the router does not acknowledge.
-const MAX_DELETE_ATTEMPTS: u32 = 5;
-const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-
-/// A port mapping protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Protocol {
-    /// Port Control Protocol, RFC 6887.
-    Pcp,
-    /// NAT Port Mapping Protocol, RFC 6886.
-    NatPmp,
-    /// Internet Gateway Device of the UPnP forum.
-    Upnp,
-}
-
-impl Protocol {
-    /// Returns the protocols that support this address family, cheapest first.
-    fn for_family(address: IpAddr) -> &'static [Protocol] {
-        match address {
-            IpAddr::V4(_) => &[Protocol::Pcp, Protocol::NatPmp, Protocol::Upnp],
-            IpAddr::V6(_) => &[Protocol::Pcp, Protocol::Upnp],
-        }
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Protocol::Pcp => "PCP",
-            Protocol::NatPmp => "NAT-PMP",
-            Protocol::Upnp => "UPnP",
-        })
-    }
-}
-
-/// A local address and the router that its traffic goes through.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Route {
-    /// The node's address.
-    pub own: IpAddr,
-    /// The router's address, of the same family.
-    pub router: IpAddr,
-    /// The interface index, needed for a router with a link-local address.
-    pub link: u32,
-}
-
-/// A port mapping on a router. Persisted across reloads, so field names must stay stable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mapping {
-    /// The mapped address and the router that holds the mapping.
-    #[serde(rename = "way")]
-    pub route: Route,
-    /// The protocol that created the mapping.
-    pub protocol: Protocol,
-    /// The internal port.
-    pub port: u16,
-    /// The port's transport protocol.
-    #[serde(default)]
-    pub transport: Transport,
-    /// The external address and port, as reported by the router.
-    pub external: SocketAddr,
-}
-
-impl Mapping {
-    fn new(route: Route, protocol: Protocol, port: Port, external: SocketAddr) -> Self {
-        Mapping {
-            route,
-            protocol,
-            port: port.number,
-            transport: port.transport,
-            external,
-        }
-    }
-
-    pub(crate) fn internal(&self) -> Port {
-        Port {
-            transport: self.transport,
-            number: self.port,
-        }
-    }
-
-    /// Whether deleting one deletes the other. UPnP keys its entries by external port, the other
-    /// protocols by internal port.
-    fn is_same_entry(&self, other: &Mapping) -> bool {
-        let key = |it: &Mapping| {
-            let external = (it.protocol == Protocol::Upnp).then_some(it.external.port());
-            (it.route, it.internal(), external)
-        };
-        key(self) == key(other)
-    }
-}
-
-/// The reason why a router does not grant the one external port that is acceptable.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Conflict {
-    /// It is forwarded to the hepto node with this `cluster.node` name.
-    Node(String),
-    /// It is forwarded to this address.
-    Device(IpAddr),
-    /// The router granted this port instead, which was released.
-    OtherPort(u16),
-    /// It is in use or reserved, and the router gives no details.
-    Unspecified,
-}
-
-/// The result of a mapping request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum MapResult {
-    /// The router created or renewed the mapping.
-    Mapped {
-        /// The external address and port. The address is unspecified if the router reports none.
-        external: SocketAddr,
-        /// The granted lifetime.
-        lease: Duration,
-    },
-    /// The router supports the protocol but refused the request for this reason.
-    Refused(String),
-    /// The router refused and has no public address: only this private one, or none that it
-    /// reports.
-    NoPublicAddress(Option<IpAddr>),
-    /// The router cannot grant the fixed external port.
-    Unavailable(Conflict),
-    /// The request for this external port was sent but timed out, so the mapping may exist.
-    Unconfirmed(u16),
-    /// The router does not respond to this protocol.
-    Unsupported,
-}
+use crate::mapping::{Conflict, MapResult, Mapping, Outcome, Protocol, Route, State};
+use crate::port::Port;
+use crate::timers::{
+    ANNOUNCEMENT_INTERVAL, BACKOFF, CONFLICT_BACKOFF, DELETE_RETRY_INTERVAL, LEASE,
+    MAX_DELETE_ATTEMPTS, MAX_RENEWAL_INTERVAL, MAX_UNANSWERED_ROUNDS, MIN_RENEWAL_INTERVAL,
+    UPNP_CHECK_INTERVAL,
+};
 
 /// The next action for the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Request a mapping, and pass the result to [`Core::handle_result`].
-    Request {
-        /// The address to map and the router to contact.
-        route: Route,
-        /// The protocol to try next in this round.
-        protocol: Protocol,
-        /// The preferred external port.
-        external_port: u16,
-        /// Whether to wait for a slow response. The first round does not, since most routers never
-        /// respond.
-        long_timeout: bool,
-    },
+    Request(Request),
     /// Delete a mapping, and pass the result to [`Core::handle_delete_result`].
     Delete(Mapping),
     /// Sleep until this deadline or, with `None`, until there is new input.
     Wait(Option<Instant>),
 }
 
-/// The port mapping status of one local address.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
-    /// The address and its router.
+/// A request for a mapping.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Request {
+    /// The address to map and the router to contact.
     pub route: Route,
-    /// The result of the requests so far.
-    pub state: State,
-}
-
-/// The state of port mapping on one route.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum State {
-    /// No result yet.
-    Pending,
-    /// The port is mapped.
-    Mapped {
-        /// The protocol that created the mapping.
-        protocol: Protocol,
-        /// The external address and port. The address is unspecified if the router reports none.
-        external: SocketAddr,
-    },
-    /// The router refuses to map the port.
-    Refused {
-        /// The protocol in which it refused.
-        protocol: Protocol,
-        /// The explanation for the user.
-        reason: String,
-    },
-    /// The router refuses because it has no public address.
-    NoPublicAddress {
-        /// The protocol in which it refused.
-        protocol: Protocol,
-        /// Its private address, if it reports one.
-        address: Option<IpAddr>,
-    },
-    /// The router cannot grant the fixed external port. Never the state of the mesh's port.
-    Unavailable {
-        /// The protocol that revealed the conflict.
-        protocol: Protocol,
-        /// What has the port.
-        conflict: Conflict,
-    },
-    /// The router responds to none of the protocols.
-    Unsupported,
-}
-
-impl State {
-    /// Sort key among the refusals of one round: the most informative is the greatest.
-    fn precision(&self) -> u8 {
-        match self {
-            // This explains any other refusal: miniupnpd, for one, then reports a lack of
-            // resources.
-            State::NoPublicAddress { address, .. } => 3 + u8::from(address.is_some()),
-            State::Unavailable {
-                conflict: Conflict::Node(_) | Conflict::Device(_),
-                ..
-            } => 2,
-            State::Unavailable { .. } => 1,
-            _ => 0,
-        }
-    }
-}
-
-impl Outcome {
-    /// Returns the public endpoint that the mapping provides, unless it is at the node's own
-    /// address.
-    pub fn endpoint(&self) -> Option<SocketAddr> {
-        match self.state {
-            State::Mapped { external, .. } if external.ip() != self.route.own => {
-                is_public(external.ip()).then_some(external)
-            }
-            _ => None,
-        }
-    }
-
-    /// Whether the mapping's external address is not public, meaning that the router is behind
-    /// another NAT.
-    pub fn is_double_nat(&self) -> bool {
-        matches!(self.state, State::Mapped { external, .. } if !is_public(external.ip()))
-    }
-}
-
-/// Whether an address is globally routable. Covers the ranges of IANA's special-purpose registry
-/// that routers are assigned in practice.
-pub fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => {
-            let [first, second, ..] = v4.octets();
-            let cgnat = first == 100 && second & 0xc0 == 64;
-            let benchmark = first == 198 && second & 0xfe == 18;
-            let special = v4.is_private() || v4.is_loopback() || v4.is_link_local();
-            !special && !cgnat && !benchmark && (1..224).contains(&first)
-        }
-        IpAddr::V6(v6) => v6.segments()[0] & 0xe000 == 0x2000,
-    }
+    /// The protocol to try next in this round.
+    pub protocol: Protocol,
+    /// The internal port.
+    pub port: Port,
+    /// The preferred external port.
+    pub external_port: u16,
+    /// Whether to wait for a slow response. The first round does not, since most routers never
+    /// respond.
+    pub long_timeout: bool,
 }
 
 /// The request state of one route.
@@ -350,12 +112,11 @@ impl RouteState {
 
     /// Ends a round in which no protocol mapped the port.
     fn fail_round(&mut self, now: Instant) {
-        let max_backoff = match self.refusal {
-            Some(State::Unavailable { .. }) => MAX_CONFLICT_BACKOFF,
-            _ => MAX_BACKOFF,
+        let backoff = match self.refusal {
+            Some(State::Unavailable { .. }) => CONFLICT_BACKOFF,
+            _ => BACKOFF,
         };
-        let backoff = INITIAL_BACKOFF.saturating_mul(1 << self.failures.min(8));
-        self.due = now + backoff.min(max_backoff);
+        self.due = now + backoff.delay(self.failures);
         self.failures += 1;
         // Trust a refusal immediately. A missing response may mean a busy router or a replaced one.
         let refused = self.refusal.is_some() && !self.upnp_timed_out;
@@ -370,7 +131,7 @@ impl RouteState {
 
     fn add_unconfirmed(&mut self, mapping: Mapping) {
         self.unconfirmed
-            .retain(|it| it.protocol != mapping.protocol);
+            .retain(|old| old.protocol != mapping.protocol);
         self.unconfirmed.push(mapping);
     }
 
@@ -449,31 +210,23 @@ impl Core {
     /// Like [`Core::set_routes`], but maps the port only on the `wanted` subset of `routes`.
     pub fn select_routes(&mut self, routes: &[Route], wanted: &[Route], now: Instant) {
         let wanted = if self.enabled { wanted } else { &[] };
-        let (kept, removed): (Vec<RouteState>, Vec<RouteState>) = std::mem::take(&mut self.entries)
-            .into_iter()
-            .partition(|entry| wanted.contains(&entry.route));
-        self.entries = kept;
-        for entry in removed {
-            let active = entry.active.map(|active| active.mapping);
-            let mappings = active.into_iter().chain(entry.unconfirmed);
-            self.deletes
-                .extend(mappings.map(|mapping| PendingDelete::new(mapping, now)));
+        let mut unwanted = Vec::new();
+        let is_removed = |entry: &mut RouteState| !wanted.contains(&entry.route);
+        for entry in self.entries.extract_if(.., is_removed) {
+            unwanted.extend(entry.active.map(|active| active.mapping));
+            unwanted.extend(entry.unconfirmed);
         }
         // One address family may come up before the other.
-        let (known, deferred): (Vec<Mapping>, Vec<Mapping>) = std::mem::take(&mut self.inherited)
-            .into_iter()
-            .partition(|mapping| routes.contains(&mapping.route));
-        self.inherited = deferred;
-        let (same, other): (Vec<Mapping>, Vec<Mapping>) = known.into_iter().partition(|mapping| {
+        let is_up = |mapping: &mut Mapping| routes.contains(&mapping.route);
+        let known = self.inherited.extract_if(.., is_up);
+        let (same, other): (Vec<_>, Vec<_>) = known.partition(|mapping| {
             wanted.contains(&mapping.route)
                 && mapping.internal() == self.port
                 && self.port.accepts(mapping.external.port())
         });
-        self.deletes.extend(
-            other
-                .into_iter()
-                .map(|mapping| PendingDelete::new(mapping, now)),
-        );
+        for mapping in unwanted.into_iter().chain(other) {
+            self.deletes.push_back(PendingDelete::new(mapping, now));
+        }
         for route in wanted {
             if self.entries.iter().all(|entry| entry.route != *route) {
                 let known = same.iter().find(|mapping| mapping.route == *route);
@@ -485,7 +238,7 @@ impl Core {
     /// Records whether the router acknowledged a deletion. If not, it is retried a few times and
     /// then left to the lease's expiry.
     pub fn handle_delete_result(&mut self, mapping: Mapping, acknowledged: bool, now: Instant) {
-        let Some(index) = self.deletes.iter().position(|it| it.mapping == mapping) else {
+        let Some(index) = self.deletes.iter().position(|old| old.mapping == mapping) else {
             return;
         };
         let delete = &mut self.deletes[index];
@@ -533,16 +286,14 @@ impl Core {
                 entry.start_round();
             }
             if let Some(protocol) = entry.round.front() {
-                return Step::Request {
+                let mapped_by = entry.active.as_ref().map(|active| active.mapping.protocol);
+                return Step::Request(Request {
                     route: entry.route,
                     protocol: *protocol,
+                    port: self.port,
                     external_port: entry.last.map_or(self.port.number, |(_, port)| port),
-                    long_timeout: entry.failures % 2 == 1
-                        || entry
-                            .active
-                            .as_ref()
-                            .is_some_and(|active| active.mapping.protocol == *protocol),
-                };
+                    long_timeout: entry.failures % 2 == 1 || mapped_by == Some(*protocol),
+                });
             }
         }
         let deadlines = self.entries.iter().flat_map(|entry| {
@@ -553,14 +304,9 @@ impl Core {
         Step::Wait(deadlines.chain(delete_deadlines).min())
     }
 
-    /// Records the result of a [`Step::Request`] for `route`.
-    pub fn handle_result(
-        &mut self,
-        route: Route,
-        protocol: Protocol,
-        result: MapResult,
-        now: Instant,
-    ) {
+    /// Records the result of a [`Step::Request`].
+    pub fn handle_result(&mut self, request: &Request, result: MapResult, now: Instant) {
+        let (route, protocol) = (request.route, request.protocol);
         let Some(entry) = self.entries.iter_mut().find(|entry| entry.route == route) else {
             return;
         };
@@ -586,7 +332,7 @@ impl Core {
                 let mapping = Mapping::new(route, protocol, self.port, external);
                 // A deletion that is still being retried would remove the new mapping.
                 self.deletes
-                    .retain(|it| !it.mapping.is_same_entry(&mapping));
+                    .retain(|old| !old.mapping.is_same_entry(&mapping));
                 let active = Lease {
                     mapping,
                     expires_at: now + lease.max(MIN_RENEWAL_INTERVAL),
@@ -603,9 +349,9 @@ impl Core {
                 entry.round.clear();
                 entry.last_failure = State::Pending;
                 entry.failures = 0;
-                entry
-                    .unconfirmed
-                    .retain(|it| it.protocol != protocol || it.external.port() != external.port());
+                entry.unconfirmed.retain(|old| {
+                    old.protocol != protocol || old.external.port() != external.port()
+                });
                 let max_interval = match protocol {
                     Protocol::Upnp if route.own.is_ipv4() => UPNP_CHECK_INTERVAL,
                     _ => MAX_RENEWAL_INTERVAL,

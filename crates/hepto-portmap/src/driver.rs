@@ -3,25 +3,24 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-use std::io::{self, Read, Write};
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::AsFd;
-use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use hepto_base::sync::Wakeup;
 use hepto_diagnostic::{diagnostic, log};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::{oneshot, watch};
 
-use crate::core::{MapResult, Mapping, Outcome, Protocol, Route, Step, is_public};
+use crate::core::{Request, Step};
+use crate::mapping::{MapResult, Mapping, Outcome, Protocol, Route, is_public};
 use crate::pcp::Nonce;
-use crate::port::Port;
 use crate::port_set::{PortSet, WebOutcome};
-use crate::udp::{Attempts, Shutdown};
+use crate::udp::Shutdown;
 use crate::upnp::Upnp;
 use crate::{announcement, nat_pmp, pcp, store};
 
@@ -69,6 +68,8 @@ enum Command {
     Uplink(Uplink),
     RetryNow,
     Stop(oneshot::Sender<()>),
+    /// Exit, and keep the mappings.
+    Detach,
 }
 
 /// The state that the thread publishes.
@@ -85,8 +86,7 @@ struct Status {
 #[derive(Debug)]
 pub struct PortMapper {
     commands: Sender<Command>,
-    /// Wakes the thread with one byte per command, and with EOF on drop.
-    wake: UnixStream,
+    wakeup: Arc<Wakeup>,
     status: watch::Receiver<Status>,
     uplink: Uplink,
     shutdown: Arc<Shutdown>,
@@ -97,7 +97,7 @@ impl PortMapper {
     /// [`PortMapper::set_uplink`] is called.
     ///
     /// # Errors
-    /// Fails if the thread or its wakeup socket cannot be created.
+    /// Fails if the thread or its eventfd cannot be created.
     pub fn start(settings: Settings, enter: EnterNetns) -> io::Result<Option<PortMapper>> {
         let inherited = settings
             .file
@@ -108,9 +108,7 @@ impl PortMapper {
             return Ok(None);
         }
         let (commands, receiver) = channel();
-        let (wake, wake_rx) = UnixStream::pair()?;
-        wake.set_nonblocking(true)?;
-        wake_rx.set_nonblocking(true)?;
+        let wakeup = Arc::new(Wakeup::new()?);
         let (sender, status) = watch::channel(Status::default());
         let shutdown = Arc::new(Shutdown::default());
         let worker = Worker {
@@ -120,11 +118,10 @@ impl PortMapper {
                 settings.enabled && settings.web,
                 &inherited,
             ),
-            client: Client {
-                nonce: settings.nonce,
-                upnp: Upnp::new(settings.name),
-                shutdown: shutdown.clone(),
-            },
+            nonce: settings.nonce,
+            upnp: Upnp::new(settings.name),
+            shutdown: shutdown.clone(),
+            wakeup: wakeup.clone(),
             ipv4: None,
             file: settings.file,
             saved: inherited,
@@ -132,7 +129,7 @@ impl PortMapper {
             status: sender,
         };
         let run = move || match enter() {
-            Ok(()) => worker.run(&receiver, &wake_rx),
+            Ok(()) => worker.run(&receiver),
             Err(error) => log!(WARN, diagnostic!(W_PORT_ENTER), %error),
         };
         thread::Builder::new()
@@ -140,7 +137,7 @@ impl PortMapper {
             .spawn(run)?;
         Ok(Some(PortMapper {
             commands,
-            wake,
+            wakeup,
             status,
             uplink: Uplink::default(),
             shutdown,
@@ -197,13 +194,22 @@ impl PortMapper {
     fn send_command(&self, command: Command) {
         // A thread that has exited had nothing left to do.
         let _ = self.commands.send(command);
-        let _ = (&self.wake).write(&[0]);
+        self.wakeup.wake();
+    }
+}
+
+impl Drop for PortMapper {
+    fn drop(&mut self) {
+        self.send_command(Command::Detach);
     }
 }
 
 struct Worker {
     ports: PortSet,
-    client: Client,
+    nonce: Nonce,
+    upnp: Upnp,
+    shutdown: Arc<Shutdown>,
+    wakeup: Arc<Wakeup>,
     /// The route used for UPnP discovery.
     ipv4: Option<Route>,
     file: Option<PathBuf>,
@@ -215,103 +221,65 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(mut self, commands: &Receiver<Command>, wake_rx: &UnixStream) {
+    fn run(mut self, commands: &Receiver<Command>) {
         let announcements = announcement::listen()
             .inspect_err(
                 |error| tracing::debug!(%error, "cannot receive the router's announcements"),
             )
             .ok();
         loop {
-            let (port, step) = self.ports.next_step(Instant::now());
+            let step = self.ports.next_step(Instant::now());
             self.publish(matches!(step, Step::Wait(_)) && self.has_uplink);
             match step {
-                Step::Request {
-                    route,
-                    protocol,
-                    external_port,
-                    long_timeout,
-                } => {
-                    let attempts = if long_timeout {
-                        Attempts::Many
-                    } else {
-                        Attempts::Few
-                    };
-                    let result = self.client.request(
-                        &route,
-                        self.ipv4.as_ref(),
-                        protocol,
-                        port,
-                        external_port,
-                        attempts,
-                    );
-                    self.ports
-                        .handle_result(port, route, protocol, result, Instant::now());
+                Step::Request(request) => {
+                    let result = self.request(&request);
+                    self.ports.handle_result(&request, result, Instant::now());
                 }
                 Step::Delete(mapping) => {
-                    let acknowledged = self.client.delete(&mapping, true, self.ipv4.as_ref());
+                    let acknowledged = self.delete(&mapping, true);
                     self.ports
                         .handle_delete_result(mapping, acknowledged, Instant::now());
                 }
                 Step::Wait(_) if self.ports.is_done() => return,
-                Step::Wait(until) => self.wait(until, wake_rx, announcements.as_ref()),
+                Step::Wait(until) => self.wait(until, announcements.as_ref()),
             }
-            let command = match commands.try_recv() {
-                Ok(command) => Some(command),
-                Err(TryRecvError::Empty) => None,
-                Err(TryRecvError::Disconnected) => return,
-            };
-            match command {
-                Some(Command::Uplink(uplink)) => {
-                    let routes = routes(&uplink);
-                    self.has_uplink = true;
-                    self.ipv4 = routes.iter().find(|route| route.own.is_ipv4()).copied();
-                    self.ports
-                        .set_routes(routes, uplink.is_web_blocked, Instant::now());
-                }
-                Some(Command::RetryNow) => self.ports.retry_now(Instant::now()),
-                Some(Command::Stop(done)) => {
-                    for mapping in self.ports.mappings() {
-                        self.client.delete(&mapping, true, self.ipv4.as_ref());
+            for command in commands.try_iter() {
+                match command {
+                    Command::Uplink(uplink) => {
+                        let routes = routes(&uplink);
+                        self.has_uplink = true;
+                        self.ipv4 = routes.iter().find(|route| route.own.is_ipv4()).copied();
+                        self.ports
+                            .set_routes(routes, uplink.is_web_blocked, Instant::now());
                     }
-                    for mapping in self.ports.unconfirmed() {
-                        self.client.delete(&mapping, false, self.ipv4.as_ref());
+                    Command::RetryNow => self.ports.retry_now(Instant::now()),
+                    Command::Stop(done) => {
+                        for mapping in self.ports.mappings() {
+                            self.delete(&mapping, true);
+                        }
+                        for mapping in self.ports.unconfirmed() {
+                            self.delete(&mapping, false);
+                        }
+                        // The file's directory is removed next.
+                        let _ = self.save(&[]);
+                        let _ = done.send(());
+                        return;
                     }
-                    // The file's directory is removed next.
-                    let _ = self.save(&[]);
-                    let _ = done.send(());
-                    return;
+                    Command::Detach => return,
                 }
-                None => {}
             }
         }
     }
 
     /// Waits for a command, a message from the router, or `until`.
-    fn wait(
-        &mut self,
-        until: Option<Instant>,
-        mut wake_rx: &UnixStream,
-        announcements: Option<&UdpSocket>,
-    ) {
-        let sockets = [
-            Some(wake_rx.as_fd()),
-            announcements.map(AsFd::as_fd),
-            self.client.upnp.search_socket(),
-        ];
-        let sockets = sockets.into_iter().flatten();
-        let mut watched: Vec<_> = sockets
-            .map(|fd| PollFd::from_borrowed_fd(fd, PollFlags::IN))
-            .collect();
-        let timeout = until.and_then(|until| {
-            Timespec::try_from(until.saturating_duration_since(Instant::now())).ok()
-        });
-        // After EINTR, the caller polls again.
-        let _ = poll(&mut watched, timeout.as_ref());
-        // Read one byte, since the caller handles one command at a time.
-        let _ = wake_rx.read(&mut [0]);
+    fn wait(&mut self, until: Option<Instant>, announcements: Option<&UdpSocket>) {
+        let sockets = [announcements.map(AsFd::as_fd), self.upnp.search_socket()];
+        let sockets = Vec::from_iter(sockets.into_iter().flatten());
+        let timeout = until.map(|until| until.saturating_duration_since(Instant::now()));
+        self.wakeup.wait(&sockets, timeout);
         let router = self.ipv4.map(|route| route.router);
         let announced = announcements.is_some_and(|socket| announcement::received(socket, router));
-        if self.client.upnp.receive_late_response() || announced {
+        if self.upnp.receive_late_response() || announced {
             self.ports.announced(Instant::now());
         }
     }
@@ -344,45 +312,29 @@ impl Worker {
             changed
         });
     }
-}
 
-/// Dispatches requests to the three protocols.
-struct Client {
-    nonce: Nonce,
-    upnp: Upnp,
-    shutdown: Arc<Shutdown>,
-}
-
-impl Client {
-    fn request(
-        &mut self,
-        route: &Route,
-        ipv4: Option<&Route>,
-        protocol: Protocol,
-        port: Port,
-        external: u16,
-        attempts: Attempts,
-    ) -> MapResult {
-        match protocol {
+    /// Dispatches a request to its protocol.
+    fn request(&mut self, request: &Request) -> MapResult {
+        let route = &request.route;
+        match request.protocol {
             // There is no time left to create a mapping.
             _ if self.shutdown.is_requested() => MapResult::Unsupported,
-            Protocol::Pcp => {
-                match pcp::map(route, &self.nonce, port, external, attempts, &self.shutdown) {
-                    refusal @ (MapResult::Refused(_) | MapResult::Unavailable(_))
-                        if route.own.is_ipv4() =>
-                    {
-                        nat_pmp::explain_refusal(route, &self.shutdown).unwrap_or(refusal)
-                    }
-                    result => result,
+            Protocol::Pcp => match pcp::map(request, &self.nonce, &self.shutdown) {
+                refusal @ (MapResult::Refused(_) | MapResult::Unavailable(_))
+                    if route.own.is_ipv4() =>
+                {
+                    nat_pmp::explain_refusal(route, &self.shutdown).unwrap_or(refusal)
                 }
-            }
-            Protocol::NatPmp => nat_pmp::map(route, port, external, attempts, &self.shutdown),
-            Protocol::Upnp => self.upnp.map(route, ipv4, port, external, &self.shutdown),
+                result => result,
+            },
+            Protocol::NatPmp => nat_pmp::map(request, &self.shutdown),
+            Protocol::Upnp => self.upnp.map(request, self.ipv4.as_ref(), &self.shutdown),
         }
     }
 
     /// Returns whether the router responded.
-    fn delete(&mut self, mapping: &Mapping, confirmed: bool, ipv4: Option<&Route>) -> bool {
+    fn delete(&mut self, mapping: &Mapping, confirmed: bool) -> bool {
+        let ipv4 = self.ipv4.as_ref();
         match mapping.protocol {
             Protocol::Pcp => pcp::unmap(mapping, &self.nonce, &self.shutdown),
             Protocol::NatPmp => nat_pmp::unmap(mapping, &self.shutdown),
@@ -394,7 +346,7 @@ impl Client {
 /// Returns the routes that need a mapping: for IPv4, the kernel's source address towards the router
 /// if it is private; for IPv6, each public address.
 fn routes(uplink: &Uplink) -> Vec<Route> {
-    let router = |v6| uplink.routers.iter().copied().find(|it| it.is_ipv6() == v6);
+    let router = |v6| uplink.routers.iter().copied().find(|ip| ip.is_ipv6() == v6);
     let route = |own, router| Route {
         own,
         router,

@@ -5,25 +5,27 @@
 //! requests to another machine. Nothing blocks on this crate: it runs on its own thread and reports
 //! results as they arrive.
 //!
-//! Start reading at [`core`], which decides which request to send and when. `port_set` runs one core
+//! Start reading at `core`, which decides which request to send and when. `port_set` runs one core
 //! per port. `driver` executes their steps on the thread `hepto-port`, using `pcp`, `nat_pmp` and
 //! `upnp` for the three protocols.
 
 mod announcement;
-pub mod core;
+mod core;
 mod driver;
 #[cfg(feature = "internals")]
 pub mod internals;
+mod mapping;
 mod nat_pmp;
 mod pcp;
 mod port;
 mod port_set;
 mod store;
+mod timers;
 mod udp;
 mod upnp;
 
-pub use core::{Conflict, Outcome, Protocol, Route, State, is_public};
 pub use driver::{EnterNetns, PortMapper, Settings, Uplink};
+pub use mapping::{Conflict, Outcome, Protocol, Route, State, is_public};
 pub use pcp::Nonce;
 pub use port::{Port, Transport};
 pub use port_set::WebOutcome;

@@ -3,9 +3,11 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::core::{LEASE, MapResult, Mapping, Route, is_public};
+use crate::core::Request;
+use crate::mapping::{MapResult, Mapping, Route, is_public};
 use crate::pcp::{read_u16, seconds};
 use crate::port::{Port, Transport};
+use crate::timers::LEASE;
 use crate::udp::{self, Attempts, NoResponse, Shutdown};
 
 const VERSION: u8 = 0;
@@ -13,22 +15,13 @@ const OP_EXTERNAL_ADDRESS: u8 = 0;
 const OP_MAP_UDP: u8 = 1;
 const OP_MAP_TCP: u8 = 2;
 const RESPONSE: u8 = 0x80;
+const ADDRESS_REQUEST: &[u8] = &[VERSION, OP_EXTERNAL_ADDRESS];
 
 /// Creates or renews a mapping.
-pub fn map(
-    route: &Route,
-    port: Port,
-    external: u16,
-    attempts: Attempts,
-    shutdown: &Shutdown,
-) -> MapResult {
-    let address = match udp::exchange(
-        route,
-        &[VERSION, OP_EXTERNAL_ADDRESS],
-        attempts,
-        shutdown,
-        parse_address,
-    ) {
+pub fn map(request: &Request, shutdown: &Shutdown) -> MapResult {
+    let (route, port, external) = (&request.route, request.port, request.external_port);
+    let attempts = request.attempts();
+    let address = match udp::exchange(route, ADDRESS_REQUEST, attempts, shutdown, parse_address) {
         Ok(Ok(address)) => address,
         Ok(Err(result)) => return result,
         Err(_) => return MapResult::Unsupported,
@@ -51,7 +44,7 @@ pub fn map(
 pub fn explain_refusal(route: &Route, shutdown: &Shutdown) -> Option<MapResult> {
     match udp::exchange(
         route,
-        &[VERSION, OP_EXTERNAL_ADDRESS],
+        ADDRESS_REQUEST,
         Attempts::Few,
         shutdown,
         parse_address,
@@ -138,9 +131,11 @@ mod tests {
 
     use super::*;
 
+    const MESH: Port = Port::udp(51820);
+
     #[test]
     fn messages_match_rfc() {
-        let request = encode_request(Port::udp(51820), 51821, LEASE);
+        let request = encode_request(MESH, 51821, LEASE);
         assert_eq!(
             request,
             [0, 1, 0, 0, 0xca, 0x6c, 0xca, 0x6d, 0, 0, 0x04, 0xb0]
@@ -151,24 +146,21 @@ mod tests {
             0, 129, 0, 0, 0, 0, 0, 9, 0xca, 0x6c, 0x12, 0x67, 0, 0, 0, 60,
         ];
         let granted = (4711, Duration::from_secs(60));
-        assert_eq!(
-            parse_mapping(&response, Port::udp(51820)),
-            Some(Ok(granted))
-        );
+        assert_eq!(parse_mapping(&response, MESH), Some(Ok(granted)));
         assert_eq!(
             parse_mapping(&response, Port::udp(51821)),
             None,
             "for another port"
         );
-        assert_eq!(parse_mapping(&response[..15], Port::udp(51820)), None);
+        assert_eq!(parse_mapping(&response[..15], MESH), None);
         assert_eq!(
-            parse_mapping(&own, Port::udp(51820)),
+            parse_mapping(&own, MESH),
             None,
             "a response to another request"
         );
         let refused = [0, 129, 0, 2, 0, 0, 0, 9];
         let reason = MapResult::Refused("it does not allow that".into());
-        assert_eq!(parse_mapping(&refused, Port::udp(51820)), Some(Err(reason)));
+        assert_eq!(parse_mapping(&refused, MESH), Some(Err(reason)));
     }
 
     proptest! {

@@ -3,8 +3,10 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use crate::core::{Conflict, LEASE, MapResult, Mapping, Route};
+use crate::core::Request;
+use crate::mapping::{Conflict, MapResult, Mapping, Route};
 use crate::port::Port;
+use crate::timers::LEASE;
 use crate::udp::{self, Attempts, NoResponse, Shutdown};
 
 const VERSION: u8 = 2;
@@ -22,14 +24,9 @@ const MAP_MESSAGE_BYTES: usize = 60;
 pub type Nonce = [u8; 12];
 
 /// Creates or renews a mapping.
-pub fn map(
-    route: &Route,
-    nonce: &Nonce,
-    port: Port,
-    external: u16,
-    attempts: Attempts,
-    shutdown: &Shutdown,
-) -> MapResult {
+pub fn map(request: &Request, nonce: &Nonce, shutdown: &Shutdown) -> MapResult {
+    let (route, port, external) = (&request.route, request.port, request.external_port);
+    let attempts = request.attempts();
     let request = encode_request(route, nonce, port, external, LEASE);
     let exchange = |request: &[u8]| {
         udp::exchange(route, request, attempts, shutdown, |bytes| {

@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use crate::core::{Core, MapResult, Mapping, Outcome, Protocol, Route, State, Step, is_public};
+use crate::core::{Core, Request, Step};
+use crate::mapping::{MapResult, Mapping, Outcome, Route, State, is_public};
 use crate::port::{Port, Transport};
 
 const HTTP: Port = Port::tcp(80);
@@ -22,8 +23,10 @@ impl WebOutcome {
     /// Returns the public addresses at which both web ports are mapped.
     pub fn public_addresses(outcomes: &[WebOutcome]) -> Vec<IpAddr> {
         let mapped = |port: Port| {
-            let outcomes = outcomes.iter().filter(move |it| it.port == port.number);
-            outcomes.filter_map(|it| match it.outcome.state {
+            let outcomes = outcomes
+                .iter()
+                .filter(move |entry| entry.port == port.number);
+            outcomes.filter_map(|entry| match entry.outcome.state {
                 State::Mapped { external, .. } => Some(external.ip()),
                 _ => None,
             })
@@ -48,9 +51,9 @@ impl PortSet {
     pub fn new(mesh_port: u16, maps_mesh: bool, maps_web: bool, inherited: &[Mapping]) -> Self {
         let core = |port: Port, enabled| {
             // The mesh's port may have changed since, and its core deletes the old mapping.
-            let is_own = |it: &&Mapping| match port.transport {
-                Transport::Udp => it.transport == Transport::Udp,
-                Transport::Tcp => it.internal() == port,
+            let is_own = |entry: &&Mapping| match port.transport {
+                Transport::Udp => entry.transport == Transport::Udp,
+                Transport::Tcp => entry.internal() == port,
             };
             let inherited = inherited.iter().filter(is_own).copied();
             Core::new(port, enabled, inherited.collect())
@@ -83,34 +86,28 @@ impl PortSet {
         // Whoever has port 80 gets port 443 too. Otherwise two nodes in one home could hold one
         // port each, and neither could serve a website.
         let outcomes = http.outcomes().into_iter();
-        let available = outcomes.filter(|it| !matches!(it.state, State::Unavailable { .. }));
-        let wanted: Vec<Route> = available.map(|it| it.route).collect();
+        let available = outcomes.filter(|entry| !matches!(entry.state, State::Unavailable { .. }));
+        let wanted: Vec<Route> = available.map(|entry| entry.route).collect();
         https.select_routes(&self.routes, &wanted, now);
     }
 
-    /// Returns the next action, and the port that it is for.
-    pub fn next_step(&mut self, now: Instant) -> (Port, Step) {
+    /// Returns the next action.
+    pub fn next_step(&mut self, now: Instant) -> Step {
         let mut deadline = None;
         for core in &mut self.cores {
             match core.next_step(now) {
                 Step::Wait(until) => deadline = deadline.into_iter().chain(until).min(),
-                step => return (core.port(), step),
+                step => return step,
             }
         }
-        (self.cores[0].port(), Step::Wait(deadline))
+        Step::Wait(deadline)
     }
 
     /// See [`Core::handle_result`].
-    pub fn handle_result(
-        &mut self,
-        port: Port,
-        route: Route,
-        protocol: Protocol,
-        result: MapResult,
-        now: Instant,
-    ) {
+    pub fn handle_result(&mut self, request: &Request, result: MapResult, now: Instant) {
+        let port = request.port;
         if let Some(core) = self.cores.iter_mut().find(|core| core.port() == port) {
-            core.handle_result(route, protocol, result, now);
+            core.handle_result(request, result, now);
         }
         self.update_cores(now);
     }

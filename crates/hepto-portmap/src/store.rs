@@ -4,37 +4,36 @@
 //! TCP mappings have a file of their own. After a rollback, an earlier release would take them for
 //! UDP mappings, and delete the router's UDP entries with those port numbers.
 
-use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::io;
+use std::path::Path;
 
-use hepto_base::atomic_file;
+use hepto_base::StateFile;
 
-use crate::core::Mapping;
+use crate::mapping::Mapping;
 use crate::port::Transport;
 
-fn files(path: &Path) -> [(Transport, PathBuf); 2] {
+fn files(path: &Path) -> [(Transport, StateFile<Vec<Mapping>>); 2] {
     [
-        (Transport::Udp, path.to_owned()),
-        (Transport::Tcp, path.with_extension("tcp")),
+        (Transport::Udp, StateFile::new(path)),
+        (Transport::Tcp, StateFile::new(path.with_extension("tcp"))),
     ]
 }
 
 /// Loads the mappings of an earlier run. A missing or invalid file has none.
 pub fn load(path: &Path) -> Vec<Mapping> {
-    let read = |(_, file): (Transport, PathBuf)| {
-        let text = fs::read(file).unwrap_or_default();
-        serde_json::from_slice::<Vec<Mapping>>(&text).unwrap_or_default()
-    };
-    files(path).into_iter().flat_map(read).collect()
+    let stored = files(path).map(|(_, file)| file.read().ok().flatten().unwrap_or_default());
+    stored.concat()
 }
 
 /// Replaces the stored mappings. A file without mappings is removed.
 pub fn save(path: &Path, mappings: &[Mapping]) -> io::Result<()> {
     for (transport, file) in files(path) {
-        let mappings = mappings.iter().filter(|it| it.transport == transport);
-        match &mappings.collect::<Vec<_>>()[..] {
-            [] => atomic_file::remove(&file)?,
-            mappings => atomic_file::write(&file, 0o600, &serde_json::to_vec(mappings)?)?,
+        let mut mappings = mappings.to_vec();
+        mappings.retain(|mapping| mapping.transport == transport);
+        if mappings.is_empty() {
+            file.remove()?;
+        } else {
+            file.save(&mappings)?;
         }
     }
     Ok(())
@@ -42,6 +41,8 @@ pub fn save(path: &Path, mappings: &[Mapping]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::port::Port;
 
@@ -51,8 +52,8 @@ mod tests {
 
     #[test]
     fn earlier_file_is_read_and_never_receives_tcp_mappings() {
-        let name = format!("hepto-port-store-{}", std::process::id());
-        let path = std::env::temp_dir().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("open-ports");
         fs::write(&path, EARLIER).unwrap();
         let [mesh] = load(&path)[..] else {
             panic!("one mapping");
@@ -68,6 +69,6 @@ mod tests {
         let udp: Vec<Mapping> = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         assert_eq!(udp, [mesh]);
         save(&path, &[]).unwrap();
-        assert!(files(&path).iter().all(|(_, file)| !file.exists()));
+        assert!(files(&path).iter().all(|(_, file)| !file.path().exists()));
     }
 }

@@ -7,12 +7,15 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::core::Route;
+use hepto_base::Backoff;
+
+use crate::core::Request;
+use crate::mapping::Route;
 
 /// The server port of PCP and NAT-PMP (RFC 6887 §19.3).
 const SERVER_PORT: u16 = 5351;
 /// Timeout of the first attempt, doubled for each further one (RFC 6886 §3.1).
-const FIRST_TIMEOUT: Duration = Duration::from_millis(250);
+const TIMEOUTS: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(64));
 /// Interval at which a blocked read checks whether the node is stopping.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -23,6 +26,16 @@ pub enum Attempts {
     Few = 3,
     /// 7.75 s in total.
     Many = 5,
+}
+
+impl Request {
+    pub(crate) fn attempts(&self) -> Attempts {
+        if self.long_timeout {
+            Attempts::Many
+        } else {
+            Attempts::Few
+        }
+    }
 }
 
 /// The reason why a request got no response.
@@ -76,7 +89,7 @@ pub fn exchange<T>(
         .map_err(unreachable)?;
     for attempt in 0..attempts as u32 {
         socket.send(request).map_err(unreachable)?;
-        let deadline = Instant::now() + FIRST_TIMEOUT * (1 << attempt);
+        let deadline = Instant::now() + TIMEOUTS.delay(attempt);
         while let Some(remaining) =
             time_until(deadline).filter(|_| attempt == 0 || !shutdown.is_requested())
         {

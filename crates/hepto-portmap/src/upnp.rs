@@ -5,6 +5,7 @@
 //! Only port and path are taken from the URLs that it supplies, so requests always go to the router
 //! and never to another machine.
 
+mod actions;
 pub mod description;
 mod entry;
 pub mod http;
@@ -13,14 +14,16 @@ pub mod soap;
 mod xml;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-use crate::core::{Conflict, LEASE, MAX_RENEWAL_INTERVAL, MapResult, Mapping, Route, is_public};
-use crate::pcp::seconds;
+use crate::core::Request;
+use crate::mapping::{MapResult, Mapping, Route};
 use crate::port::Port;
+use crate::timers::{LEASE, MAX_RENEWAL_INTERVAL};
 use crate::udp::Shutdown;
+use actions::{ServiceClient, refusal};
 use description::{Description, Service};
 pub use entry::DESCRIPTION_PREFIX;
 use entry::Entry;
@@ -28,16 +31,11 @@ pub use search::SEARCH_PORT;
 use search::Search;
 use soap::Failure;
 
-/// Number of external ports to try if other machines hold the preferred ones.
-const MAX_PORT_ATTEMPTS: u16 = 8;
 /// Time for which a failed search is reused for the IPv6 routes, which are handled after IPv4.
 const FAILED_SEARCH_TTL: Duration = Duration::from_secs(20);
 
-/// Errors after which a mapping is requested again without expiry. The standard's is 725; routers
-/// also report an invalid argument (402, 600, 601) or a failed action (501).
-const LEASE_ERRORS: [u16; 5] = [725, 402, 501, 600, 601];
-
 /// The UPnP client and its discovery cache.
+#[derive(Default)]
 pub struct Upnp {
     /// Identifies the node in the router's mapping table.
     name: String,
@@ -58,10 +56,7 @@ impl Upnp {
     pub fn new(name: String) -> Self {
         Upnp {
             name,
-            discovered: None,
-            pending: None,
-            has_late_response: false,
-            active: BTreeMap::new(),
+            ..Upnp::default()
         }
     }
 
@@ -85,18 +80,17 @@ impl Upnp {
     /// Creates or renews a mapping. `ipv4` is the route used for discovery.
     pub fn map(
         &mut self,
-        route: &Route,
+        request: &Request,
         ipv4: Option<&Route>,
-        port: Port,
-        external: u16,
         shutdown: &Shutdown,
     ) -> MapResult {
+        let route = &request.route;
         let Some(ipv4) = ipv4 else {
             return MapResult::Unsupported;
         };
         let mut result = MapResult::Unsupported;
         if let Some(cached) = self.cached(ipv4) {
-            result = self.request(route, &cached, port, external, shutdown);
+            result = self.request(request, &cached, shutdown);
             let has_no_service = route.own.is_ipv6() && cached.firewall.is_none();
             if matches!(result, MapResult::Mapped { .. }) || has_no_service {
                 return result;
@@ -106,7 +100,7 @@ impl Upnp {
         let cached = self.cached(ipv4);
         match self.discover(route, ipv4, shutdown) {
             Some(found) if Some(&found) != cached.as_ref() => {
-                self.request(route, &found, port, external, shutdown)
+                self.request(request, &found, shutdown)
             }
             _ => result,
         }
@@ -114,12 +108,11 @@ impl Upnp {
 
     fn request(
         &mut self,
-        route: &Route,
+        request: &Request,
         description: &Description,
-        port: Port,
-        external: u16,
         shutdown: &Shutdown,
     ) -> MapResult {
+        let (route, port, external) = (&request.route, request.port, request.external_port);
         let client = |service| ServiceClient {
             route,
             service,
@@ -129,7 +122,7 @@ impl Upnp {
             return match description
                 .firewall
                 .as_ref()
-                .map(|it| client(it).add_pinhole(port))
+                .map(|service| client(service).add_pinhole(port))
             {
                 Some(Ok(_)) => MapResult::Mapped {
                     external: SocketAddr::new(route.own, port.number),
@@ -281,231 +274,4 @@ impl Upnp {
         self.discovered = Some((ipv4.router, description.clone()));
         Some(description)
     }
-}
-
-/// Calls the actions of one service.
-#[derive(Clone, Copy)]
-struct ServiceClient<'a> {
-    route: &'a Route,
-    service: &'a Service,
-    /// If set, a shutdown aborts queries. Changes are always awaited, so that they can be undone.
-    cancel: Option<&'a Shutdown>,
-}
-
-impl ServiceClient<'_> {
-    fn call(&self, action: &str, arguments: &[(&str, &str)]) -> Result<soap::Values, Failure> {
-        let cancel = self.cancel.filter(|_| action.starts_with("Get"));
-        soap::call(self.route, self.service, action, arguments, cancel)
-    }
-
-    /// Returns the router's external address; unspecified if it reports none.
-    fn external_address(&self) -> Result<Ipv4Addr, Failure> {
-        let values = self.call("GetExternalIPAddress", &[])?;
-        Ok(values
-            .parse("NewExternalIPAddress")
-            .unwrap_or(Ipv4Addr::UNSPECIFIED))
-    }
-
-    /// Sort key among several services: connected ones first, then those with a public address,
-    /// then those with any.
-    fn rank(&self) -> (bool, bool, bool) {
-        let status = self.call("GetStatusInfo", &[]).ok();
-        let status: Option<String> = status.and_then(|values| values.parse("NewConnectionStatus"));
-        let is_down = status.is_some_and(|status| status != "Connected" && status != "Up");
-        let address = self.external_address().unwrap_or(Ipv4Addr::UNSPECIFIED);
-        (
-            is_down,
-            !is_public(address.into()),
-            address.is_unspecified(),
-        )
-    }
-
-    /// Forwards the first external port that no other machine holds to `own`. An existing forward
-    /// that `is_fresh` is only checked. A fixed port has only one candidate. Also returns whether
-    /// the lease was renewed.
-    fn forward(
-        &self,
-        own: Ipv4Addr,
-        port: Port,
-        preferred: u16,
-        name: &str,
-        is_fresh: bool,
-    ) -> (MapResult, bool) {
-        let address = match self.external_address() {
-            Err(Failure::NoResponse) => return (MapResult::Unsupported, false),
-            // A router that fails this query may still forward ports.
-            address => address.ok(),
-        };
-        let mapped = |external, entry: Option<Entry>| {
-            let lease = entry
-                .and_then(|entry| entry.lease)
-                .filter(|lease| *lease > 0);
-            MapResult::Mapped {
-                external: SocketAddr::new(
-                    address.unwrap_or(Ipv4Addr::UNSPECIFIED).into(),
-                    external,
-                ),
-                lease: lease.map_or(LEASE, |lease| Duration::from_secs(lease.into())),
-            }
-        };
-        let refused = |failure| match address.filter(|address| !is_public((*address).into())) {
-            // An explicit denial has its own cause.
-            Some(address) if failure != Failure::Code(606) => {
-                MapResult::NoPublicAddress((!address.is_unspecified()).then_some(address.into()))
-            }
-            _ if port.is_fixed() && matches!(failure, Failure::Code(718 | 729)) => {
-                MapResult::Unavailable(Conflict::Unspecified)
-            }
-            _ => refusal(failure),
-        };
-        let attempts = if port.is_fixed() {
-            1
-        } else {
-            MAX_PORT_ATTEMPTS
-        };
-        for external in (0..attempts).map(|offset| {
-            preferred
-                .checked_add(offset)
-                .unwrap_or_else(|| preferred - offset)
-        }) {
-            let existing = match self.entry(port, external) {
-                Err(_) => return (MapResult::Unsupported, false),
-                // Old routers would overwrite another machine's entry.
-                Ok(Some(entry)) if !entry.is_for(own.into(), port.number, name) => {
-                    if !port.is_fixed() {
-                        continue;
-                    }
-                    // With this node's name, it is left from a previous address.
-                    if entry.description != name {
-                        return (MapResult::Unavailable(entry.conflict()), false);
-                    }
-                    let _ = self.remove(port, external);
-                    None
-                }
-                // A renewal would turn the owner's rule into one that expires.
-                Ok(Some(entry)) if port.is_fixed() && entry.is_manual() => {
-                    return (mapped(external, Some(entry)), false);
-                }
-                Ok(Some(entry)) if is_fresh => return (mapped(external, Some(entry)), false),
-                Ok(existing) => existing,
-            };
-            let add = || match self.add(own, port, external, name, LEASE) {
-                Err(Failure::Code(code)) if LEASE_ERRORS.contains(&code) => {
-                    self.add(own, port, external, name, Duration::ZERO)
-                }
-                added => added,
-            };
-            let added = match add() {
-                // Some routers report a conflict with the client's own entry.
-                Err(Failure::Code(718)) if existing.is_some() => {
-                    self.remove(port, external).and_then(|()| add())
-                }
-                added => added,
-            };
-            return match added {
-                // The router may have shortened the lease.
-                Ok(_) => (
-                    mapped(external, self.entry(port, external).ok().flatten()),
-                    true,
-                ),
-                Err(Failure::Code(718 | 729)) => continue,
-                Err(Failure::NoResponse) => (MapResult::Unconfirmed(external), false),
-                Err(failure) => (refused(failure), false),
-            };
-        }
-        (refused(Failure::Code(718)), false)
-    }
-
-    /// Returns the router's entry for an external port; `None` also if the router rejects the
-    /// query.
-    fn entry(&self, port: Port, external: u16) -> Result<Option<Entry>, Failure> {
-        let external = external.to_string();
-        let arguments = [
-            ("NewRemoteHost", ""),
-            ("NewExternalPort", &external),
-            ("NewProtocol", port.transport.name()),
-        ];
-        match self.call("GetSpecificPortMappingEntry", &arguments) {
-            // Some routers report a missing entry with empty values.
-            Ok(values) => Ok(values.parse("NewInternalClient").map(|client| Entry {
-                client,
-                port: values.parse("NewInternalPort"),
-                description: values
-                    .parse("NewPortMappingDescription")
-                    .unwrap_or_default(),
-                lease: values.parse("NewLeaseDuration"),
-            })),
-            Err(Failure::Code(_) | Failure::Status(_)) => Ok(None),
-            Err(Failure::NoResponse) => Err(Failure::NoResponse),
-        }
-    }
-
-    fn add(
-        &self,
-        own: Ipv4Addr,
-        port: Port,
-        external: u16,
-        name: &str,
-        lease: Duration,
-    ) -> Result<soap::Values, Failure> {
-        let arguments = [
-            ("NewRemoteHost", ""),
-            ("NewExternalPort", &external.to_string()),
-            ("NewProtocol", port.transport.name()),
-            ("NewInternalPort", &port.number.to_string()),
-            ("NewInternalClient", &own.to_string()),
-            ("NewEnabled", "1"),
-            ("NewPortMappingDescription", name),
-            ("NewLeaseDuration", &seconds(lease).to_string()),
-        ];
-        self.call("AddPortMapping", &arguments)
-    }
-
-    fn remove(&self, port: Port, external: u16) -> Result<(), Failure> {
-        let external = external.to_string();
-        let arguments = [
-            ("NewRemoteHost", ""),
-            ("NewExternalPort", &external),
-            ("NewProtocol", port.transport.name()),
-        ];
-        self.call("DeletePortMapping", &arguments).map(drop)
-    }
-
-    /// Opens an IPv6 port to all sources, or extends the lease of an existing pinhole
-    /// (WANIPv6FirewallControl:1 §2.5.3).
-    fn add_pinhole(&self, port: Port) -> Result<Option<String>, Failure> {
-        let arguments = [
-            ("RemoteHost", ""),
-            ("RemotePort", "0"),
-            ("InternalClient", &self.route.own.to_string()),
-            ("InternalPort", &port.number.to_string()),
-            ("Protocol", &port.transport.number().to_string()),
-            ("LeaseTime", &seconds(LEASE).to_string()),
-        ];
-        match self.call("AddPinhole", &arguments) {
-            Ok(values) => Ok(values.parse::<u16>("UniqueID").map(|id| id.to_string())),
-            // The firewall is disabled, so no pinhole is needed.
-            Err(Failure::Code(702)) => Ok(None),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    fn delete_pinhole(&self, port: Port) -> Result<(), Failure> {
-        match self.add_pinhole(port)? {
-            Some(id) => self.call("DeletePinhole", &[("UniqueID", &id)]).map(drop),
-            None => Ok(()),
-        }
-    }
-}
-
-/// Translates the error codes of both services.
-fn refusal(failure: Failure) -> MapResult {
-    MapResult::Refused(match failure {
-        Failure::NoResponse => return MapResult::Unsupported,
-        Failure::Code(606 | 703) | Failure::Status(401 | 403) => "it does not allow that".into(),
-        Failure::Code(718 | 724 | 728 | 729) => "its ports are mapped to other machines".into(),
-        Failure::Code(727) => "it can only forward all ports at once".into(),
-        Failure::Code(code) => format!("it returned error {code}"),
-        Failure::Status(status) => format!("it responds with HTTP status {status}"),
-    })
 }

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use super::*;
 
 fn route(own: &str, router: &str) -> Route {
@@ -19,6 +21,16 @@ fn mapped(external: &str, seconds: u64) -> MapResult {
     }
 }
 
+/// A router that supports one protocol.
+fn only(supported: Protocol, external: &str) -> impl Fn(Protocol, u16) -> MapResult {
+    move |protocol, _| {
+        if protocol != supported {
+            return MapResult::Unsupported;
+        }
+        mapped(external, 3600)
+    }
+}
+
 fn refused() -> MapResult {
     MapResult::Refused("no".into())
 }
@@ -34,11 +46,11 @@ struct Sim {
 }
 
 impl Sim {
-    fn new(core: Core, routes: &[Route]) -> Self {
+    fn new(port: u16, enabled: bool, inherited: &[Mapping], routes: &[Route]) -> Self {
         #[allow(clippy::disallowed_methods)]
         let now = Instant::now();
         let mut sim = Sim {
-            core,
+            core: Core::new(Port::udp(port), enabled, inherited.to_vec()),
             now,
             requests: Vec::new(),
             deleted: Vec::new(),
@@ -54,16 +66,12 @@ impl Sim {
         let end = start + Duration::from_secs(seconds);
         for _ in 0..10_000 {
             match self.core.next_step(self.now) {
-                Step::Request {
-                    route,
-                    protocol,
-                    external_port,
-                    ..
-                } => {
+                Step::Request(request) => {
+                    let (protocol, external_port) = (request.protocol, request.external_port);
                     let at = (self.now - start).as_secs();
                     self.requests.push((at, protocol, external_port));
                     let result = router(protocol, external_port);
-                    self.core.handle_result(route, protocol, result, self.now);
+                    self.core.handle_result(&request, result, self.now);
                 }
                 Step::Delete(mapping) => {
                     self.deleted.push(mapping);
@@ -98,16 +106,13 @@ impl Sim {
 }
 
 fn sim() -> Sim {
-    Sim::new(Core::new(Port::udp(51820), true, Vec::new()), &[home()])
+    Sim::new(51820, true, &[], &[home()])
 }
 
 #[test]
 fn mapping_is_renewed_with_same_protocol() {
     let mut sim = sim();
-    sim.advance(700, |protocol, _| match protocol {
-        Protocol::NatPmp => mapped("203.0.113.5:4711", 3600),
-        _ => MapResult::Unsupported,
-    });
+    sim.advance(700, only(Protocol::NatPmp, "203.0.113.5:4711"));
     let expected = [
         (0, Protocol::Pcp, 51820),
         (0, Protocol::NatPmp, 51820),
@@ -175,10 +180,7 @@ fn replaced_router_is_detected() {
     let mut sim = sim();
     sim.advance(10, |_, _| mapped("203.0.113.5:51820", 3600));
     // The new router supports a different protocol.
-    sim.advance(300, |protocol, _| match protocol {
-        Protocol::Upnp => mapped("203.0.113.6:51820", 3600),
-        _ => MapResult::Unsupported,
-    });
+    sim.advance(300, only(Protocol::Upnp, "203.0.113.6:51820"));
     assert_eq!(sim.endpoints(), ["203.0.113.6:51820".parse().unwrap()]);
     // The next one supports none: the endpoint is withdrawn long before the lease expires.
     sim.advance(400, |_, _| MapResult::Unsupported);
@@ -244,32 +246,23 @@ fn address_change_moves_mapping() {
 #[test]
 fn inherited_mappings_are_renewed_or_deleted() {
     let mut first = sim();
-    first.advance(10, |protocol, _| match protocol {
-        Protocol::Upnp => mapped("203.0.113.5:51822", 3600),
-        _ => MapResult::Unsupported,
-    });
+    first.advance(10, only(Protocol::Upnp, "203.0.113.5:51822"));
     let inherited = first.core.mappings();
     let renewed = |_, _| mapped("203.0.113.5:51822", 3600);
 
-    let mut same = Sim::new(
-        Core::new(Port::udp(51820), true, inherited.clone()),
-        &[home()],
-    );
+    let mut same = Sim::new(51820, true, &inherited, &[home()]);
     assert_eq!(same.core.mappings(), inherited);
     assert_eq!(same.endpoints().len(), 1, "the endpoint stays advertised");
     same.advance(1, renewed);
     assert_eq!(same.requests, [(0, Protocol::Upnp, 51822)]);
     assert_eq!(same.deleted, []);
 
-    let mut other = Sim::new(
-        Core::new(Port::udp(4000), true, inherited.clone()),
-        &[home()],
-    );
+    let mut other = Sim::new(4000, true, &inherited, &[home()]);
     other.advance(1, renewed);
     assert_eq!(other.deleted, inherited);
     assert_eq!(other.requests, [(0, Protocol::Pcp, 4000)]);
 
-    let mut off = Sim::new(Core::new(Port::udp(51820), false, inherited.clone()), &[]);
+    let mut off = Sim::new(51820, false, &inherited, &[]);
     off.advance(1, renewed);
     assert!(!off.core.is_done(), "the uplink is not up yet");
     assert_eq!(off.core.mappings(), inherited);
@@ -281,31 +274,22 @@ fn inherited_mappings_are_renewed_or_deleted() {
 
 #[test]
 fn inherited_mapping_waits_for_its_route() {
-    let mapping = |route: Route, external: &str| Mapping {
-        route,
-        protocol: Protocol::Upnp,
-        port: 51820,
-        transport: Transport::Udp,
-        external: external.parse().unwrap(),
+    let mapping = |route: Route, external: &str| {
+        let external = external.parse().unwrap();
+        Mapping::new(route, Protocol::Upnp, Port::udp(51820), external)
     };
     let ipv6 = route("2001:db8::2", "fe80::1");
     let inherited = vec![
         mapping(home(), "203.0.113.5:51822"),
         mapping(ipv6, "[2001:db8::2]:51820"),
     ];
-    let mut on = Sim::new(
-        Core::new(Port::udp(51820), true, inherited.clone()),
-        &[ipv6],
-    );
+    let mut on = Sim::new(51820, true, &inherited, &[ipv6]);
     on.advance(1, |_, _| mapped("[2001:db8::2]:51820", 3600));
     on.core.set_routes(&[home(), ipv6], on.now);
     assert_eq!((on.core.mappings().len(), on.deleted.len()), (2, 0));
     assert_eq!(on.endpoints(), [inherited[0].external]);
 
-    let mut off = Sim::new(
-        Core::new(Port::udp(51820), false, inherited.clone()),
-        &[ipv6],
-    );
+    let mut off = Sim::new(51820, false, &inherited, &[ipv6]);
     off.acks_deletes = false;
     off.advance(12, |_, _| MapResult::Unsupported);
     assert_eq!(off.deleted, [inherited[1]; 3], "the deletion is retried");
@@ -319,7 +303,7 @@ fn inherited_mapping_waits_for_its_route() {
 #[test]
 fn ipv6_pinhole_adds_no_endpoint() {
     let own = route("2001:db8::2", "fe80::1");
-    let mut sim = Sim::new(Core::new(Port::udp(51820), true, Vec::new()), &[own]);
+    let mut sim = Sim::new(51820, true, &[], &[own]);
     sim.advance(1, |protocol, _| match protocol {
         Protocol::NatPmp => panic!("NAT-PMP is IPv4 only"),
         _ => mapped("[2001:db8::2]:51820", 3600),
@@ -346,10 +330,7 @@ fn announcements_renew_at_once_with_a_rate_limit() {
 #[test]
 fn upnp_forward_is_checked_every_minute() {
     let mut sim = sim();
-    sim.advance(130, |protocol, _| match protocol {
-        Protocol::Upnp => mapped("203.0.113.5:51820", 3600),
-        _ => MapResult::Unsupported,
-    });
+    sim.advance(130, only(Protocol::Upnp, "203.0.113.5:51820"));
     let times: Vec<u64> = sim.requests[2..].iter().map(|(at, ..)| *at).collect();
     assert_eq!(times, [0, 60, 120]);
 }
@@ -363,13 +344,10 @@ fn timed_out_request_stays_pending_and_unconfirmed() {
     });
     assert_eq!(sim.state(), State::Pending);
     assert_eq!(sim.core.unconfirmed().len(), 1);
-    let retry = sim.core.next_step(sim.now + INITIAL_BACKOFF);
+    let retry = sim.core.next_step(sim.now + BACKOFF.min);
     assert!(matches!(
         retry,
-        Step::Request {
-            long_timeout: true,
-            ..
-        }
+        Step::Request(request) if request.long_timeout
     ));
     sim.advance(60, |protocol, _| match protocol {
         Protocol::Upnp => mapped("203.0.113.5:51820", 3600),

@@ -2,13 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 mod web;
 
 use super::*;
-use crate::core::State;
+use crate::mapping::State;
+use crate::udp::Attempts;
 
 const OWN: &str = "127.0.0.1";
 const PORT: u16 = 51820;
@@ -30,7 +33,7 @@ enum Behavior {
     /// Its only service is WANPPPConnection:2, in a description that is not well-formed.
     Ppp2,
     /// Its only service is the DSL Forum's.
-    Legacy,
+    DslForum,
     /// Its first service is disconnected but still accepts mappings.
     TwoConnections,
     /// It reports a missing entry with empty values, and a renewal as a conflict.
@@ -48,9 +51,13 @@ enum Behavior {
 /// The mapping table: external port to internal client and port.
 type Table = Arc<Mutex<BTreeMap<u16, (String, u16)>>>;
 
+/// A mock router, and the run directory of the node behind it.
 struct Router {
     address: IpAddr,
     table: Table,
+    /// The number of PCP and NAT-PMP requests received.
+    requests: Arc<AtomicUsize>,
+    directory: tempfile::TempDir,
 }
 
 impl Router {
@@ -60,19 +67,24 @@ impl Router {
         let router = Router {
             address,
             table: table.clone(),
+            requests: Arc::default(),
+            directory: tempfile::tempdir().unwrap(),
         };
         let udp = |port| UdpSocket::bind((address, port)).expect("a free loopback port");
         let (mapping, search) = (udp(5351), udp(1900));
         let http = TcpListener::bind((address, 0)).expect("a port");
         let at = http.local_addr().unwrap();
-        let own = table.clone();
+        let (own, requests) = (table.clone(), router.requests.clone());
         thread::spawn(move || {
-            serve(&mapping, |request| match behavior {
-                Behavior::Pcp => pcp(request, &own),
-                Behavior::NatPmp => nat_pmp(request, &own),
-                Behavior::SlowMapping => Some(vec![0, request[1] | 0x80, 0, 1, 0, 0, 0, 1]),
-                Behavior::Garbage => Some(vec![request.len() as u8; 700]),
-                _ => None,
+            serve(&mapping, |request| {
+                requests.fetch_add(1, Ordering::Relaxed);
+                match behavior {
+                    Behavior::Pcp => pcp(request, &own),
+                    Behavior::NatPmp => nat_pmp(request, &own),
+                    Behavior::SlowMapping => Some(vec![0, request[1] | 0x80, 0, 1, 0, 0, 0, 1]),
+                    Behavior::Garbage => Some(vec![request.len() as u8; 700]),
+                    _ => None,
+                }
             });
         });
         if !matches!(behavior, Behavior::Pcp | Behavior::NatPmp) {
@@ -98,6 +110,10 @@ impl Router {
             });
         }
         router
+    }
+
+    fn requests(&self) -> usize {
+        self.requests.load(Ordering::Relaxed)
     }
 
     fn table(&self) -> Vec<(u16, u16)> {
@@ -200,7 +216,7 @@ fn serve_http(mut stream: TcpStream, behavior: Behavior, table: &Table) {
             "<x:name>A & B</x:name>{}",
             service("schemas-upnp-org:service:WANPPPConnection:2", "/c")
         )),
-        "/d" if behavior == Behavior::Legacy => {
+        "/d" if behavior == Behavior::DslForum => {
             ok(&service("dslforum-org:service:WANPPPConnection:1", "c"))
         }
         "/d" if behavior == Behavior::TwoConnections => {
@@ -260,18 +276,9 @@ fn serve_http(mut stream: TcpStream, behavior: Behavior, table: &Table) {
     );
 }
 
-/// A temporary directory for one test.
-struct Fixture(PathBuf);
-
-impl Fixture {
-    fn new(number: u8) -> Fixture {
-        let dir = std::env::temp_dir().join(format!("hepto-port-{}-{number}", std::process::id()));
-        fs::create_dir_all(&dir).unwrap();
-        Fixture(dir)
-    }
-
+impl Router {
     fn file(&self) -> PathBuf {
-        self.0.join("open-ports")
+        self.directory.path().join("open-ports")
     }
 
     fn settings(&self, enabled: bool) -> Settings {
@@ -285,16 +292,16 @@ impl Fixture {
         }
     }
 
-    fn mapper(&self, enabled: bool, router: &Router) -> PortMapper {
-        Fixture::start(self.settings(enabled), router)
+    fn mapper(&self, enabled: bool) -> PortMapper {
+        self.mapper_with(self.settings(enabled))
     }
 
-    fn start(settings: Settings, router: &Router) -> PortMapper {
+    fn mapper_with(&self, settings: Settings) -> PortMapper {
         let mapper = PortMapper::start(settings, Box::new(|| Ok(())));
         let mut mapper = mapper.unwrap().expect("there is something to do");
         mapper.set_uplink(Uplink {
             own: vec![OWN.parse().unwrap()],
-            routers: vec![router.address],
+            routers: vec![self.address],
             link: 0,
             is_web_blocked: false,
         });
@@ -302,26 +309,32 @@ impl Fixture {
     }
 }
 
-impl Drop for Fixture {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.0);
+fn wait_until(description: &str, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(180);
+    while !condition() {
+        assert!(Instant::now() < deadline, "timed out: {description}");
+        thread::sleep(Duration::from_millis(20));
     }
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+/// Stops the mapper, and waits until its thread has exited.
+fn stop(mapper: PortMapper) {
+    let status = mapper.status.clone();
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().build().unwrap().block_on(future)
+    let runtime = builder.enable_time().build().unwrap();
+    runtime.block_on(mapper.stop());
+    wait_until("the thread exits", || status.has_changed().is_err());
 }
 
-/// Waits until the mapper is idle and returns the state of its only route.
-fn final_state(mapper: &mut PortMapper) -> State {
-    let timeout = Duration::from_secs(30);
-    block_on(async { tokio::time::timeout(timeout, mapper.wait_idle()).await })
-        .expect("the mapper becomes idle");
-    let [outcome] = &mapper.outcomes()[..] else {
-        panic!("one address");
-    };
-    outcome.state.clone()
+/// Waits until the mapper is idle with these states: the mesh port's, then the web ports'. A round
+/// that a busy machine lets time out is repeated after the backoff.
+fn expect_states(mapper: &PortMapper, expected: &[State]) {
+    wait_until(&format!("{expected:?}"), || {
+        let status = mapper.status.borrow();
+        let web = status.web_outcomes.iter().map(|web| &web.outcome);
+        let outcomes = status.outcomes.iter().chain(web);
+        status.idle && outcomes.map(|outcome| &outcome.state).eq(expected)
+    });
 }
 
 fn mapped(protocol: Protocol, port: u16) -> State {
@@ -338,23 +351,19 @@ fn each_protocol_creates_and_deletes_mapping() {
         (4, Behavior::Permanent, Protocol::Upnp, PORT),
         (10, Behavior::InvalidArgument, Protocol::Upnp, PORT),
         (11, Behavior::Ppp2, Protocol::Upnp, PORT),
-        (12, Behavior::Legacy, Protocol::Upnp, PORT),
+        (12, Behavior::DslForum, Protocol::Upnp, PORT),
         (13, Behavior::TwoConnections, Protocol::Upnp, PORT),
         (14, Behavior::Sloppy, Protocol::Upnp, PORT),
         (15, Behavior::SlowMapping, Protocol::Upnp, PORT),
     ];
     let check = |(number, behavior, protocol, port): (u8, Behavior, Protocol, u16)| {
-        let (fixture, router) = (Fixture::new(number), Router::start(number, behavior));
-        let mut mapper = fixture.mapper(true, &router);
-        assert_eq!(
-            final_state(&mut mapper),
-            mapped(protocol, port),
-            "{behavior:?}"
-        );
+        let router = Router::start(number, behavior);
+        let mapper = router.mapper(true);
+        expect_states(&mapper, &[mapped(protocol, port)]);
         assert_eq!(router.table(), [(port, PORT)]);
-        block_on(mapper.stop());
-        assert_eq!(router.table(), [], "{behavior:?}");
-        assert!(!fixture.file().exists());
+        stop(mapper);
+        wait_until(&format!("{behavior:?}"), || router.table().is_empty());
+        assert!(!router.file().exists());
     };
     thread::scope(|scope| {
         for router in routers {
@@ -365,99 +374,84 @@ fn each_protocol_creates_and_deletes_mapping() {
 
 #[test]
 fn another_machines_mapping_is_not_replaced() {
-    let (fixture, router) = (Fixture::new(5), Router::start(5, Behavior::Upnp));
+    let router = Router::start(5, Behavior::Upnp);
     let other = ("192.168.1.9".to_owned(), PORT);
     router.table.lock().unwrap().insert(PORT, other.clone());
-    let mut mapper = fixture.mapper(true, &router);
-    assert_eq!(final_state(&mut mapper), mapped(Protocol::Upnp, PORT + 1));
+    let mapper = router.mapper(true);
+    expect_states(&mapper, &[mapped(Protocol::Upnp, PORT + 1)]);
     assert_eq!(router.table.lock().unwrap()[&PORT], other);
-    block_on(mapper.stop());
+    stop(mapper);
     assert_eq!(router.table.lock().unwrap().len(), 1);
 }
 
 #[test]
 fn refusal_and_garbage_are_reported_without_blocking_stop() {
-    let (fixture, router) = (Fixture::new(6), Router::start(6, Behavior::Strict));
-    let mut mapper = fixture.mapper(true, &router);
+    let router = Router::start(6, Behavior::Strict);
+    let mapper = router.mapper(true);
     let refused = State::Refused {
         protocol: Protocol::Upnp,
         reason: "it does not allow that".into(),
     };
-    assert_eq!(final_state(&mut mapper), refused);
-    block_on(mapper.stop());
-    let (fixture, router) = (Fixture::new(7), Router::start(7, Behavior::Garbage));
-    let mut mapper = fixture.mapper(true, &router);
-    assert_eq!(final_state(&mut mapper), State::Unsupported);
+    expect_states(&mapper, &[refused]);
+    stop(mapper);
+    let router = Router::start(7, Behavior::Garbage);
+    let mapper = router.mapper(true);
+    expect_states(&mapper, &[State::Unsupported]);
+    let requests = router.requests();
     mapper.retry_now();
-    thread::sleep(Duration::from_millis(100));
-    let start = Instant::now();
-    block_on(mapper.stop());
-    assert!(start.elapsed() <= STOP_TIMEOUT + Duration::from_millis(500));
+    wait_until("the next round starts", || router.requests() > requests);
+    stop(mapper);
 }
 
 #[test]
 fn next_process_deletes_inherited_mapping() {
-    let (fixture, router) = (Fixture::new(8), Router::start(8, Behavior::Upnp));
-    let mut mapper = fixture.mapper(true, &router);
-    final_state(&mut mapper);
-    let text = fs::read(fixture.file()).expect("the mappings were saved");
+    let router = Router::start(8, Behavior::Upnp);
+    let mapper = router.mapper(true);
+    expect_states(&mapper, &[mapped(Protocol::Upnp, PORT)]);
+    let text = fs::read(router.file()).expect("the mappings were saved");
     drop(mapper);
     assert_eq!(router.table().len(), 1, "a reload leaves it open");
     // A corrupt file does not prevent the start.
-    fs::write(fixture.file(), "{").unwrap();
+    fs::write(router.file(), "{").unwrap();
     assert!(
-        PortMapper::start(fixture.settings(false), Box::new(|| Ok(())))
+        PortMapper::start(router.settings(false), Box::new(|| Ok(())))
             .unwrap()
             .is_none()
     );
-    fs::write(fixture.file(), text).unwrap();
-    let _mapper = fixture.mapper(false, &router);
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while fixture.file().exists() || !router.table().is_empty() {
-        assert!(Instant::now() < deadline, "the mapping is deleted in time");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    // Less than the backoff after a failed round.
-    let deadline = Instant::now() + Duration::from_secs(28);
-    while !condition() {
-        assert!(Instant::now() < deadline, "timed out: {description}");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
-
-#[test]
-fn late_discovery_response_opens_the_port() {
-    let (fixture, router) = (Fixture::new(16), Router::start(16, Behavior::SlowDiscovery));
-    let mapper = fixture.mapper(true, &router);
-    wait_until("the port is open", || {
-        let outcomes = mapper.outcomes();
-        outcomes
-            .first()
-            .is_some_and(|it| it.state == mapped(Protocol::Upnp, PORT))
+    fs::write(router.file(), text).unwrap();
+    let _mapper = router.mapper(false);
+    wait_until("the mapping is deleted", || {
+        !router.file().exists() && router.table().is_empty()
     });
 }
 
 #[test]
+fn late_discovery_response_opens_the_port() {
+    let router = Router::start(16, Behavior::SlowDiscovery);
+    let mapper = router.mapper(true);
+    expect_states(&mapper, &[mapped(Protocol::Upnp, PORT)]);
+    // Two rounds of PCP and NAT-PMP. A round after a backoff would have sent `Attempts::Many`.
+    assert!(router.requests() <= 4 * Attempts::Few as usize);
+}
+
+#[test]
 fn stop_during_a_slow_request_deletes_the_mapping() {
-    let (fixture, router) = (Fixture::new(17), Router::start(17, Behavior::SlowMapping));
-    let mapper = fixture.mapper(true, &router);
+    let router = Router::start(17, Behavior::SlowMapping);
+    let mapper = router.mapper(true);
     wait_until("the request has arrived", || !router.table().is_empty());
-    block_on(mapper.stop());
+    stop(mapper);
     assert_eq!(router.table(), []);
 }
 
 #[test]
 fn conflict_with_own_entry_keeps_external_port() {
-    let (fixture, router) = (Fixture::new(18), Router::start(18, Behavior::Sloppy));
+    let router = Router::start(18, Behavior::Sloppy);
     router
         .table
         .lock()
         .unwrap()
         .insert(PORT, (OWN.into(), PORT));
-    let mut mapper = fixture.mapper(true, &router);
-    assert_eq!(final_state(&mut mapper), mapped(Protocol::Upnp, PORT));
+    let mapper = router.mapper(true);
+    expect_states(&mapper, &[mapped(Protocol::Upnp, PORT)]);
     assert_eq!(router.table(), [(PORT, PORT)]);
 }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::*;
-use crate::core::{Conflict, LEASE};
+use crate::mapping::{Conflict, Protocol};
+use crate::timers::LEASE;
 
 const PUBLIC: [u8; 4] = [203, 0, 113, 5];
 const MESH: Port = Port::udp(51820);
@@ -90,25 +91,18 @@ impl Home {
     fn step(&mut self, index: usize) -> bool {
         let node = &mut self.nodes[index];
         match node.next_step(self.now) {
-            (
-                port,
-                Step::Request {
-                    route,
-                    protocol,
-                    external_port,
-                    ..
-                },
-            ) => {
-                let result = match protocol {
-                    Protocol::NatPmp => self.router.map(route.own, port, external_port),
+            Step::Request(request) => {
+                let (own, external) = (request.route.own, request.external_port);
+                let result = match request.protocol {
+                    Protocol::NatPmp => self.router.map(own, request.port, external),
                     _ => MapResult::Unsupported,
                 };
-                node.handle_result(port, route, protocol, result, self.now);
+                node.handle_result(&request, result, self.now);
             }
-            (_, Step::Delete(mapping)) => {
+            Step::Delete(mapping) => {
                 node.handle_delete_result(mapping, self.router.delete(&mapping), self.now);
             }
-            (_, Step::Wait(_)) => return true,
+            Step::Wait(_) => return true,
         }
         false
     }
@@ -144,11 +138,8 @@ impl Home {
 #[test]
 fn web_ports_are_mapped_and_return_after_a_router_restart() {
     let mut home = Home::new(&[2]);
-    assert_eq!(
-        home.nodes[0].next_step(home.now).0,
-        MESH,
-        "the mesh is first"
-    );
+    let first = home.nodes[0].next_step(home.now);
+    assert!(matches!(first, Step::Request(Request { port: MESH, .. })));
     home.advance(1);
     assert_eq!(home.router.web_ports(2), [80, 443]);
     assert_eq!(home.addresses(0), [IpAddr::from(PUBLIC)]);

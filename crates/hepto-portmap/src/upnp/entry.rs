@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use crate::core::Conflict;
+use crate::mapping::Conflict;
 
 /// Starts the description of every node's entries. The node's `cluster.node` name follows.
 pub const DESCRIPTION_PREFIX: &str = "hepto-node ";

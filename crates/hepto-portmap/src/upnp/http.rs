@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, connect, socket_with};
 
-use crate::core::Route;
+use crate::mapping::Route;
 use crate::udp::{POLL_INTERVAL, Shutdown, is_timeout, time_until};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::description::resolve;
 use crate::announcement::MAX_BATCH;
-use crate::core::Route;
+use crate::mapping::Route;
 use crate::udp::{Shutdown, time_until};
 
 const PORT: u16 = 1900;

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use super::description::Service;
 use super::{http, xml};
-use crate::core::Route;
+use crate::mapping::Route;
 use crate::udp::Shutdown;
 
 /// The reason why an action failed.

@@ -1,68 +1,60 @@
 //! TCP ports 80 and 443 in each protocol.
 
 use super::*;
-use crate::core::Conflict;
+use crate::mapping::Conflict;
 
-fn web_mapper(fixture: &Fixture, router: &Router, enabled: bool) -> PortMapper {
-    let settings = Settings {
+/// Starts a mapper of all three ports, and waits for their states.
+fn web_mapper(router: &Router, enabled: bool, expected: &[State]) -> PortMapper {
+    let mapper = router.mapper_with(Settings {
         web: true,
-        ..fixture.settings(enabled)
-    };
-    let mut mapper = Fixture::start(settings, router);
-    // Each port waits for the protocols that the router does not support.
-    let idle = async { tokio::time::timeout(Duration::from_secs(120), mapper.wait_idle()).await };
-    block_on(idle).expect("the mapper becomes idle");
+        ..router.settings(enabled)
+    });
+    expect_states(&mapper, expected);
     mapper
 }
 
-fn states(mapper: &PortMapper) -> Vec<State> {
-    let outcomes = mapper.web_outcomes().into_iter();
-    outcomes.map(|web| web.outcome.state).collect()
+fn all_mapped(protocol: Protocol) -> [State; 3] {
+    [PORT, 80, 443].map(|port| mapped(protocol, port))
 }
 
 #[test]
 fn web_ports_are_mapped_with_nat_pmp_until_mapping_is_disabled() {
-    let (fixture, router) = (Fixture::new(30), Router::start(30, Behavior::NatPmp));
-    let mapper = web_mapper(&fixture, &router, true);
-    let expected = [80, 443].map(|port| mapped(Protocol::NatPmp, port));
-    assert_eq!(states(&mapper), expected);
+    let router = Router::start(30, Behavior::NatPmp);
+    let mapper = web_mapper(&router, true, &all_mapped(Protocol::NatPmp));
     assert_eq!(router.table(), [(80, 80), (443, 443), (PORT, PORT)]);
     drop(mapper);
-    let mapper = web_mapper(&fixture, &router, false);
-    assert_eq!((router.table(), states(&mapper)), (vec![], vec![]));
+    let _mapper = web_mapper(&router, false, &[]);
+    wait_until("all are deleted", || router.table().is_empty());
 }
 
 #[test]
 fn pcp_server_without_prefer_failure_gets_its_other_port_back() {
-    let (fixture, router) = (Fixture::new(31), Router::start(31, Behavior::Pcp));
-    let mapper = web_mapper(&fixture, &router, true);
+    let router = Router::start(31, Behavior::Pcp);
     let expected = State::Unavailable {
         protocol: Protocol::Pcp,
         conflict: Conflict::OtherPort(80 + PCP_TCP_OFFSET),
     };
-    assert_eq!(states(&mapper), [expected]);
-    assert_eq!(router.table(), [(4711, PORT)]);
+    let _mapper = web_mapper(&router, true, &[mapped(Protocol::Pcp, 4711), expected]);
+    wait_until("the port is released", || router.table() == [(4711, PORT)]);
 }
 
 #[test]
 fn stop_leaves_a_port_that_another_device_has_taken_since() {
-    let (fixture, router) = (Fixture::new(32), Router::start(32, Behavior::Upnp));
-    let mapper = web_mapper(&fixture, &router, true);
+    let router = Router::start(32, Behavior::Upnp);
+    let mapper = web_mapper(&router, true, &all_mapped(Protocol::Upnp));
     assert_eq!(router.table(), [(80, 80), (443, 443), (PORT, PORT)]);
     let other = ("192.168.1.9".to_owned(), 443);
     router.table.lock().unwrap().insert(443, other.clone());
-    block_on(mapper.stop());
+    stop(mapper);
     assert_eq!(*router.table.lock().unwrap(), [(443, other)].into());
 }
 
 #[test]
 fn manual_rule_is_used_but_neither_renewed_nor_deleted() {
-    let (fixture, router) = (Fixture::new(33), Router::start(33, Behavior::ManualRules));
+    let router = Router::start(33, Behavior::ManualRules);
     let rules = [80, 443].map(|port| (port, (OWN.to_owned(), port)));
     router.table.lock().unwrap().extend(rules);
-    let mapper = web_mapper(&fixture, &router, true);
-    let expected = [80, 443].map(|port| mapped(Protocol::Upnp, port));
-    assert_eq!(states(&mapper), expected);
-    block_on(mapper.stop());
+    let mapper = web_mapper(&router, true, &all_mapped(Protocol::Upnp));
+    stop(mapper);
     assert_eq!(router.table(), [(80, 80), (443, 443)]);
 }
