@@ -18,29 +18,12 @@ pub const BARE_RULE: Rule = access::VOLUME_REPOSITORY;
 /// A response with this key is a rejection.
 pub const ERROR_KEY: &str = "error";
 
-const NOT_FOUND: &str = "the backup node has no such file";
-const UNSUPPORTED: &str = "invalid message: unknown variant";
-
 /// Returns the key of a response, if it differs from that of its request.
 pub fn response_key(rule: Rule) -> Option<&'static str> {
     match rule {
         access::VOLUME_SYNC => Some("report"),
         access::VOLUME_RENEW => Some("grants"),
         _ => None,
-    }
-}
-
-/// Returns the text by which they recognize a reason.
-pub fn rejection_text(reason: Reason) -> Option<&'static str> {
-    (reason == Reason::NotFound).then_some(NOT_FOUND)
-}
-
-/// Classifies a rejection that has only a text.
-pub fn reason_of(text: &str) -> Reason {
-    match text {
-        NOT_FOUND => Reason::NotFound,
-        _ if text.starts_with(UNSUPPORTED) => Reason::Unsupported,
-        _ => Reason::Failed,
     }
 }
 

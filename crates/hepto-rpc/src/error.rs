@@ -1,11 +1,11 @@
 //! The errors of an exchange, and those that a server sends in place of a response.
 
+mod compat;
+
 use std::fmt::Display;
 use std::io;
 
 use serde::{Deserialize, Serialize};
-
-use crate::compat;
 
 const MAX_MESSAGE_BYTES: usize = 2048;
 

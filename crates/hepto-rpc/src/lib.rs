@@ -15,7 +15,6 @@ mod connection;
 pub mod envelope;
 mod error;
 pub mod frame;
-mod listener;
 mod members;
 mod service;
 #[cfg(any(test, feature = "testing"))]

@@ -1,5 +1,7 @@
 //! The handlers of a node, and the checks that a request passes before it reaches one.
 
+mod listener;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, UdpSocket};
@@ -44,22 +46,22 @@ impl Connection {
 
 /// The request service of a running node. It listens only on the ports that have a handler.
 pub struct Service {
-    pub(crate) members: Members,
-    pub(crate) masters: Vec<NodeName>,
-    pub(crate) streams: Handlers<StreamHandler>,
-    pub(crate) datagrams: Handlers<DatagramHandler>,
-    pub(crate) state: Mutex<State>,
-    pub(crate) wakeup: Wakeup,
+    members: Members,
+    masters: Vec<NodeName>,
+    streams: Handlers<StreamHandler>,
+    datagrams: Handlers<DatagramHandler>,
+    state: Mutex<State>,
+    wakeup: Wakeup,
     has_failed: AtomicBool,
 }
 
 #[derive(Default)]
-pub(crate) struct State {
-    pub is_stopping: bool,
-    pub connections: Vec<(NodeName, Cancel)>,
-    pub datagram_socket: Option<Arc<UdpSocket>>,
+struct State {
+    is_stopping: bool,
+    connections: Vec<(NodeName, Cancel)>,
+    datagram_socket: Option<Arc<UdpSocket>>,
     /// The ports that cannot be bound.
-    pub problems: BTreeMap<u16, Diagnostic>,
+    problems: BTreeMap<u16, Diagnostic>,
     /// The number of callers that were denied, by request.
     denied: BTreeMap<&'static str, u64>,
 }
@@ -86,7 +88,7 @@ impl Service {
             let result = enter();
             let has_entered = result.is_ok();
             if sender.send(result).is_ok() && has_entered {
-                crate::listener::run(service, link);
+                listener::run(service, link);
             }
         })?;
         entered.recv().map_err(io::Error::other)??;
@@ -172,10 +174,7 @@ impl Service {
     }
 
     /// Starts a thread. It inherits the caller's network namespace.
-    pub(crate) fn spawn(
-        self: &Arc<Self>,
-        run: impl FnOnce(&Arc<Self>) + Send + 'static,
-    ) -> io::Result<()> {
+    fn spawn(self: &Arc<Self>, run: impl FnOnce(&Arc<Self>) + Send + 'static) -> io::Result<()> {
         let service = self.clone();
         let run = move || {
             if catch_unwind(AssertUnwindSafe(|| run(&service))).is_err() {
@@ -191,7 +190,7 @@ impl Service {
     }
 
     /// Returns whether the peer may send the request, and otherwise counts it.
-    pub(crate) fn authorize(&self, peer: Option<&NodeName>, rule: Rule) -> bool {
+    fn authorize(&self, peer: Option<&NodeName>, rule: Rule) -> bool {
         let is_allowed = peer.is_some_and(|peer| self.may_call(peer, rule));
         *lock(&self.state).denied.entry(rule.name).or_default() += u64::from(!is_allowed);
         is_allowed
@@ -216,7 +215,7 @@ impl Service {
     }
 
     /// Serves a connection until it ends.
-    pub(crate) fn serve(&self, call: &mut Call) -> Result<(), Error> {
+    fn serve(&self, call: &mut Call) -> Result<(), Error> {
         let max_bytes = (lock(&self.streams).values())
             .filter(|(rule, _)| self.may_call(&call.peer, *rule))
             .fold(MIN_REQUEST_LIMIT, |max, (rule, _)| max.max(rule.max_bytes));
@@ -233,7 +232,7 @@ impl Service {
         result
     }
 
-    pub(crate) fn serve_datagram(&self, peer: NodeName, datagram: &[u8]) -> Result<(), Error> {
+    fn serve_datagram(&self, peer: NodeName, datagram: &[u8]) -> Result<(), Error> {
         let request = serde_json::from_slice(datagram)?;
         self.find(&self.datagrams, &peer, &request)?(peer, &request)
     }
