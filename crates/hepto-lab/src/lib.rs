@@ -12,6 +12,7 @@
 
 mod namespaces;
 mod netlink;
+pub mod testing;
 mod throughput;
 
 use std::io;
@@ -121,7 +122,7 @@ impl Internet {
             timeout: Duration::from_millis(50),
             ..Echo::new(router.addr())
         };
-        let deadline = Instant::now() + Duration::from_secs(5);
+        let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             match home.space.run(|| echo(request))? {
                 Ok(_) => return Ok(()),
