@@ -10,8 +10,9 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use hepto_base::sync::lock;
 use memberlist::net::stream_layer::{Listener, PromisedStream, StreamLayer};
 use memberlist::proto::{ProtoReader, ProtoWriter};
 use memberlist::tokio::TokioTcp;
@@ -70,10 +71,7 @@ impl Limiter {
 
     fn connections(&self) -> MutexGuard<'_, Connections> {
         // Each count is updated in one step, so a panic cannot leave them inconsistent.
-        self.0
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.connections)
     }
 
     fn try_acquire(&self, address: IpAddr) -> Option<Permit> {

@@ -21,7 +21,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use hepto_diagnostic::{diagnostic, log};
@@ -71,7 +70,7 @@ pub struct Settings {
     pub timing: Timing,
 }
 
-/// A snapshot of the driver's state about this node and its peers.
+/// A copy of the driver's state about this node and its peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     /// This node's raw record, used as memberlist's node metadata. At most 512 bytes.
@@ -297,16 +296,13 @@ impl Supervisor {
                     );
                 }
             }
-            let wait = self.settings.timing.backoff * (1 << failures.min(6));
-            // The address appears with the interface, and gossip should bind soon after.
-            let max_secs = if matches!(exit, ExitReason::BindFailed(_)) {
-                5
-            } else {
-                60
-            };
+            let mut wait = self.settings.timing.backoff.delay(failures);
+            if matches!(exit, ExitReason::BindFailed(_)) {
+                wait = wait.min(timing::MAX_BIND_DELAY);
+            }
             failures += 1;
             tokio::select! {
-                () = sleep(wait.min(Duration::from_secs(max_secs))) => {}
+                () = sleep(wait) => {}
                 stopped = closed(&mut self.view) => return stopped,
             }
         }

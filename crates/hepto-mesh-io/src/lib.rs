@@ -12,3 +12,5 @@ pub mod gossip;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
+#[cfg(test)]
+mod testing;

@@ -3,15 +3,16 @@
 //! They are generated once, stored in `<directory>/node.key` (mode 0600) and never transmitted.
 
 use std::fmt;
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use blake2::{Blake2s256, Digest};
 use ed25519_dalek::{Signer, SigningKey};
+use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use rand_core::CryptoRng;
 use x25519_dalek::{PublicKey, StaticSecret};
@@ -20,6 +21,14 @@ use zeroize::Zeroizing;
 use crate::key::{base32, from_base32, hmac};
 
 const FILE: &str = "node.key";
+
+fn file_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> IdentityError {
+    move |error| IdentityError::File {
+        action,
+        path: path.to_owned(),
+        error,
+    }
+}
 
 /// Returns the path of the key file in `directory`.
 pub fn file(directory: &Path) -> PathBuf {
@@ -124,19 +133,11 @@ impl Identity {
     /// Reads `<directory>/node.key`. Returns `None` if it does not exist.
     pub fn load(directory: &Path) -> Result<Option<Self>, IdentityError> {
         let path = file(directory);
-        let failed = |action| {
-            let path = path.clone();
-            move |error| IdentityError::File {
-                action,
-                path,
-                error,
-            }
-        };
         let opened = match File::open(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(failed("open"))?,
+            opened => opened.map_err(file_error("open", &path))?,
         };
-        let metadata = opened.metadata().map_err(failed("inspect"))?;
+        let metadata = opened.metadata().map_err(file_error("inspect", &path))?;
         let mode = metadata.permissions().mode() & 0o7777;
         if mode & 0o077 != 0 || metadata.uid() != rustix::process::geteuid().as_raw() {
             return Err(IdentityError::Exposed { path, mode });
@@ -145,7 +146,7 @@ impl Identity {
         opened
             .take(256)
             .read_to_end(&mut bytes)
-            .map_err(failed("read"))?;
+            .map_err(file_error("read", &path))?;
         std::str::from_utf8(&bytes)
             .ok()
             .and_then(Self::parse)
@@ -155,34 +156,13 @@ impl Identity {
 
     fn create(&self, directory: &Path) -> Result<(), IdentityError> {
         let path = file(directory);
-        let failed = |action| {
-            let path = path.clone();
-            move |error| IdentityError::File {
-                action,
-                path,
-                error,
-            }
-        };
         fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(directory)
-            .map_err(failed("create the directory of"))?;
-        let temp_path = directory.join(".node.key.new");
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temp_path)
-            .map_err(failed("create"))?;
-        file.write_all(self.encode().as_bytes())
-            .and_then(|()| file.sync_all())
-            .map_err(failed("write"))?;
-        fs::rename(&temp_path, &path).map_err(failed("create"))?;
-        File::open(directory)
-            .and_then(|handle| handle.sync_all())
-            .map_err(failed("sync the directory of"))
+            .map_err(file_error("create the directory of", &path))?;
+        atomic_file::write(&path, 0o600, self.encode().as_bytes())
+            .map_err(file_error("create", &path))
     }
 
     fn encode(&self) -> Zeroizing<String> {

@@ -77,7 +77,7 @@ const EXTERNAL_LINKS: [&str; 2] = [UPLINK, HOST_LINK];
 
 /// Rule comments that are each used by two rules.
 const GOSSIP: &str = "gossip is for nodes alone";
-const SNAPSHOTS: &str = "snapshots are for nodes alone";
+const MASTER_SNAPSHOTS: &str = "snapshots are for nodes alone";
 
 /// A port on the overlay addresses that only nodes may reach, and the rule's comment.
 type NodesOnly = (u16, &'static str);
@@ -153,7 +153,7 @@ pub(crate) fn rules(firewall: &Firewall, overlay: &Overlay) -> Option<Ruleset> {
     let Firewall::On {
         mesh_port,
         gossip_port,
-        snapshot_port,
+        master_snapshot_port,
         volume_port,
         check_port,
         open,
@@ -163,7 +163,10 @@ pub(crate) fn rules(firewall: &Firewall, overlay: &Overlay) -> Option<Ruleset> {
     else {
         return None;
     };
-    let nodes_only = [(*gossip_port, GOSSIP), (*snapshot_port, SNAPSHOTS)];
+    let nodes_only = [
+        (*gossip_port, GOSSIP),
+        (*master_snapshot_port, MASTER_SNAPSHOTS),
+    ];
     let mut rules = Vec::new();
     prerouting(&mut rules, *mesh_port, &overlay.own);
     input(&mut rules, *mesh_port, &nodes_only, &overlay.link);

@@ -132,7 +132,7 @@ pub enum Firewall {
         /// The gossip port, which only nodes may reach over the overlay.
         gossip_port: u16,
         /// The port from which nodes fetch the master's snapshots, restricted in the same way.
-        snapshot_port: u16,
+        master_snapshot_port: u16,
         /// The TCP port for volume backups, restricted in the same way on the overlay addresses.
         volume_port: u16,
         /// The UDP port for checks of ingress nodes, restricted like the volume port.

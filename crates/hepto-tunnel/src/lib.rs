@@ -43,6 +43,7 @@ mod liveness;
 #[cfg(all(target_arch = "x86_64", any(target_env = "musl", test)))]
 mod memcpy;
 mod observer;
+mod options;
 mod packet;
 mod packet_too_big;
 mod padding;
@@ -71,13 +72,14 @@ pub use delay_probe::DelaySample;
 pub use error::Error;
 pub use observer::{Observer, View};
 pub use offload::capability::Offload;
+pub use options::Options;
 pub use peer::{PeerConfig, PeerReport};
 pub use priority::{ClassBytes, ClassRule, Priorities};
 pub use relay::{RelayReport, RelayRoute};
 pub use sink::{Datagram, Sink};
 pub use socket::{DatagramSender, Socket};
 pub use tun::Tun;
-pub use tunnel::{Options, Tunnel};
+pub use tunnel::Tunnel;
 
 /// False if built with `without-crypto`, the benchmark's upper bound. hepto-node asserts that it is
 /// true.

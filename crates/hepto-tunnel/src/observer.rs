@@ -14,7 +14,7 @@ use crate::shared::Shared;
 #[derive(Clone)]
 pub struct Observer(pub(crate) Weak<Shared>);
 
-/// A snapshot of a tunnel's state.
+/// A copy of a tunnel's state.
 #[derive(Clone, Debug)]
 pub struct View {
     /// UDP listen port.

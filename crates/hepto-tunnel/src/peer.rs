@@ -3,10 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
+use hepto_base::sync::lock;
 use ipnet::IpNet;
 use zeroize::Zeroizing;
 
@@ -160,7 +161,7 @@ impl Peer {
     /// Locks the peer's state for one run of packets. A panic while it is held aborts the process,
     /// so poisoning is never observed.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(crate) fn has_preshared_key(&self, key: &[u8; 32]) -> bool {

@@ -7,24 +7,19 @@
 //! Our own indices take precedence. If a pair's index collides with one (a chance of one in four
 //! million), the pair cannot relay through us until one of them restarts.
 
+mod capacity;
+
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Instant;
 
 use hepto_base::TokenBucket;
+use hepto_base::sync::lock;
 
+use self::capacity::{BURST_DURATION, IDLE_TIMEOUT, MAX_PAIRS};
 use crate::peer::Peer;
 use crate::protocol::{Message, Recipient};
 use crate::socket_address::Endpoint;
-
-/// When the limit is reached, a new pair evicts the least recently used one.
-const MAX_PAIRS: usize = 1000;
-
-/// Idle time after which a pair is removed: the lifetime of a session.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
-
-/// Capacity of the token bucket, as time at the configured rate.
-const BURST_DURATION: Duration = Duration::from_millis(250);
 
 /// Traffic relayed between two peers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,7 +106,7 @@ impl Relay {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Allows relaying between two peers until they become idle.

@@ -4,14 +4,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use hepto_base::sync::lock;
 use hepto_diagnostic::{diagnostic, log};
-use ipnet::IpNet;
-use zeroize::Zeroizing;
 
 use crate::counter::{AtomicCounters, Counters};
 use crate::delay_probe::ReceiveTimestamps;
@@ -20,8 +19,9 @@ use crate::event_fd::EventFd;
 use crate::heartbeat::Heartbeats;
 use crate::observer::Observer;
 use crate::offload::capability::{Capabilities, Offload};
+use crate::options::Options;
 use crate::peer::{Peer, PeerConfig, PeerReport, Timeouts};
-use crate::priority::{Classifier, Priorities};
+use crate::priority::Classifier;
 use crate::protocol::{HandshakeFilter, MAX_HANDSHAKE_BYTES};
 use crate::relay::{Relay, RelayReport, RelayRoute};
 use crate::rx::Receiver;
@@ -33,49 +33,6 @@ use crate::tun::Tun;
 use crate::tx::Sender;
 
 mod shaping;
-
-/// Settings for [`Tunnel::start`].
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Our WireGuard private key.
-    pub private_key: Zeroizing<[u8; 32]>,
-    /// Maximum time without sending to a peer that has a session. 25 s keeps typical NAT and
-    /// firewall state alive.
-    pub keepalive: Duration,
-    /// Session age at which the initiator rekeys: WireGuard's REKEY_AFTER_TIME, 120 s. The
-    /// responder takes over 30 s later. A session expires at 180 s.
-    pub renew_after: Duration,
-    /// Offloads to use if the kernel supports them.
-    pub offload: Offload,
-    /// Our inner addresses, used as the source of liveness, burst and MTU probes. Without an
-    /// address, no probes are sent.
-    pub addresses: Vec<IpAddr>,
-    /// Whether to probe peers for burst loss. If false, GSO is assumed to work.
-    pub probe_bursts: bool,
-    /// Limit on relayed traffic in bytes per second. `None` means unlimited.
-    pub relay_limit: Option<u64>,
-    /// The classes of inner packets; see [`Tunnel::set_shaped_rate`].
-    pub priorities: Priorities,
-    /// Inner networks to which a new TCP connection fails at once while their peer is offline.
-    pub reject_offline: Vec<IpNet>,
-}
-
-impl Options {
-    /// Returns the default options with the given key.
-    pub fn new(private_key: Zeroizing<[u8; 32]>) -> Options {
-        Options {
-            private_key,
-            keepalive: Duration::from_secs(25),
-            renew_after: Duration::from_secs(120),
-            offload: Offload::ALL,
-            addresses: Vec::new(),
-            probe_bursts: true,
-            relay_limit: None,
-            priorities: Priorities::default(),
-            reject_offline: Vec::new(),
-        }
-    }
-}
 
 /// A farewell is sent several times, because datagrams can be lost.
 const FAREWELL_COUNT: u32 = 3;
@@ -208,10 +165,7 @@ impl Tunnel {
     }
 
     fn update_table(&self, change: impl FnOnce(&Table) -> Option<Vec<Entry>>) {
-        let _guard = self
-            .table_lock
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock(&self.table_lock);
         if let Some(entries) = change(&self.shared.table.load()) {
             self.shared.table.store(Arc::new(Table::new(entries)));
         }

@@ -1,10 +1,8 @@
 use super::*;
-use std::time::Duration;
+use hepto_lab::testing::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
-
-const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn header(length: u32) -> Vec<u8> {
     [&[ENCRYPTED_TAG, 0][..], &length.to_be_bytes()].concat()

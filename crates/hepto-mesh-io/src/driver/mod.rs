@@ -104,7 +104,7 @@ pub enum Command {
     Save(oneshot::Sender<()>),
 }
 
-/// A snapshot of the mesh's status.
+/// A copy of the mesh's status.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// Members, anchors, addresses, counters.

@@ -4,11 +4,12 @@
 //! The file is small and written atomically: the new version is synced before it replaces the old
 //! one. The content has its own header and checksum.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error, text};
 
 /// Read limit, above any valid size: a full statement log is below 17 MB.
@@ -46,31 +47,14 @@ pub enum FileError {
 impl FileError {
     /// Returns the code, message and fix.
     pub fn diagnostic(&self) -> Diagnostic {
-        let (source, error) = match self {
-            FileError::CreateDir { path, source } => (
-                source,
-                text!(
-                    peer_store_create_dir_failed,
-                    path = path.display(),
-                    error = source
-                ),
-            ),
-            FileError::Read { path, source } => (
-                source,
-                text!(
-                    peer_store_read_failed,
-                    path = path.display(),
-                    error = source
-                ),
-            ),
-            FileError::Write { path, source } => (
-                source,
-                text!(
-                    peer_store_write_failed,
-                    path = path.display(),
-                    error = source
-                ),
-            ),
+        let (Self::CreateDir { path, source }
+        | Self::Read { path, source }
+        | Self::Write { path, source }) = self;
+        let path = path.display();
+        let error = match self {
+            Self::CreateDir { .. } => text!(peer_store_create_dir_failed, path, error = source),
+            Self::Read { .. } => text!(peer_store_read_failed, path, error = source),
+            Self::Write { .. } => text!(peer_store_write_failed, path, error = source),
         };
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -148,29 +132,11 @@ impl PeerStoreFile {
         if self.cached.as_ref() == Some(&bytes) {
             return Ok(());
         }
-        let (path, temp) = (self.path(), self.directory.join("book.new"));
-        if let Err(source) = self.replace(&path, &temp, &bytes) {
-            // Free the space in case the disk is full. The file may not exist.
-            let _ = fs::remove_file(&temp);
-            return Err(FileError::Write { path, source });
-        }
+        let path = self.path();
+        atomic_file::write_with(&path, 0o600, |file| file.write_all(&bytes))
+            .map_err(|source| FileError::Write { path, source })?;
         self.cached = Some(bytes);
         Ok(())
-    }
-
-    fn replace(&self, path: &Path, temp: &Path, bytes: &[u8]) -> io::Result<()> {
-        let mut options = OpenOptions::new();
-        let mut file = options
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(temp)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(temp, path)?;
-        // The rename is durable only after the directory is synced.
-        File::open(&self.directory)?.sync_all()
     }
 }
 

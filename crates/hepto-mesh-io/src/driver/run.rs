@@ -335,7 +335,7 @@ impl Driver {
         }
     }
 
-    /// Builds the snapshot of the core's state that gossip reads.
+    /// Builds the copy of the core's state that gossip reads.
     fn view(&self) -> View {
         let own = self.core.own_record();
         let roster = self.core.roster();

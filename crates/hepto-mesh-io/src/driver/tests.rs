@@ -3,7 +3,6 @@
 
 mod network;
 
-use std::collections::BTreeSet;
 use std::fs;
 
 use hepto_diagnostic::Code;
@@ -12,42 +11,23 @@ use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use self::network::Network;
 use super::*;
-use hepto_mesh::core::{AnchorState, GossipState};
-
-fn names(names: &[&str]) -> BTreeSet<String> {
-    names.iter().map(|name| (*name).to_owned()).collect()
-}
+use crate::testing::with_timeout;
+use hepto_mesh::core::AnchorState;
 
 #[tokio::test]
 async fn two_nodes_connect_and_gossip() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
-    mars.wait_for_state("mars has a session with venus", |state| {
-        state.sessions == names(&["venus"])
-    })
-    .await;
-    venus
-        .wait_for_state("venus has a session with mars", |state| {
-            state.sessions == names(&["mars"])
-        })
-        .await;
+    mars.wait_for_sessions(&["venus"]).await;
+    venus.wait_for_sessions(&["mars"]).await;
     venus
         .wait_for_state("both are in the hosts list, venus first", |state| {
             state.hosts == ["venus", "mars"]
         })
         .await;
-    for (home, other) in [(&mars, "venus"), (&venus, "mars")] {
-        home.wait_for_report("the other node is alive in gossip", |report| {
-            let alive = |member: &core::Member| member.gossip == GossipState::Alive;
-            report
-                .core
-                .members
-                .iter()
-                .any(|member| member.name.as_str() == other && alive(member))
-        })
-        .await;
-    }
+    mars.wait_for_gossip("venus").await;
+    venus.wait_for_gossip("mars").await;
     venus
         .wait_for_report("the anchor responds", |report| {
             report.core.anchors[0].state == AnchorState::Responsive
@@ -63,24 +43,13 @@ async fn three_nodes_connect_through_one_anchor() {
         network.home("venus", 2, &[1]),
         network.home("earth", 3, &[1]),
     ];
-    let all = names(&["earth", "mars", "venus"]);
     for home in &homes {
-        let mut others = all.clone();
-        others.remove(home.name());
-        home.wait_for_state("sessions with both others", |state| {
-            state.sessions == others
-        })
-        .await;
-        home.wait_for_report("both are alive in gossip", |report| {
-            report
-                .core
-                .members
-                .iter()
-                .filter(|member| member.gossip == GossipState::Alive)
-                .count()
-                == 2
-        })
-        .await;
+        let mut others = vec!["earth", "mars", "venus"];
+        others.retain(|name| *name != home.name());
+        home.wait_for_sessions(&others).await;
+        for other in others {
+            home.wait_for_gossip(other).await;
+        }
     }
 }
 
@@ -89,18 +58,8 @@ async fn new_address_propagates_to_peer() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
-    let alive = |report: &Report| {
-        report
-            .core
-            .members
-            .iter()
-            .any(|member| member.gossip == GossipState::Alive)
-    };
-    mars.wait_for_report("venus is alive in gossip", alive)
-        .await;
-    venus
-        .wait_for_report("mars is alive in gossip", alive)
-        .await;
+    mars.wait_for_gossip("venus").await;
+    venus.wait_for_gossip("mars").await;
     // The address does not exist on this network, so venus can only learn it from mars's record.
     let moved: IpAddr = "203.0.113.9".parse().unwrap();
     let addresses = vec!["198.51.100.1".parse().unwrap(), moved];
@@ -124,9 +83,7 @@ async fn save_command_persists_new_peer() {
     let network = Network::new();
     let _mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
-    venus
-        .wait_for_state("a session", |state| state.sessions == names(&["mars"]))
-        .await;
+    venus.wait_for_sessions(&["mars"]).await;
     let (sender, saved) = oneshot::channel();
     venus.command(Command::Save(sender));
     saved.await.unwrap();
@@ -140,9 +97,7 @@ async fn restart_reconnects_from_peer_store_without_anchor() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
-    venus
-        .wait_for_state("a session", |state| state.sessions == names(&["mars"]))
-        .await;
+    venus.wait_for_sessions(&["mars"]).await;
     let starts = venus.report().await.core.own.sequence.start;
     let directory = venus.stop().await;
     assert!(
@@ -151,11 +106,7 @@ async fn restart_reconnects_from_peer_store_without_anchor() {
     );
     // Restart without anchors, using only the peer store. The start counter increases.
     let venus = network.home_in(directory, "venus", 2, &[]);
-    venus
-        .wait_for_state("the session again", |state| {
-            state.sessions == names(&["mars"])
-        })
-        .await;
+    venus.wait_for_sessions(&["mars"]).await;
     assert_eq!(venus.report().await.core.own.sequence.start, starts + 1);
     drop(mars);
 }
@@ -186,9 +137,7 @@ async fn corrupt_peer_store_is_quarantined_and_rebuilt() {
     fs::create_dir(&mesh).unwrap();
     fs::write(mesh.join("book"), b"hepto book v1\0 and no more").unwrap();
     let venus = network.home_in(directory, "venus", 2, &[1]);
-    venus
-        .wait_for_state("a session", |state| state.sessions == names(&["mars"]))
-        .await;
+    venus.wait_for_sessions(&["mars"]).await;
     let directory = venus.stop().await;
     assert!(directory.path().join("mesh/book.damaged").exists());
     let store = fs::read(directory.path().join("mesh/book")).unwrap();
@@ -225,11 +174,7 @@ async fn read_only_disk_is_reported_and_tolerated() {
                 .is_some_and(|disk| disk.code() == Code::E_MESH_FILE_READONLY)
         })
         .await;
-    venus
-        .wait_for_state("a session despite the disk error", |state| {
-            state.sessions == names(&["mars"])
-        })
-        .await;
+    venus.wait_for_sessions(&["mars"]).await;
     drop(mars);
 }
 
@@ -312,9 +257,9 @@ async fn event_backlog_keeps_order_and_does_not_block_commands() {
         // The main loop consumes no events and still gets a response.
         let (reply, report) = oneshot::channel();
         commands.send(Command::Report(reply)).unwrap();
-        network::with_timeout("a report", report).await.unwrap();
+        with_timeout("a report", report).await.unwrap();
         for expected in 0..200 {
-            let event = network::with_timeout("an event", events.recv()).await;
+            let event = with_timeout("an event", events.recv()).await;
             assert!(
                 matches!(event, Some(Event::Effect(Effect::Attempt(attempt))) if attempt == expected),
                 "{event:?}"

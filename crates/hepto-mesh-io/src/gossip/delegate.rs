@@ -1,14 +1,15 @@
 //! memberlist's callbacks. They run under its write lock, in tasks that may be aborted, so each one
-//! only reads a snapshot or pushes to a channel and never blocks.
+//! only reads a copy or pushes to a channel and never blocks.
 
 use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use hepto_base::sync::lock;
 use memberlist::delegate::{
     AliveDelegate, ConflictDelegate, Delegate, EventDelegate, MergeDelegate, NodeDelegate,
     PingDelegate,
@@ -92,7 +93,7 @@ impl Callbacks {
 
     fn verify_cached(&self, meta: &[u8]) -> Option<RecordInfo> {
         // A panic in the verifier leaves the map consistent, so poisoning can be ignored.
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = lock(&self.cache);
         if let Some(info) = cache.get(meta) {
             return info.clone();
         }
@@ -105,10 +106,7 @@ impl Callbacks {
     }
 
     fn admit_unknown(&self, name: &NodeName) -> bool {
-        let mut unknown_names = self
-            .unknown_names
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut unknown_names = lock(&self.unknown_names);
         unknown_names.contains(name)
             || (unknown_names.len() < MAX_UNKNOWN_NAMES && unknown_names.insert(name.clone()))
     }

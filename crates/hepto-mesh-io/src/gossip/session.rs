@@ -195,7 +195,7 @@ fn newly_live(before: &Live, now: &Live) -> Vec<SocketAddr> {
 
 /// Returns the live peers that are missing from the member list.
 fn missing(live: &Live, online: &Online) -> Vec<SocketAddr> {
-    let listed = |name| online.as_ref().is_some_and(|names| names.contains(name));
+    let listed = |name: &NodeName| online.as_ref().is_some_and(|names| names.contains(name));
     live.iter()
         .filter(|(name, _)| !listed(name))
         .map(|(_, address)| *address)

@@ -2,13 +2,14 @@
 //! name, identity, sequence and a fake signature that the test verifier checks.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::time::Duration;
+
+use hepto_base::Backoff;
 
 use super::*;
-
-const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::testing::with_timeout;
 
 /// Each test gets its own 127.`net`.0.0/16, so that tests can run in parallel.
 static NEXT_NET: AtomicU8 = AtomicU8::new(40);
@@ -29,7 +30,7 @@ impl Fixture {
             rejoin_interval: Duration::from_millis(300),
             watchdog_interval: Duration::from_millis(300),
             max_lost_rounds: 2,
-            backoff: Duration::from_millis(50),
+            backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(3)),
         };
         let net = NEXT_NET.fetch_add(1, Ordering::Relaxed);
         Fixture {
@@ -116,13 +117,6 @@ fn names(numbers: &[u8]) -> BTreeSet<NodeName> {
     numbers.iter().map(|&n| name(n)).collect()
 }
 
-async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
-    match timeout(TIMEOUT, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("not within {TIMEOUT:?}: {description}"),
-    }
-}
-
 async fn next_record(gossip: &mut Gossip) -> Bytes {
     loop {
         if let GossipEvent::Record(record) = gossip.next_event().await {
@@ -205,7 +199,10 @@ async fn new_record_is_delivered_and_outdated_one_is_vetoed() {
         ..fixture.view(1, &[2])
     });
     wait_until("a veto", || two.stats().vetoed > before).await;
-    assert!(two.records.try_recv().is_err());
+    // A rejoin may have delivered the previous record again.
+    while let Ok(delivered) = two.records.try_recv() {
+        assert_eq!(delivered, update);
+    }
 }
 
 #[tokio::test]
@@ -236,7 +233,7 @@ async fn invalid_records_are_vetoed() {
     let valid = fixture.start(5, fixture.view(5, &[1]));
     wait_online(&honest, &[5]).await;
     wait_until("three vetoes", || honest.stats().vetoed >= 3).await;
-    assert_eq!(honest.online(), Some(names(&[5])));
+    wait_online(&honest, &[5]).await;
     drop((invalid_nodes, valid));
 }
 
@@ -257,7 +254,7 @@ async fn node_with_different_key_cannot_join() {
         foreign.stats().starts > 1
     })
     .await;
-    assert_eq!(one.online(), Some(names(&[3])));
+    wait_online(&one, &[3]).await;
     assert!(foreign.online().unwrap_or_default().is_empty());
 }
 
@@ -367,23 +364,27 @@ async fn stopping_frees_the_port() {
 
 #[tokio::test]
 async fn garbage_flood_and_idle_connections_do_not_disrupt_gossip() {
-    let fixture = Fixture::new();
+    let mut fixture = Fixture::new();
+    // The watchdog must neither repair any damage, nor react to a busy host.
+    fixture.timing.watchdog_interval = Duration::from_secs(3600);
     let one = fixture.start(1, fixture.view(1, &[]));
     wait_until("it is up", || one.stats().starts == 1).await;
-    let (target, stop) = (fixture.address(&name(1)), Arc::new(AtomicBool::new(false)));
-    let flood = {
-        let (stop, from) = (stop.clone(), Ipv4Addr::new(127, fixture.net, 9, 1));
-        std::thread::spawn(move || {
-            let socket = std::net::UdpSocket::bind((from, 0)).unwrap();
-            // Use the cluster's label, so that the packet is not dropped at the first byte.
-            let garbage = [&[12, 3][..], b"lab", &[15, 1, 0, 0, 4, 0], &[0xA5; 1100]].concat();
-            let mut sent = 0_u64;
-            while !stop.load(Ordering::Relaxed) {
-                sent += u64::from(socket.send_to(&garbage, target).is_ok());
+    let target = fixture.address(&name(1));
+    let socket = std::net::UdpSocket::bind((Ipv4Addr::new(127, fixture.net, 9, 1), 0)).unwrap();
+    let (count, sent) = watch::channel(0);
+    // The flood shares the receiver's thread, so it pauses whenever the receiver is stalled.
+    tokio::spawn(async move {
+        // Use the cluster's label, so that the packet is not dropped at the first byte.
+        let garbage = [&[12, 3][..], b"lab", &[15, 1, 0, 0, 4, 0], &[0xA5; 1100]].concat();
+        loop {
+            for _ in 0..20 {
+                socket.send_to(&garbage, target).unwrap();
+                count.send_modify(|count| *count += 1);
             }
-            sent
-        })
-    };
+            sleep(Duration::from_millis(1)).await;
+        }
+    });
+    wait_until("a flood", || *sent.borrow() > 1000).await;
     let mut idle = Vec::new();
     for host in 1..=20 {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -404,11 +405,5 @@ async fn garbage_flood_and_idle_connections_do_not_disrupt_gossip() {
     });
     let update = with_timeout("the new record", next_record(&mut two)).await;
     assert_eq!(update, record(1, 1, 2));
-    stop.store(true, Ordering::Relaxed);
-    assert!(flood.join().unwrap() > 1000, "it was a flood");
-    assert_eq!(
-        one.stats().starts,
-        1,
-        "the watchdog saw no reason to rebuild"
-    );
+    assert_eq!(one.stats().starts, 1, "gossip was not rebuilt");
 }

@@ -3,10 +3,15 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use hepto_base::Backoff;
 use memberlist::Options;
 use memberlist::proto::{EncryptionAlgorithm, Label, SecretKey};
 
 use super::{Keys, Settings};
+
+/// Limits the backoff after a failed bind. The address appears with the interface, and gossip should
+/// bind soon after.
+pub(super) const MAX_BIND_DELAY: Duration = Duration::from_secs(5);
 
 /// Intervals and retry limits of gossip.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +27,8 @@ pub struct Timing {
     pub watchdog_interval: Duration,
     /// Number of consecutive watchdog rounds without an ack after which memberlist is rebuilt.
     pub max_lost_rounds: u32,
-    /// Delay before the first rebuild. Doubles with each further one, up to a minute.
-    pub backoff: Duration,
+    /// Delay before a rebuild.
+    pub backoff: Backoff,
 }
 
 impl Default for Timing {
@@ -33,7 +38,7 @@ impl Default for Timing {
             rejoin_interval: Duration::from_secs(10),
             watchdog_interval: Duration::from_secs(130),
             max_lost_rounds: 2,
-            backoff: Duration::from_secs(1),
+            backoff: Backoff::from_secs(1, 60),
         }
     }
 }

@@ -7,7 +7,7 @@ use hepto_diagnostic::Code;
 
 use super::keyring::Keyring;
 use super::operator::BATCH_TIMEOUT;
-use super::saved::{EarlierKey, KeyHistory};
+use super::peer_store_format::{EarlierKey, KeyHistory};
 use super::{Core, Notice, Output};
 use crate::key::OverlayKey;
 use crate::rotation;

@@ -7,18 +7,12 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use super::notice::Notice;
+use super::offline_timeout::{LIVENESS_TIMEOUT, SESSION_LIFETIME};
 use crate::address::Prefixes;
 use crate::anchor::Anchor;
 use crate::key::DerivedKeys;
 use crate::record::Datastore;
 use hepto_base::name::{ClusterName, NodeName};
-
-/// WireGuard's REJECT_AFTER_TIME. An older session carries no traffic.
-pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(180);
-/// Time without a response to liveness probes, sent through the session twice a second, after which
-/// the peer counts as lost. At 5 % loss in each direction, the false positive rate is one in a
-/// hundred million.
-pub(super) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Static configuration of a core.
 #[derive(Debug, Clone)]

@@ -7,7 +7,7 @@ use std::time::Instant;
 use rand_core::Rng;
 
 use super::admission::Verdict;
-use super::saved::MIN_VALID_CLOCK;
+use super::peer_store_format::MIN_VALID_CLOCK;
 use super::{Core, Output};
 use crate::invitation::wire::{self, Body, Envelope, EphemeralKey, Message, Reason};
 use crate::seal::token::NONE;
@@ -103,7 +103,7 @@ impl Core {
 
     /// Finds the invitation with this wire ID.
     fn invitation(&self, id: [u8; 8]) -> Option<Statement> {
-        let mut statements = self.store.trust().legacy_statements();
+        let mut statements = self.store.trust().latest_statements();
         let is_match = |statement: &&Statement| {
             let content = statement.content();
             content.kind == StatementKind::Invite

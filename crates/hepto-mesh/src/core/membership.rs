@@ -7,13 +7,12 @@ use std::time::{Duration, Instant};
 
 use zeroize::Zeroizing;
 
-use super::event::{
-    Effect, GossipState, LIVENESS_TIMEOUT, Output, Peer, PeerChange, SESSION_LIFETIME, Session,
-};
+use super::event::{Effect, GossipState, Output, Peer, PeerChange, Session};
 use super::keyring::Keyring;
+use super::offline_timeout::{LIVENESS_TIMEOUT, SESSION_LIFETIME};
 use super::peer_store::{Entry, PeerStore};
-use super::relayed::Relayed;
-use super::saved::SavedMember;
+use super::peer_store_format::SavedMember;
+use super::relay_state::Relayed;
 use crate::address::Prefixes;
 use crate::seal::message::LOG_HASH_LENGTH;
 use hepto_base::name::NodeName;

@@ -25,19 +25,20 @@ mod invitation;
 mod keyring;
 mod membership;
 mod notice;
+mod offline_timeout;
 mod operator;
 mod own_record;
 mod peer_store;
+mod peer_store_format;
 mod pending_hello;
 mod probe;
 mod receive;
 mod refusal;
 mod relay;
-mod relayed;
+mod relay_state;
 mod report;
 mod roster;
 mod rotation;
-mod saved;
 mod schedule;
 mod source_limit;
 mod source_port;
@@ -63,11 +64,13 @@ pub use applicant::Applicant;
 pub use conflict::Conflict;
 pub use event::{Effect, GossipState, Input, Output, Peer, PeerChange, Session, Settings, Update};
 pub use notice::Notice;
+pub use peer_store_format::{
+    CorruptState, EarlierKey, KeyHistory, LoggedStatement, Saved, SavedMember,
+};
 pub use refusal::{NAMES_MAX, Refusal};
 pub use report::{AnchorReport, AnchorState, Counters, Enforcement, Member, Report};
 pub use roster::Roster;
 pub use rotation::Rotation;
-pub use saved::{CorruptState, EarlierKey, KeyHistory, LoggedStatement, Saved, SavedMember};
 pub use trust::Holder;
 pub use unreachable::{Unreachable, UnreachableReason};
 
@@ -291,7 +294,7 @@ impl Core {
             attempt: own.attempt,
             settled: self.settled,
             members,
-            statements: self.store.trust().legacy_statements().cloned().collect(),
+            statements: self.store.trust().latest_statements().cloned().collect(),
             log: self.store.trust().logged(),
             masters: self.store.trust().authorities().pins(),
             key_history: self.keys.history.clone(),
@@ -322,7 +325,7 @@ impl Core {
         self.store.own()
     }
 
-    /// Returns a snapshot of the known nodes for gossip's own checks.
+    /// Returns a copy of the known nodes for gossip's own checks.
     pub fn roster(&self) -> Arc<Roster> {
         self.store.roster()
     }

@@ -92,7 +92,7 @@ impl Core {
         let holders = holders.map(|(name, (holder, _))| (name.clone(), *holder));
         let previous = std::mem::replace(&mut self.enforced.holders, holders.collect());
         let names = previous.keys().chain(self.enforced.holders.keys());
-        let changed = names.filter(|name| previous.get(name) != self.enforced.holders.get(name));
+        let changed = names.filter(|name| previous.get(*name) != self.enforced.holders.get(*name));
         let changed: BTreeSet<NodeName> = changed.cloned().collect();
         self.check_own_membership(changed.contains(&self.settings.node));
         for name in changed {

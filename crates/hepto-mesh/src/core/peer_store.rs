@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use blake2::{Blake2s256, Digest};
 use hepto_base::TokenBucket;
 
+use super::peer_store_format::SavedMember;
 use super::refusal::{NAMES_MAX, Refusal};
 use super::roster::Roster;
-use super::saved::SavedMember;
 use super::stopwatch::Stopwatch;
 use super::trust::{StatementOutcome, Trust};
 use crate::address::Prefixes;
@@ -159,7 +159,7 @@ pub(super) struct PeerStore {
     new_peer_limit: TokenBucket,
     /// Whether the view of `trust` has changed since [`PeerStore::take_merged`].
     is_merged: bool,
-    legacy_digest: StoreDigest,
+    compat_digest: StoreDigest,
     log_digest: StoreDigest,
 }
 
@@ -218,7 +218,7 @@ impl PeerStore {
             trust,
             new_peer_limit,
             is_merged: false,
-            legacy_digest: StoreDigest::default(),
+            compat_digest: StoreDigest::default(),
             log_digest: StoreDigest::default(),
         };
         store.merge();
@@ -267,7 +267,7 @@ impl PeerStore {
         if has_log {
             &self.log_digest
         } else {
-            &self.legacy_digest
+            &self.compat_digest
         }
     }
 
@@ -281,7 +281,7 @@ impl PeerStore {
                 let content = statement.content();
                 content.kind as u8 == kind && name_hash(content.name.as_ref()) == hash
             };
-            let mut statements = self.trust.legacy_statements();
+            let mut statements = self.trust.latest_statements();
             return statements.find(matches).map(Object::Statement);
         }
         if name_hash(Some(self.own.name())) == hash {
@@ -536,7 +536,7 @@ impl PeerStore {
             .collect()
     }
 
-    /// Returns a snapshot for readers that must not block on the core.
+    /// Returns a copy for readers that must not block on the core.
     pub fn roster(&self) -> Arc<Roster> {
         Arc::new(Roster::of(self.entries.values().map(|entry| &entry.record)))
     }
@@ -551,7 +551,7 @@ impl PeerStore {
         let records = confirmed.map(|entry| item(entry.hash, &entry.record));
         let own = item(name_hash(Some(self.own.name())), &self.own);
         let records = records.chain([own]);
-        let legacy = self.trust.legacy_statements().map(|statement| Item {
+        let latest = self.trust.latest_statements().map(|statement| Item {
             hash: name_hash(statement.content().name.as_ref()),
             kind: statement.content().kind as u8,
             sequence: statement.content().sequence,
@@ -561,7 +561,7 @@ impl PeerStore {
             kind: KIND_LOG,
             sequence: 0,
         });
-        self.legacy_digest = StoreDigest::new(records.clone().chain(legacy));
+        self.compat_digest = StoreDigest::new(records.clone().chain(latest));
         self.log_digest = StoreDigest::new(records.chain(log));
     }
 }

@@ -15,7 +15,7 @@ use rand_core::Rng;
 use super::membership::PeerState;
 use super::peer_store::Entry;
 use super::pending_hello::PendingRequest;
-use super::relayed::RelayRequest;
+use super::relay_state::RelayRequest;
 use super::{BootId, Core, Effect, Output};
 use crate::seal::message::{Header, Kind};
 use crate::seal::relay::{REQUEST_MIN, Relay, RelayStatus};

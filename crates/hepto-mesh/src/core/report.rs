@@ -17,7 +17,7 @@ use crate::identity::fingerprint;
 use crate::record::{Content, Endpoint};
 use hepto_base::name::NodeName;
 
-/// A snapshot of the core's state.
+/// A copy of the core's state.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// Content of our own record.
@@ -170,7 +170,7 @@ pub struct Counters {
 }
 
 impl Core {
-    /// Returns a snapshot of the state.
+    /// Returns a copy of the state.
     pub fn report(&self, now: Instant) -> Report {
         let own = self.store.own().content();
         let overlay = self.store.own_overlay();

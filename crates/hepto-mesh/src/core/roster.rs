@@ -1,4 +1,4 @@
-//! A snapshot of the known nodes, for readers that must not block on the core.
+//! A copy of the known nodes, for readers that must not block on the core.
 
 use std::collections::BTreeMap;
 

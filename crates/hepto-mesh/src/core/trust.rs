@@ -1,18 +1,18 @@
 //! The operator's decisions, and the membership that follows from them. Decision 022 has the
 //! design.
 //!
-//! Statements are admitted to the `log` by their signer's `authority`. The `view` is a pure
-//! function of the log, after the `vote` has determined which signers are revoked. `confirm` makes
-//! decisions outlive their author, `conflicts` finds states that need manual action, and `legacy`
-//! serves older releases.
+//! Statements are admitted to the `log` by their signer's `authority`. `merge` computes the view, a
+//! pure function of the log, after the `vote` has determined which signers are revoked. `latest`
+//! selects one statement for each kind and name, `confirm` makes decisions outlive their author,
+//! `conflicts` finds states that need manual action, and `compat` interprets earlier releases.
 
 mod authority;
+mod compat;
 mod confirm;
 mod conflicts;
-mod legacy;
-mod legacy_accept;
+mod latest;
 mod log;
-mod view;
+mod merge;
 mod vote;
 
 use std::collections::BTreeMap;
@@ -21,11 +21,11 @@ use blake2::{Blake2s256, Digest};
 
 pub(super) use authority::Authorities;
 use log::{Decision, Key, Log, Role};
-pub use view::Holder;
-use view::View;
+pub use merge::Holder;
+use merge::View;
 
+use super::peer_store_format::LoggedStatement;
 use super::refusal::Refusal;
-use super::saved::LoggedStatement;
 use crate::decision::Revocation;
 use crate::key::{OverlayKey, short_digest};
 use crate::record::Content as Record;
@@ -55,27 +55,27 @@ pub(super) struct Trust {
     /// Whether the log has changed since the last merge.
     is_stale: bool,
     view: View,
-    legacy: legacy::Slots,
+    latest: latest::Slots,
     /// Every statement by its hash in digests, and whether peers are offered it.
     index: BTreeMap<u64, (Statement, bool)>,
 }
 
 impl Trust {
-    /// Restores the log. An older release stored only `legacy`, all of which it had admitted.
+    /// Restores the log. An older release stored only `latest`, all of which it had admitted.
     pub fn new(
         authorities: Authorities,
         logged: Vec<LoggedStatement>,
-        mut legacy: Vec<Statement>,
+        mut latest: Vec<Statement>,
     ) -> Self {
         let mut log = Log::default();
         if !logged.is_empty() {
-            legacy.clear();
+            latest.clear();
         }
-        legacy.sort_by_key(|statement| statement.content().kind != Invite);
+        latest.sort_by_key(|statement| statement.content().kind != Invite);
         let logged = logged
             .into_iter()
             .map(|it| (it.statement, Some(it.is_claim)));
-        for (statement, is_claim) in logged.chain(legacy.into_iter().map(|it| (it, None))) {
+        for (statement, is_claim) in logged.chain(latest.into_iter().map(|it| (it, None))) {
             let invitation = || log.invitation_of(statement.signer(), statement.content());
             let is_claim = is_claim.unwrap_or_else(|| invitation().is_some());
             if !log.contains(&statement) {
@@ -146,7 +146,7 @@ impl Trust {
             .filter(|it| self.is_obsolete_share(&it.content));
         let obsolete: Vec<DecisionId> = shares.map(|share| share.id).collect();
         obsolete.iter().for_each(|id| self.log.remove_share(id));
-        self.legacy = legacy::slots(&self.log, &self.view);
+        self.latest = latest::slots(&self.log, &self.view);
         self.index = self.build_index();
         true
     }
@@ -233,15 +233,14 @@ impl Trust {
         self.index.get(&hash).map(|(statement, _)| statement)
     }
 
-    /// Returns the statements for peers and peer stores of older releases: one for each kind and
-    /// name.
-    pub fn legacy_statements(&self) -> impl Iterator<Item = &Statement> {
-        self.legacy.values()
+    /// Returns the latest valid statement of each kind and name.
+    pub fn latest_statements(&self) -> impl Iterator<Item = &Statement> {
+        self.latest.values()
     }
 
     /// The latest valid statement of this kind and name.
     pub fn latest(&self, kind: StatementKind, name: Option<&NodeName>) -> Option<&Statement> {
-        self.legacy.get(&(kind, name.cloned()))
+        self.latest.get(&(kind, name.cloned()))
     }
 
     /// Whether only accepted nodes are members.
@@ -343,7 +342,7 @@ impl Trust {
                 && invitation.subject != NOBODY
                 && decided.is_none_or(|(_, sequence)| *sequence < invitation.sequence)
         };
-        self.legacy.values().map(Statement::content).filter(is_open)
+        self.latest.values().map(Statement::content).filter(is_open)
     }
 
     /// Whether a machine other than `identity` has redeemed the invitation.

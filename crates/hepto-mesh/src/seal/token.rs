@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use blake2::Blake2sMac256;
 use blake2::digest::{KeyInit, Mac};
+use subtle::{Choice, ConstantTimeEq};
 
 use crate::wire::mapped;
 
@@ -46,9 +47,11 @@ impl Tokens {
         let epoch = self.epoch(now);
         let epochs = [Some(epoch), epoch.checked_sub(1)];
         // Always compute and compare both in full, to avoid a timing side channel.
-        epochs.into_iter().flatten().fold(false, |found, epoch| {
-            found | constant_time_eq(&self.compute(epoch, address, boot), token)
-        })
+        let mut found = Choice::from(0);
+        for epoch in epochs.into_iter().flatten() {
+            found |= self.compute(epoch, address, boot).ct_eq(token);
+        }
+        found.into()
     }
 
     fn epoch(&self, now: Instant) -> u64 {
@@ -65,13 +68,6 @@ impl Tokens {
         let tag: [u8; 32] = mac.finalize().into_bytes().into();
         *tag.first_chunk().expect("32 bytes hold 16")
     }
-}
-
-fn constant_time_eq(one: &Token, other: &Token) -> bool {
-    one.iter()
-        .zip(other)
-        .fold(0, |difference, (one, other)| difference | (one ^ other))
-        == 0
 }
 
 #[cfg(test)]

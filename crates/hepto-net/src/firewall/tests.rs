@@ -23,7 +23,7 @@ fn wanted(open: &[OpenPort]) -> Ruleset {
     let on = Firewall::On {
         mesh_port: 51820,
         gossip_port: 7947,
-        snapshot_port: 7948,
+        master_snapshot_port: 7948,
         volume_port: 7949,
         open: open.to_vec(),
         check_port: 7950,

@@ -5,11 +5,10 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use hepto_base::shared_dir;
+use hepto_base::{atomic_file, shared_dir};
 
 use super::LINK_PREFIX;
 use crate::error::Error;
@@ -81,20 +80,14 @@ impl Registry {
 
     /// Writes atomically: readers take no lock.
     fn put(&self, name: &str, content: &str) -> Result<(), Error> {
-        let temporary = path("new");
-        fs::write(&temporary, content)
-            .and_then(|()| fs::rename(&temporary, path(name)))
+        atomic_file::write(&path(name), 0o644, content.as_bytes())
             .map_err(|error| Error::nat(format!("writing {DIRECTORY}/{name}"), error))
     }
 
     /// Removes a record or a claim.
     pub fn remove(&self, name: &str) -> Result<(), Error> {
-        match fs::remove_file(path(name)) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(Error::nat(format!("removing {DIRECTORY}/{name}"), error))
-            }
-            _ => Ok(()),
-        }
+        atomic_file::remove(&path(name))
+            .map_err(|error| Error::nat(format!("removing {DIRECTORY}/{name}"), error))
     }
 
     /// The switches that nodes have enabled.

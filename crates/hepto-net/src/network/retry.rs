@@ -1,19 +1,16 @@
 //! Backoff for incomplete convergences. The kernel sends no notification when the cause goes away.
 
-use std::time::Duration;
-
+use hepto_base::Backoff;
 use tokio::time::{Instant, sleep_until};
 
 use crate::plan::Step;
 
-/// The delay after the first failure. It doubles with each further one, up to the maximum.
-const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(600);
+const BACKOFF: Backoff = Backoff::from_secs(1, 600);
 
-/// The current backoff and the time of the next retry.
+/// The count of retries and the time of the next one.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
-    backoff: Duration,
+    retries: u32,
     due: Option<Instant>,
     /// The steps that the last convergence left undone.
     remaining: Vec<Step>,
@@ -41,8 +38,8 @@ impl Retry {
         if self.due.is_some_and(|due| due > now) {
             return;
         }
-        self.backoff = (2 * self.backoff).clamp(INITIAL_BACKOFF, MAX_BACKOFF);
-        self.due = Some(now + self.backoff);
+        self.due = Some(now + BACKOFF.delay(self.retries));
+        self.retries = self.retries.saturating_add(1);
     }
 
     /// Waits until the retry is due, once per failure. Cancel-safe.
@@ -93,10 +90,10 @@ mod tests {
             retry.set_remaining(vec![permanent.clone()]);
             retry.record(false, now);
         }
-        assert_eq!(retry.due, Some(now + MAX_BACKOFF));
+        assert_eq!(retry.due, Some(now + BACKOFF.max));
         assert!(!retry.set_remaining(vec![permanent, new]));
         retry.record(false, now);
-        assert_eq!(retry.due, Some(now + INITIAL_BACKOFF));
+        assert_eq!(retry.due, Some(now + BACKOFF.min));
     }
 
     #[test]
@@ -104,6 +101,6 @@ mod tests {
         let now = Instant::now();
         let mut retry = Retry::default();
         (0..5).for_each(|_| retry.record(false, now));
-        assert_eq!(retry.due, Some(now + INITIAL_BACKOFF));
+        assert_eq!(retry.due, Some(now + BACKOFF.min));
     }
 }

@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use boringtun::noise::handshake::parse_handshake_anon;
 use boringtun::noise::rate_limiter::RateLimiter;
 use boringtun::noise::{Packet, Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
+use hepto_base::sync::lock;
 
 use super::source_limit::SourceLimiter;
 
@@ -74,7 +75,7 @@ impl HandshakeFilter {
         if self.message_count.fetch_add(1, Ordering::Relaxed) < HANDSHAKES_PER_SECOND {
             return false;
         }
-        let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = lock(&self.sources);
         !sources.admit(source, Instant::now())
     }
 

@@ -102,8 +102,9 @@ fn unconfirmed_response_establishes_no_session() {
     std::thread::sleep(Duration::from_millis(20));
     assert_eq!(b.tick(&mut [0; MAX_HANDSHAKE_BYTES]), Tick::Nothing);
     initiate(&mut a, &mut b);
+    let min_age = start.elapsed();
     assert!(
-        b.session_age() >= Some(start.elapsed()),
+        b.session_age() >= Some(min_age),
         "the session age is not reset"
     );
 }

@@ -36,11 +36,11 @@ fn written_content_is_read_back() {
 fn crash_during_write_keeps_previous_version() {
     let (_directory, mut store) = store();
     store.write(b"whole".into()).unwrap();
-    fs::write(store.directory.join("book.new"), b"ha").unwrap();
+    fs::write(store.directory.join(".book.new"), b"ha").unwrap();
     assert_eq!(reopen_and_read(&store).unwrap(), b"whole");
     store.write(b"next".into()).unwrap();
     assert_eq!(reopen_and_read(&store).unwrap(), b"next");
-    assert!(!store.directory.join("book.new").exists());
+    assert!(!store.directory.join(".book.new").exists());
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn full_disk_is_reported_and_keeps_previous_version() {
         let error = store.write(vec![7; 128 * 1024]).unwrap_err();
         assert_eq!(error.code(), Code::E_MESH_FILE_FULL);
         assert!(
-            !path.join("book.new").exists(),
+            !path.join(".book.new").exists(),
             "the temporary file is removed"
         );
         assert_eq!(reopen_and_read(&store).unwrap(), b"older");

@@ -2,36 +2,28 @@
 //! loopback interface.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsFd;
 use std::path::Path;
-use std::process::Command as Program;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use hepto_diagnostic::Code;
+use hepto_lab::Namespaces;
+use hepto_lab::testing::{self, TIMEOUT, wait_for};
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
-use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use super::super::*;
-use hepto_mesh::core::{Peer, PeerChange, Session};
+use crate::testing::with_timeout;
+use hepto_mesh::core::{GossipState, Peer, PeerChange, Session};
 
-const TIMEOUT: Duration = Duration::from_secs(30);
 const PORT: u16 = 51820;
-
-pub(super) async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
-    match tokio::time::timeout(TIMEOUT, future).await {
-        Ok(value) => value,
-        Err(_) => panic!("not within {TIMEOUT:?}: {description}"),
-    }
-}
 
 /// Returns a freshly seeded generator: two homes must not share an identity.
 pub(super) fn rng() -> ChaCha20Rng {
@@ -75,7 +67,7 @@ impl MockTunnels {
 }
 
 pub(super) struct Network {
-    namespace: Arc<File>,
+    namespace: Arc<Namespaces>,
     mock: Arc<Mutex<MockTunnels>>,
 }
 
@@ -112,37 +104,10 @@ impl Drop for ReceiveThread {
     }
 }
 
-fn ip(arguments: &str) {
-    let output = Program::new("ip")
-        .args(arguments.split(' '))
-        .output()
-        .expect("iproute2 is installed");
-    assert!(
-        output.status.success(),
-        "ip {arguments}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-}
-
 impl Network {
     pub(super) fn new() -> Network {
-        let setup = std::thread::spawn(|| {
-            // SAFETY: a new network namespace affects only this thread, not its memory or
-            // descriptors.
-            #[allow(unsafe_code)]
-            let unshared = unsafe { unshare_unsafe(UnshareFlags::NEWNET) };
-            unshared.expect("this test creates a network namespace and needs root");
-            ip("link set lo up");
-            for host in 1..=5 {
-                ip(&format!(
-                    "address add {}/32 dev lo",
-                    public_address(host).ip()
-                ));
-            }
-            File::open("/proc/thread-self/ns/net").unwrap()
-        });
         Network {
-            namespace: Arc::new(setup.join().unwrap()),
+            namespace: Arc::new(Namespaces::private().expect("this test needs root")),
             mock: Arc::default(),
         }
     }
@@ -151,18 +116,11 @@ impl Network {
         let namespace = self.namespace.clone();
         Box::new(move || {
             let kind = Some(LinkNameSpaceType::Network);
-            Ok(move_into_link_name_space(namespace.as_fd(), kind)?)
+            Ok(move_into_link_name_space(
+                namespace.network().as_fd(),
+                kind,
+            )?)
         })
-    }
-
-    /// Runs a closure on a new thread in the network namespace.
-    fn run_in_netns<T: Send + 'static>(&self, run: impl FnOnce() -> T + Send + 'static) -> T {
-        let enter = self.enter();
-        let thread = std::thread::spawn(move || {
-            enter().unwrap();
-            run()
-        });
-        thread.join().unwrap()
     }
 
     pub(super) fn cluster(&self) -> ClusterName {
@@ -234,10 +192,13 @@ impl Network {
         let name = settings.node.to_string();
         let overlay = settings.prefixes.overlay_v6(&settings.node, 0);
         let address = public_address(host);
-        let socket = self.run_in_netns(move || {
-            ip(&format!("-6 address replace {overlay}/128 dev lo nodad"));
-            bind(address)
-        });
+        let bind = || {
+            testing::run("ip", &format!("address replace {}/32 dev lo", address.ip()));
+            testing::run("ip", &format!("address replace {overlay}/128 dev lo nodad"));
+            // A child that another test has just forked may still hold a copy of the previous socket.
+            wait_for("a free port", || UdpSocket::bind(address).ok())
+        };
+        let socket = self.namespace.run(bind).unwrap();
         let key = identity.wireguard_public();
         self.mock.lock().unwrap().tunnels.insert(
             address,
@@ -282,21 +243,6 @@ impl Network {
             commands,
             main: tokio::spawn(main.run(commands_rx)),
             _receive_thread: receive_thread,
-        }
-    }
-}
-
-/// Binds with retries: a child that another test has just forked may still hold a copy of the
-/// previous socket.
-fn bind(address: SocketAddr) -> UdpSocket {
-    let started = Instant::now();
-    loop {
-        match UdpSocket::bind(address) {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                assert!(started.elapsed() < TIMEOUT, "{address} stays in use");
-                std::thread::sleep(Duration::from_millis(10));
-            }
-            bound => return bound.unwrap(),
         }
     }
 }
@@ -463,11 +409,26 @@ impl Home {
         }
     }
 
+    /// Waits until exactly these peers have a session.
+    pub(super) async fn wait_for_sessions(&self, peers: &[&str]) {
+        let peers: BTreeSet<String> = peers.iter().map(ToString::to_string).collect();
+        self.wait_for_state("sessions", |state| state.sessions == peers)
+            .await;
+    }
+
+    /// Waits until gossip reports this peer as alive.
+    pub(super) async fn wait_for_gossip(&self, peer: &str) {
+        let is_alive = |report: &Report| {
+            let mut members = report.core.members.iter();
+            members
+                .any(|member| member.name.as_str() == peer && member.gossip == GossipState::Alive)
+        };
+        self.wait_for_report("gossip", is_alive).await;
+    }
+
     pub(super) async fn report(&self) -> Report {
         let (reply, report) = oneshot::channel();
-        self.commands
-            .send(Command::Report(reply))
-            .expect("the main loop is running");
+        self.command(Command::Report(reply));
         with_timeout("a report", report)
             .await
             .expect("the mesh is running")

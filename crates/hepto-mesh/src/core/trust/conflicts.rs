@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::Trust;
-use super::legacy;
-use super::legacy_accept::{self, Lift};
+use super::compat::{self, Lift};
+use super::latest;
 use super::log::{Decision, Key};
-use super::view::Holder;
+use super::merge::Holder;
 use crate::core::conflict::Conflict;
 use crate::statement::StatementKind::{Accept, Keys, Revoke};
 use hepto_base::name::NodeName;
@@ -76,7 +76,7 @@ impl Trust {
                 .signers()
                 .any(|(key, _)| accept.is_signed_by(key));
             let is_named = accept.tail.lifts == Some(revocation.id);
-            (is_named || legacy_accept::lift(&self.log, accept, revocation).is_some())
+            (is_named || compat::lift(&self.log, accept, revocation).is_some())
                 && (is_by_author || self.view.valid.contains(&accept.id))
         };
         !self.view.valid.contains(&revocation.id)
@@ -92,9 +92,9 @@ impl Trust {
             accepts.filter(|it| it.content.subject == revocation.content.subject)
         };
         if view.is_in_force(revocation) {
-            return accepts().any(|accept| legacy::outranks_revocation(log, view, accept));
+            return accepts().any(|accept| latest::outranks_revocation(log, view, accept));
         }
-        let has = |lift| accepts().any(|it| legacy_accept::lift(log, it, revocation) == Some(lift));
+        let has = |lift| accepts().any(|it| compat::lift(log, it, revocation) == Some(lift));
         !view.lifted.contains(&revocation.id) && has(Lift::Presumed) && !has(Lift::Explicit)
     }
 }

@@ -449,11 +449,11 @@ proptest! {
                 merge(&mut trust);
                 if restarts {
                     let authorities = Authorities::new(None, MASTERS.map(name).to_vec(), trust.authorities.pins());
-                    trust = Trust::new(authorities, trust.logged(), trust.legacy_statements().cloned().collect());
+                    trust = Trust::new(authorities, trust.logged(), trust.latest_statements().cloned().collect());
                     merge(&mut trust);
                 }
             }
-            (trust.view.hash(), trust.view.excluded.clone(), Vec::from_iter(trust.shared()), trust.legacy)
+            (trust.view.hash(), trust.view.excluded.clone(), Vec::from_iter(trust.shared()), trust.latest)
         };
         prop_assert_eq!(fill(one, false), fill(other, true));
     }

@@ -1,4 +1,5 @@
-//! The interfaces through which the machine reaches a router: candidates for a node's uplink.
+//! The interfaces through which the machine reaches a router: candidates for a node's uplink,
+//! ordered by the metrics of their default routes.
 
 use std::net::IpAddr;
 

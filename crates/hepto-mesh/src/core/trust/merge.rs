@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blake2::{Blake2s256, Digest};
 
-use super::legacy_accept;
+use super::compat;
 use super::log::{Decision, Key, Log, Role};
 use super::vote;
 use crate::key::short_digest;
@@ -164,7 +164,7 @@ impl View {
             let mut accepts = self.valid(log, Accept);
             let is_lifted = self.lifted.contains(&revocation.id)
                 || revocation.is_legacy()
-                    && accepts.any(|it| legacy_accept::lift(log, it, revocation).is_some());
+                    && accepts.any(|it| compat::lift(log, it, revocation).is_some());
             if !is_lifted {
                 revoked
                     .entry(revocation.content.subject)

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use hepto_base::Backoff;
+
 use crate::seal::relay::RelayStatus;
 
-/// Retry delay after a member refused, and the maximum backoff for one that did not respond.
-const REFUSED_BACKOFF: Duration = Duration::from_secs(60);
-/// Maximum backoff for a member that cannot reach the peer either. A peer that is offline for days
-/// is unreachable for everyone, and sends its own requests when it returns.
-const MAX_UNREACHABLE_BACKOFF: Duration = Duration::from_secs(600);
-const INITIAL_BACKOFF: Duration = Duration::from_secs(4);
+/// Retry delay after a member refused.
+const REFUSED_DELAY: Duration = Duration::from_secs(60);
+/// For a member that did not respond, or accepted without a session following.
+const REQUEST_BACKOFF: Backoff = Backoff::from_secs(4, 60);
+/// For a member that cannot reach the peer either. A peer that is offline for days is unreachable
+/// for everyone, and sends its own requests when it returns.
+const UNREACHABLE_BACKOFF: Backoff = Backoff::from_secs(4, 600);
 
 /// The last relay request to a member, and its response.
 #[derive(Debug, Clone, Copy)]
@@ -24,13 +27,9 @@ pub(super) struct RelayRequest {
 impl RelayRequest {
     pub fn is_due(&self, now: Instant) -> bool {
         let backoff = match self.status {
-            Some(RelayStatus::Disabled) => REFUSED_BACKOFF,
-            Some(RelayStatus::Unreachable) => {
-                (INITIAL_BACKOFF * (1 << self.retries.min(8))).min(MAX_UNREACHABLE_BACKOFF)
-            }
-            Some(RelayStatus::Accepted) | None => {
-                (INITIAL_BACKOFF * (1 << self.retries.min(4))).min(REFUSED_BACKOFF)
-            }
+            Some(RelayStatus::Disabled) => REFUSED_DELAY,
+            Some(RelayStatus::Unreachable) => UNREACHABLE_BACKOFF.delay(self.retries),
+            Some(RelayStatus::Accepted) | None => REQUEST_BACKOFF.delay(self.retries),
         };
         now.saturating_duration_since(self.at) >= backoff
     }
