@@ -30,12 +30,10 @@ fn a_collision_is_resolved_by_the_joiner_and_stays_resolved() {
             std::mem::swap(&mut first, &mut second);
         }
         let anchors = [World::address(0)];
-        let settings = world.settings(first.as_str(), &anchors);
-        let resident = world.add(settings);
-        let settings = world.settings(second.as_str(), &anchors);
-        let joiner = world.add(settings);
+        let resident = world.add(world.settings(first.as_str(), &anchors));
+        let joiner = world.add(world.settings(second.as_str(), &anchors));
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+        world.wait_connected(seconds(5), "start", &[0, 1, 2]);
         world.input(resident, Input::Update(Update::K3sStarted));
         world.advance(seconds(20));
         world.boot(joiner);
@@ -58,11 +56,8 @@ fn a_collision_is_resolved_by_the_joiner_and_stays_resolved() {
             );
             assert_ne!(hosts[&first][0], hosts[&second][0]);
         }
-        world.kill(joiner);
-        world.boot(joiner);
-        world.wait_until(seconds(3), "return", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.restart(joiner);
+        world.wait_connected(seconds(3), "return", &[0, 1, 2, 3]);
         assert_eq!(world.nodes[joiner].attempt, attempt);
         assert!(world.nodes[resident].notices.is_empty());
     }
@@ -77,13 +72,10 @@ fn joiner_resolves_collision_within_half_a_second() {
         let (first, second) = colliding(&world);
         let anchors = [World::address(0)];
         for name in [&first, &second] {
-            let settings = world.settings(name.as_str(), &anchors);
-            world.add(settings);
+            world.add(world.settings(name.as_str(), &anchors));
         }
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(20), "start", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(20), "start", &[0, 1, 2]);
         world.input(2, Input::Update(Update::K3sStarted));
         world.advance(seconds(20));
         world.boot(3);
@@ -99,16 +91,13 @@ fn settled_nodes_keep_colliding_addresses_and_one_loses_ipv4() {
     let (first, second) = colliding(&world);
     let anchors = [World::address(0)];
     for name in [&first, &second] {
-        let settings = world.settings(name.as_str(), &anchors);
-        let node = world.add(settings);
+        let node = world.add(world.settings(name.as_str(), &anchors));
         world.boot(node);
         world.input(node, Input::Update(Update::K3sStarted));
     }
     world.boot(0);
     world.boot(1);
-    world.wait_until(seconds(10), "start", |world| {
-        world.all_connected(&[0, 1, 2, 3])
-    });
+    world.wait_connected(seconds(10), "start", &[0, 1, 2, 3]);
     world.advance(seconds(60));
     assert!((2..4).all(|node| {
         world.nodes[node]
@@ -136,8 +125,7 @@ fn address_hijack_fails_after_restart_and_on_new_nodes() {
         let mut world = World::cluster(8, 2, 1);
         let anchors = [World::address(0)];
         for node_name in ["grumpy", "0a572", "new"] {
-            let settings = world.settings(node_name, &anchors);
-            world.add(settings);
+            world.add(world.settings(node_name, &anchors));
         }
         for node in &mut world.nodes {
             node.settings.masters = vec![name(master)];
@@ -149,21 +137,18 @@ fn address_hijack_fails_after_restart_and_on_new_nodes() {
         }
         .encode();
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+        world.wait_connected(seconds(5), "start", &[0, 1, 2]);
         world.input(2, Input::Update(Update::K3sStarted));
         world.advance(seconds(20));
         world.boot(3);
-        world.wait_until(seconds(5), "the attacker connects", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(5), "the attacker connects", &[0, 1, 2, 3]);
         world.advance(seconds(20));
         let families = |world: &World, node: usize| {
             let hosts = &world.nodes[node].hosts;
             (hosts[&name("grumpy")].len(), hosts[&name("0a572")].len())
         };
         assert_eq!(families(&world, 1), (2, 1));
-        world.kill(1);
-        world.boot(1);
+        world.restart(1);
         world.advance(seconds(20));
         assert_eq!(families(&world, 1), (2, 1), "after a restart");
         // A node that learns of both at once can resolve the conflict correctly only for the
@@ -195,7 +180,7 @@ fn addressing_mismatch_is_reported_until_fixed() {
     wesher(&mut world.nodes[0].settings);
     wesher(&mut world.nodes[1].settings);
     (0..3).for_each(|node| world.boot(node));
-    world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+    world.wait_connected(seconds(5), "start", &[0, 1, 2]);
     world.advance(seconds(60));
     let codes = |world: &World, node: usize| -> Vec<Code> {
         let notices = &world.nodes[node].notices;
@@ -223,8 +208,7 @@ fn addressing_mismatch_is_reported_until_fixed() {
     );
 
     wesher(&mut world.nodes[2].settings);
-    world.kill(2);
-    world.boot(2);
+    world.restart(2);
     world.wait_until(seconds(5), "return", |world| {
         world.all_connected(&[0, 1, 2]) && codes(world, 1).len() == 2
     });
@@ -263,7 +247,7 @@ fn wesher_collision_is_reported_and_not_resolved() {
         let node = world.add(settings);
         world.boot(node);
     }
-    world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1]));
+    world.wait_connected(seconds(5), "start", &[0, 1]);
     world.advance(seconds(60));
     assert!((0..2).all(|node| world.nodes[node].attempt == 0));
     let notices: Vec<_> = (0..2)

@@ -258,7 +258,7 @@ fn anchor_of_another_family_is_skipped_without_a_notice() {
 fn egress_is_probed_only_while_isolated() {
     let mut world = World::cluster(8, 3, 1);
     (0..3).for_each(|node| world.boot(node));
-    world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+    world.wait_connected(seconds(5), "start", &[0, 1, 2]);
     world.kill(0);
     world.advance(seconds(600));
     // One connected peer proves that egress works, even if the anchor is unresponsive.

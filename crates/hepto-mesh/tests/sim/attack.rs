@@ -15,9 +15,7 @@ use crate::world::{Payload, World, millis, seconds};
 fn connected_cluster(seed: u64) -> World {
     let mut world = World::cluster(seed, 4, 1);
     (0..4).for_each(|node| world.boot(node));
-    world.wait_until(seconds(10), "start", |world| {
-        world.all_connected(&[0, 1, 2, 3])
-    });
+    world.wait_connected(seconds(10), "start", &[0, 1, 2, 3]);
     world.advance(seconds(20));
     world
 }
@@ -155,9 +153,7 @@ fn replayed_messages_change_nothing() {
         let mut world = World::cluster(seed, 4, 1);
         world.capture = Some(Vec::new());
         (0..4).for_each(|node| world.boot(node));
-        world.wait_until(seconds(10), "start", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(10), "start", &[0, 1, 2, 3]);
         world.advance(seconds(20));
         let capture = world.capture.take().expect("capture is enabled");
         assert!(capture.len() > 50);
@@ -351,8 +347,7 @@ fn authenticated_garbage_has_no_effect() {
         let mut world = connected_cluster(seed);
         let attacker = Attacker::new(&mut world);
         world.capture = Some(Vec::new());
-        world.kill(3);
-        world.boot(3);
+        world.restart(3);
         world.advance(seconds(40));
         let capture = world.capture.take().expect("capture is enabled");
         let before: Vec<_> = (0..4)

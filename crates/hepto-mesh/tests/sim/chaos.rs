@@ -12,20 +12,17 @@ fn run_chaos(seed: u64, traced: bool) -> World {
     let anchors = 1 + world.random_below(3) as usize;
     let addresses: Vec<_> = (0..anchors).map(World::address).collect();
     for node in 0..count {
-        let settings = world.settings(&format!("n{node}"), &addresses);
-        world.add(settings);
+        world.add(world.settings(&format!("n{node}"), &addresses));
     }
     world.loss = world.random_below(200);
     let slowest = 5 + u64::from(world.random_below(150));
     world.latency = (1, slowest);
     for node in 0..count {
         world.boot(node);
-        let delay = u64::from(world.random_below(3));
-        world.advance(seconds(delay));
+        world.advance_randomly(3);
     }
     for _ in 0..12 {
-        let delay = u64::from(world.random_below(40));
-        world.advance(seconds(delay));
+        world.advance_randomly(40);
         let node = world.random_below(u32::try_from(count).expect("count fits")) as usize;
         match world.random_below(4) {
             0 => world.nodes[node].offline_until = world.now + seconds(10 * (seed % 20)),
@@ -57,9 +54,7 @@ fn cluster_reconnects_after_random_faults() {
         let mut world = run_chaos(seed, false);
         recover(&mut world);
         let all = world.running();
-        world.wait_until(seconds(30), "all connected", |world| {
-            world.all_connected(&all)
-        });
+        world.wait_connected(seconds(30), "all connected", &all);
         world.advance(seconds(40));
         assert!(world.all_connected(&all), "all stay connected");
         for node in &all {

@@ -98,10 +98,7 @@ impl Churn {
             let keys: BTreeMap<Key, usize> =
                 keys.map(|(at, node)| (*node.tunnel.own(), at)).collect();
             for one in self.world.running() {
-                let core = self.world.nodes[one]
-                    .core
-                    .as_ref()
-                    .expect("node is running");
+                let core = self.world.nodes[one].core();
                 let live = core.live_peers().into_iter();
                 let live: BTreeSet<usize> = live.map(|peer| keys[&peer.public_key]).collect();
                 for other in (0..keys.len()).filter(|other| *other != one) {

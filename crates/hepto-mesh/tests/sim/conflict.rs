@@ -256,13 +256,10 @@ fn each_of_two_revocations_signed_together_locks_the_cluster() {
 fn node_that_joined_during_a_lock_is_dropped_everywhere() {
     seeds(5, |seed| {
         let mut world = masters(seed, 4, 1);
-        let settings = world.settings("n4", &[World::address(2)]);
-        let late = world.add(settings);
+        let late = world.add(world.settings("n4", &[World::address(2)]));
         split(&mut world, &[0]);
         world.boot(late);
-        world.wait_until(seconds(20), "it joins", |world| {
-            world.all_connected(&[1, 2, 3, 4])
-        });
+        world.wait_connected(seconds(20), "it joins", &[1, 2, 3, 4]);
         decide(&mut world, decision::close);
         world.blackholed.clear();
         assert_resolved(&mut world, &[0, 1, 2, 3], &[late]);

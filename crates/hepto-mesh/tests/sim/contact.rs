@@ -41,7 +41,7 @@ fn peers_learned_from_an_anchor_connect_in_four_more_round_trips() {
     // Anchor: 4 round trips, of which the records need the first 2.5; then 4 with each of the
     // others.
     let all: Vec<usize> = (0..10).collect();
-    world.wait_until(millis(800), "all peers", |world| world.all_connected(&all));
+    world.wait_connected(millis(800), "all peers", &all);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn all_at_once_are_up_within_a_second_on_a_lan() {
         for node in all {
             world.boot(node);
         }
-        world.wait_until(seconds(1), "three nodes", |world| world.all_connected(&all));
+        world.wait_connected(seconds(1), "three nodes", &all);
     });
 }
 
@@ -82,21 +82,15 @@ fn a_restarted_node_is_back_within_three_seconds() {
     seeds(5, |seed| {
         let mut world = World::cluster(seed, 4, 1);
         (0..4).for_each(|node| world.boot(node));
-        world.wait_until(seconds(5), "start", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(5), "start", &[0, 1, 2, 3]);
         world.advance(seconds(20));
         world.kill(2);
         world.advance(millis(500));
         world.boot(2);
-        world.wait_until(seconds(3), "return", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(3), "return", &[0, 1, 2, 3]);
         (0..4).for_each(|node| world.kill(node));
         (0..4).for_each(|node| world.boot(node));
-        world.wait_until(seconds(3), "return of all", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(3), "return of all", &[0, 1, 2, 3]);
     });
 }
 
@@ -105,16 +99,14 @@ fn a_restarted_node_with_a_clock_of_1970_is_back_within_ten_seconds() {
     seeds(20, |seed| {
         let mut world = World::cluster(seed, 3, 1);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+        world.wait_connected(seconds(5), "start", &[0, 1, 2]);
         // Also covers a restart right after the first handshake.
         let before = world.choose(&[(1, 0), (1, 20)]);
         world.advance(seconds(before));
         world.kill(2);
         world.nodes[2].clock = seconds(0);
         world.boot(2);
-        world.wait_until(seconds(8), "return", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(8), "return", &[0, 1, 2]);
     });
 }
 
@@ -173,9 +165,7 @@ fn nodes_behind_two_nats_connect_by_hole_punching() {
     world.put_behind(3, Router::new([30, 0, 0, 1]));
     world.put_behind(4, Router::new([30, 0, 0, 2]));
     (0..5).for_each(|node| world.boot(node));
-    world.wait_until(seconds(60), "hole punched", |world| {
-        world.all_connected(&[0, 1, 2, 3, 4])
-    });
+    world.wait_connected(seconds(60), "hole punched", &[0, 1, 2, 3, 4]);
     let now = world.now;
     let own = world.nodes[3].report(now).own;
     let observed = Endpoint::new(
@@ -248,7 +238,7 @@ fn hello_intervals_follow_the_schedule() {
         world.nodes[1].settings.anchors = vec![anchor.clone()];
         world.nodes[2].settings.anchors = vec![anchor];
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(5), "start", |world| world.all_connected(&[0, 1, 2]));
+        world.wait_connected(seconds(5), "start", &[0, 1, 2]);
         world.kill(2);
         if isolated {
             world.kill(1);

@@ -14,9 +14,7 @@ fn later_restore_wins_a_shared_identity() {
     for seed in 0..20 {
         let mut world = World::cluster(seed, 3, 1);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(20), "contact", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(20), "contact", &[0, 1, 2]);
         world.advance(seconds(120));
         world.kill(2);
         // Restored from a much older state.
@@ -29,9 +27,7 @@ fn later_restore_wins_a_shared_identity() {
         world.nodes[moved].tunnel = Tunnel::new(identity.wireguard_public());
         world.nodes[moved].identity = identity;
         world.boot(moved);
-        world.wait_until(seconds(120), "the restored node connects", |world| {
-            world.all_connected(&[0, 1, moved])
-        });
+        world.wait_connected(seconds(120), "the restored node connects", &[0, 1, moved]);
         world.advance(seconds(60));
         let codes = |world: &World, node: usize| -> Vec<_> {
             world.nodes[node].notices.iter().map(Notice::code).collect()
@@ -50,9 +46,7 @@ fn later_restore_wins_a_shared_identity() {
         // The old machine stops in response to the notice, and the others reconnect to the restored
         // one.
         world.kill(2);
-        world.wait_until(seconds(300), "the restored node reconnects", |world| {
-            world.all_connected(&[0, 1, moved])
-        });
+        world.wait_connected(seconds(300), "the restored node reconnects", &[0, 1, moved]);
     }
 }
 
@@ -68,16 +62,11 @@ fn restored_node_reports_old_machine_but_not_stale_records() {
         // The old machine was once restored too, so its sequence also skips ahead at each start.
         world.nodes[2].settings.restored = 1_700_000_500;
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(20), "contact", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
-        let snapshot = world.nodes[2].disk.clone();
+        world.wait_connected(seconds(20), "contact", &[0, 1, 2]);
+        let master_snapshot = world.nodes[2].disk.clone();
         for _ in 0..3 {
-            world.kill(2);
-            world.boot(2);
-            world.wait_until(seconds(20), "return", |world| {
-                world.all_connected(&[0, 1, 2])
-            });
+            world.restart(2);
+            world.wait_connected(seconds(20), "return", &[0, 1, 2]);
             world.advance(seconds(20));
         }
         world.kill(2);
@@ -87,11 +76,9 @@ fn restored_node_reports_old_machine_but_not_stale_records() {
             ..world.nodes[2].settings.clone()
         });
         world.nodes[moved].identity = world.nodes[2].identity.clone();
-        world.nodes[moved].disk = snapshot;
+        world.nodes[moved].disk = master_snapshot;
         world.boot(moved);
-        world.wait_until(seconds(120), "the restored node connects", |world| {
-            world.all_connected(&[0, 1, moved])
-        });
+        world.wait_connected(seconds(120), "the restored node connects", &[0, 1, moved]);
         world.advance(seconds(60));
         assert!(
             count(&world, moved, Code::I_MESH_SEQUENCE) > 0,
@@ -110,9 +97,7 @@ fn restored_node_reports_old_machine_but_not_stale_records() {
                 && count(world, 2, Code::E_MESH_MOVED) > 0
         });
         world.kill(2);
-        world.wait_until(seconds(300), "the restored node reconnects", |world| {
-            world.all_connected(&[0, 1, moved])
-        });
+        world.wait_connected(seconds(300), "the restored node reconnects", &[0, 1, moved]);
         world.advance(seconds(60));
         assert_eq!(
             count(&world, moved, Code::W_MESH_OLD_MACHINE),
@@ -128,19 +113,14 @@ fn restored_backup_advances_past_its_newer_record() {
     let mut world = connected_cluster(5, 3);
     let backup = world.nodes[2].disk.clone();
     for _ in 0..3 {
-        world.kill(2);
-        world.boot(2);
-        world.wait_until(seconds(3), "return", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.restart(2);
+        world.wait_connected(seconds(3), "return", &[0, 1, 2]);
     }
     world.kill(2);
     world.nodes[2].disk = backup;
     world.nodes[2].addresses = vec!["40.0.0.9".parse().expect("valid address")];
     world.boot(2);
-    world.wait_until(seconds(5), "return", |world| {
-        world.all_connected(&[0, 1, 2])
-    });
+    world.wait_connected(seconds(5), "return", &[0, 1, 2]);
     world.advance(seconds(20));
     let now = world.now;
     let own = world.nodes[2].report(now).own.sequence;
@@ -164,8 +144,7 @@ fn a_backup_that_is_one_start_old_does_not_hide_a_new_address() {
         let mut world = connected_cluster(seed, 3);
         world.advance(seconds(10));
         let backup = world.nodes[2].disk.clone();
-        world.kill(2);
-        world.boot(2);
+        world.restart(2);
         world.advance(seconds(10));
         world.kill(2);
         world.nodes[2].disk = backup;
@@ -231,9 +210,7 @@ fn renamed_copy_is_reported_and_the_original_stays() {
         assert_eq!(codes(&world, copy), [Code::E_MESH_COPY], "{seed}");
         assert_eq!(codes(&world, 0), [Code::E_MESH_TUNNEL_KEY], "{seed}");
         world.boot(2);
-        world.wait_until(seconds(60), "the original is back", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(60), "the original is back", &[0, 1, 2]);
         world.advance(seconds(120));
         assert!(
             !codes(&world, 2).contains(&Code::E_MESH_TUNNEL_KEY),

@@ -49,8 +49,7 @@ impl Scenario {
     fn new(seed: u64) -> Self {
         let mut world = World::cluster(seed, 4, 1);
         for node in 4..5 + world.random_below(3) {
-            let settings = world.settings(&format!("n{node}"), &[World::address(0)]);
-            world.add(settings);
+            world.add(world.settings(&format!("n{node}"), &[World::address(0)]));
         }
         let mut operator = world.nodes[0].identity.clone();
         if world.random_below(2) == 0 {
@@ -61,7 +60,7 @@ impl Scenario {
         }
         (0..world.nodes.len()).for_each(|node| world.boot(node));
         let all = world.running();
-        world.wait_until(seconds(10), "start", |world| world.all_connected(&all));
+        world.wait_connected(seconds(10), "start", &all);
         let cores = world.nodes.iter().flat_map(|node| &node.core);
         let records = cores.map(|core| core.own_record().clone()).collect();
         let last = world.nodes.len() - 1;
@@ -255,10 +254,7 @@ impl Scenario {
             });
         self.check_invariants();
         for node in members {
-            let core = self.world.nodes[node]
-                .core
-                .as_ref()
-                .expect("node is running");
+            let core = self.world.nodes[node].core();
             let missing = self.signed.iter().find(|it| !core.has_statement(it.raw()));
             assert_eq!(missing, None, "n{node}");
             for other in &self.revoked {
@@ -374,7 +370,7 @@ fn conflicting_claims_affect_no_other_name() {
         world.advance(seconds(60));
         assert!(world.all_connected(&[0, 1, 2, 3, 4]));
         let has_statement = |world: &World, node: usize, statement: &Statement| {
-            let core = world.nodes[node].core.as_ref().expect("node is running");
+            let core = world.nodes[node].core();
             core.has_statement(statement.raw())
         };
         for node in 0..5 {

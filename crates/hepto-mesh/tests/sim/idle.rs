@@ -24,7 +24,7 @@ fn idle_traffic_is_low_even_with_an_offline_node() {
         let mut world = World::cluster(seed, 10, 2);
         (0..10).for_each(|node| world.boot(node));
         let all = world.running();
-        world.wait_until(seconds(10), "start", |world| world.all_connected(&all));
+        world.wait_connected(seconds(10), "start", &all);
         world.advance(seconds(300));
         let baseline = rates(&mut world, &all);
         assert!(
@@ -49,7 +49,7 @@ fn offline_node_is_diagnosed_while_gossip_still_lists_it() {
         let mut world = World::cluster(seed, 3, 1);
         (0..3).for_each(|node| world.boot(node));
         let all = world.running();
-        world.wait_until(seconds(10), "start", |world| world.all_connected(&all));
+        world.wait_connected(seconds(10), "start", &all);
         for peer in ["n1", "n2"] {
             world.input(0, Input::GossipState(name(peer), GossipState::Alive));
         }

@@ -38,9 +38,7 @@ fn node_accepted_after_a_rotation_gets_the_key_from_a_peer() {
         });
         world.advance(GRACE);
         write_key(&mut world, 3, &KEY.parse().unwrap());
-        world.wait_until(seconds(20), "n3 is back", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "n3 is back", &[0, 1, 2, 3]);
     });
 }
 
@@ -88,9 +86,7 @@ fn first_key_written_back_after_two_rotations_is_ignored() {
                 "no new grace period"
             );
         }
-        world.wait_until(seconds(20), "all meet", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(20), "all meet", &[0, 1, 2]);
     });
 }
 

@@ -11,7 +11,7 @@ pub fn connected_cluster(seed: u64, number: usize) -> World {
     let mut world = World::cluster(seed, number, 1);
     (0..number).for_each(|node| world.boot(node));
     let all = world.running();
-    world.wait_until(seconds(10), "start", |world| world.all_connected(&all));
+    world.wait_connected(seconds(10), "start", &all);
     world
 }
 
@@ -20,13 +20,10 @@ fn outage_of_90_seconds_heals_within_15() {
     seeds(10, |seed| {
         let mut world = connected_cluster(seed, 4);
         // Covers every session age: rekeying, expired, new.
-        let before = u64::from(world.random_below(240));
-        world.advance(seconds(before));
+        world.advance_randomly(240);
         world.nodes[1].offline_until = world.now + seconds(90);
         world.advance(seconds(90));
-        world.wait_until(seconds(15), "healed", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(15), "healed", &[0, 1, 2, 3]);
     });
 }
 
@@ -37,9 +34,7 @@ fn outage_of_ten_minutes_heals_within_15_seconds() {
         world.nodes[0].offline_until = world.now + seconds(600);
         world.advance(seconds(600));
         assert!(world.all_connected(&[1, 2, 3]), "the anchor is not needed");
-        world.wait_until(seconds(15), "healed", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(15), "healed", &[0, 1, 2, 3]);
     });
 }
 
@@ -49,13 +44,10 @@ fn a_node_that_moves_is_found_again_and_keeps_its_overlay_address() {
         let mut world = connected_cluster(seed, 4);
         let hosts = world.nodes[0].hosts[&name("n2")].clone();
         for _ in 0..3 {
-            let before = u64::from(world.random_below(200));
-            world.advance(seconds(before));
+            world.advance_randomly(200);
             let address = std::net::Ipv4Addr::from(0x2800_0000 + world.random_below(1000));
             world.readdress(2, vec![address.into()]);
-            world.wait_until(seconds(3), "found again", |world| {
-                world.all_connected(&[0, 1, 2, 3])
-            });
+            world.wait_connected(seconds(3), "found again", &[0, 1, 2, 3]);
         }
         assert_eq!(world.nodes[0].hosts[&name("n2")], hosts);
     });
@@ -67,15 +59,11 @@ fn peer_behind_nat_reconnects_to_a_moved_node() {
         let mut world = World::cluster(seed, 4, 2);
         world.put_behind(3, Router::new([30, 0, 0, 1]));
         (0..4).for_each(|node| world.boot(node));
-        world.wait_until(seconds(60), "all connected", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(60), "all connected", &[0, 1, 2, 3]);
         world.advance(seconds(30));
         world.readdress(0, vec!["40.0.0.7".parse().expect("valid address")]);
         // The record arrives with the next sync, every 15 s.
-        world.wait_until(seconds(20), "reached at its new address", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "reached at its new address", &[0, 1, 2, 3]);
     });
 }
 
@@ -86,9 +74,7 @@ fn a_node_that_moved_while_it_was_off_is_found_again() {
     world.advance(seconds(30));
     world.nodes[2].addresses = vec!["40.0.0.7".parse().expect("valid address")];
     world.boot(2);
-    world.wait_until(seconds(3), "found again", |world| {
-        world.all_connected(&[0, 1, 2, 3])
-    });
+    world.wait_connected(seconds(3), "found again", &[0, 1, 2, 3]);
 }
 
 #[test]
@@ -99,12 +85,9 @@ fn hosts_are_complete_and_a_join_keeps_sessions() {
         assert_eq!(world.nodes[node].hosts.len(), 5);
     }
     let handshakes: Vec<usize> = world.nodes.iter().map(|node| node.handshakes).collect();
-    let settings = world.settings("late", &[World::address(0)]);
-    let late = world.add(settings);
+    let late = world.add(world.settings("late", &[World::address(0)]));
     world.boot(late);
-    world.wait_until(seconds(3), "the sixth", |world| {
-        world.all_connected(&[0, 1, 2, 3, 4, 5])
-    });
+    world.wait_connected(seconds(3), "the sixth", &[0, 1, 2, 3, 4, 5]);
     world.advance(seconds(1000));
     let after: usize = world.nodes.iter().map(|node| node.handshakes).sum();
     assert!(
@@ -121,11 +104,6 @@ fn make_dormant(world: &mut World, node: usize, matches: impl Fn(&SavedMember) -
         member.idle = seconds(30 * 24 * 3600);
     }
     world.nodes[node].disk = saved.encode();
-}
-
-fn behind_a_router(world: &mut World, node: usize) {
-    let home = u8::try_from(node).expect("node index fits");
-    world.put_behind(node, Router::new([30, 0, 0, home]));
 }
 
 #[test]
@@ -155,14 +133,14 @@ fn a_peer_without_contact_for_30_days_is_dormant_and_its_hello_wakes_it() {
         "it is still known by name"
     );
     world.boot(2);
-    world.wait_until(seconds(3), "awake", |world| world.all_connected(&[0, 1, 2]));
+    world.wait_connected(seconds(3), "awake", &[0, 1, 2]);
 }
 
 #[test]
 fn peer_behind_nat_reconnects_to_a_node_offline_for_a_month() {
     seeds(3, |seed| {
         let mut world = World::cluster(seed, 4, 2);
-        behind_a_router(&mut world, 2);
+        world.put_behind_nat(2);
         (0..4).for_each(|node| world.boot(node));
         let all = |world: &World| world.all_connected(&[0, 1, 2, 3]);
         world.wait_until(seconds(60), "start", all);
@@ -184,8 +162,8 @@ fn peer_behind_nat_reconnects_to_a_node_offline_for_a_month() {
 fn node_disconnected_for_a_month_contacts_its_peers_again() {
     seeds(3, |seed| {
         let mut world = World::cluster(seed, 4, 2);
-        behind_a_router(&mut world, 2);
-        behind_a_router(&mut world, 3);
+        world.put_behind_nat(2);
+        world.put_behind_nat(3);
         (0..4).for_each(|node| world.boot(node));
         let all = |world: &World| world.all_connected(&[0, 1, 2, 3]);
         world.wait_until(seconds(60), "start", all);
@@ -196,11 +174,7 @@ fn node_disconnected_for_a_month_contacts_its_peers_again() {
         world.router(2).restart();
         world.boot(2);
         world.advance(seconds(120));
-        let known = world.nodes[2]
-            .core
-            .as_ref()
-            .expect("node is running")
-            .own_record();
+        let known = world.nodes[2].core().own_record();
         let known = known.clone();
         let mut saved = Saved::decode(&world.nodes[3].disk, &cluster()).expect("valid peer store");
         let mut members = saved.members.iter_mut();

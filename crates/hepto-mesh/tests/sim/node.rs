@@ -46,7 +46,11 @@ pub struct Node {
 }
 
 impl Node {
+    pub fn core(&self) -> &Core {
+        self.core.as_ref().expect("node is running")
+    }
+
     pub fn report(&self, now: Instant) -> Report {
-        self.core.as_ref().expect("node is running").report(now)
+        self.core().report(now)
     }
 }

@@ -26,7 +26,7 @@ fn cluster(seed: u64, behind_nat: &[bool]) -> World {
     }
     (0..world.nodes.len()).for_each(|node| world.boot(node));
     let all = world.running();
-    world.wait_until(seconds(30), "start", |world| world.all_connected(&all));
+    world.wait_connected(seconds(30), "start", &all);
     let age = world.random_below(120_000);
     world.advance(seconds(60) + millis(age.into()));
     world
@@ -86,8 +86,7 @@ fn agents_reconnect_without_an_anchor_after_any_outages_and_restarts() {
         for event in 0..events {
             let node = 1 + (u64::from(world.random_below(12)) % agents) as usize;
             if world.random_below(5) == 0 {
-                world.kill(node);
-                world.boot(node);
+                world.restart(node);
             } else {
                 let duration = 1 + world.random_below(240);
                 disconnect(&mut world, node, seconds(duration.into()));

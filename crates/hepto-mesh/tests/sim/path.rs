@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use hepto_mesh::core::Anchor;
 
-use crate::router::Router;
 use crate::seeds;
 use crate::world::{PORT, World, millis, seconds};
 
@@ -12,12 +11,11 @@ use crate::world::{PORT, World, millis, seconds};
 fn behind_routers(seed: u64, anchors: usize, homes: usize) -> World {
     let mut world = World::cluster(seed, anchors + homes, anchors);
     for node in anchors..anchors + homes {
-        let number = u8::try_from(node).expect("node index fits");
-        world.put_behind(node, Router::new([30, 0, 0, number]));
+        world.put_behind_nat(node);
     }
     (0..anchors + homes).for_each(|node| world.boot(node));
     let all = world.running();
-    world.wait_until(seconds(10), "start", |world| world.all_connected(&all));
+    world.wait_connected(seconds(10), "start", &all);
     let age = u64::from(world.random_below(200_000));
     world.advance(millis(age));
     assert!(world.all_connected(&all));
@@ -42,7 +40,7 @@ fn a_home_with_a_new_public_address_is_back_within_20_seconds_with_one_anchor() 
         let all = world.running();
         for _ in 0..3 {
             change_public_ip(&mut world, 1);
-            world.wait_until(seconds(20), "back", |world| world.all_connected(&all));
+            world.wait_connected(seconds(20), "back", &all);
             let delay = u64::from(world.random_below(60_000));
             world.advance(millis(delay));
         }
@@ -57,9 +55,7 @@ fn new_public_address_recovers_while_one_of_two_anchors_is_down() {
         let delay = u64::from(world.random_below(100_000));
         world.advance(millis(delay));
         change_public_ip(&mut world, 3);
-        world.wait_until(seconds(20), "back", |world| {
-            world.all_connected(&[1, 2, 3, 4])
-        });
+        world.wait_connected(seconds(20), "back", &[1, 2, 3, 4]);
     });
 }
 
@@ -138,8 +134,7 @@ fn one_way_failure_behind_firewalls_fails_over_to_the_other_family() {
         }
         world.nodes[0].settings.relay = Some(false);
         for node in [1, 2] {
-            let number = u8::try_from(node).expect("node index fits");
-            world.put_behind(node, Router::new([30, 0, 0, number]));
+            world.put_behind_nat(node);
         }
         (0..3).for_each(|node| world.boot(node));
         let all = |world: &World| world.all_connected(&[0, 1, 2]);
@@ -182,13 +177,12 @@ fn moved_anchors_are_found_by_dynamic_dns_within_30_seconds() {
                 };
                 world.nodes[node].settings.anchors = (0..anchors).map(anchor).collect();
                 if node >= anchors {
-                    let number = u8::try_from(node).expect("node index fits");
-                    world.put_behind(node, Router::new([30, 0, 0, number]));
+                    world.put_behind_nat(node);
                 }
                 world.boot(node);
             }
             let all = world.running();
-            world.wait_until(seconds(30), "start", |world| world.all_connected(&all));
+            world.wait_connected(seconds(30), "start", &all);
             let age = u64::from(world.random_below(200_000));
             world.advance(millis(age));
             // All anchors change their addresses at once.
@@ -198,9 +192,7 @@ fn moved_anchors_are_found_by_dynamic_dns_within_30_seconds() {
                 world.names.insert(host(number), vec![moved]);
             }
             world.advance(millis(10));
-            world.wait_until(seconds(30), "found again", |world| {
-                world.all_connected(&all)
-            });
+            world.wait_connected(seconds(30), "found again", &all);
         });
     }
 }
@@ -224,7 +216,7 @@ fn stopped_node_is_reported_offline() {
         assert!(gone(&world));
         world.boot(2);
         let all = world.running();
-        world.wait_until(seconds(5), "it is back", |world| world.all_connected(&all));
+        world.wait_connected(seconds(5), "it is back", &all);
     });
 }
 

@@ -65,7 +65,7 @@ impl Client {
 fn connected_cluster(seed: u64) -> World {
     let mut world = World::cluster(seed, 2, 1);
     (0..2).for_each(|node| world.boot(node));
-    world.wait_until(seconds(10), "start", |world| world.all_connected(&[0, 1]));
+    world.wait_connected(seconds(10), "start", &[0, 1]);
     world.latency = (1, 1);
     world
 }

@@ -33,7 +33,7 @@ fn symmetric_nats_connect_through_an_anchor() {
     seeds(3, |seed| {
         let mut world = behind_symmetric_nats(seed, 1, 2 + seed as usize % 4);
         let all = world.running();
-        world.wait_until(seconds(15), "by relay", |world| world.all_connected(&all));
+        world.wait_connected(seconds(15), "by relay", &all);
         world.advance(seconds(2));
         assert_eq!(relay(&world, 1, 2).as_deref(), Some("n0"));
         assert_eq!(relay(&world, 2, 1).as_deref(), Some("n0"));
@@ -43,9 +43,8 @@ fn symmetric_nats_connect_through_an_anchor() {
             assert!(world.all_connected(&all), "all stay connected");
         }
         // The relay restarts, which interrupts the relayed pairs.
-        world.kill(0);
-        world.boot(0);
-        world.wait_until(seconds(25), "again", |world| world.all_connected(&all));
+        world.restart(0);
+        world.wait_connected(seconds(25), "again", &all);
     });
 }
 
@@ -53,16 +52,12 @@ fn symmetric_nats_connect_through_an_anchor() {
 fn relay_fails_over_and_disabled_relay_is_not_used() {
     seeds(3, |seed| {
         let mut world = behind_symmetric_nats(seed, 2, 2);
-        world.wait_until(seconds(15), "by relay", |world| {
-            world.all_connected(&[2, 3])
-        });
+        world.wait_connected(seconds(15), "by relay", &[2, 3]);
         world.advance(seconds(2));
         let by = relay(&world, 2, 3).expect("a relay");
         let (used, other) = if by == "n0" { (0, "n1") } else { (1, "n0") };
         world.kill(used);
-        world.wait_until(seconds(25), "by the other", |world| {
-            world.all_connected(&[2, 3])
-        });
+        world.wait_connected(seconds(25), "by the other", &[2, 3]);
         world.advance(seconds(2));
         assert_eq!(relay(&world, 2, 3).as_deref(), Some(other));
 
@@ -86,9 +81,7 @@ fn ipv4_only_and_ipv6_only_homes_connect() {
         let port = world.settings("n2", &[]).port;
         world.nodes[2].settings = world.settings("n2", &[(ipv6, port).into()]);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(10), "by relay", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(10), "by relay", &[0, 1, 2]);
     });
 }
 
@@ -99,11 +92,8 @@ fn direct_path_is_restored() {
         let [one, other] = [1, 2].map(|node| World::address(node).ip());
         world.blackholed.extend([(one, other), (other, one)]);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(15), "by relay", |world| {
-            world.all_connected(&[1, 2])
-        });
-        let age = u64::from(world.random_below(100));
-        world.advance(seconds(age));
+        world.wait_connected(seconds(15), "by relay", &[1, 2]);
+        world.advance_randomly(100);
         assert!(relay(&world, 1, 2).is_some() && world.is_relayed(1, 2));
         world.blackholed.clear();
         world.wait_until(seconds(100), "directly", |world| {
@@ -122,16 +112,13 @@ fn relay_is_detected_without_its_notification() {
     seeds(4, |seed| {
         let mut world = World::cluster(seed, 3, 1);
         let [one, other] = [1, 2].map(|node| {
-            let number = u8::try_from(node).expect("node index fits");
-            world.put_behind(node, Router::new([30, 0, 0, number]));
-            IpAddr::from([30, 0, 0, number])
+            world.put_behind_nat(node);
+            IpAddr::V4(world.router(node).public)
         });
         world.blackholed.extend([(one, other), (other, one)]);
         world.drop_length = Some(DATAGRAM_MIN + 1 + 32);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(15), "by relay", |world| {
-            world.all_connected(&[1, 2])
-        });
+        world.wait_connected(seconds(15), "by relay", &[1, 2]);
         world.advance(seconds(20));
         assert_eq!(relay(&world, 2, 1).as_deref(), Some("n0"));
         world.blackholed.clear();
@@ -147,18 +134,14 @@ fn filtering_nats_restore_a_direct_path_after_any_relay_time() {
     seeds(5, |seed| {
         let mut world = World::cluster(seed, 3, 1);
         let [one, other] = [1, 2].map(|node| {
-            let number = u8::try_from(node).expect("node index fits");
-            world.put_behind(node, Router::new([30, 0, 0, number]));
+            world.put_behind_nat(node);
             world.router(node).lifetime = seconds(30);
-            IpAddr::from([30, 0, 0, number])
+            IpAddr::V4(world.router(node).public)
         });
         world.blackholed.extend([(one, other), (other, one)]);
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(15), "by relay", |world| {
-            world.all_connected(&[1, 2])
-        });
-        let age = u64::from(world.random_below(7200));
-        world.advance(seconds(age));
+        world.wait_connected(seconds(15), "by relay", &[1, 2]);
+        world.advance_randomly(7200);
         world.blackholed.clear();
         world.wait_until(seconds(700), "directly", |world| {
             world.connected(1, 2) && !world.is_relayed(1, 2) && !world.is_relayed(2, 1)
@@ -173,14 +156,11 @@ fn peers_connect_directly_despite_conntrack_port_clash() {
     seeds(5, |seed| {
         let mut world = World::cluster(seed, 3, 1);
         for node in [1, 2] {
-            let number = u8::try_from(node).expect("node index fits");
-            world.put_behind(node, Router::new([30, 0, 0, number]));
+            world.put_behind_nat(node);
             world.router(node).unsolicited_flows = Some(BTreeMap::new());
         }
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(15), "by relay", |world| {
-            world.all_connected(&[1, 2])
-        });
+        world.wait_connected(seconds(15), "by relay", &[1, 2]);
         world.wait_until(seconds(1200), "directly", |world| {
             world.connected(1, 2) && !world.is_relayed(1, 2) && !world.is_relayed(2, 1)
         });
@@ -219,8 +199,7 @@ fn direct_path_is_found_when_all_observers_see_clashed_ports() {
     seeds(4, |seed| {
         let mut world = World::cluster(seed, 4, 2);
         for node in [2, 3] {
-            let number = u8::try_from(node).expect("node index fits");
-            world.put_behind(node, Router::new([30, 0, 0, number]));
+            world.put_behind_nat(node);
         }
         let now = world.now;
         let inner = SocketAddr::new(world.nodes[2].addresses[0], PORT);

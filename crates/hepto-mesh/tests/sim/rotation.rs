@@ -29,11 +29,7 @@ pub fn rotate(world: &mut World) {
 }
 
 pub fn key(world: &World, node: usize) -> &OverlayKey {
-    world.nodes[node]
-        .core
-        .as_ref()
-        .expect("node is running")
-        .overlay_key()
+    world.nodes[node].core().overlay_key()
 }
 
 /// Whether all `nodes` have the same key, and it is not the initial one.
@@ -54,8 +50,7 @@ pub fn restart(world: &mut World, node: usize) {
 fn rotation_reaches_all_but_revoked_nodes_and_keeps_sessions() {
     seeds(4, |seed| {
         let mut world = connected_cluster(seed, 6);
-        let before = u64::from(world.random_below(300));
-        world.advance(seconds(before));
+        world.advance_randomly(300);
         world.kill(5);
         world.advance(seconds(60));
         revoke(&mut world, "n3");
@@ -75,17 +70,13 @@ fn rotation_reaches_all_but_revoked_nodes_and_keeps_sessions() {
         assert!(rotation.outdated.is_empty() && rotation.remaining < GRACE);
 
         world.boot(5);
-        world.wait_until(seconds(20), "n5 is back", |world| {
-            world.all_connected(&[0, 1, 2, 4, 5])
-        });
+        world.wait_connected(seconds(20), "n5 is back", &[0, 1, 2, 4, 5]);
         world.wait_until(seconds(5), "n5 has it", |world| {
             have_new_key(world, &[0, 1, 2, 4, 5])
         });
         for node in [0, 4, 1, 5, 2] {
             restart(&mut world, node);
-            world.wait_until(seconds(20), "it is back", |world| {
-                world.all_connected(&[0, 1, 2, 4, 5])
-            });
+            world.wait_connected(seconds(20), "it is back", &[0, 1, 2, 4, 5]);
         }
         assert!(is_excluded(&world, &[0, 1, 2, 4, 5], 3));
         world.advance(GRACE);
@@ -98,9 +89,7 @@ fn rotation_reaches_all_but_revoked_nodes_and_keeps_sessions() {
         for node in [0, 4, 5] {
             restart(&mut world, node);
         }
-        world.wait_until(seconds(30), "all connect", |world| {
-            world.all_connected(&[0, 1, 2, 4, 5])
-        });
+        world.wait_connected(seconds(30), "all connect", &[0, 1, 2, 4, 5]);
         assert!(is_excluded(&world, &[0, 1, 2, 4, 5], 3));
     });
 }
@@ -117,13 +106,10 @@ fn earlier_key_admits_no_new_node() {
         rotate(&mut world);
         world.advance(seconds(10));
         let anchors = [World::address(0), World::address(2)];
-        let settings = world.settings("thief", &anchors);
-        let thief = world.add(settings);
+        let thief = world.add(world.settings("thief", &anchors));
         world.boot(thief);
         world.boot(2);
-        world.wait_until(seconds(30), "n2 is back", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(30), "n2 is back", &[0, 1, 2, 3]);
         world.advance(seconds(70));
         assert!((0..4).all(|node| !world.connected(node, thief)));
         assert!(has_notice(&world, 0, Code::W_MESH_EARLIER_KEY));
@@ -132,9 +118,11 @@ fn earlier_key_admits_no_new_node() {
         settings.keys = key(&world, 0).derive(&cluster());
         let late = world.add(settings);
         world.boot(late);
-        world.wait_until(seconds(20), "a node with the new key joins", |world| {
-            world.all_connected(&[0, 1, 2, 3, late])
-        });
+        world.wait_connected(
+            seconds(20),
+            "a node with the new key joins",
+            &[0, 1, 2, 3, late],
+        );
         let reports_rotation = |world: &World, node: usize| {
             world.nodes[node].rotated_key.as_ref() == Some(key(world, 0))
         };
@@ -161,9 +149,7 @@ fn node_offline_for_two_rotations_rejoins() {
         assert!(have_new_key(&world, &[0, 1, 2]));
         restart(&mut world, 1);
         world.boot(3);
-        world.wait_until(seconds(20), "n3 is back", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "n3 is back", &[0, 1, 2, 3]);
         world.wait_until(seconds(5), "n3 has it", |world| {
             have_new_key(world, &[0, 1, 2, 3])
         });
@@ -178,9 +164,7 @@ fn concurrent_rotations_converge_on_one_key() {
             node.settings.masters.push(name("n1"));
         }
         (0..4).for_each(|node| world.boot(node));
-        world.wait_until(seconds(10), "start", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(10), "start", &[0, 1, 2, 3]);
         world.advance(seconds(60));
         let mut rng = ChaCha20Rng::seed_from_u64(seed);
         for master in [0, 1] {
@@ -192,9 +176,7 @@ fn concurrent_rotations_converge_on_one_key() {
             have_new_key(world, &[0, 1, 2, 3])
         });
         restart(&mut world, 2);
-        world.wait_until(seconds(20), "n2 is back", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "n2 is back", &[0, 1, 2, 3]);
     });
 }
 
@@ -218,9 +200,7 @@ fn node_without_the_new_key_stays_for_the_grace_period() {
         assert!(have_new_key(&world, &[0, 1, 2]) && !have_new_key(&world, &[0, 3]));
         for node in [3, 0, 1] {
             restart(&mut world, node);
-            world.wait_until(seconds(20), "all connect", |world| {
-                world.all_connected(&[0, 1, 2, 3])
-            });
+            world.wait_connected(seconds(20), "all connect", &[0, 1, 2, 3]);
         }
         world.advance(GRACE);
         restart(&mut world, 3);
@@ -244,9 +224,7 @@ fn manual_key_is_kept_and_retired_key_is_ignored() {
         world.nodes[1].settings.keys = first.derive(&cluster());
         world.boot(1);
         assert!(have_new_key(&world, &[0, 1, 2]));
-        world.wait_until(seconds(20), "n1 is back", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(20), "n1 is back", &[0, 1, 2]);
         let own: OverlayKey = "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345"
             .parse()
             .expect("valid key");
@@ -255,9 +233,7 @@ fn manual_key_is_kept_and_retired_key_is_ignored() {
             world.nodes[node].settings.keys = own.derive(&cluster());
         }
         (0..3).for_each(|node| world.boot(node));
-        world.wait_until(seconds(20), "all connect", |world| {
-            world.all_connected(&[0, 1, 2])
-        });
+        world.wait_connected(seconds(20), "all connect", &[0, 1, 2]);
         world.advance(seconds(60));
         assert!((0..3).all(|node| *key(&world, node) == own));
         assert!(world.nodes.iter().all(|node| node.rotated_key.is_none()));

@@ -105,8 +105,7 @@ fn hole_punching_matches_known_nat_behaviour() {
             let mut world = World::cluster(0, 2, 0);
             for (node, kind) in [one, other].into_iter().enumerate() {
                 if let Some((mapping, filtering)) = *kind {
-                    let number = u8::try_from(node).expect("node index fits");
-                    world.put_behind(node, Router::new([30, 0, 0, number]));
+                    world.put_behind_nat(node);
                     let router = world.router(node);
                     (router.mapping, router.filtering) = (mapping, filtering);
                 }

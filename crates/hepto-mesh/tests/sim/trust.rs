@@ -56,8 +56,7 @@ pub fn has_notice(world: &World, node: usize, code: Code) -> bool {
 fn revoked_node_is_removed_within_seconds_and_stays_out() {
     seeds(10, |seed| {
         let mut world = connected_cluster(seed, 6);
-        let before = u64::from(world.random_below(300));
-        world.advance(seconds(before));
+        world.advance_randomly(300);
         // One home is offline during the revocation.
         world.nodes[5].offline_until = world.now + seconds(100);
         revoke(&mut world, "n3");
@@ -80,9 +79,7 @@ fn revoked_node_is_removed_within_seconds_and_stays_out() {
             world.advance(seconds(5));
             world.boot(node);
         }
-        world.wait_until(seconds(20), "n1 is back", |world| {
-            world.all_connected(&[0, 1, 2, 4, 5])
-        });
+        world.wait_connected(seconds(20), "n1 is back", &[0, 1, 2, 4, 5]);
         world.advance(seconds(60));
         assert!(is_excluded(&world, &[0, 1, 2, 4, 5], 3));
     });
@@ -105,8 +102,7 @@ fn stolen_machine_cannot_rejoin_under_any_name() {
             ("y", &fresh),
             ("n1", &fresh),
         ] {
-            let settings = world.settings(under, &[World::address(0), World::address(1)]);
-            let thief = world.add(settings);
+            let thief = world.add(world.settings(under, &[World::address(0), World::address(1)]));
             world.nodes[thief].identity = identity.clone();
             world.nodes[thief].tunnel = Tunnel::new(identity.wireguard_public());
             world.boot(thief);
@@ -141,9 +137,7 @@ fn accept_gives_the_name_to_the_applicant() {
         decide(&mut world, |facts, sequence| {
             decision::accept(facts, sequence, &name("n3")).expect("node has applied")
         });
-        world.wait_until(seconds(20), "it is a member", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "it is a member", &[0, 1, 2, 3]);
         let found = world.nodes[1].report(world.now).members;
         let found = found.into_iter().find(|member| member.name == name("n3"));
         assert_eq!(found.expect("n3").fingerprint, fresh.fingerprint());
@@ -157,25 +151,19 @@ fn closed_cluster_admits_accepted_nodes_and_keeps_offline_members() {
         world.advance(seconds(60));
         world.kill(2);
         decide(&mut world, decision::close);
-        let settings = world.settings("late", &[World::address(0)]);
-        let late = world.add(settings);
+        let late = world.add(world.settings("late", &[World::address(0)]));
         world.boot(late);
         world.advance(seconds(30));
         assert!(!world.connected(0, late) && has_notice(&world, late, Code::E_MESH_CLOSED));
         assert!(has_notice(&world, 0, Code::W_MESH_UNINVITED));
         world.boot(2);
-        world.wait_until(seconds(20), "n2 is back", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "n2 is back", &[0, 1, 2, 3]);
         decide(&mut world, |facts, sequence| {
             decision::accept(facts, sequence, &name("late")).expect("node has applied")
         });
-        world.wait_until(seconds(30), "it is admitted", |world| {
-            world.all_connected(&[0, 1, 2, 3, 4])
-        });
+        world.wait_connected(seconds(30), "it is admitted", &[0, 1, 2, 3, 4]);
         decide(&mut world, decision::open);
-        let settings = world.settings("later", &[World::address(0)]);
-        let later = world.add(settings);
+        let later = world.add(world.settings("later", &[World::address(0)]));
         world.advance(seconds(10));
         world.boot(later);
         world.wait_until(
@@ -202,8 +190,6 @@ fn forgotten_node_is_removed_and_rejoins_as_new() {
         world.advance(seconds(60));
         assert!(is_excluded(&world, &[0, 1, 2], 3), "nobody brings it back");
         world.boot(3);
-        world.wait_until(seconds(20), "it is new", |world| {
-            world.all_connected(&[0, 1, 2, 3])
-        });
+        world.wait_connected(seconds(20), "it is new", &[0, 1, 2, 3]);
     });
 }

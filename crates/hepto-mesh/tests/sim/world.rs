@@ -171,8 +171,7 @@ impl World {
         let mut world = Self::new(seed);
         let anchors: Vec<SocketAddr> = (0..anchors).map(Self::address).collect();
         for node in 0..number {
-            let settings = world.settings(&format!("n{node}"), &anchors);
-            world.add(settings);
+            world.add(world.settings(&format!("n{node}"), &anchors));
         }
         world
     }
@@ -214,6 +213,12 @@ impl World {
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].core = None;
         self.nodes[node].run += 1;
+    }
+
+    /// Kills a node and boots it at once.
+    pub fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.boot(node);
     }
 
     /// Stops a node gracefully, so that its tunnel notifies the peers.
@@ -276,6 +281,12 @@ impl World {
         self.now = end;
     }
 
+    /// Advances virtual time by a random number of seconds below `limit`.
+    pub fn advance_randomly(&mut self, limit: u32) {
+        let time = seconds(self.random_below(limit).into());
+        self.advance(time);
+    }
+
     /// Advances time until `done` or `end`. Returns whether `done` became true.
     pub fn advance_until(&mut self, end: Instant, done: impl Fn(&Self) -> bool) -> bool {
         let mut steps = 0u64;
@@ -318,6 +329,11 @@ impl World {
             self.describe()
         );
         self.now - from
+    }
+
+    /// Like [`World::wait_until`], until all of `nodes` reach one another.
+    pub fn wait_connected(&mut self, limit: Duration, what: &str, nodes: &[usize]) -> Duration {
+        self.wait_until(limit, what, |world| world.all_connected(nodes))
     }
 
     /// Returns the hash of all events.

@@ -19,6 +19,12 @@ impl World {
         home
     }
 
+    /// Puts a node into a new home behind an ordinary NAT, whose address is 30.0.0.`node`.
+    pub fn put_behind_nat(&mut self, node: usize) {
+        let number = u8::try_from(node).expect("node index fits");
+        self.put_behind(node, Router::new([30, 0, 0, number]));
+    }
+
     /// Puts a node into the home of that router. All homes use the same private prefix.
     pub fn put_into(&mut self, node: usize, home: usize) {
         self.nodes[node].router = None;
