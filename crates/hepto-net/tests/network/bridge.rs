@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use crate::lab::{close, converge, inside, isolated, open, settings, setup_lan};
+use crate::lab::*;
 
 /// Resolved in the calling thread's namespace.
 const CALL: &str = "/proc/sys/net/bridge/bridge-nf-call-iptables";
 
 #[test]
 fn only_the_nodes_bridges_are_filtered() {
-    isolated("bridge::only_the_nodes_bridges_are_filtered", || async {
+    isolated(async || {
         setup_lan();
         fs::write(CALL, "0").expect("this kernel has br_netfilter: modprobe br_netfilter");
         let mut wanted = settings();
@@ -26,7 +26,7 @@ fn only_the_nodes_bridges_are_filtered() {
 
 #[test]
 fn bridges_are_not_filtered_without_pods() {
-    isolated("bridge::bridges_are_not_filtered_without_pods", || async {
+    isolated(async || {
         setup_lan();
         let mut network = open(settings()).await;
         inside("sysctl -q -w net.bridge.bridge-nf-call-iptables=0");

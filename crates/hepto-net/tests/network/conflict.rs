@@ -20,6 +20,10 @@ fn send_conflicting_arp() {
         CONFLICT.other_mac
     ));
     ip("-n lan address replace 192.0.2.1/24 dev ens1");
+    // The kernel activates a link asynchronously.
+    wait_until("a carrier", || {
+        ip("-n lan link show ens1").contains("state UP")
+    });
     ip("-n lan neighbour flush all");
     try_run(
         "ip",
@@ -38,7 +42,7 @@ pub fn assert_conflict_lifecycle(network: &Network, settings: &Settings) {
         (new, conflicts.active().collect::<Vec<_>>())
     };
     poll(0);
-    inside("ping -c 1 -W 5 192.0.2.254");
+    inside("ping -c 1 -w 45 192.0.2.254");
     assert_eq!(poll(0), (vec![], vec![]));
 
     send_conflicting_arp();
@@ -55,10 +59,9 @@ pub fn assert_conflict_lifecycle(network: &Network, settings: &Settings) {
 
 #[test]
 fn conflict_is_reported_until_it_ends() {
-    isolated("conflict::conflict_is_reported_until_it_ends", async || {
+    isolated(async || {
         setup_lan();
-        let mut network = open(settings()).await;
-        converge(&mut network).await;
+        let network = open_converged(settings()).await;
         assert_conflict_lifecycle(&network, &settings());
         close(network).await;
     });
@@ -66,32 +69,29 @@ fn conflict_is_reported_until_it_ends() {
 
 #[test]
 fn conflict_is_detected_after_the_interface_returns() {
-    isolated(
-        "conflict::conflict_is_detected_after_the_interface_returns",
-        async || {
-            setup_lan();
-            let mut network = open(settings()).await;
-            let mut conflicts = Conflicts::new(&settings().uplink);
-            let mut poll = async |network: &mut Network| {
-                converge(network).await;
-                let parent = network.parent().map(|parent| &parent.link);
-                conflicts.poll(parent, Instant::now());
-                conflicts.active().collect::<Vec<_>>()
-            };
-            poll(&mut network).await;
-            ip("link set ens1 down");
-            poll(&mut network).await;
-            ip("link set ens1 up");
-            send_conflicting_arp();
-            assert_eq!(poll(&mut network).await, [CONFLICT]);
+    isolated(async || {
+        setup_lan();
+        let mut network = open(settings()).await;
+        let mut conflicts = Conflicts::new(&settings().uplink);
+        let mut poll = async |network: &mut Network| {
+            converge(network).await;
+            let parent = network.parent().map(|parent| &parent.link);
+            conflicts.poll(parent, Instant::now());
+            conflicts.active().collect::<Vec<_>>()
+        };
+        poll(&mut network).await;
+        ip("link set ens1 down");
+        poll(&mut network).await;
+        ip("link set ens1 up");
+        send_conflicting_arp();
+        assert_eq!(poll(&mut network).await, [CONFLICT]);
 
-            ip("link delete ens1");
-            assert_eq!(poll(&mut network).await, []);
-            parent();
-            poll(&mut network).await;
-            send_conflicting_arp();
-            assert_eq!(poll(&mut network).await, [CONFLICT]);
-            close(network).await;
-        },
-    );
+        ip("link delete ens1");
+        assert_eq!(poll(&mut network).await, []);
+        parent();
+        poll(&mut network).await;
+        send_conflicting_arp();
+        assert_eq!(poll(&mut network).await, [CONFLICT]);
+        close(network).await;
+    });
 }

@@ -27,7 +27,7 @@ async fn assert_retried(change: &str, show: &str) {
         assert_ne!(inside(show), before);
         let codes: Vec<_> = network.diagnostics().iter().map(Diagnostic::code).collect();
         assert_eq!(codes, expected);
-        event(&mut network, |event| *event == Event::RetryDue).await;
+        expect_event(&mut network, Event::RetryDue).await;
     }
 
     run("umount", &format!("--lazy {nft}"));
@@ -39,21 +39,15 @@ async fn assert_retried(change: &str, show: &str) {
 
 #[test]
 fn host_link_routes_are_retried() {
-    isolated("drift::host_link_routes_are_retried", || {
-        assert_retried("ip -4 route flush dev host0", "ip -4 route show 192.0.2.10")
-    });
+    isolated(|| assert_retried("ip -4 route flush dev host0", "ip -4 route show 192.0.2.10"));
 }
 
 #[test]
 fn default_route_is_retried() {
-    isolated("drift::default_route_is_retried", || {
-        assert_retried("ip -4 route del default", "ip -4 route show default")
-    });
+    isolated(|| assert_retried("ip -4 route del default", "ip -4 route show default"));
 }
 
 #[test]
 fn firewall_is_retried() {
-    isolated("drift::firewall_is_retried", || {
-        assert_retried("/run/nft flush ruleset", "nft list tables")
-    });
+    isolated(|| assert_retried("/run/nft flush ruleset", "nft list tables"));
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use hepto_net::{Event, Firewall, Network, Settings};
 
+use self::Reachability::{Dropped, Reachable};
 use crate::lab::*;
 
 /// Long enough for a local response. Every dropped packet costs this much time.
@@ -18,16 +19,23 @@ pub enum Reachability {
     Dropped,
 }
 
-pub fn try_connect(from: &str, to: &str) -> Reachability {
+/// Attempts a TCP connection from the namespace `from`.
+#[track_caller]
+pub fn assert_reachability(from: &str, to: &str, expected: Reachability) {
     let to: SocketAddr = to.parse().unwrap();
-    match within(from, move || TcpStream::connect_timeout(&to, DROP_TIMEOUT)) {
-        Ok(_) => Reachability::Reachable,
-        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Reachability::Reachable,
+    let timeout = match expected {
+        Reachable => TIMEOUT,
+        Dropped => DROP_TIMEOUT,
+    };
+    let found = match within(from, move || TcpStream::connect_timeout(&to, timeout)) {
+        Ok(_) => Reachable,
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => Reachable,
         Err(error) if [ErrorKind::TimedOut, ErrorKind::WouldBlock].contains(&error.kind()) => {
-            Reachability::Dropped
+            Dropped
         }
         Err(error) => panic!("{to}: {error}"),
-    }
+    };
+    assert_eq!(found, expected, "from {from} to {to}");
 }
 
 /// Builds a node with a pod (10.42.0.2, and 198.18.0.2 outside the cluster's prefixes), another
@@ -62,112 +70,68 @@ pub async fn cluster(settings: Settings) -> Network {
 
 #[test]
 fn lan_reaches_only_open_ports_and_echo() {
-    isolated(
-        "firewall::lan_reaches_only_open_ports_and_echo",
-        async || {
-            setup_lan();
-            let network = cluster(settings()).await;
-            for address in ["192.0.2.1", "2001:db8::1"] {
-                ip(&format!("netns exec lan ping -c 1 -W 5 {address}"));
-            }
-            for (target, expected) in [
-                ("192.0.2.1:443", Reachability::Reachable),
-                ("[2001:db8::1]:443", Reachability::Reachable),
-                ("192.0.2.1:6443", Reachability::Dropped),
-                ("[2001:db8::1]:6443", Reachability::Dropped),
-                ("192.0.2.1:7947", Reachability::Dropped),
-                // Linux accepts packets for any local address on any link.
-                ("10.44.7.9:443", Reachability::Dropped),
-                ("[fd00::9]:443", Reachability::Dropped),
-                ("10.42.0.1:443", Reachability::Dropped),
-                // Forwarded: to its pods, other nodes, Services, and an address outside the
-                // cluster.
-                ("10.42.0.2:443", Reachability::Dropped),
-                ("10.44.3.3:443", Reachability::Dropped),
-                ("10.43.0.1:443", Reachability::Dropped),
-                ("198.18.0.2:443", Reachability::Dropped),
-            ] {
-                assert_eq!(try_connect("lan", target), expected, "{target}");
-            }
-            // The pod's outbound connections work.
-            assert_eq!(
-                try_connect("pod", "192.0.2.254:443"),
-                Reachability::Reachable
-            );
-            assert_eq!(try_connect("pod", "10.44.3.3:443"), Reachability::Reachable);
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let network = cluster(settings()).await;
+        for address in ["192.0.2.1", "2001:db8::1"] {
+            ip(&format!("netns exec lan ping -c 1 -w 45 {address}"));
+        }
+        for (target, expected) in [
+            ("192.0.2.1:443", Reachable),
+            ("[2001:db8::1]:443", Reachable),
+            ("192.0.2.1:6443", Dropped),
+            ("[2001:db8::1]:6443", Dropped),
+            ("192.0.2.1:7947", Dropped),
+            // Linux accepts packets for any local address on any link.
+            ("10.44.7.9:443", Dropped),
+            ("[fd00::9]:443", Dropped),
+            ("10.42.0.1:443", Dropped),
+            // Forwarded: to its pods, other nodes, Services, and an address outside the
+            // cluster.
+            ("10.42.0.2:443", Dropped),
+            ("10.44.3.3:443", Dropped),
+            ("10.43.0.1:443", Dropped),
+            ("198.18.0.2:443", Dropped),
+        ] {
+            assert_reachability("lan", target, expected);
+        }
+        // The pod's outbound connections work.
+        assert_reachability("pod", "192.0.2.254:443", Reachable);
+        assert_reachability("pod", "10.44.3.3:443", Reachable);
+        close(network).await;
+    });
 }
 
 #[test]
-fn only_nodes_reach_gossip_and_snapshot_ports() {
-    isolated(
-        "firewall::only_nodes_reach_gossip_and_snapshot_ports",
-        async || {
-            setup_lan();
-            let network = cluster(settings()).await;
-            for port in ["7947", "7948"] {
-                for (from, address, expected, what) in [
-                    (
-                        NAMESPACE,
-                        "10.44.3.3",
-                        Reachability::Reachable,
-                        "a node to a node",
-                    ),
-                    (
-                        "mesh",
-                        "10.44.7.9",
-                        Reachability::Reachable,
-                        "a node to this node",
-                    ),
-                    (
-                        "pod",
-                        "10.44.3.3",
-                        Reachability::Dropped,
-                        "a pod to another node",
-                    ),
-                    (
-                        "pod",
-                        "10.44.7.9",
-                        Reachability::Dropped,
-                        "a pod to its own node",
-                    ),
-                    (
-                        "pod",
-                        "10.42.0.1",
-                        Reachability::Dropped,
-                        "a pod to its own node, by the bridge's address",
-                    ),
-                    ("lan", "192.0.2.1", Reachability::Dropped, "a neighbor"),
-                    (
-                        "lan",
-                        "10.44.3.3",
-                        Reachability::Dropped,
-                        "a neighbor, through the node",
-                    ),
-                ] {
-                    assert_eq!(
-                        try_connect(from, &format!("{address}:{port}")),
-                        expected,
-                        "{what}, {port}"
-                    );
-                }
+fn only_nodes_reach_gossip_and_master_snapshot_ports() {
+    isolated(async || {
+        setup_lan();
+        let network = cluster(settings()).await;
+        for port in ["7947", "7948"] {
+            for (from, address, expected) in [
+                // Between nodes.
+                (NAMESPACE, "10.44.3.3", Reachable),
+                ("mesh", "10.44.7.9", Reachable),
+                // A pod to another node, to its own, and to its own by the bridge's address.
+                ("pod", "10.44.3.3", Dropped),
+                ("pod", "10.44.7.9", Dropped),
+                ("pod", "10.42.0.1", Dropped),
+                // A neighbor to the node, and through it.
+                ("lan", "192.0.2.1", Dropped),
+                ("lan", "10.44.3.3", Dropped),
+            ] {
+                assert_reachability(from, &format!("{address}:{port}"), expected);
             }
-            assert_eq!(
-                try_connect("pod", "10.44.7.9:6443"),
-                Reachability::Reachable,
-                "a pod to the API server"
-            );
-            close(network).await;
-        },
-    );
+        }
+        // Pods still reach the API server.
+        assert_reachability("pod", "10.44.7.9:6443", Reachable);
+        close(network).await;
+    });
 }
 
 #[test]
 fn only_nodes_reach_the_volume_port() {
-    use Reachability::{Dropped, Reachable};
-    isolated("firewall::only_nodes_reach_the_volume_port", async || {
+    isolated(async || {
         setup_lan();
         let network = cluster(settings()).await;
         for (from, address, expected) in [
@@ -180,8 +144,7 @@ fn only_nodes_reach_the_volume_port() {
             // The service listens only on the overlay, so other addresses stay available.
             ("pod", "10.42.0.1", Reachable),
         ] {
-            let found = try_connect(from, &format!("{address}:7949"));
-            assert_eq!(found, expected, "from {from} to {address}");
+            assert_reachability(from, &format!("{address}:7949"), expected);
         }
         close(network).await;
     });
@@ -195,70 +158,63 @@ fn send(from: &str, to: &'static str) -> io::Result<usize> {
 
 #[test]
 fn mesh_packets_are_untracked_and_never_forwarded() {
-    isolated(
-        "firewall::mesh_packets_are_untracked_and_never_forwarded",
-        async || {
-            setup_lan();
-            let network = cluster(settings()).await;
-            let socket = |namespace: &str| {
-                within(namespace, || {
-                    let socket = UdpSocket::bind("0.0.0.0:51820").unwrap();
-                    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-                    socket
-                })
-            };
-            let (node, pod) = (socket(NAMESPACE), socket("pod"));
-            let tracked = || {
-                inside("cat /proc/sys/net/netfilter/nf_conntrack_count")
-                    .trim()
-                    .parse::<u32>()
-                    .unwrap()
-            };
-            let before = tracked();
-            // An untracked packet is not "new", and must be dropped anyway.
-            send("lan", "198.18.0.2:51820").unwrap();
-            send("lan", "192.0.2.1:51820").unwrap();
-            let mut buffer = [0; 16];
-            let (length, source) = node.recv_from(&mut buffer).unwrap();
-            assert_eq!(&buffer[..length], b"hello");
-            node.send_to(b"bye", source).unwrap();
-            assert_eq!(tracked(), before);
-            // The pod's packet was sent first, so it would have arrived by now.
-            pod.set_nonblocking(true).unwrap();
-            assert_eq!(
-                pod.recv_from(&mut buffer).unwrap_err().kind(),
-                ErrorKind::WouldBlock
-            );
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let network = cluster(settings()).await;
+        let socket = |namespace: &str| {
+            within(namespace, || {
+                let socket = UdpSocket::bind("0.0.0.0:51820").unwrap();
+                socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+                socket
+            })
+        };
+        let (node, pod) = (socket(NAMESPACE), socket("pod"));
+        let tracked = || {
+            inside("cat /proc/sys/net/netfilter/nf_conntrack_count")
+                .trim()
+                .parse::<u32>()
+                .unwrap()
+        };
+        let before = tracked();
+        // An untracked packet is not "new", and must be dropped anyway.
+        send("lan", "198.18.0.2:51820").unwrap();
+        send("lan", "192.0.2.1:51820").unwrap();
+        let mut buffer = [0; 16];
+        let (length, source) = node.recv_from(&mut buffer).unwrap();
+        assert_eq!(&buffer[..length], b"hello");
+        node.send_to(b"bye", source).unwrap();
+        // Unrelated entries may expire meanwhile.
+        assert!(tracked() <= before);
+        // The pod's packet was sent first, so it would have arrived by now.
+        pod.set_nonblocking(true).unwrap();
+        assert_eq!(
+            pod.recv_from(&mut buffer).unwrap_err().kind(),
+            ErrorKind::WouldBlock
+        );
+        close(network).await;
+    });
 }
 
 #[test]
 fn cluster_traffic_never_leaves_unencrypted() {
-    isolated(
-        "firewall::cluster_traffic_never_leaves_unencrypted",
-        async || {
-            setup_lan();
-            let network = cluster(settings()).await;
-            inside("ip link delete hepto0");
-            // The default route now matches.
-            assert!(inside("ip route get 10.44.3.3").contains("dev uplink"));
-            let error = send(NAMESPACE, "10.44.3.3:9").unwrap_err();
-            assert_eq!(error.kind(), ErrorKind::PermissionDenied);
-            send(NAMESPACE, "192.0.2.254:9").unwrap();
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let network = cluster(settings()).await;
+        inside("ip link delete hepto0");
+        // The default route now matches.
+        assert!(inside("ip route get 10.44.3.3").contains("dev uplink"));
+        let error = send(NAMESPACE, "10.44.3.3:9").unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::PermissionDenied);
+        send(NAMESPACE, "192.0.2.254:9").unwrap();
+        close(network).await;
+    });
 }
 
 #[test]
 fn flushed_firewall_is_reloaded() {
-    isolated("firewall::flushed_firewall_is_reloaded", async || {
+    isolated(async || {
         setup_lan();
-        let mut network = open(settings()).await;
-        converge(&mut network).await;
-        wait_until_usable(&mut network).await;
+        let mut network = open_usable(settings()).await;
         let rules = inside("nft list ruleset");
         assert!(rules.contains("table inet hepto"), "{rules}");
         let handle = inside("nft -a list chain inet hepto input");
@@ -278,8 +234,8 @@ fn flushed_firewall_is_reloaded() {
         .rev()
         {
             inside(&damage);
-            event(&mut network, |event| *event == Event::FirewallGone).await;
-            let steps = text(&converge(&mut network).await.steps);
+            expect_event(&mut network, Event::FirewallGone).await;
+            let steps = converge_steps(&mut network).await;
             assert_eq!(steps, "namespace: load the firewall\n", "{damage}");
             assert_eq!(inside("nft list ruleset"), rules, "{damage}");
         }
@@ -296,7 +252,7 @@ fn flushed_firewall_is_reloaded() {
 
 #[test]
 fn foreign_tables_are_kept() {
-    isolated("firewall::foreign_tables_are_kept", async || {
+    isolated(async || {
         let mut network = open(settings()).await;
         inside("nft add table inet kube-proxy");
         inside("nft delete table inet hepto");
@@ -309,31 +265,31 @@ fn foreign_tables_are_kept() {
 /// The iptables fallback enforces the same policy.
 #[test]
 fn falls_back_to_iptables_without_nft() {
-    isolated("firewall::falls_back_to_iptables_without_nft", async || {
+    isolated(async || {
         let nft = hide_nft();
         setup_lan();
         let mut network = cluster(settings()).await;
-        assert_eq!(text(&converge(&mut network).await.steps), "");
+        assert_eq!(converge_steps(&mut network).await, "");
         for (from, target, expected) in [
-            ("lan", "192.0.2.1:443", Reachability::Reachable),
-            ("lan", "[2001:db8::1]:443", Reachability::Reachable),
-            ("lan", "[2001:db8::1]:6443", Reachability::Dropped),
-            ("lan", "192.0.2.1:6443", Reachability::Dropped),
-            ("lan", "10.44.7.9:443", Reachability::Dropped),
-            ("lan", "198.18.0.2:443", Reachability::Dropped),
-            ("pod", "192.0.2.254:443", Reachability::Reachable),
-            ("pod", "10.44.3.3:7947", Reachability::Dropped),
-            ("pod", "10.44.7.9:7947", Reachability::Dropped),
-            ("mesh", "10.44.7.9:7947", Reachability::Reachable),
+            ("lan", "192.0.2.1:443", Reachable),
+            ("lan", "[2001:db8::1]:443", Reachable),
+            ("lan", "[2001:db8::1]:6443", Dropped),
+            ("lan", "192.0.2.1:6443", Dropped),
+            ("lan", "10.44.7.9:443", Dropped),
+            ("lan", "198.18.0.2:443", Dropped),
+            ("pod", "192.0.2.254:443", Reachable),
+            ("pod", "10.44.3.3:7947", Dropped),
+            ("pod", "10.44.7.9:7947", Dropped),
+            ("mesh", "10.44.7.9:7947", Reachable),
         ] {
-            assert_eq!(try_connect(from, target), expected, "{from} to {target}");
+            assert_reachability(from, target, expected);
         }
         for damage in ["iptables -t mangle -F", "ip6tables -t raw -D PREROUTING 1"] {
             inside(damage);
-            event(&mut network, |event| *event == Event::FirewallGone).await;
-            let steps = text(&converge(&mut network).await.steps);
+            expect_event(&mut network, Event::FirewallGone).await;
+            let steps = converge_steps(&mut network).await;
             assert_eq!(steps, "namespace: load the firewall\n", "{damage}");
-            assert_eq!(text(&converge(&mut network).await.steps), "", "{damage}");
+            assert_eq!(converge_steps(&mut network).await, "", "{damage}");
         }
         // Once nft is installed it takes over, and the iptables rules are removed.
         run("umount", &nft);
@@ -353,16 +309,15 @@ fn falls_back_to_iptables_without_nft() {
 /// Legacy iptables does not use nftables, so the kernel sends no notifications.
 #[test]
 fn legacy_iptables_is_polled() {
-    isolated("firewall::legacy_iptables_is_polled", async || {
+    isolated(async || {
         hide_nft();
         let [older, newer] = ["xtables-legacy-multi", "xtables-nft-multi"].map(program);
         run("mount", &format!("--bind {older} {newer}"));
-        let mut network = open(settings()).await;
-        converge(&mut network).await;
+        let mut network = open_converged(settings()).await;
         inside("iptables -t mangle -F");
         advance_time(Duration::from_secs(60)).await;
-        event(&mut network, |event| *event == Event::FirewallGone).await;
-        let steps = text(&converge(&mut network).await.steps);
+        expect_event(&mut network, Event::FirewallGone).await;
+        let steps = converge_steps(&mut network).await;
         assert_eq!(steps, "namespace: load the firewall\n");
         close(network).await;
     });
@@ -370,27 +325,24 @@ fn legacy_iptables_is_polled() {
 
 #[test]
 fn iptables_works_on_a_kernel_without_ipv6() {
-    isolated(
-        "firewall::iptables_works_on_a_kernel_without_ipv6",
-        async || {
-            std::fs::create_dir_all("/run/sbin").unwrap();
-            let iptables = program("xtables-nft-multi");
-            for name in ["iptables-restore", "iptables-save"] {
-                std::fs::copy(&iptables, format!("/run/sbin/{name}")).unwrap();
-            }
-            std::fs::create_dir("/run/empty").unwrap();
-            for (dir, target) in [
-                ("/run/empty", "/proc/sys/net/ipv6"),
-                ("/run/empty", "/usr/local/sbin"),
-                ("/run/sbin", "/usr/sbin"),
-            ] {
-                run("mount", &format!("--bind {dir} {target}"));
-            }
-            let mut network = open(settings()).await;
-            assert_eq!(text(&converge(&mut network).await.steps), "");
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        std::fs::create_dir_all("/run/sbin").unwrap();
+        let iptables = program("xtables-nft-multi");
+        for name in ["iptables-restore", "iptables-save"] {
+            std::fs::copy(&iptables, format!("/run/sbin/{name}")).unwrap();
+        }
+        std::fs::create_dir("/run/empty").unwrap();
+        for (dir, target) in [
+            ("/run/empty", "/proc/sys/net/ipv6"),
+            ("/run/empty", "/usr/local/sbin"),
+            ("/run/sbin", "/usr/sbin"),
+        ] {
+            run("mount", &format!("--bind {dir} {target}"));
+        }
+        let mut network = open(settings()).await;
+        assert_eq!(converge_steps(&mut network).await, "");
+        close(network).await;
+    });
 }
 
 /// Hides nft and returns its path.
@@ -412,11 +364,10 @@ pub fn program(name: &str) -> String {
 
 #[test]
 fn disabled_firewall_loads_no_rules() {
-    isolated("firewall::disabled_firewall_loads_no_rules", async || {
+    isolated(async || {
         let mut off = settings();
         off.firewall = Firewall::Off;
-        let mut network = open(off).await;
-        converge(&mut network).await;
+        let network = open_converged(off).await;
         assert_eq!(inside("nft list ruleset"), "");
         close(network).await;
     });

@@ -9,7 +9,8 @@ use std::time::Duration;
 use hepto_diagnostic::Code;
 use hepto_net::{Event, Network, teardown};
 
-use crate::firewall::{Reachability, cluster, hide_nft, try_connect};
+use crate::firewall::Reachability::{Dropped, Reachable};
+use crate::firewall::{assert_reachability, cluster, hide_nft};
 use crate::lab::*;
 
 /// The result of `hepto_net::plan::host_end` for the marker.
@@ -57,13 +58,13 @@ fn pings(args: &str) -> bool {
 
 /// Repeats the request until there is a reply: the kernel activates a new link asynchronously.
 fn host_pings(address: &str) -> bool {
-    try_run("ping", &format!("-c 1 -w 10 {address}"))
+    try_run("ping", &format!("-c 1 -w 45 {address}"))
         .status
         .success()
 }
 
 fn node_pings(address: &str) -> bool {
-    pings(&format!("{NAMESPACE} ping -c 1 -w 10 {address}"))
+    pings(&format!("{NAMESPACE} ping -c 1 -w 45 {address}"))
 }
 
 /// The source address that a listener on the host at `to` sees for a client in namespace `from`.
@@ -118,126 +119,115 @@ fn assert_gone() {
 
 #[test]
 fn host_and_node_are_isolated_without_the_link() {
-    isolated(
-        "host_link::host_and_node_are_isolated_without_the_link",
-        async || {
-            host();
-            let mut network = open(settings()).await;
-            converge(&mut network).await;
-            wait_until_usable(&mut network).await;
-            assert!(node_pings("192.0.2.254"), "the node reaches its gateway");
-            for address in NODE {
-                let ping = try_run("ping", &format!("-c 1 -W 1 {address}"));
-                assert!(!ping.status.success(), "{address}");
-            }
-            for address in HOST {
-                let ping = format!("{NAMESPACE} ping -c 1 -W 1 {address}");
-                assert!(!pings(&ping), "{address}");
-            }
-            assert_eq!(network.host_link(), None);
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        host();
+        let network = open_usable(settings()).await;
+        assert!(node_pings("192.0.2.254"), "the node reaches its gateway");
+        for address in NODE {
+            let ping = try_run("ping", &format!("-c 1 -W 1 {address}"));
+            assert!(!ping.status.success(), "{address}");
+        }
+        for address in HOST {
+            let ping = format!("{NAMESPACE} ping -c 1 -W 1 {address}");
+            assert!(!pings(&ping), "{address}");
+        }
+        assert_eq!(network.host_link(), None);
+        close(network).await;
+    });
 }
 
 #[test]
 fn host_and_node_reach_each_others_lan_addresses() {
-    isolated(
-        "host_link::host_and_node_reach_each_others_lan_addresses",
-        async || {
-            host();
-            let before = (host_settings(), ip("route"), ip("-6 route show table main"));
-            let routes_taken = || {
-                ["192.0.2.254", "2001:db8::ffff", "203.0.113.1"]
-                    .map(|to| try_run("ip", &format!("route get {to}")).stdout)
-            };
-            let routes_before = routes_taken();
-            let mut network = open(host_link_settings()).await;
-            inside("ip tuntap add hepto0 mode tun");
-            converge(&mut network).await;
-            wait_until_usable(&mut network).await;
-            for address in NODE {
-                assert!(host_pings(address), "{address}");
-            }
-            for (host, node) in HOST.iter().zip(NODE) {
-                assert!(node_pings(host), "{host}");
-                let (host_address, node_address): (IpAddr, IpAddr) =
-                    (host.parse().unwrap(), node.parse().unwrap());
-                assert_eq!(source_seen_by_host(NAMESPACE, host), node_address);
-                assert_eq!(source_seen_by_node(node), host_address);
-            }
-            assert_eq!(host_settings(), before.0, "a host sysctl changed");
-            assert_eq!(
-                routes_taken(),
-                routes_before,
-                "unrelated routes are unchanged"
-            );
-            assert!(inside("ip route get 192.0.2.254").contains("dev uplink"));
-            assert!(inside("ip route get 203.0.113.1").contains("dev uplink"));
-            let link = network.host_link().unwrap();
-            assert_eq!(link.name, END);
-            let addresses = |texts: [&str; 2]| texts.map(|text| text.parse::<IpAddr>().unwrap());
-            assert_eq!(
-                (link.host.clone(), link.node.clone()),
-                (addresses(HOST).into(), addresses(NODE).into())
-            );
-            assert!(
-                ip(&format!("link show {END}")).contains(MARKER),
-                "the alias identifies the owner"
-            );
-            close(network).await;
-            assert_gone();
-            assert_eq!(
-                (ip("route"), ip("-6 route show table main")),
-                (before.1, before.2)
-            );
-        },
-    );
+    isolated(async || {
+        host();
+        let before = (host_settings(), ip("route"), ip("-6 route show table main"));
+        let routes_taken = || {
+            ["192.0.2.254", "2001:db8::ffff", "203.0.113.1"]
+                .map(|to| try_run("ip", &format!("route get {to}")).stdout)
+        };
+        let routes_before = routes_taken();
+        let mut network = open(host_link_settings()).await;
+        inside("ip tuntap add hepto0 mode tun");
+        converge(&mut network).await;
+        wait_until_usable(&mut network).await;
+        for address in NODE {
+            assert!(host_pings(address), "{address}");
+        }
+        for (host, node) in HOST.iter().zip(NODE) {
+            assert!(node_pings(host), "{host}");
+            let (host_address, node_address): (IpAddr, IpAddr) =
+                (host.parse().unwrap(), node.parse().unwrap());
+            assert_eq!(source_seen_by_host(NAMESPACE, host), node_address);
+            assert_eq!(source_seen_by_node(node), host_address);
+        }
+        assert_eq!(host_settings(), before.0, "a host sysctl changed");
+        assert_eq!(
+            routes_taken(),
+            routes_before,
+            "unrelated routes are unchanged"
+        );
+        assert!(inside("ip route get 192.0.2.254").contains("dev uplink"));
+        assert!(inside("ip route get 203.0.113.1").contains("dev uplink"));
+        let link = network.host_link().unwrap();
+        assert_eq!(link.name, END);
+        let addresses = |texts: [&str; 2]| texts.map(|text| text.parse::<IpAddr>().unwrap());
+        assert_eq!(
+            (link.host.clone(), link.node.clone()),
+            (addresses(HOST).into(), addresses(NODE).into())
+        );
+        assert!(
+            ip(&format!("link show {END}")).contains(MARKER),
+            "the alias identifies the owner"
+        );
+        close(network).await;
+        assert_gone();
+        assert_eq!(
+            (ip("route"), ip("-6 route show table main")),
+            (before.1, before.2)
+        );
+    });
 }
 
 #[test]
 fn pod_traffic_to_the_host_uses_the_node_address() {
-    isolated(
-        "host_link::pod_traffic_to_the_host_uses_the_node_address",
-        async || {
-            host();
-            let network = cluster(host_link_settings()).await;
-            // The same rule as flannel's.
-            inside("nft add table inet flannel");
-            inside("nft add chain inet flannel post { type nat hook postrouting priority 100 ; }");
-            inside(
-                "nft add rule inet flannel post ip saddr 10.42.0.0/16 ip daddr != 10.42.0.0/16 masquerade",
-            );
-            ip("-n pod route replace 192.0.2.0/24 via 10.42.0.1 src 10.42.0.2");
-            assert_eq!(
-                source_seen_by_host("pod", HOST[0]),
-                NODE[0].parse::<IpAddr>().unwrap()
-            );
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        host();
+        let network = cluster(host_link_settings()).await;
+        // The same rule as flannel's.
+        inside("nft add table inet flannel");
+        inside("nft add chain inet flannel post { type nat hook postrouting priority 100 ; }");
+        inside(
+            "nft add rule inet flannel post ip saddr 10.42.0.0/16 ip daddr != 10.42.0.0/16 masquerade",
+        );
+        ip("-n pod route replace 192.0.2.0/24 via 10.42.0.1 src 10.42.0.2");
+        assert_eq!(
+            source_seen_by_host("pod", HOST[0]),
+            NODE[0].parse::<IpAddr>().unwrap()
+        );
+        close(network).await;
+    });
 }
 
 /// Checks that the host reaches only what a neighbor reaches, and cannot use the node as a router.
 fn assert_filtered_like_a_neighbor() {
     for (target, expected) in [
-        ("192.0.2.1:443", Reachability::Reachable),
-        ("[2001:db8::1]:443", Reachability::Reachable),
-        ("192.0.2.1:6443", Reachability::Dropped),
-        ("[2001:db8::1]:6443", Reachability::Dropped),
-        ("192.0.2.1:7947", Reachability::Dropped),
-        ("192.0.2.1:7948", Reachability::Dropped),
-        ("[2001:db8::1]:7947", Reachability::Dropped),
-        ("10.44.7.9:443", Reachability::Dropped),
-        ("[fd00::9]:443", Reachability::Dropped),
-        ("10.42.0.2:443", Reachability::Dropped),
-        ("10.44.3.3:443", Reachability::Dropped),
-        ("10.43.0.1:443", Reachability::Dropped),
-        ("198.18.0.2:443", Reachability::Dropped),
+        ("192.0.2.1:443", Reachable),
+        ("[2001:db8::1]:443", Reachable),
+        ("192.0.2.1:6443", Dropped),
+        ("[2001:db8::1]:6443", Dropped),
+        ("192.0.2.1:7947", Dropped),
+        ("192.0.2.1:7948", Dropped),
+        ("[2001:db8::1]:7947", Dropped),
+        ("10.44.7.9:443", Dropped),
+        ("[fd00::9]:443", Dropped),
+        ("10.42.0.2:443", Dropped),
+        ("10.44.3.3:443", Dropped),
+        ("10.43.0.1:443", Dropped),
+        ("198.18.0.2:443", Dropped),
         // Forwarded to a third machine, which would respond.
-        ("198.51.100.9:443", Reachability::Dropped),
+        ("198.51.100.9:443", Dropped),
     ] {
-        assert_eq!(try_connect("host", target), expected, "{target}");
+        assert_reachability("host", target, expected);
     }
 }
 
@@ -257,17 +247,14 @@ async fn start_routed() -> Network {
 
 #[test]
 fn host_is_filtered_like_a_neighbor() {
-    isolated("host_link::host_is_filtered_like_a_neighbor", async || {
+    isolated(async || {
         let network = start_routed().await;
         assert_filtered_like_a_neighbor();
         // A neighbor cannot reach the host through the node either.
         ip("-n lan route add 192.0.2.10/32 via 192.0.2.1");
         let listener = TcpListener::bind("192.0.2.10:8053").unwrap();
-        assert_eq!(try_connect("lan", "192.0.2.10:8053"), Reachability::Dropped);
-        assert_eq!(
-            try_connect(NAMESPACE, "192.0.2.10:8053"),
-            Reachability::Reachable
-        );
+        assert_reachability("lan", "192.0.2.10:8053", Dropped);
+        assert_reachability(NAMESPACE, "192.0.2.10:8053", Reachable);
         drop(listener);
         // Cluster traffic never goes to the host unencrypted.
         inside("ip route add 10.44.9.9/32 via 192.0.2.10 dev host0 onlink");
@@ -282,10 +269,10 @@ fn host_is_filtered_like_a_neighbor() {
 
 #[test]
 fn host_is_filtered_with_iptables() {
-    isolated("host_link::host_is_filtered_with_iptables", async || {
+    isolated(async || {
         hide_nft();
         let mut network = start_routed().await;
-        assert_eq!(text(&converge(&mut network).await.steps), "");
+        assert_eq!(converge_steps(&mut network).await, "");
         assert_filtered_like_a_neighbor();
         close(network).await;
     });
@@ -293,7 +280,7 @@ fn host_is_filtered_with_iptables() {
 
 #[test]
 fn link_follows_the_hosts_addresses() {
-    isolated("host_link::link_follows_the_hosts_addresses", async || {
+    isolated(async || {
         let mut network = start().await;
         for change in [
             "del 192.0.2.10/24",
@@ -302,9 +289,9 @@ fn link_follows_the_hosts_addresses() {
         ] {
             ip(&format!("address {change} dev ens1"));
         }
-        event(&mut network, |event| *event == Event::Renumbered).await;
+        expect_event(&mut network, Event::Renumbered).await;
         converge(&mut network).await;
-        assert_eq!(text(&converge(&mut network).await.steps), "");
+        assert_eq!(converge_steps(&mut network).await, "");
         assert!(node_pings("192.0.2.20"));
         assert_eq!(
             source_seen_by_node(NODE[0]),
@@ -320,7 +307,7 @@ fn link_follows_the_hosts_addresses() {
 
 #[test]
 fn damaged_link_is_repaired() {
-    isolated("host_link::damaged_link_is_repaired", async || {
+    isolated(async || {
         let mut network = start().await;
         for damage in [
             format!("link delete {END}"),
@@ -331,9 +318,9 @@ fn damaged_link_is_repaired() {
             format!("netns exec {NAMESPACE} ip address flush dev host0"),
         ] {
             ip(&damage);
-            event(&mut network, |event| *event == Event::Renumbered).await;
+            expect_event(&mut network, Event::Renumbered).await;
             converge(&mut network).await;
-            assert_eq!(text(&converge(&mut network).await.steps), "", "{damage}");
+            assert_eq!(converge_steps(&mut network).await, "", "{damage}");
             assert!(host_pings(NODE[0]) && host_pings(NODE[1]), "{damage}");
             assert!(node_pings(HOST[0]) && node_pings(HOST[1]), "{damage}");
         }
@@ -343,44 +330,37 @@ fn damaged_link_is_repaired() {
 
 #[test]
 fn link_is_adopted_and_follows_changed_settings() {
-    isolated(
-        "host_link::link_is_adopted_and_follows_changed_settings",
-        async || {
-            drop(start().await);
-            let before = ip(&format!("-o link show {END}"));
-            let mut network = open(host_link_settings()).await;
-            assert_eq!(text(&converge(&mut network).await.steps), "");
-            assert_eq!(ip(&format!("-o link show {END}")), before);
-            drop(network);
-            let mut network = open(settings()).await;
-            assert_eq!(
-                text(&converge(&mut network).await.steps),
-                "host link: delete\n"
-            );
-            assert_gone();
-            assert_eq!(network.host_link(), None);
-            drop(network);
-            let mut other = host_link_settings();
-            other.uplink.addresses = vec!["192.0.2.2/24".parse().unwrap()];
-            other.uplink.gateways.truncate(1);
-            let mut network = open(other).await;
-            converge(&mut network).await;
-            assert!(host_pings("192.0.2.2"));
-            assert!(
-                !ip("route").contains("192.0.2.1 "),
-                "the old address has no route"
-            );
-            drop(network);
-            assert_eq!(codes(&teardown(NAMESPACE, MARKER).await), []);
-            assert_nothing_left();
-            assert_gone();
-        },
-    );
+    isolated(async || {
+        drop(start().await);
+        let before = ip(&format!("-o link show {END}"));
+        let mut network = open(host_link_settings()).await;
+        assert_eq!(converge_steps(&mut network).await, "");
+        assert_eq!(ip(&format!("-o link show {END}")), before);
+        drop(network);
+        let mut network = open(settings()).await;
+        assert_eq!(converge_steps(&mut network).await, "host link: delete\n");
+        assert_gone();
+        assert_eq!(network.host_link(), None);
+        drop(network);
+        let mut other = host_link_settings();
+        other.uplink.addresses = vec!["192.0.2.2/24".parse().unwrap()];
+        other.uplink.gateways.truncate(1);
+        let network = open_converged(other).await;
+        assert!(host_pings("192.0.2.2"));
+        assert!(
+            !ip("route").contains("192.0.2.1 "),
+            "the old address has no route"
+        );
+        drop(network);
+        assert_eq!(codes(&teardown(NAMESPACE, MARKER).await), []);
+        assert_nothing_left();
+        assert_gone();
+    });
 }
 
 #[test]
 fn foreign_link_is_rejected_and_kept() {
-    isolated("host_link::foreign_link_is_rejected_and_kept", async || {
+    isolated(async || {
         host();
         ip(&format!(
             "link add {END} type veth peer name other netns lan"
@@ -405,14 +385,13 @@ fn foreign_link_is_rejected_and_kept() {
 
 #[test]
 fn network_in_use_is_avoided() {
-    isolated("host_link::network_in_use_is_avoided", async || {
+    isolated(async || {
         host();
         // The node's first candidate, and the entire link-local range, which any machine may
         // use.
         ip("address add 169.254.91.245/30 dev ens1");
         ip("address add 169.254.7.7/16 dev lo");
-        let mut network = open(host_link_settings()).await;
-        converge(&mut network).await;
+        let mut network = open_converged(host_link_settings()).await;
         let given = ip(&format!("-o -4 address show {END}"));
         assert!(
             given.contains("169.254.") && !given.contains("169.254.91.245"),
@@ -421,7 +400,7 @@ fn network_in_use_is_avoided() {
         assert!(host_pings(NODE[0]));
         ip("address del 169.254.91.245/30 dev ens1");
         assert_eq!(
-            text(&converge(&mut network).await.steps),
+            converge_steps(&mut network).await,
             "",
             "the link is not renumbered again"
         );
@@ -431,24 +410,20 @@ fn network_in_use_is_avoided() {
 
 #[test]
 fn disabled_ipv6_on_the_host_is_respected() {
-    isolated(
-        "host_link::disabled_ipv6_on_the_host_is_respected",
-        async || {
-            host();
-            fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1").unwrap();
-            let mut network = open(host_link_settings()).await;
-            converge(&mut network).await;
-            assert!(host_pings(NODE[0]) && node_pings(HOST[0]));
-            assert_eq!(ip(&format!("-6 address show {END}")), "");
-            assert_eq!(text(&converge(&mut network).await.steps), "");
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        host();
+        fs::write("/proc/sys/net/ipv6/conf/default/disable_ipv6", "1").unwrap();
+        let mut network = open_converged(host_link_settings()).await;
+        assert!(host_pings(NODE[0]) && node_pings(HOST[0]));
+        assert_eq!(ip(&format!("-6 address show {END}")), "");
+        assert_eq!(converge_steps(&mut network).await, "");
+        close(network).await;
+    });
 }
 
 #[test]
 fn each_node_has_its_own_link() {
-    isolated("host_link::each_node_has_its_own_link", async || {
+    isolated(async || {
         let mut one = start().await;
         let mut other = host_link_settings();
         other.namespace = "hepto-other.mars".into();
@@ -456,10 +431,9 @@ fn each_node_has_its_own_link() {
         other.uplink.mac = Some(hepto_net::stable_address::mac_for("other", "mars"));
         other.uplink.addresses = vec!["192.0.2.2/24".parse().unwrap()];
         other.uplink.gateways.truncate(1);
-        let mut two = open(other).await;
-        converge(&mut two).await;
+        let two = open_converged(other).await;
         assert!(host_pings("192.0.2.1") && host_pings("192.0.2.2"));
-        assert_eq!(text(&converge(&mut one).await.steps), "");
+        assert_eq!(converge_steps(&mut one).await, "");
         assert_eq!(codes(&one.close().await), []);
         assert!(host_pings("192.0.2.2"));
         assert_eq!(codes(&two.close().await), []);

@@ -20,55 +20,49 @@ async fn start(settings: Settings) -> Network {
 
 #[test]
 fn driver_is_reported_missing_only_if_it_is() {
-    isolated(
-        "ipvlan::driver_is_reported_missing_only_if_it_is",
-        async || {
-            setup_lan();
-            let probe = try_run("ip", "link add link ens1 name probe type ipvlan mode l2");
-            try_run("ip", "link delete probe");
-            let mut network = open(ipvlan()).await;
-            let code = network.converge().await.err().map(|error| error.code());
-            let expected = (!probe.status.success()).then_some(Code::E_NET_IPVLAN);
-            assert_eq!(code, expected);
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let probe = try_run("ip", "link add link ens1 name probe type ipvlan mode l2");
+        try_run("ip", "link delete probe");
+        let mut network = open(ipvlan()).await;
+        let code = network.converge().await.err().map(|error| error.code());
+        let expected = (!probe.status.success()).then_some(Code::E_NET_IPVLAN);
+        assert_eq!(code, expected);
+        close(network).await;
+    });
 }
 
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn ipvlan_reaches_its_neighbor_and_is_adopted() {
-    isolated(
-        "ipvlan::ipvlan_reaches_its_neighbor_and_is_adopted",
-        async || {
-            setup_lan();
-            let mut network = start(ipvlan()).await;
-            wait_until_usable(&mut network).await;
-            for address in ["192.0.2.254", "2001:db8::ffff"] {
-                inside(&format!("ping -c 1 -W 5 {address}"));
-            }
-            drop(network);
-            let mut network = open(ipvlan()).await;
-            assert_eq!(text(&converge(&mut network).await.steps), "");
-            ip("link set ens1 mtu 1450");
-            converge(&mut network).await;
-            assert!(inside("ip link show uplink").contains("mtu 1450"));
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let mut network = start(ipvlan()).await;
+        wait_until_usable(&mut network).await;
+        for address in ["192.0.2.254", "2001:db8::ffff"] {
+            inside(&format!("ping -c 1 -w 45 {address}"));
+        }
+        drop(network);
+        let mut network = open(ipvlan()).await;
+        assert_eq!(converge_steps(&mut network).await, "");
+        ip("link set ens1 mtu 1450");
+        converge(&mut network).await;
+        assert!(inside("ip link show uplink").contains("mtu 1450"));
+        close(network).await;
+    });
 }
 
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn ipvlan_mode_is_reset_to_l2() {
-    isolated("ipvlan::ipvlan_mode_is_reset_to_l2", async || {
+    isolated(async || {
         setup_lan();
         let mut network = start(ipvlan()).await;
         // The mode is shared by all ipvlans on a parent.
         ip("link add link ens1 name other type ipvlan mode l3");
         assert!(inside("ip -d link show uplink").contains("mode l3"));
         assert_eq!(
-            text(&converge(&mut network).await.steps),
+            converge_steps(&mut network).await,
             "uplink: put back to L2 mode\n"
         );
         assert!(inside("ip -d link show uplink").contains("mode l2"));
@@ -80,7 +74,7 @@ fn ipvlan_mode_is_reset_to_l2() {
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn conflict_is_reported_until_it_ends() {
-    isolated("ipvlan::conflict_is_reported_until_it_ends", async || {
+    isolated(async || {
         setup_lan();
         let network = start(ipvlan()).await;
         crate::conflict::assert_conflict_lifecycle(&network, &ipvlan());
@@ -91,57 +85,51 @@ fn conflict_is_reported_until_it_ends() {
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn an_address_of_another_ipvlan_is_refused() {
-    isolated(
-        "ipvlan::an_address_of_another_ipvlan_is_refused",
-        async || {
-            setup_lan();
-            let network = start(ipvlan()).await;
-            let mut twin = ipvlan();
-            (twin.namespace, twin.marker) = ("hepto-other.mars".into(), "hepto:other:mars".into());
-            let mut other = open(twin).await;
-            let error = other.converge().await.unwrap_err();
-            assert_eq!(error.code(), Code::E_NET_ADDR_DUP, "{error}");
-            close(other).await;
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let network = start(ipvlan()).await;
+        let mut twin = ipvlan();
+        (twin.namespace, twin.marker) = ("hepto-other.mars".into(), "hepto:other:mars".into());
+        let mut other = open(twin).await;
+        let error = other.converge().await.unwrap_err();
+        assert_eq!(error.code(), Code::E_NET_ADDR_DUP, "{error}");
+        close(other).await;
+        close(network).await;
+    });
 }
 
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn macvlan_is_rejected_beside_a_hidden_or_visible_ipvlan() {
-    isolated(
-        "ipvlan::macvlan_is_rejected_beside_a_hidden_or_visible_ipvlan",
-        async || {
-            setup_lan();
-            let network = start(ipvlan()).await;
-            let mut twin = settings();
-            (twin.namespace, twin.marker) = ("hepto-other.mars".into(), "hepto:other:mars".into());
-            twin.uplink.addresses = vec!["192.0.2.3/24".parse().unwrap()];
-            let mut other = open(twin).await;
-            for _ in 0..2 {
-                let error = other.converge().await.unwrap_err();
-                assert_eq!(error.code(), Code::E_NET_PARENT_KIND, "{error}");
-                assert!(
-                    error
-                        .diagnostic()
-                        .fix()
-                        .unwrap()
-                        .contains("network.mode = \"ipvlan\"")
-                );
-                // In the second round the ipvlan is visible in the host's namespace.
-                try_run("ip", "link add link ens1 name seen type ipvlan mode l2");
-            }
-            close(other).await;
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        let network = start(ipvlan()).await;
+        let mut twin = settings();
+        (twin.namespace, twin.marker) = ("hepto-other.mars".into(), "hepto:other:mars".into());
+        twin.uplink.addresses = vec!["192.0.2.3/24".parse().unwrap()];
+        let mut other = open(twin).await;
+        for _ in 0..2 {
+            let error = other.converge().await.unwrap_err();
+            assert_eq!(error.code(), Code::E_NET_PARENT_KIND, "{error}");
+            assert!(
+                error
+                    .diagnostic()
+                    .fix()
+                    .unwrap()
+                    .contains("network.mode = \"ipvlan\"")
+            );
+            // In the second round the ipvlan is visible in the host's namespace.
+            try_run("ip", "link add link ens1 name seen type ipvlan mode l2");
+        }
+        close(other).await;
+        close(network).await;
+    });
 }
 
 #[test]
 #[ignore = "needs a kernel with ipvlan"]
 fn host_link_works_with_an_ipvlan() {
-    isolated("ipvlan::host_link_works_with_an_ipvlan", async || {
+    isolated(async || {
         setup_lan();
         for address in ["192.0.2.10/24", "2001:db8::10/64"] {
             ip(&format!("address add {address} dev ens1 nodad"));
@@ -153,12 +141,12 @@ fn host_link_works_with_an_ipvlan() {
         let mut network = start(both).await;
         wait_until_usable(&mut network).await;
         for address in ["192.0.2.1", "2001:db8::1"] {
-            run("ping", &format!("-c 1 -W 5 {address}"));
+            run("ping", &format!("-c 1 -w 45 {address}"));
         }
         for address in ["192.0.2.10", "2001:db8::10", "192.0.2.254"] {
-            inside(&format!("ping -c 1 -W 5 {address}"));
+            inside(&format!("ping -c 1 -w 45 {address}"));
         }
-        assert_eq!(text(&converge(&mut network).await.steps), "");
+        assert_eq!(converge_steps(&mut network).await, "");
         close(network).await;
     });
 }

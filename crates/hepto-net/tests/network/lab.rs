@@ -2,37 +2,34 @@
 
 use std::future::Future;
 use std::net::IpAddr;
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 use hepto_diagnostic::Code;
+pub use hepto_lab::testing::{TIMEOUT, run, try_run, wait_until};
 use nix::sched::{CloneFlags, setns};
 
 use hepto_net::{
     Bandwidth, Converged, Error, Event, Firewall, Gateway, Network, OpenPort, Overlay, Proto,
-    Rates, Settings, Step, Uplink, UplinkKind, UplinkState,
+    Rates, Settings, Uplink, UplinkKind, UplinkState,
 };
 
 pub const MARKER: &str = "hepto:acides:mars";
 pub const NAMESPACE: &str = "hepto-acides.mars";
 pub const PIN: &str = "/run/netns/hepto-acides.mars";
 
-/// Long enough for a slow machine.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
-
 const ISOLATED: &str = "HEPTO_NET_TEST";
 
-/// Re-executes the test in new namespaces; `name` is the test's full name.
-pub fn isolated<F: Future<Output = ()>>(name: &str, test: impl FnOnce() -> F) {
+/// Re-executes the test in new namespaces.
+pub fn isolated<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
     if std::env::var_os(ISOLATED).is_some() {
         ip("link set lo up");
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .unwrap();
-        runtime.block_on(test());
+        block_on(test());
         return;
     }
+    // The test harness names each thread after its test.
+    let thread = std::thread::current();
+    let name = thread.name().unwrap();
     let test_binary = std::env::current_exe().unwrap();
     // Mounts below `/run` would be hidden but still listed in mountinfo, and iproute2 leaves
     // `/run/netns` mounted on itself.
@@ -60,6 +57,11 @@ pub fn isolated<F: Future<Output = ()>>(name: &str, test: impl FnOnce() -> F) {
     );
 }
 
+pub fn block_on<F: Future>(future: F) -> F::Output {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_all().build().unwrap().block_on(future)
+}
+
 /// Runs `ip` on the host and asserts that it succeeds.
 pub fn ip(args: &str) -> String {
     run("ip", args)
@@ -81,37 +83,11 @@ pub fn within<T: Send + 'static>(namespace: &str, work: impl FnOnce() -> T + Sen
     .unwrap()
 }
 
-pub fn run(program: &str, args: &str) -> String {
-    let output = try_run(program, args);
-    assert!(
-        output.status.success(),
-        "{program} {args}: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8(output.stdout).unwrap()
-}
-
-pub fn try_run(program: &str, args: &str) -> Output {
-    Command::new(program)
-        .args(args.split_whitespace())
-        .output()
-        .unwrap_or_else(|error| panic!("{program}: {error}"))
-}
-
 /// Advances tokio's clock without waiting.
 pub async fn advance_time(time: Duration) {
     tokio::time::pause();
     tokio::time::advance(time).await;
     tokio::time::resume();
-}
-
-/// Polls until the condition holds.
-pub fn wait_until(condition: impl Fn() -> bool) {
-    let end = std::time::Instant::now() + TIMEOUT;
-    while !condition() {
-        assert!(std::time::Instant::now() < end, "timed out");
-        std::thread::sleep(Duration::from_millis(20));
-    }
 }
 
 /// Connects the host's `ens1` to a neighbor in the namespace `lan`.
@@ -165,7 +141,7 @@ pub fn settings() -> Settings {
         firewall: Firewall::On {
             mesh_port: 51820,
             gossip_port: 7947,
-            snapshot_port: 7948,
+            master_snapshot_port: 7948,
             volume_port: 7949,
             open: vec![OpenPort {
                 proto: Proto::Tcp,
@@ -211,11 +187,27 @@ pub async fn converge(network: &mut Network) -> Converged {
         .unwrap_or_else(|error| panic!("{error}"))
 }
 
+/// Opens a network and converges it once.
+pub async fn open_converged(settings: Settings) -> Network {
+    let mut network = open(settings).await;
+    converge(&mut network).await;
+    network
+}
+
+/// Like [`open_converged`], and waits for the uplink's addresses.
+pub async fn open_usable(settings: Settings) -> Network {
+    let mut network = open_converged(settings).await;
+    wait_until_usable(&mut network).await;
+    network
+}
+
 pub fn is_up(converged: &Converged) -> bool {
     matches!(converged.uplink, UplinkState::Up { .. })
 }
 
-pub fn text(steps: &[Step]) -> String {
+/// Converges, and returns the steps that it took, one per line.
+pub async fn converge_steps(network: &mut Network) -> String {
+    let steps = converge(network).await.steps;
     steps.iter().map(|step| format!("{step}\n")).collect()
 }
 
@@ -234,6 +226,11 @@ pub async fn event(network: &mut Network, wanted: impl Fn(&Event) -> bool) -> Ev
             Err(_) => panic!("timed out; seen: {others:?}"),
         }
     }
+}
+
+/// Waits for this event and skips the others.
+pub async fn expect_event(network: &mut Network, expected: Event) {
+    event(network, |event| *event == expected).await;
 }
 
 /// Waits until both addresses of the uplink are usable.

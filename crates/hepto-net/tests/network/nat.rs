@@ -75,7 +75,9 @@ async fn start(settings: Settings) -> Network {
     let namespace = settings.namespace.clone();
     let mut network = open(settings).await;
     assert!(is_up(&converge(&mut network).await));
-    wait_until(|| ip(&format!("-n {namespace} address show dev uplink tentative")).is_empty());
+    wait_until("usable addresses", || {
+        ip(&format!("-n {namespace} address show dev uplink tentative")).is_empty()
+    });
     network
 }
 
@@ -158,7 +160,7 @@ async fn close_and_compare(network: Network, before: &str) {
 
 #[test]
 fn translates_both_families_and_cleans_up() {
-    isolated("nat::translates_both_families_and_cleans_up", async || {
+    isolated(async || {
         server();
         let before = host_state();
         let mut network = start(nat_settings()).await;
@@ -179,7 +181,7 @@ fn translates_both_families_and_cleans_up() {
         }
 
         let rules = run("nft", "--handle list ruleset");
-        assert_eq!(text(&converge(&mut network).await.steps), "");
+        assert_eq!(converge_steps(&mut network).await, "");
         assert_eq!(run("nft", "--handle list ruleset"), rules);
         close_and_compare(network, &before).await;
         let flows = std::fs::read_to_string("/proc/net/nf_conntrack").unwrap_or_default();
@@ -189,7 +191,7 @@ fn translates_both_families_and_cleans_up() {
 
 #[test]
 fn works_on_a_host_with_an_onlink_gateway() {
-    isolated("nat::works_on_a_host_with_an_onlink_gateway", async || {
+    isolated(async || {
         server();
         ip("address flush dev ens1 scope global");
         ip("route flush default");
@@ -206,87 +208,78 @@ fn works_on_a_host_with_an_onlink_gateway() {
 
 #[test]
 fn restart_replaces_stale_conntrack_entries() {
-    isolated(
-        "nat::restart_replaces_stale_conntrack_entries",
-        async || {
-            server();
-            // Any stateful firewall keeps conntrack active while the node is stopped.
-            run("nft", "add table inet host");
-            run(
-                "nft",
-                "add chain inet host input { type filter hook input priority 0 ; }",
-            );
-            run("nft", "add rule inet host input ct state new accept");
-            let peers = PEER.map(|peer| udp("lan", at(peer, 4000)));
-            for _ in 0..2 {
-                let stand_in = UdpSocket::bind("[::]:51820").unwrap();
-                for (host, peer) in HOST.into_iter().zip(&peers) {
-                    assert!(deliver(peer, at(host, 51820), &stand_in).is_some());
-                }
-                drop(stand_in);
-                let network = start(nat_settings()).await;
-                let node = mesh_socket(NAMESPACE, 51820);
-                for (host, peer) in HOST.into_iter().zip(&peers) {
-                    let address = peer.local_addr().unwrap();
-                    assert_eq!(deliver(&node, address, peer), Some(at(host, 51820)));
-                    assert_eq!(deliver(peer, at(host, 51820), &node), Some(address));
-                }
-                close(network).await;
+    isolated(async || {
+        server();
+        // Any stateful firewall keeps conntrack active while the node is stopped.
+        run("nft", "add table inet host");
+        run(
+            "nft",
+            "add chain inet host input { type filter hook input priority 0 ; }",
+        );
+        run("nft", "add rule inet host input ct state new accept");
+        let peers = PEER.map(|peer| udp("lan", at(peer, 4000)));
+        for _ in 0..2 {
+            let stand_in = UdpSocket::bind("[::]:51820").unwrap();
+            for (host, peer) in HOST.into_iter().zip(&peers) {
+                assert!(deliver(peer, at(host, 51820), &stand_in).is_some());
             }
-        },
-    );
+            drop(stand_in);
+            let network = start(nat_settings()).await;
+            let node = mesh_socket(NAMESPACE, 51820);
+            for (host, peer) in HOST.into_iter().zip(&peers) {
+                let address = peer.local_addr().unwrap();
+                assert_eq!(deliver(&node, address, peer), Some(at(host, 51820)));
+                assert_eq!(deliver(peer, at(host, 51820), &node), Some(address));
+            }
+            close(network).await;
+        }
+    });
 }
 
 #[test]
 fn two_nodes_reach_each_other_and_the_last_one_restores() {
-    isolated(
-        "nat::two_nodes_reach_each_other_and_the_last_one_restores",
-        async || {
-            server();
-            let before = host_state();
-            let second = start(second_settings()).await;
-            let first = start(nat_settings()).await;
-            let (one, two) = (mesh_socket(NAMESPACE, 51820), mesh_socket(SECOND, 51821));
-            for host in HOST {
-                assert_eq!(deliver(&one, at(host, 51821), &two), Some(at(host, 51820)));
-                assert_eq!(deliver(&two, at(host, 51820), &one), Some(at(host, 51821)));
-            }
-            // Only through forwarded ports.
-            let direct = SocketAddr::new(second.nat().unwrap().transfer[0].addr(), 51821);
-            assert!(is_dropped(&one, direct, &two));
-            drop((one, two));
-            // The node that enabled forwarding stops first.
-            assert_eq!(codes(&second.close().await), []);
-            assert_connected();
-            close_and_compare(first, &before).await;
-        },
-    );
+    isolated(async || {
+        server();
+        let before = host_state();
+        let second = start(second_settings()).await;
+        let first = start(nat_settings()).await;
+        let (one, two) = (mesh_socket(NAMESPACE, 51820), mesh_socket(SECOND, 51821));
+        for host in HOST {
+            assert_eq!(deliver(&one, at(host, 51821), &two), Some(at(host, 51820)));
+            assert_eq!(deliver(&two, at(host, 51820), &one), Some(at(host, 51821)));
+        }
+        // Only through forwarded ports.
+        let direct = SocketAddr::new(second.nat().unwrap().transfer[0].addr(), 51821);
+        assert!(is_dropped(&one, direct, &two));
+        drop((one, two));
+        // The node that enabled forwarding stops first.
+        assert_eq!(codes(&second.close().await), []);
+        assert_connected();
+        close_and_compare(first, &before).await;
+    });
 }
 
 #[test]
 fn survives_a_crash_and_is_adopted_or_torn_down() {
-    isolated(
-        "nat::survives_a_crash_and_is_adopted_or_torn_down",
-        async || {
-            server();
-            run("iptables-nft", "-P FORWARD DROP");
-            let before = host_state();
-            drop(start(nat_settings()).await);
-            assert_connected();
-            let running = host_state();
-            let mut network = Network::resume(nat_settings()).await.unwrap();
-            assert_eq!(text(&converge(&mut network).await.steps), "");
-            assert_eq!(host_state(), running);
-            drop(network);
-            assert_eq!(codes(&teardown(NAMESPACE, MARKER).await), []);
-            assert_eq!(host_state(), before);
-        },
-    );
+    isolated(async || {
+        server();
+        run("iptables-nft", "-P FORWARD DROP");
+        let before = host_state();
+        drop(start(nat_settings()).await);
+        assert_connected();
+        let running = host_state();
+        let mut network = Network::resume(nat_settings()).await.unwrap();
+        assert_eq!(converge_steps(&mut network).await, "");
+        assert_eq!(host_state(), running);
+        drop(network);
+        assert_eq!(codes(&teardown(NAMESPACE, MARKER).await), []);
+        assert_eq!(host_state(), before);
+    });
 }
 
 #[test]
 fn replaces_the_link_of_a_killed_preflight() {
-    isolated("nat::replaces_the_link_of_a_killed_preflight", async || {
+    isolated(async || {
         server();
         let before = host_state();
         let namespace = "hepto-preflight".into();
@@ -305,7 +298,7 @@ fn replaces_the_link_of_a_killed_preflight() {
 
 #[test]
 fn changing_the_mode_replaces_the_uplink() {
-    isolated("nat::changing_the_mode_replaces_the_uplink", async || {
+    isolated(async || {
         server();
         let before = host_state();
         drop(start(settings()).await);
@@ -319,35 +312,32 @@ fn changing_the_mode_replaces_the_uplink() {
 
 #[test]
 fn port_in_use_on_the_host_is_not_forwarded() {
-    isolated(
-        "nat::port_in_use_on_the_host_is_not_forwarded",
-        async || {
-            server();
-            let web_server = TcpListener::bind("0.0.0.0:443").unwrap();
-            let mut network = open(nat_settings()).await;
-            let error = network.converge().await.unwrap_err();
-            assert_eq!(error.code(), Code::E_NET_NAT_PORT);
-            assert!(error.to_string().contains("tcp/443"), "{error}");
-            assert_eq!(network.nat().unwrap().ports, [port(Proto::Udp, 51820)]);
-            let connect = || TcpStream::connect_timeout(&at(HOST[0], 443), TIMEOUT).unwrap();
-            let client = within("lan", connect);
-            assert_eq!(web_server.accept().unwrap().1, client.local_addr().unwrap());
-            assert_connected();
+    isolated(async || {
+        server();
+        let web_server = TcpListener::bind("0.0.0.0:443").unwrap();
+        let mut network = open(nat_settings()).await;
+        let error = network.converge().await.unwrap_err();
+        assert_eq!(error.code(), Code::E_NET_NAT_PORT);
+        assert!(error.to_string().contains("tcp/443"), "{error}");
+        assert_eq!(network.nat().unwrap().ports, [port(Proto::Udp, 51820)]);
+        let connect = || TcpStream::connect_timeout(&at(HOST[0], 443), TIMEOUT).unwrap();
+        let client = within("lan", connect);
+        assert_eq!(web_server.accept().unwrap().1, client.local_addr().unwrap());
+        assert_connected();
 
-            drop((client, web_server));
-            converge(&mut network).await;
-            assert_eq!(network.nat().unwrap().ports.len(), 2);
-            // Now the host's program is the one that gets the error.
-            let refused = TcpListener::bind("0.0.0.0:443").unwrap_err();
-            assert_eq!(refused.kind(), ErrorKind::AddrInUse);
-            close(network).await;
-        },
-    );
+        drop((client, web_server));
+        converge(&mut network).await;
+        assert_eq!(network.nat().unwrap().ports.len(), 2);
+        // Now the host's program is the one that gets the error.
+        let refused = TcpListener::bind("0.0.0.0:443").unwrap_err();
+        assert_eq!(refused.kind(), ErrorKind::AddrInUse);
+        close(network).await;
+    });
 }
 
 #[test]
 fn removing_a_port_ends_its_flows() {
-    isolated("nat::removing_a_port_ends_its_flows", async || {
+    isolated(async || {
         server();
         let mut settings = second_settings();
         drop(start(settings.clone()).await);
@@ -363,28 +353,25 @@ fn removing_a_port_ends_its_flows() {
 
 #[test]
 fn transfer_network_avoids_the_hosts_routes() {
-    isolated(
-        "nat::transfer_network_avoids_the_hosts_routes",
-        async || {
-            server();
-            let mut network = start(nat_settings()).await;
-            let transfer = |network: &Network| network.nat().unwrap().transfer[0].to_string();
-            assert!(transfer(&network).starts_with("198.19."));
-            ip("route add 198.18.0.0/15 dev ens1");
-            ip("route add 10.0.0.0/8 dev ens1");
-            ip("route add 128.0.0.0/1 via 192.0.2.254");
-            event(&mut network, |event| *event == Event::Renumbered).await;
-            converge(&mut network).await;
-            assert!(transfer(&network).starts_with("172.30."));
-            assert_connected();
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        server();
+        let mut network = start(nat_settings()).await;
+        let transfer = |network: &Network| network.nat().unwrap().transfer[0].to_string();
+        assert!(transfer(&network).starts_with("198.19."));
+        ip("route add 198.18.0.0/15 dev ens1");
+        ip("route add 10.0.0.0/8 dev ens1");
+        ip("route add 128.0.0.0/1 via 192.0.2.254");
+        expect_event(&mut network, Event::Renumbered).await;
+        converge(&mut network).await;
+        assert!(transfer(&network).starts_with("172.30."));
+        assert_connected();
+        close(network).await;
+    });
 }
 
 #[test]
 fn follows_the_hosts_addresses() {
-    isolated("nat::follows_the_hosts_addresses", async || {
+    isolated(async || {
         server();
         ip("address flush dev ens1 scope global");
         ip("address add 192.0.2.77/24 dev ens1");
@@ -396,7 +383,7 @@ fn follows_the_hosts_addresses() {
         ip("address add 2001:db8::10/64 dev ens1 nodad");
         ip("route replace default via 192.0.2.254");
         ip("route replace default via 2001:db8::ffff");
-        event(&mut network, |event| *event == Event::Renumbered).await;
+        expect_event(&mut network, Event::Renumbered).await;
         converge(&mut network).await;
         let both = |event: &Event| matches!(event, Event::Addresses(all) if all.len() == 2);
         event(&mut network, both).await;
@@ -407,39 +394,36 @@ fn follows_the_hosts_addresses() {
 
 #[test]
 fn host_services_are_reachable_only_with_host_link() {
-    isolated(
-        "nat::host_services_are_reachable_only_with_host_link",
-        async || {
-            server();
-            let service = UdpSocket::bind("[::]:5300").unwrap();
-            drop(start(nat_settings()).await);
-            assert_connected();
-            let client = mesh_socket(NAMESPACE, 0);
-            assert!(
-                HOST.iter()
-                    .all(|host| is_dropped(&client, at(host, 5300), &service))
-            );
-            let network = start(Settings {
-                host_link: true,
-                ..nat_settings()
-            })
-            .await;
-            assert!(
-                HOST.iter()
-                    .all(|host| deliver(&client, at(host, 5300), &service).is_some())
-            );
-            // Link-local services would mistake the node for the host.
-            ip("-n lan address add 169.254.7.7/32 dev lo");
-            let link_local = udp("lan", at("169.254.7.7", 5300));
-            assert!(is_dropped(&client, at("169.254.7.7", 5300), &link_local));
-            close(network).await;
-        },
-    );
+    isolated(async || {
+        server();
+        let service = UdpSocket::bind("[::]:5300").unwrap();
+        drop(start(nat_settings()).await);
+        assert_connected();
+        let client = mesh_socket(NAMESPACE, 0);
+        assert!(
+            HOST.iter()
+                .all(|host| is_dropped(&client, at(host, 5300), &service))
+        );
+        let network = start(Settings {
+            host_link: true,
+            ..nat_settings()
+        })
+        .await;
+        assert!(
+            HOST.iter()
+                .all(|host| deliver(&client, at(host, 5300), &service).is_some())
+        );
+        // Link-local services would mistake the node for the host.
+        ip("-n lan address add 169.254.7.7/32 dev lo");
+        let link_local = udp("lan", at("169.254.7.7", 5300));
+        assert!(is_dropped(&client, at("169.254.7.7", 5300), &link_local));
+        close(network).await;
+    });
 }
 
 #[test]
 fn mtu_and_bandwidth_limits_apply() {
-    isolated("nat::mtu_and_bandwidth_limits_apply", async || {
+    isolated(async || {
         server();
         ip("link set ens1 mtu 1450");
         let mut settings = nat_settings();

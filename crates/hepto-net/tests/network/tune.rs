@@ -6,10 +6,7 @@ use std::path::Path;
 use hepto_net::ethtool::{Ethtool, Feature, UDP_GRO_FORWARDING};
 use hepto_net::{Settings, Tuning, teardown};
 
-use crate::lab::{
-    MARKER, NAMESPACE, close, converge, ip, is_up, isolated, open, parent, settings, setup_lan,
-    text,
-};
+use crate::lab::*;
 
 const STEP: &str = "parent: enable UDP GRO forwarding on ens1\n";
 
@@ -49,11 +46,11 @@ fn assert_no_lock_file() {
 
 #[test]
 fn parent_is_tuned_until_close() {
-    isolated("tune::parent_is_tuned_until_close", || async {
+    isolated(async || {
         setup_lan();
         assert_eq!(feature(), Feature::Off, "the kernel's default");
         let mut network = open(tuned()).await;
-        assert!(text(&converge(&mut network).await.steps).contains(STEP));
+        assert!(converge_steps(&mut network).await.contains(STEP));
         assert_eq!(
             (feature(), network.tuning()),
             (Feature::On, Some(Tuning::On))
@@ -61,7 +58,7 @@ fn parent_is_tuned_until_close() {
         assert!(converge(&mut network).await.steps.is_empty());
         // If someone disables it, it is enabled again, and still disabled on close.
         set(false);
-        assert_eq!(text(&converge(&mut network).await.steps), STEP);
+        assert_eq!(converge_steps(&mut network).await, STEP);
         assert_eq!(feature(), Feature::On);
         close(network).await;
         assert_eq!(feature(), Feature::Off);
@@ -71,10 +68,10 @@ fn parent_is_tuned_until_close() {
 
 #[test]
 fn parent_is_not_tuned_by_default() {
-    isolated("tune::parent_is_not_tuned_by_default", || async {
+    isolated(async || {
         setup_lan();
         let mut network = open(settings()).await;
-        assert!(!text(&converge(&mut network).await.steps).contains("parent:"));
+        assert!(!converge_steps(&mut network).await.contains("parent:"));
         assert_eq!((feature(), network.tuning()), (Feature::Off, None));
         close(network).await;
     });
@@ -82,12 +79,12 @@ fn parent_is_not_tuned_by_default() {
 
 #[test]
 fn tuning_failure_is_reported_and_not_fatal() {
-    isolated("tune::tuning_failure_is_reported_and_not_fatal", || async {
+    isolated(async || {
         setup_lan();
         // Nothing may be changed without a lock file.
         fs::write("/run/hepto.tune", "no folder").unwrap();
         let mut network = open(tuned()).await;
-        assert!(text(&converge(&mut network).await.steps).contains(STEP));
+        assert!(converge_steps(&mut network).await.contains(STEP));
         let refused = network.tuning();
         assert!(
             matches!(&refused, Some(Tuning::Refused(why)) if why.contains("/run/hepto.tune is not a directory")),
@@ -107,29 +104,24 @@ fn tuning_failure_is_reported_and_not_fatal() {
 
 #[test]
 fn feature_enabled_by_the_administrator_stays_on() {
-    isolated(
-        "tune::feature_enabled_by_the_administrator_stays_on",
-        || async {
-            setup_lan();
-            set(true);
-            let mut network = open(tuned()).await;
-            assert!(!text(&converge(&mut network).await.steps).contains(STEP));
-            assert_eq!(network.tuning(), Some(Tuning::Owner));
-            close(network).await;
-            assert_eq!(feature(), Feature::On);
-            assert_no_lock_file();
-        },
-    );
+    isolated(async || {
+        setup_lan();
+        set(true);
+        let mut network = open(tuned()).await;
+        assert!(!converge_steps(&mut network).await.contains(STEP));
+        assert_eq!(network.tuning(), Some(Tuning::Owner));
+        close(network).await;
+        assert_eq!(feature(), Feature::On);
+        assert_no_lock_file();
+    });
 }
 
 #[test]
 fn last_node_restores_the_feature() {
-    isolated("tune::last_node_restores_the_feature", || async {
+    isolated(async || {
         setup_lan();
-        let mut first = open(tuned()).await;
-        converge(&mut first).await;
-        let mut second = open(neighbor()).await;
-        converge(&mut second).await;
+        let first = open_converged(tuned()).await;
+        let mut second = open_converged(neighbor()).await;
         assert_eq!(second.tuning(), Some(Tuning::On));
         assert!(first.close().await.is_empty());
         assert_eq!(feature(), Feature::On, "the other node still uses it");
@@ -142,41 +134,32 @@ fn last_node_restores_the_feature() {
 
 #[test]
 fn next_run_or_teardown_restores_after_a_crash() {
-    isolated(
-        "tune::next_run_or_teardown_restores_after_a_crash",
-        || async {
-            setup_lan();
-            let mut network = open(tuned()).await;
-            converge(&mut network).await;
-            drop(network);
-            assert_eq!(feature(), Feature::On, "a crash restores nothing");
-            let mut adopted = open(tuned()).await;
-            let steps = text(&converge(&mut adopted).await.steps);
-            assert_eq!(steps, STEP, "only the lock is taken");
-            drop(adopted);
-            assert_eq!(teardown(NAMESPACE, MARKER).await.len(), 0);
-            assert_eq!(feature(), Feature::Off);
-            assert_no_lock_file();
+    isolated(async || {
+        setup_lan();
+        drop(open_converged(tuned()).await);
+        assert_eq!(feature(), Feature::On, "a crash restores nothing");
+        let mut adopted = open(tuned()).await;
+        let steps = converge_steps(&mut adopted).await;
+        assert_eq!(steps, STEP, "only the lock is taken");
+        drop(adopted);
+        assert_eq!(teardown(NAMESPACE, MARKER).await.len(), 0);
+        assert_eq!(feature(), Feature::Off);
+        assert_no_lock_file();
 
-            let mut network = open(tuned()).await;
-            converge(&mut network).await;
-            drop(network);
-            // Tuning has since been turned off in the config.
-            let network = open(settings()).await;
-            assert_eq!(feature(), Feature::Off);
-            assert_no_lock_file();
-            close(network).await;
-        },
-    );
+        drop(open_converged(tuned()).await);
+        // Tuning has since been turned off in the config.
+        let network = open(settings()).await;
+        assert_eq!(feature(), Feature::Off);
+        assert_no_lock_file();
+        close(network).await;
+    });
 }
 
 #[test]
 fn former_parent_is_restored() {
-    isolated("tune::former_parent_is_restored", || async {
+    isolated(async || {
         setup_lan();
-        let mut network = open(tuned()).await;
-        converge(&mut network).await;
-        drop(network);
+        drop(open_converged(tuned()).await);
         ip("link add ens2 type veth peer name ens2 netns lan");
         let mut moved = tuned();
         moved.uplink.parent = "ens2".into();
@@ -190,15 +173,14 @@ fn former_parent_is_restored() {
 
 #[test]
 fn replugged_parent_is_tuned_again() {
-    isolated("tune::replugged_parent_is_tuned_again", || async {
+    isolated(async || {
         setup_lan();
-        let mut network = open(tuned()).await;
-        converge(&mut network).await;
+        let mut network = open_converged(tuned()).await;
         ip("link delete ens1");
         converge(&mut network).await;
         assert_eq!(network.tuning(), None, "the parent is missing");
         parent();
-        assert!(text(&converge(&mut network).await.steps).contains(STEP));
+        assert!(converge_steps(&mut network).await.contains(STEP));
         assert_eq!(feature(), Feature::On);
         ip("link delete ens1");
         close(network).await;
@@ -208,15 +190,14 @@ fn replugged_parent_is_tuned_again() {
 
 #[test]
 fn renamed_interface_is_restored() {
-    isolated("tune::renamed_interface_is_restored", || async {
+    isolated(async || {
         setup_lan();
         let lan0 = || {
             let ethtool = Ethtool::here().unwrap();
             ethtool.feature("lan0", UDP_GRO_FORWARDING).unwrap()
         };
         for crash in [false, true] {
-            let mut network = open(tuned()).await;
-            converge(&mut network).await;
+            let network = open_converged(tuned()).await;
             ip("link set ens1 down");
             ip("link set ens1 name lan0");
             assert_eq!(lan0(), Feature::On);
@@ -240,14 +221,14 @@ fn renamed_interface_is_restored() {
 
 #[test]
 fn lock_file_without_an_index_is_honored() {
-    isolated("tune::lock_file_without_an_index_is_honored", || async {
+    isolated(async || {
         setup_lan();
         // A node enabled it and then crashed.
         fs::create_dir("/run/hepto.tune").unwrap();
         fs::write("/run/hepto.tune/ens1", "").unwrap();
         set(true);
         let mut network = open(tuned()).await;
-        assert!(text(&converge(&mut network).await.steps).contains(STEP));
+        assert!(converge_steps(&mut network).await.contains(STEP));
         assert_eq!(network.tuning(), Some(Tuning::On));
         close(network).await;
         assert_eq!(feature(), Feature::Off);

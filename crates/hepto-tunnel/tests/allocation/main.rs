@@ -10,14 +10,15 @@ mod home;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::net::{TcpStream, UdpSocket};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use boringtun::noise::{Tunn, TunnResult};
 use boringtun::x25519::{PublicKey, StaticSecret};
-use home::{MTU, Node, PSK, TIMEOUT, homes, pair, private, public, receive, wait_until};
+use hepto_base::sync::lock;
+use home::{MTU, Node, PSK, homes, pair, private, public, receive, wait_until};
 
 /// Memory budget per peer.
 const MAX_PEER_BYTES: i64 = 32 * 1024;
@@ -106,18 +107,11 @@ fn datagrams(from: &UdpSocket, to: &UdpSocket, count: usize) {
 
 #[test]
 fn forwarding_does_not_allocate() {
-    let _lock = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lock = lock(&TEST_LOCK);
     let (a, b) = pair();
-    let listener = b
-        .home
-        .run(|| TcpListener::bind("10.44.0.2:7000").expect("a port"));
-    let mut near = a
-        .home
-        .run(|| TcpStream::connect("10.44.0.2:7000").expect("a connection"));
-    let (mut far, _) = listener.accept().expect("the connection");
+    let (mut near, mut far) = a.home.tcp(&b.home, "10.44.0.2:7000");
     let (from, to) = (a.home.udp("10.44.0.1:0"), b.home.udp("10.44.0.2:7001"));
     from.connect("10.44.0.2:7001").expect("an address");
-    to.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
 
     // Warm up: touch the buffers, build the set of live addresses and record the sessions.
     stream(&mut near, &mut far, 5_000_000);
@@ -132,7 +126,7 @@ fn forwarding_does_not_allocate() {
     a.wait_for_tick();
     b.wait_for_tick();
     assert_eq!(ALLOCATION_COUNT.load(Ordering::Relaxed) - before, 0);
-    wait_until("the packets to be counted", TIMEOUT, || {
+    wait_until("the packets to be counted", || {
         a.report(2).tx_packets > 15_000
     });
 }
@@ -174,7 +168,7 @@ fn handshake(far: &mut Tunn, socket: &UdpSocket) {
 
 #[test]
 fn memory_per_peer_is_bounded() {
-    let _lock = TEST_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let _lock = lock(&TEST_LOCK);
     let (near, home) = homes();
     home.ip("addr add 192.0.2.2/24 dev wire");
     home.ip("link set wire up");
@@ -201,7 +195,7 @@ fn memory_per_peer_is_bounded() {
         for (number, _) in &remotes[new.clone()] {
             hub.add_peer(*number, PSK);
         }
-        wait_until("full queues", TIMEOUT, || {
+        wait_until("full queues", || {
             let waiting = |number| hub.report(number).queued < 8;
             let not_full = remotes[new.clone()]
                 .iter()
@@ -217,7 +211,7 @@ fn memory_per_peer_is_bounded() {
         for (_, remote) in &mut remotes[new.clone()] {
             handshake(remote, &socket);
         }
-        wait_until("sessions", TIMEOUT, || {
+        wait_until("sessions", || {
             let reports = hub.tunnel.peers();
             reports
                 .iter()

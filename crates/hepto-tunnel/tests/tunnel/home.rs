@@ -1,15 +1,17 @@
 //! Test fixtures: homes as network namespaces joined by a veth pair, with a tunnel in each. A
 //! namespace exists as long as the test holds it.
 
-use std::fs::File;
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use hepto_base::sync::lock;
+use hepto_lab::Namespaces;
+use hepto_lab::testing::run;
+pub use hepto_lab::testing::{TIMEOUT, wait_for, wait_until};
 use hepto_tunnel::{Options, PeerConfig, PeerReport, Socket, Tun, Tunnel};
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
@@ -17,79 +19,71 @@ use zeroize::Zeroizing;
 pub const PSK: [u8; 32] = [9; 32];
 pub const MTU: usize = 1320;
 
-/// Timeout for expected events, generous enough for a busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Time to wait before concluding that an event does not happen.
 pub const NEGATIVE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// A network namespace. The kernel removes it and its links once this handle and its sockets are
-/// dropped.
+/// A network namespace with a private `/run`. The kernel removes it and its links once this handle
+/// and its sockets are dropped.
 #[derive(Clone)]
-pub struct Home {
-    namespace: Arc<File>,
-}
+pub struct Home(Arc<Namespaces>);
 
 impl Home {
     pub fn new() -> Home {
-        let namespace = std::thread::spawn(|| {
-            // SAFETY: takes only flags and affects only this thread.
-            let result = unsafe { libc::unshare(libc::CLONE_NEWNET) };
-            assert_eq!(
-                result,
-                0,
-                "these tests need root: {}",
-                io::Error::last_os_error()
-            );
-            File::open("/proc/thread-self/ns/net").expect("the namespace")
-        })
-        .join()
-        .expect("a namespace");
-        let home = Home {
-            namespace: Arc::new(namespace),
-        };
-        home.ip("link set lo up");
-        home
+        Home(Arc::new(
+            Namespaces::private().expect("these tests need root"),
+        ))
     }
 
     /// Runs `body` on a thread in the namespace.
     pub fn run<T: Send>(&self, body: impl FnOnce() -> T + Send) -> T {
-        std::thread::scope(|scope| {
-            scope
-                .spawn(|| {
-                    // SAFETY: takes an open descriptor and affects only this thread.
-                    let result =
-                        unsafe { libc::setns(self.namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-                    assert_eq!(result, 0, "setns: {}", io::Error::last_os_error());
-                    body()
-                })
-                .join()
-                .expect("no panic")
-        })
+        self.0.run(body).expect("a thread in the namespace")
     }
 
-    /// Runs `ip` in the namespace.
-    pub fn ip(&self, arguments: &str) {
-        self.run(|| {
-            let output = Command::new("ip")
-                .args(arguments.split(' '))
-                .output()
-                .expect("iproute2 is installed");
-            assert!(
-                output.status.success(),
-                "ip {arguments}: {}",
-                String::from_utf8_lossy(&output.stderr)
-            );
-        });
+    /// Runs `ip` in the namespace and returns its output.
+    pub fn ip(&self, arguments: &str) -> String {
+        self.run(|| run("ip", arguments))
     }
 
     /// Returns a path to the namespace, valid as long as `self` exists.
     pub fn path(&self) -> String {
-        format!(
-            "/proc/{}/fd/{}",
-            std::process::id(),
-            self.namespace.as_raw_fd()
-        )
+        let fd = self.0.network().as_raw_fd();
+        format!("/proc/{}/fd/{fd}", std::process::id())
+    }
+
+    /// Gives `wire` the addresses 192.0.2.`number` and 2001:db8::`number`.
+    pub fn configure_wire(&self, number: u8) {
+        self.ip(&format!("addr add 192.0.2.{number}/24 dev wire"));
+        self.ip(&format!("addr add 2001:db8::{number}/64 dev wire nodad"));
+        self.ip("link set wire up");
+    }
+
+    /// Gives `hepto0` the addresses 10.44.0.`number` and fd44::`number`.
+    pub fn configure_overlay(&self, number: u8) {
+        self.ip(&format!("link set hepto0 mtu {MTU} up"));
+        self.ip(&format!("addr add 10.44.0.{number}/16 dev hepto0"));
+        self.ip(&format!("addr add fd44::{number}/64 dev hepto0 nodad"));
+        self.wait_for_address(&format!("[fd44::{number}]:0"));
+    }
+
+    /// Replaces the IPv4 address of `wire`.
+    pub fn change_address(&self, from: u8, to: u8) {
+        self.ip(&format!("addr add 192.0.2.{to}/24 dev wire"));
+        // Deleting the primary address of a prefix also deletes the secondary ones.
+        self.ip(&format!("addr del 192.0.2.{from}/24 dev wire"));
+        self.ip(&format!("addr replace 192.0.2.{to}/24 dev wire"));
+    }
+
+    /// Silently drops inbound packets longer than `bytes`, until the ruleset is flushed.
+    pub fn drop_longer_than(&self, bytes: usize) {
+        let rules = format!(
+            "table netdev narrow {{ chain in {{ type filter hook ingress device wire priority 0; \
+             meta length > {bytes} drop; }}; }}"
+        );
+        self.run(|| run("nft", &rules));
+    }
+
+    pub fn link_index(&self, name: &str) -> u32 {
+        rustix::net::netdevice::name_to_index(self.udp("127.0.0.1:0"), name).expect("an index")
     }
 
     /// Waits until the kernel delivers to `address`. The local route of an IPv6 address appears
@@ -100,13 +94,29 @@ impl Home {
         socket
             .set_read_timeout(Some(Duration::from_millis(20)))
             .expect("a timeout");
-        wait_until("the address to be usable", TIMEOUT, || {
+        wait_until("the address to be usable", || {
             socket.send_to(b"me", local).is_ok() && socket.recv(&mut [0; 2]).is_ok()
         });
     }
 
+    /// Binds a socket whose reads time out.
     pub fn udp(&self, address: &str) -> UdpSocket {
-        self.run(|| UdpSocket::bind(address).unwrap_or_else(|error| panic!("{address}: {error}")))
+        let socket = self.run(|| UdpSocket::bind(address)).expect(address);
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+        socket
+    }
+
+    /// Connects to `address` in `server`. Returns our end and the server's, which both time out.
+    pub fn tcp(&self, server: &Home, address: &str) -> (TcpStream, TcpStream) {
+        let listener = server.run(|| reopen(|| TcpListener::bind(address)));
+        let address = listener.local_addr().expect("bound");
+        let near = self.run(|| TcpStream::connect(address).expect("a connection"));
+        let (far, _) = listener.accept().expect("the connection");
+        for stream in [&near, &far] {
+            stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+            stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout");
+        }
+        (near, far)
     }
 }
 
@@ -122,12 +132,9 @@ pub struct Node {
 pub type SinkDatagram = (Vec<u8>, SocketAddr, Option<IpAddr>, bool);
 
 impl Node {
-    /// Starts a node. `wire` gets 192.0.2.`number` and 2001:db8::`number`; `hepto0` gets
-    /// 10.44.0.`number` and fd44::`number`.
+    /// Starts a node and configures both of its links.
     pub fn start(home: Home, number: u8, configure: impl FnOnce(&mut Options) + Send) -> Node {
-        home.ip(&format!("addr add 192.0.2.{number}/24 dev wire"));
-        home.ip(&format!("addr add 2001:db8::{number}/64 dev wire nodad"));
-        home.ip("link set wire up");
+        home.configure_wire(number);
         let sink_datagrams = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&sink_datagrams);
         let tunnel = home.run(|| {
@@ -142,14 +149,11 @@ impl Node {
                     datagram.to,
                     datagram.from_peer,
                 );
-                sink.lock().expect("no panic").push(sink_datagrams);
+                lock(&sink).push(sink_datagrams);
             });
             Tunnel::start(options, tun, socket, sink).expect("threads")
         });
-        home.ip(&format!("link set hepto0 mtu {MTU} up"));
-        home.ip(&format!("addr add 10.44.0.{number}/16 dev hepto0"));
-        home.ip(&format!("addr add fd44::{number}/64 dev hepto0 nodad"));
-        home.wait_for_address(&format!("[fd44::{number}]:0"));
+        home.configure_overlay(number);
         Node {
             home,
             tunnel,
@@ -193,7 +197,7 @@ impl Node {
             .expect("a timeout");
         let deadline = Instant::now() + timeout;
         let (mut sent, mut received) = (0_u32, [0; 4]);
-        while Instant::now() < deadline {
+        while sent == 0 || Instant::now() < deadline {
             sent += 1;
             // The link may be down or have no route. Keep trying until the deadline.
             let _ = from.send_to(&sent.to_be_bytes(), target);
@@ -213,32 +217,100 @@ impl Node {
         let ticks = || {
             let mut threads = self.tunnel.heartbeats().into_iter();
             threads
-                .find(|it| it.0 == "hepto-timer")
+                .find(|(name, _)| *name == "hepto-timer")
                 .expect("a timer thread")
                 .1
         };
         let before = ticks();
-        wait_until("a timer tick", TIMEOUT, || ticks() >= before + 2);
+        wait_until("a timer tick", || ticks() >= before + 2);
+    }
+
+    /// Sends an initiation, unless the previous one is less than a second old.
+    pub fn handshake(&self, other: u8, endpoint: &str) -> bool {
+        self.tunnel.handshake(&public(other), address(endpoint))
+    }
+
+    /// Sends exactly one initiation.
+    pub fn initiate(&self, other: u8, endpoint: &str) {
+        wait_until("an initiation", || self.handshake(other, endpoint));
     }
 
     /// Initiates handshakes until there is a session.
     pub fn connect(&self, other: u8, endpoint: &str) {
-        let endpoint = endpoint.parse().expect("an address and port");
-        wait_until("a session", 2 * TIMEOUT, || {
-            self.tunnel.handshake(&public(other), endpoint);
+        wait_until("a session", || {
+            self.handshake(other, endpoint);
             self.report(other).last_handshake.is_some()
         });
     }
+
+    pub fn wait_for_session(&self, other: u8) {
+        wait_until("a session", || self.report(other).last_handshake.is_some());
+    }
+
+    pub fn wait_for_session_after(&self, other: u8, time: Instant) {
+        wait_until("a new session", || {
+            is_after(time, || self.report(other).last_handshake)
+        });
+    }
+
+    /// Waits for `count` further messages from `other`, all within one timeout.
+    pub fn wait_for_messages(&self, other: u8, mut count: u32) {
+        let mut last = Instant::now();
+        wait_until("messages", || {
+            if is_after(last, || self.report(other).last_received) {
+                last = Instant::now();
+                count -= 1;
+            }
+            count == 0
+        });
+    }
+
+    /// Waits for the result of a path probe. One that a stalled peer answers too late is
+    /// inconclusive, so the probes are restarted from time to time.
+    pub fn wait_for_probe(&self, has_result: impl Fn() -> bool) {
+        let mut started = Instant::now();
+        wait_until("the result of a probe", || {
+            if started.elapsed() > TIMEOUT / 2 {
+                self.tunnel.notify_address_change();
+                started = Instant::now();
+            }
+            has_result()
+        });
+    }
+
+    /// Returns the tunnel's eventfd, without the events so far.
+    pub fn subscribe(&self) -> OwnedFd {
+        let changed = self.tunnel.changed().expect("a descriptor");
+        self.wait_for_tick();
+        take_event(&changed);
+        changed
+    }
+}
+
+/// Whether an event happened after `time`. Its age is read last, so a stall cannot make it newer.
+fn is_after(time: Instant, age: impl FnOnce() -> Option<Duration>) -> bool {
+    let elapsed = time.elapsed();
+    age().is_some_and(|age| age < elapsed)
+}
+
+pub fn address(text: &str) -> SocketAddr {
+    text.parse().expect("an address and port")
+}
+
+/// Returns a node's inner addresses. A tunnel sends probes only if it knows them.
+pub fn inner_addresses(number: u8) -> Vec<IpAddr> {
+    let addresses = [format!("10.44.0.{number}"), format!("fd44::{number}")];
+    addresses.map(|ip| ip.parse().expect("an address")).into()
 }
 
 pub fn config(number: u8, preshared_key: [u8; 32]) -> PeerConfig {
     PeerConfig {
         public_key: public(number),
         preshared_key,
-        allowed_ips: vec![
-            format!("10.44.0.{number}/32").parse().expect("a network"),
-            format!("fd44::{number}/128").parse().expect("a network"),
-        ],
+        allowed_ips: inner_addresses(number)
+            .into_iter()
+            .map(Into::into)
+            .collect(),
         endpoint: None,
     }
 }
@@ -293,12 +365,43 @@ pub fn unconnected_pair() -> (Node, Node) {
 
 /// Starts two nodes with a session over IPv4.
 pub fn pair() -> (Node, Node) {
-    let (a, b) = unconnected_pair();
-    a.connect(2, "192.0.2.2:51820");
-    wait_until("the other side's session", Duration::from_secs(5), || {
-        b.report(1).last_handshake.is_some()
-    });
+    pair_with(|_| {}, |_| {})
+}
+
+/// Like [`pair`], with the options of each node.
+pub fn pair_with(
+    first: impl FnOnce(&mut Options) + Send,
+    second: impl FnOnce(&mut Options) + Send,
+) -> (Node, Node) {
+    let (a, b) = homes();
+    let (a, b) = (Node::start(a, 1, first), Node::start(b, 2, second));
+    a.add_peer(2, PSK);
+    b.add_peer(1, PSK);
+    // A second initiation could replace the session during the test.
+    a.initiate(2, "192.0.2.2:51820");
+    b.wait_for_session(1);
     (a, b)
+}
+
+/// Verifies that a datagram of each length arrives unchanged.
+pub fn check_datagrams(from: &UdpSocket, to: &UdpSocket, lengths: &[usize]) {
+    let mut buffer = vec![0; 1 << 16];
+    let target = to.local_addr().expect("bound");
+    for &length in lengths {
+        let what = format!("{length} bytes to {target}");
+        let payload: Vec<u8> = (0..length).map(|n| (n * 7) as u8).collect();
+        from.send_to(&payload, target).expect(&what);
+        let (received, _) = receive(to, &mut buffer).expect(&what);
+        assert_eq!(buffer[..received], payload, "{what}");
+    }
+}
+
+/// Sets a socket option that has no safe wrapper.
+pub fn set_option<T: Copy>(socket: &impl AsRawFd, level: i32, option: i32, value: T) {
+    let (pointer, length) = ((&raw const value).cast(), size_of::<T>() as libc::socklen_t);
+    // SAFETY: the kernel reads `length` bytes that outlive the call.
+    let result = unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, pointer, length) };
+    assert_eq!(result, 0, "{}", io::Error::last_os_error());
 }
 
 /// Receives a datagram, retrying on EINTR, which a debugger or a frozen cgroup can cause.
@@ -311,42 +414,16 @@ pub fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Sock
     }
 }
 
-/// Polls `condition` until it holds. Panics after `timeout`.
-pub fn wait_until(what: &str, timeout: Duration, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + timeout;
-    while !condition() {
-        assert!(Instant::now() < deadline, "waited {timeout:?} for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
-}
-
 /// Retries `open` until it succeeds. A process that another test spawns briefly holds a copy of
 /// every descriptor, so a closed TUN device or socket may not be free yet.
-pub fn reopen<T, E: std::fmt::Debug>(open: impl Fn() -> Result<T, E>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match open() {
-            Ok(opened) => return opened,
-            Err(error) => assert!(Instant::now() < deadline, "not released: {error:?}"),
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+#[track_caller]
+pub fn reopen<T, E>(open: impl Fn() -> Result<T, E>) -> T {
+    wait_for("the release", || open().ok())
 }
 
-/// Returns true if the eventfd becomes readable within a second, and clears it.
+/// Clears the non-blocking eventfd, and returns whether it was set.
 pub fn take_event(changed: &OwnedFd) -> bool {
-    let mut fd = libc::pollfd {
-        fd: changed.as_raw_fd(),
-        events: libc::POLLIN,
-        revents: 0,
-    };
-    // SAFETY: the single pollfd outlives the call.
-    let ready = unsafe { libc::poll(&raw mut fd, 1, 1000) } == 1;
-    let mut count = [0u8; 8];
-    // SAFETY: the 8-byte buffer outlives the call. If nothing is readable, the call fails
-    // harmlessly.
-    unsafe { libc::read(changed.as_raw_fd(), count.as_mut_ptr().cast(), 8) };
-    ready
+    rustix::io::read(changed, &mut [0; 8]).is_ok()
 }
 
 /// Sets a flag when dropped, so that a background thread stops even if the test fails.

@@ -1,7 +1,6 @@
 //! Two nodes that communicate through a relay.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
 
 use crate::home::{Home, NEGATIVE_TIMEOUT, Node, TIMEOUT, public, switched_nodes, wait_until};
 
@@ -47,8 +46,7 @@ fn permitted_peers_connect_through_relay() {
     let [a, b, relay] = &topology.nodes[..] else {
         unreachable!("three nodes")
     };
-    let relay_address = RELAY.parse().expect("an address");
-    a.tunnel.handshake(&public(2), relay_address);
+    a.initiate(2, RELAY);
     assert!(
         !a.reaches(b, NEGATIVE_TIMEOUT),
         "relaying is not permitted yet"
@@ -72,11 +70,7 @@ fn permitted_peers_connect_through_relay() {
     );
 
     // A bulk transfer arrives intact.
-    let listener = (b.home).run(|| TcpListener::bind("10.44.0.2:7").expect("a port"));
-    let mut near = a
-        .home
-        .run(|| TcpStream::connect("10.44.0.2:7").expect("a connection"));
-    let (mut far, _) = listener.accept().expect("the connection");
+    let (mut near, mut far) = a.home.tcp(&b.home, "10.44.0.2:7");
     let sent: Vec<u8> = (0..20_000_000u32).map(|at| (at / 7) as u8).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| near.write_all(&sent).expect("all data is sent"));
@@ -93,9 +87,8 @@ fn permitted_peers_connect_through_relay() {
 
     // The first successful handshake over a direct path switches to it.
     topology.set_isolated(false);
-    wait_until("the direct path", TIMEOUT, || {
-        a.tunnel
-            .handshake(&public(2), "192.0.2.2:51820".parse().expect("an address"));
+    wait_until("the direct path", || {
+        a.handshake(2, "192.0.2.2:51820");
         topology.endpoints() == ["192.0.2.2:51820", "192.0.2.1:51820"].map(|at| Some(at.to_owned()))
     });
     assert!(a.reaches(b, TIMEOUT) && b.reaches(a, TIMEOUT));
@@ -112,10 +105,11 @@ fn relay_enforces_limit_and_stops_on_peer_removal() {
     assert!(a.reaches(b, TIMEOUT));
     let (from, to) = (a.home.udp("10.44.0.1:0"), b.home.udp("10.44.0.2:0"));
     let target = to.local_addr().expect("bound");
-    for _ in 0..300 {
-        from.send_to(&[0; 1200], target).expect("sent");
-    }
-    wait_until("drops above the limit", TIMEOUT, || {
+    wait_until("drops above the limit", || {
+        // Several times what the token bucket holds.
+        for _ in 0..50 {
+            from.send_to(&[0; 1200], target).expect("sent");
+        }
         relay.tunnel.counters().relay_limited > 200
     });
     assert!(

@@ -1,12 +1,14 @@
 //! Packets other than plain TCP and UDP, and forged path MTU messages.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
-use std::process::Command;
 
-use crate::home::{Home, MTU, Node, TIMEOUT, pair, receive};
-use crate::offload::{check_streams, exchange};
+use crate::home::{
+    Home, MTU, Node, TIMEOUT, check_datagrams, pair, receive, set_option, unconnected_pair,
+    wait_until,
+};
+use crate::offload::{check_connection, check_streams};
 
 /// Reserved for experiments by RFC 3692.
 const EXPERIMENTAL_PROTOCOL: libc::c_int = 253;
@@ -26,17 +28,12 @@ fn raw(home: &Home, family: libc::c_int, protocol: libc::c_int) -> UdpSocket {
 }
 
 pub fn set_destination_options(socket: &impl AsRawFd) {
-    // SAFETY: the kernel reads eight bytes that outlive the call.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_IPV6,
-            libc::IPV6_DSTOPTS,
-            DESTINATION_OPTIONS.as_ptr().cast(),
-            8,
-        )
-    };
-    assert_eq!(set, 0, "{}", io::Error::last_os_error());
+    set_option(
+        socket,
+        libc::IPPROTO_IPV6,
+        libc::IPV6_DSTOPTS,
+        DESTINATION_OPTIONS,
+    );
 }
 
 #[test]
@@ -66,19 +63,12 @@ fn other_protocols_pass_in_both_families() {
 fn extension_headers_and_fragments_pass() {
     let (a, b) = pair();
     let (from, to) = (a.home.udp("[fd44::1]:0"), b.home.udp("[fd44::2]:7000"));
-    to.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-    let mut buffer = vec![0; 1 << 16];
     for options in [false, true] {
         if options {
             set_destination_options(&from);
         }
         // The largest ones become IPv6 fragments.
-        for length in [0, 1, 500, MTU - 56, MTU, 5000, 20_000] {
-            let payload: Vec<u8> = (0..length).map(|n| (n * 5) as u8).collect();
-            from.send_to(&payload, "[fd44::2]:7000").expect("sent");
-            let (received, _) = receive(&to, &mut buffer).expect("data arrives");
-            assert_eq!(&buffer[..received], &payload[..], "options: {options}");
-        }
+        check_datagrams(&from, &to, &[0, 1, 500, MTU - 56, MTU, 5000, 20_000]);
     }
 }
 
@@ -86,19 +76,10 @@ fn extension_headers_and_fragments_pass() {
 #[test]
 fn stream_with_extension_headers_is_intact() {
     let (a, b) = pair();
-    let listener = b
-        .home
-        .run(|| TcpListener::bind("[fd44::2]:7000").expect("a port"));
-    let near = a
-        .home
-        .run(|| TcpStream::connect("[fd44::2]:7000").expect("a connection"));
-    let (far, _) = listener.accept().expect("the connection");
+    let (near, far) = a.home.tcp(&b.home, "[fd44::2]:7000");
     // Not on the accepting side: Linux 6.18 then sends nothing at all, even on a plain veth.
     set_destination_options(&near);
-    std::thread::scope(|scope| {
-        scope.spawn(|| exchange(&near, 1, 2));
-        exchange(&far, 2, 1);
-    });
+    check_connection(&near, &far);
     let lost = |node: &Node| {
         let counters = node.tunnel.counters();
         (counters.malformed, counters.unroutable, counters.tun_failed)
@@ -144,10 +125,9 @@ fn forge_v6(port: u16) -> Vec<u8> {
 /// not fail because of it.
 #[test]
 fn forged_path_mtu_is_ignored() {
-    for (wire, own, near, far, icmp) in [
+    for (wire, near, far, icmp) in [
         (
             "192.0.2.2:51820",
-            "192.0.2.1:0",
             "192.0.2.1:0",
             "192.0.2.2",
             libc::IPPROTO_ICMP,
@@ -155,15 +135,14 @@ fn forged_path_mtu_is_ignored() {
         (
             "[2001:db8::2]:51820",
             "[2001:db8::1]:0",
-            "[2001:db8::1]:0",
             "2001:db8::2",
             libc::IPPROTO_ICMPV6,
         ),
     ] {
-        let (a, b) = pair();
+        let (a, b) = unconnected_pair();
         a.connect(2, wire);
         let before = a.tunnel.offload();
-        let victim = a.home.udp(own);
+        let victim = a.home.udp(near);
         victim.connect(wire).expect("an address");
         let port = victim.local_addr().expect("bound").port();
         for own_port in [port, 51820] {
@@ -175,14 +154,8 @@ fn forged_path_mtu_is_ignored() {
             let forger = raw(&b.home, family, icmp);
             forger.send_to(&forged, near).expect("sent");
         }
-        let learned = || {
-            let route = a
-                .home
-                .run(|| Command::new("ip").args(["route", "get", far]).output());
-            let route = route.expect("iproute2 is installed");
-            String::from_utf8_lossy(&route.stdout).contains(" mtu ")
-        };
-        crate::home::wait_until("the kernel to cache the forged MTU", TIMEOUT, learned);
+        let learned = || a.home.ip(&format!("route get {far}")).contains(" mtu ");
+        wait_until("the kernel to cache the forged MTU", learned);
         check_streams(&a.home, &b.home);
         assert_eq!(a.tunnel.offload(), before);
         assert_eq!(a.tunnel.counters().send_failed, 0);

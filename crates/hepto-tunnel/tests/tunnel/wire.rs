@@ -6,9 +6,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use hepto_base::sync::lock;
 use hepto_tunnel::Offload;
 
-use crate::home::{Home, MTU, Node, PSK, SetOnDrop, TIMEOUT, homes, unconnected_pair, wait_until};
+use crate::home::{Home, MTU, Node, PSK, SetOnDrop, homes, set_option, unconnected_pair};
 use crate::interop::reference::ReferencePeer;
 
 /// ECN codepoints from RFC 3168: not ECN-capable, ECN-capable, and congestion experienced.
@@ -22,20 +23,6 @@ const KEEPALIVE_BYTES: usize = 32;
 /// Length and ECN codepoint of a datagram.
 type Captured = (usize, u8);
 
-fn set(socket: &UdpSocket, level: libc::c_int, option: libc::c_int, value: libc::c_int) {
-    // SAFETY: the kernel reads four bytes that outlive the call.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            level,
-            option,
-            (&raw const value).cast(),
-            4,
-        )
-    };
-    assert_eq!(set, 0, "{}", std::io::Error::last_os_error());
-}
-
 fn is_v4(socket: &UdpSocket) -> bool {
     socket.local_addr().expect("bound").is_ipv4()
 }
@@ -47,7 +34,7 @@ fn set_ecn(socket: &UdpSocket, mark: u8) {
     } else {
         (libc::IPPROTO_IPV6, libc::IPV6_TCLASS)
     };
-    set(socket, level, option, mark.into());
+    set_option(socket, level, option, i32::from(mark));
 }
 
 /// Makes [`receive`] report ECN codepoints.
@@ -57,7 +44,7 @@ fn enable_ecn_reporting(socket: &UdpSocket) {
     } else {
         (libc::IPPROTO_IPV6, libc::IPV6_RECVTCLASS)
     };
-    set(socket, level, option, 1);
+    set_option(socket, level, option, 1);
 }
 
 /// Receives a datagram, or returns `None` on timeout.
@@ -99,9 +86,9 @@ fn forward(
         .expect("a timeout");
     while !stop.load(Ordering::Relaxed) {
         if let Some(datagram) = receive(from, &mut buffer) {
-            // Record only data messages (type 4).
-            if buffer[0] == 4 {
-                captured.lock().expect("no panic").push(datagram);
+            // Record only data messages (type 4), but no keepalives, which a timer may send.
+            if buffer[0] == 4 && datagram.0 > KEEPALIVE_BYTES {
+                lock(captured).push(datagram);
             }
             to.send_to(&buffer[..datagram.0], target).expect("sent");
         }
@@ -149,10 +136,9 @@ fn with_captured_session(
     let (a, b) = unconnected_pair();
     with_proxy(&b.home, v4, |far, outbound, _| {
         a.connect(2, &format!("{}:9000", outer_addresses(v4)[1]));
-        wait_until("the other side's session", TIMEOUT, || {
-            b.report(1).last_handshake.is_some()
-        });
-        assert!(a.reaches(&b, TIMEOUT));
+        b.wait_for_session(1);
+        // The tunnel reads the interface's MTU, which limits the padding, on each tick.
+        a.wait_for_tick();
         body(&a, &b, far, outbound);
     });
 }
@@ -165,7 +151,6 @@ fn inner_sockets(a: &Home, b: &Home, v4: bool) -> (UdpSocket, UdpSocket, SocketA
         ["[fd44::1]:0", "[fd44::2]:0"]
     };
     let (from, to) = (a.udp(near), b.udp(far));
-    to.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
     enable_ecn_reporting(&to);
     let target = to.local_addr().expect("bound");
     (from, to, target)
@@ -179,17 +164,17 @@ fn datagrams_are_padded_to_16_bytes() {
             let mut buffer = vec![0; 1 << 16];
             let full = MTU - headers;
             for length in [0, 1, 3, 4, 5, 20, 100, 1000, full - 20, full - 7, full] {
-                captured.lock().expect("no panic").clear();
+                lock(captured).clear();
                 from.send_to(&vec![9; length], target).expect("sent");
                 let arrived = receive(&to, &mut buffer).expect("data arrives");
                 assert_eq!(arrived.0, length);
                 let expected = (length + headers).next_multiple_of(16).min(MTU) + 32;
-                let captured = captured.lock().expect("no panic").clone();
+                let captured = lock(captured).clone();
                 assert_eq!(captured, [(expected, NOT_ECT)], "{length} bytes");
             }
             // A burst that the tunnel segments.
-            set(&from, libc::SOL_UDP, 103, 1001);
-            captured.lock().expect("no panic").clear();
+            set_option(&from, libc::SOL_UDP, 103, 1001);
+            lock(captured).clear();
             from.send_to(&[9; 5 * 1001 + 1], target).expect("sent");
             for length in [1001, 1001, 1001, 1001, 1001, 1] {
                 assert_eq!(receive(&to, &mut buffer), Some((length, NOT_ECT)));
@@ -197,12 +182,7 @@ fn datagrams_are_padded_to_16_bytes() {
             }
             let long = (1001 + headers).next_multiple_of(16) + 32;
             let short = (1 + headers).next_multiple_of(16) + 32;
-            let lengths: Vec<usize> = captured
-                .lock()
-                .expect("no panic")
-                .iter()
-                .map(|s| s.0)
-                .collect();
+            let lengths: Vec<usize> = lock(captured).iter().map(|s| s.0).collect();
             assert_eq!(lengths, [long, long, long, long, long, short]);
         }
     });
@@ -216,16 +196,14 @@ fn outer_length(
     captured: &Mutex<Vec<Captured>>,
 ) -> usize {
     let mut buffer = vec![0; 1 << 16];
-    captured.lock().expect("no panic").clear();
+    lock(captured).clear();
     let target = to.local_addr().expect("bound");
     from.send_to(&vec![9; length], target).expect("sent");
     assert_eq!(receive(to, &mut buffer), Some((length, NOT_ECT)));
     assert!(buffer[..length].iter().all(|byte| *byte == 9));
-    let captured = captured.lock().expect("no panic");
-    let lengths = captured.iter().map(|captured| captured.0);
-    let lengths: Vec<usize> = lengths.filter(|length| *length > KEEPALIVE_BYTES).collect();
-    assert_eq!(lengths.len(), 1, "{length} bytes to {target}");
-    lengths[0]
+    let captured = lock(captured);
+    assert_eq!(captured.len(), 1, "{length} bytes to {target}");
+    captured[0].0
 }
 
 #[test]
@@ -235,10 +213,10 @@ fn padding_matches_reference_peer() {
     node.add_peer(2, PSK);
     with_proxy(&other.home, true, |_, outbound, inbound| {
         node.connect(2, "192.0.2.2:9000");
+        node.wait_for_tick();
         for (v4, headers) in [(true, 28), (false, 48)] {
             let (ours, theirs, _) = inner_sockets(&node.home, &other.home, v4);
             enable_ecn_reporting(&ours);
-            ours.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
             let full = MTU - headers;
             for length in [0, 1, 3, 4, 5, 20, 100, 1000, full - 20, full - 7, full] {
                 let lengths = (
@@ -259,7 +237,7 @@ fn ecn_marks_cross_the_tunnel() {
             let mut buffer = vec![0; 1 << 16];
             for v4 in [true, false] {
                 let (from, to, target) = inner_sockets(&a.home, &b.home, v4);
-                set(&from, libc::SOL_UDP, 103, 1000);
+                set_option(&from, libc::SOL_UDP, 103, 1000);
                 for (inner, router, expected) in [
                     (NOT_ECT, None, NOT_ECT),
                     (ECT_0, None, ECT_0),
@@ -270,7 +248,7 @@ fn ecn_marks_cross_the_tunnel() {
                     (NOT_ECT, Some(CE), NOT_ECT),
                     (CE, Some(NOT_ECT), CE),
                 ] {
-                    captured.lock().expect("no panic").clear();
+                    lock(captured).clear();
                     set_ecn(&from, inner);
                     set_ecn(path, router.unwrap_or(inner));
                     // A single packet, then a burst.
@@ -281,7 +259,7 @@ fn ecn_marks_cross_the_tunnel() {
                             assert_eq!(arrived, (1000, expected), "{inner} under {router:?}");
                         }
                     }
-                    let captured = captured.lock().expect("no panic");
+                    let captured = lock(captured);
                     assert!(
                         captured.len() == 6 && captured.iter().all(|datagram| datagram.1 == inner)
                     );

@@ -24,7 +24,7 @@ pub(super) async fn reconcile(network: &mut Network, is_polled: bool) {
     if is_polled {
         advance_time(Duration::from_secs(5)).await;
     }
-    event(network, |event| *event == Event::HostFirewall).await;
+    expect_event(network, Event::HostFirewall).await;
     converge(network).await;
 }
 
@@ -60,68 +60,60 @@ async fn beside_docker(backend: &str) {
 
 #[test]
 fn beside_docker_with_iptables_nft() {
-    let name = "nat::firewalls::beside_docker_with_iptables_nft";
-    isolated(name, async || beside_docker("nft").await);
+    isolated(async || beside_docker("nft").await);
 }
 
 #[test]
 fn beside_docker_with_iptables_legacy() {
-    let name = "nat::firewalls::beside_docker_with_iptables_legacy";
-    isolated(name, async || beside_docker("legacy").await);
+    isolated(async || beside_docker("legacy").await);
 }
 
 #[test]
 fn survives_a_reload_that_flushes_the_ruleset() {
-    isolated(
-        "nat::firewalls::survives_a_reload_that_flushes_the_ruleset",
-        async || {
-            server();
-            let conf = "flush ruleset
-            table inet filter {
-                chain forward { type filter hook forward priority 10; ct state new reject; }
-            }
-        ";
-            std::fs::write("/run/nftables.conf", conf).unwrap();
-            run("nft", "-f /run/nftables.conf");
-            let before = host_state();
-            let mut network = start(nat_settings()).await;
-            assert_connected();
+    isolated(async || {
+        server();
+        let conf = "flush ruleset
+        table inet filter {
+            chain forward { type filter hook forward priority 10; ct state new reject; }
+        }
+    ";
+        std::fs::write("/run/nftables.conf", conf).unwrap();
+        run("nft", "-f /run/nftables.conf");
+        let before = host_state();
+        let mut network = start(nat_settings()).await;
+        assert_connected();
 
-            run("nft", "-f /run/nftables.conf");
-            // Without the rules this packet ends on the host, and conntrack remembers that.
-            let (peer, node) = (udp("lan", at(PEER[0], 0)), mesh_socket(NAMESPACE, 51820));
-            assert!(is_dropped(&peer, at(HOST[0], 51820), &node));
-            reconcile(&mut network, false).await;
-            assert!(deliver(&peer, at(HOST[0], 51820), &node).is_some());
-            drop(node);
-            assert_connected();
-            close_and_compare(network, &before).await;
-        },
-    );
+        run("nft", "-f /run/nftables.conf");
+        // Without the rules this packet ends on the host, and conntrack remembers that.
+        let (peer, node) = (udp("lan", at(PEER[0], 0)), mesh_socket(NAMESPACE, 51820));
+        assert!(is_dropped(&peer, at(HOST[0], 51820), &node));
+        reconcile(&mut network, false).await;
+        assert!(deliver(&peer, at(HOST[0], 51820), &node).is_some());
+        drop(node);
+        assert_connected();
+        close_and_compare(network, &before).await;
+    });
 }
 
 #[test]
 fn chain_that_cannot_be_changed_is_reported() {
-    isolated(
-        "nat::firewalls::chain_that_cannot_be_changed_is_reported",
-        async || {
-            use std::io::Write;
-            use std::process::{Command, Stdio};
-            server();
-            // The table belongs to this process for as long as its input is open.
-            let mut owner = Command::new("nft");
-            let owner = owner.arg("-i").stdin(Stdio::piped()).stdout(Stdio::null());
-            let mut owner = owner.spawn().unwrap();
-            let table = "add table inet locked { flags owner; \
-            chain forward { type filter hook forward priority 0; policy drop; }; }";
-            writeln!(owner.stdin.as_mut().unwrap(), "{table}").unwrap();
-            wait_until(|| run("nft", "list tables").contains("locked"));
-            let mut network = open(nat_settings()).await;
-            let error = network.converge().await.unwrap_err();
-            assert_eq!(error.code(), Code::E_NET_NAT_FIREWALL);
-            assert!(error.to_string().contains("inet locked forward"), "{error}");
-            close(network).await;
-            owner.wait().unwrap();
-        },
-    );
+    isolated(async || {
+        use std::io::Write;
+        use std::process::{Command, Stdio};
+        server();
+        // The table belongs to this process for as long as its input is open.
+        let mut owner = Command::new("nft");
+        let owner = owner.arg("-i").stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut owner = owner.spawn().unwrap();
+        let table = "add table inet locked { flags owner; \
+        chain forward { type filter hook forward priority 0; policy drop; }; }";
+        writeln!(owner.stdin.as_mut().unwrap(), "{table}").unwrap();
+        wait_until("the table", || run("nft", "list tables").contains("locked"));
+        let mut network = open(nat_settings()).await;
+        let error = network.converge().await.unwrap_err();
+        assert_eq!(error.code(), Code::E_NET_NAT_FIREWALL);
+        assert!(error.to_string().contains("inet locked forward"), "{error}");
+        close(network).await;
+        owner.wait().unwrap();
+    });
 }

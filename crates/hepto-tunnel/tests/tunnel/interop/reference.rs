@@ -3,17 +3,18 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use crate::home::{Home, MTU, PSK, private, public};
+use base64::prelude::{BASE64_STANDARD, Engine};
+
+use crate::home::{Home, PSK, private, public};
 
 /// Selects the implementation: `wireguard-go` (the default) or `kernel`.
 const PEER_ENV_VAR: &str = "HEPTO_INTEROP_PEER";
 
-/// Creates the interface, then runs each input line and terminates its output with a dot. `/run` is
-/// private because wireguard-go uses a fixed socket path. Everything exits when standard input
-/// closes.
+/// Creates the interface, then runs each input line and terminates its output with a dot. The home's
+/// private `/run` holds wireguard-go's socket, whose path is fixed. Everything exits when standard
+/// input closes.
 const SCRIPT: &str = r#"
 set -e
-mount -t tmpfs tmpfs /run
 mkdir -p /run/wireguard
 case "$1" in
   kernel)
@@ -21,7 +22,7 @@ case "$1" in
     ;;
   wireguard-go)
     wireguard-go -f hepto0 >/run/log 2>&1 &
-    for _ in $(seq 200); do [ -S /run/wireguard/hepto0.sock ] && break; sleep 0.05; done
+    for _ in $(seq 900); do [ -S /run/wireguard/hepto0.sock ] && break; sleep 0.05; done
     ;;
 esac
 echo .
@@ -74,23 +75,12 @@ pub struct ReferencePeer {
 
 impl ReferencePeer {
     pub fn start(home: Home) -> ReferencePeer {
-        home.ip("addr add 192.0.2.2/24 dev wire");
-        home.ip("addr add 2001:db8::2/64 dev wire nodad");
-        home.ip("link set wire up");
+        home.configure_wire(2);
         let kind = Kind::from_env();
         let mut child = home.run(|| {
             Command::new("unshare")
-                .args([
-                    "--mount",
-                    "--pid",
-                    "--fork",
-                    "--kill-child",
-                    "sh",
-                    "-c",
-                    SCRIPT,
-                    "sh",
-                    kind.name(),
-                ])
+                .args(["--pid", "--fork", "--kill-child"])
+                .args(["sh", "-c", SCRIPT, "sh", kind.name()])
                 .env("WG_I_PREFER_BUGGY_USERSPACE_TO_POLISHED_KMOD", "1")
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
@@ -109,15 +99,12 @@ impl ReferencePeer {
         peer.read_output("startup");
         peer.run(&format!(
             "echo {} >/run/private; echo {} >/run/psk",
-            base64(&private(2)),
-            base64(&PSK)
+            BASE64_STANDARD.encode(private(2)),
+            BASE64_STANDARD.encode(PSK)
         ));
         peer.run("wg set hepto0 listen-port 51820 private-key /run/private");
         peer.add_peer("");
-        peer.home.ip(&format!("link set hepto0 mtu {MTU} up"));
-        peer.home.ip("addr add 10.44.0.2/16 dev hepto0");
-        peer.home.ip("addr add fd44::2/64 dev hepto0 nodad");
-        peer.home.wait_for_address("[fd44::2]:0");
+        peer.home.configure_overlay(2);
         peer
     }
 
@@ -125,7 +112,7 @@ impl ReferencePeer {
     pub fn add_peer(&mut self, settings: &str) {
         self.run(&format!(
             "wg set hepto0 peer {} preshared-key /run/psk allowed-ips 10.44.0.1/32,fd44::1/128 {settings}",
-            base64(&public(1))
+            BASE64_STANDARD.encode(public(1))
         ));
     }
 
@@ -168,24 +155,4 @@ impl Drop for ReferencePeer {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-fn base64(bytes: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut text = String::new();
-    for chunk in bytes.chunks(3) {
-        let word = chunk
-            .iter()
-            .fold(0u32, |word, byte| word << 8 | u32::from(*byte))
-            << (8 * (3 - chunk.len()));
-        for position in 0..4 {
-            let letter = ALPHABET[(word >> (18 - 6 * position)) as usize & 63];
-            text.push(if position <= chunk.len() {
-                char::from(letter)
-            } else {
-                '='
-            });
-        }
-    }
-    text
 }
