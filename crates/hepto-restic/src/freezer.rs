@@ -8,5 +8,12 @@ mod procfs;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 pub use cgroup::{Cgroup, freeze_all, thaw_all};
 pub use mappings::mapped_inodes;
+
+/// The longest time for which a capture keeps pods frozen.
+pub const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of freezes that a capture tries before it copies the files live.
+pub const FREEZE_ATTEMPTS: u32 = 3;

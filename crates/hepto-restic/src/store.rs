@@ -270,7 +270,7 @@ impl Store {
         })
     }
 
-    /// In a worker: verifies, repairs, applies retention and prunes. The `pinned` snapshots do not expire.
+    /// In a worker: verifies, repairs, applies retention and prunes. Pinned snapshots do not expire.
     ///
     /// It excludes all sessions, and deletes uploaded snapshots that were not committed. Killing it loses only work.
     pub fn maintain(
@@ -278,21 +278,16 @@ impl Store {
         volume: &str,
         password: &Password,
         now: u64,
-        pinned: &[Id],
         progress: &mut dyn FnMut(StoreProgress),
     ) -> Result<MaintenanceReport, StoreError> {
         self.with_unlocked(volume, password, |repository| {
             let _readers = repository.layout.lock_out_readers()?;
             let space = &self.space.for_maintenance()?;
-            maintenance::run(
-                Unlocked {
-                    space,
-                    ..repository
-                },
-                now,
-                pinned,
-                progress,
-            )
+            let repository = Unlocked {
+                space,
+                ..repository
+            };
+            maintenance::run(repository, now, progress)
         })
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
+use crate::freezer::{FREEZE_ATTEMPTS, FREEZE_TIMEOUT};
 use crate::id::Id;
 use crate::password::Password;
 use crate::storage::Storage;
@@ -59,8 +60,8 @@ pub struct CaptureLimits {
 impl Default for CaptureLimits {
     fn default() -> Self {
         Self {
-            freeze_timeout: Duration::from_secs(5),
-            attempts: 3,
+            freeze_timeout: FREEZE_TIMEOUT,
+            attempts: FREEZE_ATTEMPTS,
             settle_time: Duration::from_secs(2),
             max_staging_bytes: u64::MAX,
         }

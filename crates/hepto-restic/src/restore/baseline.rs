@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
+use hepto_base::atomic_file;
 use rustix::fs::Stat;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -42,12 +43,8 @@ impl Baseline {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             json => json.map_err(failed("read", path))?,
         };
-        let parent = path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty())
-            .unwrap_or(Path::new("."));
         fs::remove_file(path)
-            .and_then(|()| File::open(parent)?.sync_all())
+            .and_then(|()| File::open(atomic_file::folder(path))?.sync_all())
             .map_err(failed("delete", path))?;
         Ok(serde_json::from_slice::<Self>(&json)
             .ok()

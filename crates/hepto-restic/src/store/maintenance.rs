@@ -34,11 +34,10 @@ pub struct MaintenanceReport {
 pub(super) fn run(
     repository: Unlocked<'_>,
     now: u64,
-    pinned: &[Id],
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
     let Unlocked { layout, space, .. } = repository;
-    let result = run_steps(repository, now, pinned, progress);
+    let result = run_steps(repository, now, progress);
     if let Err(error) = &result {
         trash::roll_back(layout)?;
         space.recount(layout)?;
@@ -55,7 +54,6 @@ pub(super) fn run(
 fn run_steps(
     repository: Unlocked<'_>,
     now: u64,
-    pinned: &[Id],
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
     let Unlocked { layout, space, .. } = repository;
@@ -83,8 +81,7 @@ fn run_steps(
         health.cursor = verified.cursor;
     })?;
 
-    let mut pinned = pinned.to_vec();
-    pinned.extend(Health::load(layout)?.pinned.iter().map(|(id, _)| *id));
+    let pinned = Vec::from_iter(Health::load(layout)?.pinned.iter().map(|(id, _)| *id));
     let retained = retain(&entries);
     let mut expired: Vec<Id> = (entries.iter().enumerate())
         .filter(|(position, entry)| {

@@ -297,7 +297,7 @@ impl Fixture {
 
     fn maintain(&self, now: u64) -> Result<MaintenanceReport> {
         self.store
-            .maintain(VOLUME, &self.password, now, &[], &mut |_| {})
+            .maintain(VOLUME, &self.password, now, &mut |_| {})
     }
 
     pub(crate) fn restore(

@@ -317,7 +317,7 @@ fn locks_admit_one_writer_and_keep_maintenance_from_readers() {
         |_| refusals += u32::from(matches!(fixture.store.read(VOLUME), Err(StoreError::Busy)));
     fixture
         .store
-        .maintain(VOLUME, &fixture.password, START, &[], &mut try_to_read)
+        .maintain(VOLUME, &fixture.password, START, &mut try_to_read)
         .unwrap();
     assert!(refusals > 0);
 }

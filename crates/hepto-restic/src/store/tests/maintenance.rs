@@ -47,16 +47,8 @@ fn prune_frees_expired_data_merges_small_files_and_keeps_pinned_snapshots() {
     assert!(!health.maintenance_due(START + HOUR) && health.maintenance_due(START + DAY));
 
     let used = fixture.store.usage().unwrap().used;
-    let report = fixture
-        .store
-        .maintain(
-            VOLUME,
-            &fixture.password,
-            START + DAY,
-            &[backups[7].0],
-            &mut |_| {},
-        )
-        .unwrap();
+    fixture.store.pin(VOLUME, backups[7].0).unwrap();
+    let report = fixture.maintain(START + DAY).unwrap();
     assert_eq!(
         (
             report.expired_snapshots,
@@ -204,7 +196,6 @@ fn read_error_after_verification_does_not_prune_the_data_below_a_tree() {
         VOLUME,
         &fixture.password,
         START + DAY,
-        &[],
         &mut hide_after_verification,
     );
     assert!(
