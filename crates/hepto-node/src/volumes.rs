@@ -13,12 +13,12 @@ use anyhow::{Context, anyhow};
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret::quote;
 use hepto_k3s::api_target;
-use hepto_kube::volumes::{self, Volume, Volumes};
+use hepto_kube::node_local_volumes::{self, Volume, Volumes};
 use hepto_kube::{Role, blocking};
 use hepto_net::{namespace, stable_address};
 use hepto_sandbox as sandbox;
 
-use crate::control::{Client, Request, Response};
+use crate::control::Client;
 use crate::state::RunRecord;
 use crate::status::VolumesStatus;
 use crate::target::{self, Target};
@@ -82,12 +82,9 @@ struct Backups {
 impl Backups {
     /// Returns `None` if the node does not respond.
     fn query(run: &RunDirectory) -> Option<Backups> {
-        let response = Client::connect(&run.path).ok()?.request(Request::Status);
-        let Ok(Response::Status(status)) = response else {
-            return None;
-        };
+        let status = Client::connect(&run.path).ok()?.status().ok()?;
         Some(Backups {
-            is_complete: status.role == "master",
+            is_complete: status.role == crate::status::Role::Master,
             status: status.volumes.unwrap_or_default(),
         })
     }
@@ -241,7 +238,10 @@ fn own_volumes(run: &RunDirectory, directory: &Path) -> (Volumes, String) {
             let names = names
                 .iter()
                 .map(|name| name.trim_end_matches(".fenced").to_owned());
-            (volumes::from_directories(root, names), String::new())
+            (
+                node_local_volumes::from_directories(root, names),
+                String::new(),
+            )
         }
         Err(error) => (
             Volumes::new(),

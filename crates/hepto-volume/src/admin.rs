@@ -4,6 +4,7 @@
 //! so it continues if the command is interrupted.
 
 mod command;
+mod compat;
 mod restore_check;
 
 use std::collections::BTreeSet;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
+use hepto_rpc::Members;
 
 pub use self::command::{Command, OtherVolume, Plan};
 pub(crate) use self::command::{cancel_in, plan, submit_to};
@@ -20,16 +22,16 @@ use crate::core::peers::Peers;
 use crate::core::placement::World;
 use crate::core::readiness::{Shortfall, shortfalls};
 use crate::core::view::{View, parse_record};
-use crate::history;
-use crate::message::{Request, Response, SyncRequest, Transport};
+use crate::message::{HistoryRequest, SyncRequest};
 use crate::model::{Operation, Progress, Record, Snapshot, Step, TaskId};
 use crate::status::{self, Status};
 use crate::system::{now, random};
+use crate::{client, history};
 
 /// A command's access to the cluster.
-pub struct Admin<T> {
+pub struct Admin {
     storage: Storage,
-    transport: T,
+    members: Members,
 }
 
 /// The snapshots of one volume.
@@ -70,10 +72,10 @@ fn api_error(error: hepto_kube::Error) -> Diagnostic {
     diagnostic!(E_VOLUME_API, error)
 }
 
-impl<T: Transport> Admin<T> {
+impl Admin {
     /// Every method fails with `E-VOLUME-API` if Kubernetes is unavailable.
-    pub fn new(storage: Storage, transport: T) -> Admin<T> {
-        Admin { storage, transport }
+    pub fn new(storage: Storage, members: Members) -> Admin {
+        Admin { storage, members }
     }
 
     /// Returns the status of all volumes, from fresh reports.
@@ -89,11 +91,12 @@ impl<T: Transport> Admin<T> {
         let Some(assignment) = command::find_volume(&view, volume)? else {
             return Ok(History::default());
         };
-        let (nodes, request) = (all_nodes(&view), Request::History(assignment.id()));
-        let responses = join_all(nodes.iter().map(|it| self.transport.call(it, &request))).await;
+        let (nodes, request) = (all_nodes(&view), HistoryRequest(assignment.id()));
+        let call = |node| client::call(&self.members, node, &request);
+        let responses = join_all(nodes.iter().copied().map(call)).await;
         let (mut lists, mut unreachable) = (Vec::new(), Vec::new());
         for (node, response) in nodes.into_iter().zip(responses) {
-            if let Ok(Response::History(snapshots)) = response {
+            if let Ok(snapshots) = response {
                 lists.push((node.to_owned(), snapshots));
             } else if assignment.is_backup_node(node) {
                 unreachable.push(node.into());
@@ -126,7 +129,7 @@ impl<T: Transport> Admin<T> {
             now: now(),
         };
         let mut plan = plan(world, &command, &pods)?;
-        plan.is_unchanged = restore_check::run(&self.transport, world, &command).await?;
+        plan.is_unchanged = restore_check::run(&self.members, world, &command).await?;
         Ok(plan)
     }
 
@@ -170,16 +173,20 @@ impl<T: Transport> Admin<T> {
     pub async fn poll(&self, ticket: &Ticket) -> Result<State, Diagnostic> {
         let application = &ticket.application;
         let (record, version) = self.read(application).await?;
-        if let Some(operation) = record.operation.as_ref().filter(|it| it.id == ticket.id) {
+        if let Some(operation) = record
+            .operation
+            .as_ref()
+            .filter(|running| running.id == ticket.id)
+        {
             return Ok(State::Running {
                 operation: Box::new(operation.clone()),
                 progress: self.progress(&record, operation).await,
             });
         }
-        let finished = record.finished.into_iter().find(|it| it.id == ticket.id);
+        let finished = record.finished.into_iter().find(|old| old.id == ticket.id);
         let is_expected =
             |error: &Diagnostic| ticket.is_cancellation && error.code() == Code::E_VOLUME_CANCELLED;
-        Ok(match finished.map(|it| it.error) {
+        Ok(match finished.map(|finished| finished.error) {
             Some(Some(error)) if !is_expected(&error) => State::Failed(error),
             // Discarding the last volume's history deletes the record.
             None if version.is_some() => {
@@ -200,7 +207,7 @@ impl<T: Transport> Admin<T> {
         });
         let jobs = jobs.filter(|(node, _)| !operation.waiting_for.contains(*node));
         let nodes: BTreeSet<&str> = jobs.clone().map(|(node, _)| node).collect();
-        let peers = self.reports(Vec::from_iter(nodes)).await;
+        let peers = self.reports(nodes).await;
         let reports = jobs.map(|(node, id)| peers.volume(node, id));
         let parts = reports.filter_map(|report| report?.facts.progress);
         parts.reduce(|sum, part| Progress {
@@ -214,9 +221,10 @@ impl<T: Transport> Admin<T> {
         Ok(View::new(Arc::new(cluster)))
     }
 
-    async fn reports(&self, nodes: Vec<&str>) -> Peers {
-        let (request, sent) = (Request::Sync(SyncRequest::default()), now().boot);
-        let results = join_all(nodes.iter().map(|it| self.transport.call(it, &request))).await;
+    async fn reports(&self, nodes: BTreeSet<&str>) -> Peers {
+        let sent = now().boot;
+        let poll = |node| client::sync(&self.members, node, SyncRequest::default());
+        let results = join_all(nodes.iter().copied().map(poll)).await;
         let mut peers = Peers::default();
         for (node, result) in nodes.into_iter().zip(results) {
             peers.update(node, sent, result);
@@ -254,15 +262,9 @@ impl<T: Transport> Admin<T> {
     }
 }
 
-/// Returns the nodes that may have a volume or a repository, or could get one.
-fn all_nodes(view: &View) -> Vec<&str> {
-    let mut nodes: Vec<&str> = view
-        .assignments()
-        .flat_map(|it| it.participants())
-        .collect();
-    nodes.extend(view.cluster.nodes.keys().map(String::as_str));
-    nodes.retain(|node| view.is_in_use() && !view.cluster.removed.contains(*node));
-    nodes.sort_unstable();
-    nodes.dedup();
+/// Returns [`View::nodes`] without those that were removed from the cluster.
+fn all_nodes(view: &View) -> BTreeSet<&str> {
+    let mut nodes = view.nodes();
+    nodes.retain(|node| !view.cluster.removed.contains(*node));
     nodes
 }

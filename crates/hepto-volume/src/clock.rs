@@ -5,14 +5,15 @@
 //! clock, the state is global to the process.
 
 use std::collections::BTreeMap;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
+use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{CLOCK_TOLERANCE, CatalogEntry, ordered_times};
+use rustix::time::{ClockId, clock_gettime};
 
-use crate::host::boot_time;
 use crate::message::MasterTime;
 use crate::model::Now;
 
@@ -129,7 +130,12 @@ impl Clock {
 
 fn clock() -> MutexGuard<'static, Clock> {
     static CLOCK: LazyLock<Mutex<Clock>> = LazyLock::new(Mutex::default);
-    CLOCK.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&CLOCK)
+}
+
+/// Returns the time since boot. It includes suspend, and all processes share it.
+pub(crate) fn boot_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::Boottime)).expect("CLOCK_BOOTTIME is not negative")
 }
 
 /// Returns the time by this machine's own clocks.
@@ -178,16 +184,10 @@ pub(crate) fn problems(name: &str) -> Vec<Diagnostic> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::model::fixtures::at;
 
     const RIGHT: u64 = 1_800_000_000;
     const WRONG: [u64; 4] = [0, RIGHT - 3600, RIGHT + 3600, 2 * RIGHT];
-
-    fn at(boot: u64, wall: u64) -> Now {
-        Now {
-            boot: Duration::from_secs(boot),
-            wall: Timestamp(wall),
-        }
-    }
 
     /// The first time is the master's.
     fn polled(times: &[u64]) -> Clock {

@@ -12,15 +12,17 @@ use futures_util::stream::FuturesUnordered;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_kube::Error;
 use hepto_kube::storage::{Cluster, Storage};
+use hepto_rpc::Members;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
+use crate::client;
 use crate::core::checks::Pods;
 use crate::core::controller::{Controller, Effect, Plan, Poll};
 use crate::core::view::View;
 use crate::keys::Keys;
-use crate::message::{CallError, Request, Response, Transport};
+use crate::message::SyncResponse;
 use crate::status::{self, Status};
 use crate::system::{now, random};
 
@@ -33,8 +35,11 @@ const LOGGED_FAILURES: u32 = 30;
 /// A step fails if a request is rejected this often. An API server that is starting rejects some.
 const MAX_REJECTIONS: u32 = 10;
 
-/// What the controller needs from the master's config.
+/// What the controller needs from the master.
+#[derive(Clone)]
 pub struct Settings {
+    /// For requests to the nodes.
+    pub members: Members,
     /// The cluster key, as text.
     pub cluster_key: Zeroizing<String>,
     /// The age recipient of the masters' snapshots.
@@ -48,7 +53,6 @@ type Clusters = watch::Receiver<Option<Arc<Cluster>>>;
 pub async fn run(
     settings: Settings,
     storage: Storage,
-    transport: impl Transport,
     status: watch::Sender<Option<Status>>,
 ) -> Infallible {
     let mut clusters = storage.watch();
@@ -63,7 +67,7 @@ pub async fn run(
         let core = Controller::new(keys, settings.recipient.clone(), random());
         let driver = Driver {
             storage: &storage,
-            transport: &transport,
+            members: &settings.members,
             core: RefCell::new(core),
             view: RefCell::new(Arc::new(View::new(cluster))),
             changed: Notify::new(),
@@ -91,16 +95,16 @@ async fn sleep_for(duration: Option<Duration>) {
 }
 
 /// One term as the leader, or as another master.
-struct Driver<'a, T> {
+struct Driver<'a> {
     storage: &'a Storage,
-    transport: &'a T,
+    members: &'a Members,
     core: RefCell<Controller>,
     view: RefCell<Arc<View>>,
     /// The view or a report may have changed.
     changed: Notify,
 }
 
-impl<T: Transport> Driver<'_, T> {
+impl Driver<'_> {
     fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
     }
@@ -138,7 +142,7 @@ impl<T: Transport> Driver<'_, T> {
 
     fn has_polled(&self, view: &View) -> bool {
         let core = self.core.borrow();
-        let mut nodes = view.assignments().flat_map(|it| it.participants());
+        let mut nodes = view.assignments().flat_map(|volume| volume.participants());
         nodes.all(|node| core.peers.is_polled_since(node, Duration::ZERO))
     }
 
@@ -147,57 +151,69 @@ impl<T: Transport> Driver<'_, T> {
         view: Arc<View>,
         node: String,
         poll: Poll,
-    ) -> (String, Result<Response, CallError>) {
+    ) -> (String, Result<SyncResponse, hepto_rpc::Error>) {
         let mut request = poll.request;
         for (application, grants) in poll.grants {
             if self.is_current(&view, &application).await == Ok(true) {
                 request.grants.extend(grants);
             }
         }
-        let result = self.transport.call(&node, &Request::Sync(request)).await;
-        match &result {
-            Ok(Response::Error(error)) => {
-                tracing::debug!(node, error, "a node has rejected a poll")
-            }
-            Err(error) => tracing::debug!(node, %error, "cannot poll a node for its volumes"),
-            Ok(_) => {}
+        let result = client::sync(self.members, &node, request).await;
+        if let Err(error) = &result {
+            tracing::debug!(node, %error, "cannot poll a node for its volumes");
         }
         (node, result)
     }
 
     async fn is_current(&self, view: &View, application: &str) -> Result<bool, Error> {
         let stored = self.storage.record(application).await?;
-        Ok(stored.as_ref().map(|it| it.version.as_str()) == view.version(application))
+        Ok(stored.as_ref().map(|record| record.version.as_str()) == view.version(application))
     }
 
     async fn reconcile_repeatedly(&self) {
         // By application: the failures in a row, and the earliest time of the next attempt.
-        let mut failures = BTreeMap::<String, (u32, Duration)>::new();
+        let mut attempts = BTreeMap::<String, (u32, Duration)>::new();
+        // When the first application is due that the last round has skipped.
+        let mut next = None::<Duration>;
         loop {
-            self.changed.notified().await;
+            tokio::select! {
+                () = self.changed.notified() => {}
+                () = sleep_for(next.take().map(|next| next.saturating_sub(now().boot))) => {}
+            }
             if !self.view().cluster.is_leader {
                 continue;
             }
             let applications = self.core.borrow().applications(&self.view());
+            attempts.retain(|application, _| applications.contains(application));
             for application in applications {
-                let (count, retry_at) = failures.remove(&application).unwrap_or_default();
-                if now().boot < retry_at {
-                    failures.insert(application, (count, retry_at));
-                } else if let Err(error) = self.reconcile(&application).await {
-                    tracing::debug!(application, %error, "cannot reconcile the volumes");
-                    if count + 1 == LOGGED_FAILURES {
-                        log!(WARN, diagnostic!(E_VOLUME_API, error), application);
-                    }
-                    if count >= MAX_REJECTIONS && matches!(error.status(), Some(400 | 403 | 422)) {
-                        self.core.borrow_mut().rejected(&application, error);
-                    }
-                    failures.insert(application, (count + 1, now().boot + RETRY_DELAY));
+                let (failures, due) = attempts.entry(application.clone()).or_default();
+                if now().boot < *due {
+                    next = next.into_iter().chain([*due]).min();
+                    continue;
                 }
+                (*failures, *due) = match self.reconcile(&application).await {
+                    Ok(delay) => (0, now().boot + delay),
+                    Err(error) => {
+                        self.report_failure(&application, error, *failures + 1);
+                        (*failures + 1, now().boot + RETRY_DELAY)
+                    }
+                };
             }
         }
     }
 
-    async fn reconcile(&self, application: &str) -> Result<(), Error> {
+    fn report_failure(&self, application: &str, error: Error, count: u32) {
+        tracing::debug!(application, %error, "cannot reconcile the volumes");
+        if count == LOGGED_FAILURES {
+            log!(WARN, diagnostic!(E_VOLUME_API, error), application);
+        }
+        if count > MAX_REJECTIONS && matches!(error.status(), Some(400 | 403 | 422)) {
+            self.core.borrow_mut().rejected(application, error);
+        }
+    }
+
+    /// Returns the minimum delay before the application is reconciled again.
+    async fn reconcile(&self, application: &str) -> Result<Duration, Error> {
         // Both decisions must see the same timers expired, or the second may lack an input.
         let (view, time) = (self.view(), now());
         let decide = |pods| {
@@ -214,10 +230,13 @@ impl<T: Transport> Driver<'_, T> {
             }
             plan = decide(Some(pods));
         }
-        if is_polling && plan.record.is_none() && plan.effects.is_empty() {
-            sleep(POD_POLL_INTERVAL).await;
-        }
-        self.apply(&view, application, plan).await
+        let is_waiting = is_polling && plan.record.is_none() && plan.effects.is_empty();
+        self.apply(&view, application, plan).await?;
+        Ok(if is_waiting {
+            POD_POLL_INTERVAL
+        } else {
+            Duration::ZERO
+        })
     }
 
     /// A conflict is no error: the watch delivers the newer record, which triggers another run.
@@ -250,8 +269,8 @@ impl<T: Transport> Driver<'_, T> {
                 && let Some(old) = &old.operation
             {
                 let (operation, id) = (old.kind.name(), old.id);
-                let error = record.finished.last().and_then(|it| it.error.as_ref());
-                let error = error.map(|it| it.message());
+                let error = record.finished.last().and_then(|last| last.error.as_ref());
+                let error = error.map(|error| error.message());
                 tracing::info!(application, operation, %id, error, "finished an operation");
             }
         }

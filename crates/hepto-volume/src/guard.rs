@@ -9,17 +9,17 @@ pub mod hide;
 pub mod pods;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hepto_base::atomic_file;
+use hepto_base::StateFile;
 use rustix::time::{ClockId, Timespec};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::host::{Sandbox, boot_time};
+use crate::clock::boot_time;
+use crate::sandbox::Sandbox;
 
 /// The [`Table`]. A guard of an earlier release may read it, so its format must stay compatible.
 const TABLE_FILE: &str = "volume-fences.json";
@@ -76,13 +76,7 @@ impl Lock {
     /// Like [`Lock::acquire`], but gives up after `timeout`.
     pub fn acquire_within(run_directory: &Path, timeout: Duration) -> Option<Lock> {
         let file = File::create(run_directory.join(ENFORCE_LOCK)).ok()?;
-        let deadline = boot_time() + timeout;
-        while file.try_lock().is_err() {
-            if boot_time() >= deadline {
-                return None;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        lock_within(&file, timeout).ok()?;
         Some(Lock {
             _file: file,
             run_directory: run_directory.to_owned(),
@@ -91,29 +85,34 @@ impl Lock {
 
     /// Returns the pod cgroups that a fence has frozen.
     pub fn frozen_pods(&self) -> BTreeSet<PathBuf> {
-        read(&self.run_directory.join(FROZEN_FILE)).unwrap_or_default()
+        self.frozen_file().read().ok().flatten().unwrap_or_default()
+    }
+
+    fn frozen_file(&self) -> StateFile<BTreeSet<PathBuf>> {
+        StateFile::new(self.run_directory.join(FROZEN_FILE))
     }
 
     /// Replaces the table.
     pub fn write(&self, table: &Table) -> io::Result<()> {
-        write(&self.run_directory.join(TABLE_FILE), table)
+        StateFile::new(self.run_directory.join(TABLE_FILE)).save(table)
     }
+}
+
+fn lock_within(file: &File, timeout: Duration) -> io::Result<()> {
+    let deadline = boot_time() + timeout;
+    while let Err(error) = file.try_lock() {
+        if boot_time() >= deadline {
+            return Err(error.into());
+        }
+        std::thread::sleep(Duration::from_millis(2));
+    }
+    Ok(())
 }
 
 /// Reads the table. It is empty if none was written.
 pub fn read_table(run_directory: &Path) -> io::Result<Table> {
-    read(&run_directory.join(TABLE_FILE))
-}
-
-fn read<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
-    match fs::read(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
-}
-
-fn write(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    atomic_file::write(path, 0o600, &serde_json::to_vec(value)?)
+    let table = StateFile::new(run_directory.join(TABLE_FILE)).read();
+    Ok(table.map_err(io::Error::other)?.unwrap_or_default())
 }
 
 /// Returns the pods of the directories whose lease has expired.
@@ -132,11 +131,10 @@ pub fn enforce(lock: &Lock, sandbox: &Sandbox) -> io::Result<bool> {
     let mut results = Vec::new();
     let to_freeze = fenced_pods(&table, sandbox, now)?;
     let to_kill = pods::users(sandbox, &evicted)?;
-    let frozen_file = lock.run_directory.join(FROZEN_FILE);
     let before = lock.frozen_pods();
     let after: BTreeSet<PathBuf> = to_freeze.union(&to_kill.pods).cloned().collect();
     if !after.is_subset(&before) {
-        results.push(write(&frozen_file, &(&before | &after)));
+        results.push(lock.frozen_file().save(&(&before | &after)));
     }
     // Freeze first: a rename may wait for the disk.
     results.extend(to_freeze.iter().map(|pod| pods::set_frozen(pod, true)));
@@ -149,7 +147,7 @@ pub fn enforce(lock: &Lock, sandbox: &Sandbox) -> io::Result<bool> {
     if !before.is_subset(&after) {
         let mut released = before.difference(&after);
         let thawed = released.try_for_each(|pod| pods::set_frozen(pod, false));
-        results.push(thawed.and_then(|()| write(&frozen_file, &after)));
+        results.push(thawed.and_then(|()| lock.frozen_file().save(&after)));
     }
     results.into_iter().collect::<io::Result<()>>()?;
     let has_lease = table.values().any(|rule| matches!(rule, Rule::Until(_)));
@@ -165,13 +163,7 @@ pub fn is_running(run_directory: &Path) -> bool {
 pub fn run(run_directory: &Path, sandbox: &Sandbox, started: impl FnOnce()) -> io::Result<()> {
     let singleton = File::create(run_directory.join(GUARD_LOCK))?;
     // `is_running` holds the lock briefly. A second guard exits.
-    let deadline = boot_time() + POLL_INTERVAL;
-    while let Err(error) = singleton.try_lock() {
-        if boot_time() >= deadline {
-            return Err(error.into());
-        }
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    lock_within(&singleton, POLL_INTERVAL)?;
     started();
     // The pods that were frozen without the lock, and are not in the list of frozen pods yet.
     let mut unlisted = BTreeSet::new();
@@ -181,7 +173,7 @@ pub fn run(run_directory: &Path, sandbox: &Sandbox, started: impl FnOnce()) -> i
         // Errors are retried here, and reported by the service, which runs into them too.
         if let Some(lock) = Lock::acquire_within(run_directory, LOCK_TIMEOUT) {
             let all = &lock.frozen_pods() | &unlisted;
-            if !unlisted.is_empty() && write(&run_directory.join(FROZEN_FILE), &all).is_ok() {
+            if !unlisted.is_empty() && lock.frozen_file().save(&all).is_ok() {
                 unlisted.clear();
             }
             if matches!(enforce(&lock, sandbox), Ok(false)) {

@@ -8,24 +8,25 @@
 //! Start reading in `model/assignment.rs`, then in `core/`, which makes every decision without I/O.
 
 pub mod admin;
+mod client;
 pub mod clock;
 pub mod controller;
 pub mod core;
+mod directory_identity;
 mod guard;
 pub mod history;
-mod host;
-mod identity;
 mod keys;
+mod launcher;
 pub mod message;
 pub mod model;
-mod process;
+pub mod repository;
+mod sandbox;
 pub mod service;
 #[cfg(test)]
 mod sim;
 pub mod status;
 mod system;
-pub mod wire;
 mod worker;
 
-pub use self::service::{Volumes, enforce_fences};
+pub use self::service::{Volumes, enforce_fences, state_directory};
 pub use self::worker::worker_main;

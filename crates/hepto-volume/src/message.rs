@@ -1,4 +1,4 @@
-//! The control messages on the volume port. Each request gets one response.
+//! The requests between nodes that get one response. `service/handlers.rs` serves them.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,26 +6,33 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
 use hepto_restic::Password;
+use hepto_rpc::Request;
+use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Assignment, Epoch, Report, Snapshot, VolumeId};
 
-/// A control request.
+/// From a primary to a backup node: renews leases.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Request {
-    /// From a master. The response is [`Response::Report`].
-    Sync(SyncRequest),
-    /// From a primary to a backup node. The response is [`Response::Grants`].
-    Renew(Vec<Lease>),
-    /// From a master. The response is [`Response::History`].
-    History(VolumeId),
-    /// From a master to the primary. The response is [`Response::RestoreCheck`], after any number of
-    /// keepalive frames, or [`Response::Error`] if the node cannot check.
-    CheckRestore(RestoreCheck),
+pub struct RenewRequest(pub Vec<Lease>);
+
+impl Request for RenewRequest {
+    const RULE: Rule = access::VOLUME_RENEW;
+    /// The leases that were granted.
+    type Response = Vec<Lease>;
 }
 
-/// A restore to check while the pods run. The check changes nothing.
+/// From a master: lists a volume's backups.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HistoryRequest(pub VolumeId);
+
+impl Request for HistoryRequest {
+    const RULE: Rule = access::VOLUME_HISTORY;
+    /// All snapshots of the volume on this node, in the order of their arrival.
+    type Response = Vec<Snapshot>;
+}
+
+/// From a master to the primary: a restore to check while the pods run. The check changes nothing.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RestoreCheck {
     /// The volume.
@@ -39,6 +46,12 @@ pub struct RestoreCheck {
     pub path: Option<PathBuf>,
     /// Otherwise only the snapshot and the path are checked, and no directory or disk.
     pub is_in_place: bool,
+}
+
+impl Request for RestoreCheck {
+    const RULE: Rule = access::VOLUME_CHECK_RESTORE;
+    /// What the restore would do, or why it is refused. A node that cannot check rejects the request.
+    type Response = Result<RestorePreview, Diagnostic>;
 }
 
 /// What a restore that has passed its check would do.
@@ -60,8 +73,14 @@ pub struct SyncRequest {
     pub grants: Vec<Lease>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
-    /// The transport sets it.
+    /// The client sets it.
     pub time: Option<MasterTime>,
+}
+
+impl Request for SyncRequest {
+    const RULE: Rule = access::VOLUME_SYNC;
+    /// Sent only after the assignments are stored durably.
+    type Response = SyncResponse;
 }
 
 /// The cluster time according to a master.
@@ -104,7 +123,7 @@ pub struct Lease {
     pub token: Token,
 }
 
-/// A node's response to [`Request::Sync`].
+/// A node's response to [`SyncRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncResponse {
     /// The time of this response, for a later grant.
@@ -115,41 +134,4 @@ pub struct SyncResponse {
     pub digest: u64,
     /// `None` if the master already has it.
     pub report: Option<Report>,
-}
-
-/// A control response.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Response {
-    /// Sent only after the assignments are stored durably.
-    Report(SyncResponse),
-    /// The leases that were granted.
-    Grants(Vec<Lease>),
-    /// All snapshots of the volume on this node, in the order of their arrival.
-    History(Vec<Snapshot>),
-    /// What the restore would do, or why it is refused.
-    RestoreCheck(Result<RestorePreview, Diagnostic>),
-    /// The request was denied or has failed, for this reason.
-    Error(String),
-}
-
-/// Why a request got no response.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// Nothing listens on the port, as on a node of an older release.
-    #[error("it refuses connections to the volume port")]
-    Refused,
-    /// Any other failure.
-    #[error("{0}")]
-    Failed(String),
-}
-
-/// Sends control requests to nodes, including this one. Tests replace the network.
-pub trait Transport {
-    /// Sends one request. It must time out by itself, and be cancel-safe.
-    fn call(
-        &self,
-        node: &str,
-        request: &Request,
-    ) -> impl Future<Output = Result<Response, CallError>>;
 }

@@ -3,6 +3,9 @@
 
 pub(crate) mod any_path;
 mod assignment;
+mod compat;
+#[cfg(test)]
+pub(crate) mod fixtures;
 mod record;
 mod report;
 mod volume;

@@ -1,24 +1,22 @@
-//! Everything that a node does for volumes: it serves the volume port, stores what the core
+//! Everything that a node does for volumes: it serves their requests, stores what the core
 //! decides, enforces fences, and runs backups, restores and maintenance in worker processes.
 //!
-//! One thread (`main_loop`) accepts connections and starts jobs. Each connection and each job has
+//! One thread (`main_loop`) renews leases and starts jobs. Each request and each job has
 //! a thread of its own. All of them are in the node's network namespace and share one `State`. A
-//! node without volumes only waits for connections.
+//! node without volumes only waits for requests.
 
 mod backup_disk;
-mod cancel;
-mod control;
+mod backup_schedule;
 mod controller;
-mod directory;
-mod dispatch;
+mod error;
+mod handlers;
+mod job_queue;
 mod jobs;
-mod listener;
 mod main_loop;
 mod quantity;
 mod repositories;
-mod runner;
-mod schedule;
-mod session;
+mod repository_permit;
+mod repository_session;
 mod settings;
 mod shared;
 mod state;
@@ -26,26 +24,25 @@ mod state_file;
 mod store_monitor;
 #[cfg(test)]
 mod tests;
-mod writers;
+mod worker_runner;
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_kube::{Enter, Kube};
+use hepto_rpc::Service;
 
 use self::controller::Controller;
-pub use self::directory::Directory;
 use self::settings::Settings;
 use self::shared::Shared;
+pub use self::state_file::state_directory;
 use crate::guard;
-use crate::host::Sandbox;
 use crate::model::Report;
+use crate::sandbox::Sandbox;
 use crate::status::{self, Status};
 
 /// The time that a stopping node waits for its workers to be killed.
@@ -61,7 +58,7 @@ pub struct Volumes {
 
 impl Volumes {
     /// Starts the service. Call it before the sandbox starts, so that [`enforce_fences`] knows the
-    /// leases. A busy port or an unreadable state is reported by [`Volumes::problems`].
+    /// leases. An unreadable state is reported by [`Volumes::problems`].
     /// `eviction_thresholds` is the value of the kubelet's `--eviction-hard`.
     ///
     /// # Errors
@@ -70,16 +67,21 @@ impl Volumes {
         config: &Config,
         eviction_thresholds: String,
         enter: Enter,
+        requests: &Arc<Service>,
     ) -> Result<Volumes, Diagnostic> {
         let settings = Settings::new(config, eviction_thresholds);
-        let mut volumes = Volumes::with_settings(settings, enter.clone())?;
-        volumes.controller = Controller::new(config, volumes.shared.directory.clone(), enter);
+        let mut volumes = Volumes::with_settings(settings, enter.clone(), requests.clone())?;
+        volumes.controller = Controller::new(config, requests.members().clone(), enter);
         Ok(volumes)
     }
 
-    fn with_settings(settings: Settings, enter: Enter) -> Result<Volumes, Diagnostic> {
+    fn with_settings(
+        settings: Settings,
+        enter: Enter,
+        requests: Arc<Service>,
+    ) -> Result<Volumes, Diagnostic> {
         let failed = |error: std::io::Error| diagnostic!(E_BACKUP_THREAD, error);
-        let shared = Arc::new(Shared::new(settings).map_err(failed)?);
+        let shared = Arc::new(Shared::new(settings, requests).map_err(failed)?);
         let for_thread = shared.clone();
         let run = move || match enter() {
             Ok(()) => main_loop::run(&for_thread),
@@ -93,10 +95,9 @@ impl Volumes {
         })
     }
 
-    /// Updates the member list. The first entry is this node.
-    pub fn set_members(&self, entries: &[(NodeName, Vec<IpAddr>)]) {
-        self.shared.directory.set(entries);
-        self.shared.wake();
+    /// Starts the jobs that have waited for the member list.
+    pub fn on_members_changed(&self) {
+        self.shared.wakeup.wake();
     }
 
     /// On a master, runs the controller with this client. Does nothing if it is unchanged.
@@ -131,8 +132,8 @@ impl Volumes {
             || self.controller.as_ref().is_some_and(Controller::has_failed)
     }
 
-    /// Kills the workers and closes all connections. Fences stay until the sandbox's teardown,
-    /// which also kills the guard.
+    /// Kills the workers. Stop the request service first, which ends the sessions. Fences stay until
+    /// the sandbox's teardown, which also kills the guard.
     pub async fn stop(self) {
         self.set_kube(None);
         self.shared.request_stop();

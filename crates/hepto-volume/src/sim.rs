@@ -14,16 +14,18 @@ mod master;
 mod scenarios;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Range;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
+use hepto_rpc::Error;
 
 use self::api::Api;
 use self::invariants::Ledger;
 use self::machine::Machine;
+use self::machine::Served;
 use self::master::Master;
-use crate::message::{CallError, Request, Response};
 use crate::model::Now;
 
 /// Each node is in a home of its own. The first two are masters.
@@ -195,15 +197,15 @@ impl World {
     }
 
     /// Sends a request. `on_result` runs exactly once, even if the sender has crashed since.
-    pub fn call(
+    pub fn call<R: Served>(
         &mut self,
         (from, to): (usize, usize),
-        request: Request,
-        on_result: impl FnOnce(&mut World, Result<Response, CallError>) + 'static,
+        request: R,
+        on_result: impl FnOnce(&mut World, Result<R::Response, Error>) + 'static,
     ) {
         self.messages += 1;
         if self.downgraded == Some(to) {
-            return self.after(40, move |world| on_result(world, Err(CallError::Refused)));
+            return self.after(40, move |world| on_result(world, Err(Error::Refused)));
         }
         let is_sent = self.is_delivered(from, to);
         if is_sent && self.random.percent(self.faults.network) {
@@ -211,7 +213,7 @@ impl World {
             self.after(delay, move |world| drop(world.serve(from, to, copy)));
         }
         let (there, back) = (self.latency(), self.latency());
-        let timeout = || Err(CallError::Failed("timeout".into()));
+        let timeout = || Err(Error::Io(ErrorKind::TimedOut.into()));
         if !is_sent || there + back > CALL_TIMEOUT {
             self.after(CALL_TIMEOUT, move |world| on_result(world, timeout()));
             if is_sent {

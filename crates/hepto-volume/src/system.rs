@@ -1,6 +1,6 @@
 //! The clocks and the randomness that the cores take as input.
 
-use crate::host::boot_time;
+use crate::clock::boot_time;
 use crate::model::Now;
 
 /// Returns the boot time and the cluster time.

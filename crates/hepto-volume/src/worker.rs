@@ -8,21 +8,22 @@ pub mod store;
 mod sys;
 
 use std::ffi::CStr;
+use std::fmt::Display;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use hepto_base::helper_process::Channel;
 use hepto_restic::{remove_tree, with_depth_resources};
-use hepto_sandbox::NodeCgroups;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 
 pub use self::sys::Priority;
 use crate::guard;
-use crate::host::Sandbox;
+use crate::launcher::{Launcher, WORKER_NAME};
 use crate::model::{JobError, Progress};
-use crate::process::{Channel, Launcher, WORKER_NAME};
+use crate::sandbox::Sandbox;
 
 /// The time that the guard may take to start.
 pub const GUARD_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +39,7 @@ pub enum Role {
     /// Responds with [`Event`]s.
     Worker(Settings, Box<Task>),
     /// Starts the guard and exits, so that the guard is not a child of hepto-node. Responds with a
-    /// `Result<(), String>`.
+    /// `Result<(), JobError>`.
     GuardLauncher(Settings, Sandbox),
     /// Responds with `null` once it is running. The path is the node's run directory.
     Guard(PathBuf, Sandbox),
@@ -49,8 +50,9 @@ pub enum Role {
 #[derive(Serialize, Deserialize)]
 pub struct Settings {
     pub launcher: Launcher,
+    pub node_directory: PathBuf,
     pub run_directory: PathBuf,
-    pub cgroups: NodeCgroups,
+    pub sandbox: Option<Sandbox>,
     pub priority: Priority,
 }
 
@@ -79,6 +81,20 @@ struct Context {
 }
 
 impl Context {
+    fn describe(&self, error: impl Display) -> String {
+        match &self.settings.sandbox {
+            Some(sandbox) => sandbox.describe(&self.settings.node_directory, error),
+            None => error.to_string(),
+        }
+    }
+
+    fn classify(&self, error: Failure) -> JobError {
+        let (engine, job) = (error.downcast_ref(), error.downcast_ref());
+        let is_permanent = engine.is_some_and(hepto_restic::Error::is_permanent)
+            || job.is_some_and(JobError::is_permanent);
+        JobError::new(self.describe(error), is_permanent)
+    }
+
     fn report(&self, progress: Progress) {
         if self.parent.send(&Event::Progress(progress)).is_err() {
             // Nobody waits for the result.
@@ -102,7 +118,8 @@ fn run() -> io::Result<()> {
     match parent.receive(None)? {
         Role::Worker(settings, task) => work(Context { settings, parent }, &task),
         Role::GuardLauncher(settings, sandbox) => {
-            parent.send(&launch_guard(settings, sandbox).map_err(|error| error.to_string()))
+            let result = launch_guard(settings, sandbox);
+            parent.send(&result.map_err(|error| JobError::Transient(error.to_string())))
         }
         Role::Guard(run_directory, sandbox) => {
             protect(c"hepto-fence");
@@ -122,7 +139,7 @@ fn protect(name: &CStr) {
 }
 
 fn launch_guard(settings: Settings, sandbox: Sandbox) -> Result<(), Failure> {
-    settings.cgroups.join()?;
+    sandbox.cgroups.join()?;
     let request = Role::Guard(settings.run_directory, sandbox);
     // Never waited for: it outlives this process and is reparented to the host's init.
     let (_guard, mut channel) = settings.launcher.spawn(&request)?;
@@ -139,33 +156,24 @@ fn work(context: Context, task: &Task) -> io::Result<()> {
     sys::set_priority(context.settings.priority);
     let panics = Channel::to_parent()?;
     std::panic::set_hook(Box::new(move |panic| {
-        let _ = panics.send(&Event::Finished(Err(format!("the worker {panic}").into())));
+        let error = JobError::Transient(format!("the worker {panic}"));
+        let _ = panics.send(&Event::Finished(Err(error)));
     }));
-    let result = with_depth_resources(|| run_task(&context, task).map_err(classify))
-        .unwrap_or_else(|error| Err(format!("cannot start a thread: {error}").into()));
+    let run = || run_task(&context, task).map_err(|error| context.classify(error));
+    let no_thread = |error| JobError::Transient(format!("cannot start a thread: {error}"));
+    let result = with_depth_resources(run).map_err(no_thread).flatten();
     context.parent.send(&Event::Finished(result))
 }
 
 fn run_task(context: &Context, task: &Task) -> Result<serde_json::Value, Failure> {
-    context.settings.cgroups.join()?;
+    if let Some(sandbox) = &context.settings.sandbox {
+        sandbox.cgroups.join()?;
+    }
     match task {
         Task::Backup(backup) => Ok(serde_json::to_value(backup.run(context)?)?),
         Task::Store(task) => task.run(),
         Task::Restore(restore) => Ok(restore.run(context)?.into()),
-        Task::CheckRestore(check) => Ok(serde_json::to_value(check.run()?)?),
+        Task::CheckRestore(check) => Ok(serde_json::to_value(check.run(context)?)?),
         Task::Remove(paths) => Ok(paths.iter().try_for_each(|path| remove_tree(path))?.into()),
-    }
-}
-
-fn classify(error: Failure) -> JobError {
-    let is_permanent = error
-        .downcast_ref()
-        .is_some_and(hepto_restic::Error::is_permanent)
-        || error
-            .downcast_ref::<JobError>()
-            .is_some_and(|error| error.is_permanent);
-    JobError {
-        message: error.to_string(),
-        is_permanent,
     }
 }

@@ -21,7 +21,7 @@ use hepto_volume::admin::{Command, Plan};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::print;
+use super::print_report;
 pub use args::VolumeCommand;
 use args::{
     BackupArgs, CancelArgs, CommonArgs, DiscardArgs, FailoverArgs, HistoryArgs, ListArgs, MoveArgs,
@@ -63,11 +63,7 @@ fn open(args: &CommonArgs) -> anyhow::Result<Session> {
 }
 
 fn output(args: &CommonArgs, value: &impl Serialize, text: String) -> anyhow::Result<ExitCode> {
-    let text = match args.json {
-        true => serde_json::to_string_pretty(value)? + "\n",
-        false => text,
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, value, || text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -104,9 +100,10 @@ fn history(args: &HistoryArgs) -> anyhow::Result<ExitCode> {
     let entries: Vec<_> = snapshots
         .map(|(node, snapshot)| HistoryEntry::new(node, snapshot))
         .collect();
-    let text = match entries.is_empty() {
-        true => format!("no snapshots of {}\n", volume.name),
-        false => history::text(&entries),
+    let text = if entries.is_empty() {
+        format!("no snapshots of {}\n", volume.name)
+    } else {
+        history::text(&entries)
     };
     output(&args.common, &entries, text)
 }

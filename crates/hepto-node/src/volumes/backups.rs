@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use hepto_kube::volumes::Volumes;
+use hepto_kube::node_local_volumes::Volumes;
 
 use crate::status::format::duration;
 use crate::status::{VolumeState, VolumeStatus, VolumesStatus};
@@ -90,7 +90,7 @@ pub(super) fn describe_diverged(node: &str, status: &VolumesStatus) -> String {
 
 #[cfg(test)]
 mod tests {
-    use hepto_kube::volumes::Volume;
+    use hepto_kube::node_local_volumes::Volume;
 
     use super::*;
     use crate::status::tests::sample_volumes;

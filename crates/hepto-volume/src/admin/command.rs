@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::compat::check_masters;
 use crate::core::checks::{Group, Pods};
 use crate::core::placement::World;
 use crate::core::readiness;
@@ -262,20 +263,6 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
             .map(|volume| (volume.id(), volume.primary.clone()))
             .collect(),
     })
-}
-
-/// A master that knows only format 1 of the record would leave such an operation waiting.
-fn check_masters(group: Group, kind: &OperationKind) -> Result<(), Diagnostic> {
-    let World { view, peers, .. } = group.world;
-    let masters = view.cluster.nodes.iter().filter(|(_, node)| node.is_master);
-    // Those releases do not report their time.
-    let is_old = |name: &&String| peers.is_reachable(name) && peers.0[*name].time.is_none();
-    match masters.map(|(name, _)| name).find(is_old) {
-        Some(node) if kind.needs_format_2(group.volumes) => {
-            Err(diagnostic!(E_VOLUME_REFUSED::old_master, node))
-        }
-        _ => Ok(()),
-    }
 }
 
 fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diagnostic> {

@@ -1,14 +1,16 @@
 //! Has the primaries check a restore while the application still runs.
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_rpc::{Members, Reason};
 
 use super::command::Command;
+use crate::client;
 use crate::core::placement::World;
-use crate::message::{Request, Response, RestoreCheck, Transport};
+use crate::message::RestoreCheck;
 
 /// Returns whether the command is a restore that would change nothing.
 pub async fn run(
-    transport: &impl Transport,
+    members: &Members,
     world: World<'_>,
     command: &Command,
 ) -> Result<bool, Diagnostic> {
@@ -27,37 +29,36 @@ pub async fn run(
         let Some(point) = point.filter(|_| world.peers.is_reachable(node)) else {
             continue;
         };
-        let request = Request::CheckRestore(RestoreCheck {
+        let request = RestoreCheck {
             volume: assignment.id(),
             from: point.node.clone(),
             snapshot: point.snapshot.clone(),
             path: path.clone(),
             is_in_place,
-        });
-        // An older release knows no check, and would overwrite a replaced directory.
-        let is_check_required =
-            assignment.volume.claim().is_some() && world.peers.is_missing(assignment);
-        match transport.call(node, &request).await {
-            Ok(Response::RestoreCheck(result)) => is_unchanged &= result?.is_unchanged,
+        };
+        let error = match client::call(members, node, &request).await {
+            Ok(verdict) => {
+                is_unchanged &= verdict?.is_unchanged;
+                continue;
+            }
+            Err(error) => error,
+        };
+        let is_check_required = if error.is(Reason::Failed) || error.is(Reason::Denied) {
             // A former backup node may admit the primary only once it has the operation.
-            Ok(Response::Error(error)) if is_in_place && assignment.is_backup_node(&point.node) => {
-                return Err(diagnostic!(
-                    E_VOLUME_REFUSED::unchecked,
-                    node,
-                    volume,
-                    error
-                ));
-            }
-            Err(error) if is_in_place && is_check_required => {
-                return Err(diagnostic!(
-                    E_VOLUME_REFUSED::unchecked,
-                    node,
-                    volume,
-                    error
-                ));
-            }
-            _ => is_unchanged = false,
+            assignment.is_backup_node(&point.node)
+        } else {
+            // An older release knows no check, and would overwrite a replaced directory.
+            assignment.volume.claim().is_some() && world.peers.is_missing(assignment)
+        };
+        if is_in_place && is_check_required {
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::unchecked,
+                node,
+                volume,
+                error
+            ));
         }
+        is_unchanged = false;
     }
     Ok(is_unchanged)
 }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use hepto_restic::Password;
 
-pub use self::failures::REPORTED_FAILURES;
+pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
@@ -160,7 +160,7 @@ impl Node {
         entry.or_insert_with(|| Entry::new(assignment));
     }
 
-    /// Handles [`crate::message::Request::Sync`]. The caller has verified that a master sent it.
+    /// Handles [`crate::message::SyncRequest`]. The caller has verified that a master sent it.
     pub fn sync(&mut self, request: SyncRequest, now: Now) -> SyncResponse {
         for delivery in request.deliveries {
             self.accept(delivery, now);
@@ -315,7 +315,7 @@ impl Node {
             entry.stores_password(&self.name) || assignment.restore_on(&self.name).is_some();
         let failures = self.failures.iter();
         let failures = failures.filter(|it| it.job.is_task() && it.job.volumes().contains(&id));
-        let failure = failures.max_by_key(|failure| (failure.error.is_permanent, failure.count));
+        let failure = failures.max_by_key(|failure| (failure.error.is_permanent(), failure.count));
         let diverged = entry.copies.values().filter(|copy| !copy.is_superseded);
         VolumeReport {
             assignment: assignment.clone(),
@@ -323,8 +323,8 @@ impl Node {
             needs_password: uses_password && self.password(id).is_none(),
             is_primary_alive: self.is_primary_alive(assignment, now),
             tasks: entry.tasks.clone(),
-            failure: failure.map(|failure| (failure.count, failure.error.message.clone())),
-            is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent),
+            failure: failure.map(|failure| (failure.count, failure.error.to_string())),
+            is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent()),
             diverged: diverged.map(|copy| copy.epoch).collect(),
             holds_data: entry.has_directories() || facts.repository.is_some(),
             facts,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 
 use crate::history;
-use crate::message::{CallError, Response, Token};
+use crate::message::{SyncResponse, Token};
 use crate::model::{Assignment, LocalState, Report, Snapshot, VolumeFacts, VolumeId, VolumeReport};
 
 /// One node. Times are by the master's `CLOCK_BOOTTIME`.
@@ -25,7 +25,7 @@ pub struct Peer {
     pub last_contact: Option<Duration>,
     /// The first of the requests that have failed since the last response.
     pub failing_since: Option<Duration>,
-    /// The last request found nothing listening.
+    /// The last request found no volume service.
     pub is_refusing: bool,
     /// Since when the node has reported each of these directories as unreadable.
     pub unreadable_since: BTreeMap<VolumeId, Duration>,
@@ -38,12 +38,17 @@ pub struct Peer {
 pub struct Peers(pub BTreeMap<String, Peer>);
 
 impl Peers {
-    /// Records the result of a [`crate::message::Request::Sync`] that was sent at `sent`.
-    pub fn update(&mut self, node: &str, sent: Duration, result: Result<Response, CallError>) {
+    /// Records the result of a [`crate::message::SyncRequest`] that was sent at `sent`.
+    pub fn update(
+        &mut self,
+        node: &str,
+        sent: Duration,
+        result: Result<SyncResponse, hepto_rpc::Error>,
+    ) {
         let peer = self.0.entry(node.into()).or_default();
         peer.polled_at = Some(sent);
-        peer.is_refusing = result == Err(CallError::Refused);
-        if let Ok(Response::Report(response)) = result {
+        peer.is_refusing = result.as_ref().is_err_and(hepto_rpc::Error::is_unsupported);
+        if let Ok(response) = result {
             (peer.token, peer.digest) = (Some(response.token), Some(response.digest));
             (peer.last_contact, peer.failing_since) = (Some(sent), None);
             peer.time = response.time;

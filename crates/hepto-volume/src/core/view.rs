@@ -82,6 +82,13 @@ impl View {
         Some(&self.cluster.records.get(application)?.version)
     }
 
+    /// Returns the nodes that may have a volume or a repository, or could get one.
+    pub fn nodes(&self) -> BTreeSet<&str> {
+        let participants = self.assignments().flat_map(Assignment::participants);
+        let nodes = participants.chain(self.cluster.nodes.keys().map(String::as_str));
+        nodes.filter(|_| self.is_in_use()).collect()
+    }
+
     /// Returns whether there can be any backup. Until then, the controller contacts no node.
     pub fn is_in_use(&self) -> bool {
         !self.records.is_empty() || self.cluster.nodes.values().any(|it| it.offer.space > 0)

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use hepto_base::mountinfo::{self, Mount};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::host::Sandbox;
+use crate::sandbox::Sandbox;
 
 /// What uses a set of directories.
 #[derive(Debug, Default)]

@@ -73,18 +73,6 @@ impl Record {
         serde_json::to_string(&record).expect("a record has no value that JSON rejects")
     }
 
-    /// Returns 2 during an operation that a controller of format 1 would get wrong, and else 1.
-    pub(crate) fn lowest_format(&self) -> u32 {
-        let is_extended = self.operation.as_ref().is_some_and(|operation| {
-            let mut volumes = Vec::from_iter(self.assignments());
-            volumes.retain(|volume| operation.volumes.contains(&volume.id()));
-            let is_restore = matches!(operation.kind, OperationKind::Restore { .. });
-            operation.kind.needs_format_2(&volumes)
-                || (is_restore && operation.step == Step::Backup)
-        });
-        1 + u32::from(is_extended)
-    }
-
     /// Returns the problems for `status`. They are out of date during an operation.
     pub(crate) fn problems(&self, application: &str) -> Vec<Diagnostic> {
         let unready = self.unready.iter().map(
@@ -222,16 +210,6 @@ impl OperationKind {
             path,
             is_rollback,
         })
-    }
-
-    /// In format 1, a restore has one volume, and every operation has one primary.
-    pub(crate) fn needs_format_2(&self, volumes: &[&Assignment]) -> bool {
-        match self {
-            OperationKind::Restore { .. } => volumes.len() > 1,
-            _ => volumes
-                .iter()
-                .any(|other| other.primary != volumes[0].primary),
-        }
     }
 
     /// Returns the nodes that it names.

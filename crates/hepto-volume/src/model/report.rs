@@ -99,38 +99,32 @@ pub struct TaskState {
     pub is_done: bool,
 }
 
-/// Why a job has failed. One that is converted from a text is transient.
+/// Why a job has failed, as a worker reports it and the core records it. A message names the file,
+/// process, disk or node at fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("{message}")]
-pub struct JobError {
-    /// Names the file, process, disk or node at fault.
-    pub message: String,
+pub enum JobError {
+    /// The job needs the volumes while the node is starting or paused.
+    #[error("k3s is not running on the node")]
+    NoSandbox,
+    /// A retry may succeed.
+    #[error("{0}")]
+    Transient(String),
     /// A retry fails too until a person acts.
-    pub is_permanent: bool,
+    #[error("{0}")]
+    Permanent(String),
 }
 
 impl JobError {
-    /// Returns an error that a retry does not avoid.
-    pub fn permanent(message: impl Into<String>) -> JobError {
-        JobError {
-            message: message.into(),
-            is_permanent: true,
+    pub(crate) fn new(message: String, is_permanent: bool) -> JobError {
+        if is_permanent {
+            JobError::Permanent(message)
+        } else {
+            JobError::Transient(message)
         }
     }
-}
 
-impl From<String> for JobError {
-    fn from(message: String) -> JobError {
-        JobError {
-            message,
-            is_permanent: false,
-        }
-    }
-}
-
-impl From<&str> for JobError {
-    fn from(message: &str) -> JobError {
-        message.to_owned().into()
+    pub(crate) fn is_permanent(&self) -> bool {
+        matches!(self, JobError::Permanent(_))
     }
 }
 

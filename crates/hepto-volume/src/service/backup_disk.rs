@@ -10,7 +10,8 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use hepto_base::{atomic_file, mountinfo};
+use hepto_base::state_file::LoadError;
+use hepto_base::{StateFile, mountinfo};
 use hepto_config::secret::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::StoreError;
@@ -18,7 +19,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde::{Deserialize, Serialize};
 
 use super::settings::Settings;
-use crate::identity::create_private_directory;
+use crate::directory_identity::create_private_directory;
 use crate::model::VolumeId;
 use crate::system::random;
 
@@ -64,8 +65,10 @@ impl BackupDisk<'_> {
             created.map_err(|error| self.unwritable(error))?;
         }
         let marker = read(&self.marker())?;
-        let record = read(&self.record_path())?;
-        let record = record.and_then(|json| serde_json::from_str::<Record>(&json).ok());
+        let record = match self.record_file().read() {
+            Err(LoadError::Io(error)) => return Err(unreadable(self.record_file().path(), error)),
+            record => record.ok().flatten(),
+        };
         let current = record
             .as_ref()
             .filter(|record| record.directory == directory);
@@ -113,7 +116,7 @@ impl BackupDisk<'_> {
         if is_unused || !(expected.is_empty() || expected.iter().any(is_found)) {
             return Err(self.absent());
         }
-        if expected.is_empty() && !self.record_path().exists() {
+        if expected.is_empty() && !self.record_file().path().exists() {
             // Later assignments must not be taken for those of an earlier release. If this fails,
             // the owner has to accept the disk.
             let _ = self.save(&Record::default());
@@ -149,7 +152,7 @@ impl BackupDisk<'_> {
 
     fn save(&self, record: &Record) -> io::Result<()> {
         create_private_directory(&self.0.state_directory())?;
-        atomic_file::write(&self.record_path(), 0o600, &serde_json::to_vec(record)?)
+        self.record_file().save(record)
     }
 
     fn directory(&self) -> &Path {
@@ -160,8 +163,8 @@ impl BackupDisk<'_> {
         self.directory().join(MARKER_FILE)
     }
 
-    fn record_path(&self) -> PathBuf {
-        self.0.state_directory().join(RECORD_FILE)
+    fn record_file(&self) -> StateFile<Record> {
+        StateFile::new(self.0.state_directory().join(RECORD_FILE))
     }
 
     fn absent(&self) -> Unavailable {

@@ -4,22 +4,20 @@
 use std::sync::Mutex;
 use std::thread::JoinHandle;
 
+use hepto_base::sync::lock;
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{diagnostic, log};
 use hepto_kube::Enter;
 use hepto_kube::storage::Storage;
+use hepto_rpc::Members;
 use tokio::sync::{oneshot, watch};
 use zeroize::Zeroizing;
 
-use super::directory::Directory;
-use super::shared::lock;
 use crate::controller;
 use crate::status::Status;
 
 pub struct Controller {
-    cluster_key: Zeroizing<String>,
-    recipient: Option<String>,
-    directory: Directory,
+    settings: controller::Settings,
     enter: Enter,
     running: Mutex<Option<Running>>,
 }
@@ -34,14 +32,17 @@ struct Running {
 
 impl Controller {
     /// Returns `None` on an agent.
-    pub fn new(config: &Config, directory: Directory, enter: Enter) -> Option<Controller> {
+    pub fn new(config: &Config, members: Members, enter: Enter) -> Option<Controller> {
         let ClusterSecret::Master(key) = &config.k3s.as_ref()?.secret else {
             return None;
         };
-        Some(Controller {
+        let settings = controller::Settings {
             cluster_key: Zeroizing::new(key.expose().to_owned()),
             recipient: config.snapshot.recipient.as_ref().map(ToString::to_string),
-            directory,
+            members,
+        };
+        Some(Controller {
+            settings,
             enter,
             running: Mutex::new(None),
         })
@@ -66,18 +67,14 @@ impl Controller {
     fn start(&self, storage: Storage) -> std::io::Result<Running> {
         let (sender, status) = watch::channel(None);
         let (stop, stopped) = oneshot::channel();
-        let settings = controller::Settings {
-            cluster_key: self.cluster_key.clone(),
-            recipient: self.recipient.clone(),
-        };
-        let (client, directory, enter) =
-            (storage.clone(), self.directory.clone(), self.enter.clone());
+        let (settings, enter) = (self.settings.clone(), self.enter.clone());
+        let client = storage.clone();
         let run = move || {
             let mut builder = tokio::runtime::Builder::new_current_thread();
             match enter().and_then(|()| builder.enable_io().enable_time().build()) {
                 Ok(runtime) => runtime.block_on(async {
                     tokio::select! {
-                        _ = Box::pin(controller::run(settings, client, directory, sender)) => {}
+                        _ = Box::pin(controller::run(settings, client, sender)) => {}
                         _ = stopped => {}
                     }
                 }),
@@ -101,6 +98,6 @@ impl Controller {
     /// Whether the thread has exited by itself.
     pub fn has_failed(&self) -> bool {
         let running = lock(&self.running);
-        running.as_ref().is_some_and(|it| it.thread.is_finished())
+        running.as_ref().is_some_and(|run| run.thread.is_finished())
     }
 }

@@ -4,22 +4,23 @@ mod housekeeping;
 mod restore;
 mod transfer;
 
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use hepto_restic::Password;
 
 pub use self::restore::check_restore;
+use super::error::{Error, Result, failed};
 use super::repositories;
-use super::runner::Runner;
-use super::settings::{NO_SANDBOX, Paths, copy_path};
+use super::settings::{Paths, copy_path};
 use super::shared::Shared;
 use super::state::{Running, Work};
+use super::worker_runner::{Runner, poll_until};
 use crate::core::node::{Capture, CopyId, Job, Outcome};
 use crate::guard::{self, hide, pods};
-use crate::host::Sandbox;
 use crate::model::{Branch, JobError, Progress, SnapshotKind, Volume, VolumeId};
+use crate::sandbox::Sandbox;
 use crate::worker::backup::BackupOutput;
 use crate::worker::store::Operation;
 use crate::worker::{Priority, Task};
@@ -37,7 +38,7 @@ pub enum Output {
     Backup(BackupOutput),
 }
 
-pub fn run(shared: &Shared, job: &Running) -> Result<Output, JobError> {
+pub fn run(shared: &Shared, job: &Running) -> Result<Output> {
     let priority = match &job.work {
         Work::Job(Job::Backup { .. } | Job::Restore(..)) => Priority::Normal,
         _ => Priority::Background,
@@ -63,14 +64,10 @@ pub fn run(shared: &Shared, job: &Running) -> Result<Output, JobError> {
     Ok(Output::Outcome(Outcome::Done))
 }
 
-fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> String {
-    move |error| format!("cannot {action} {}: {error}", path.display())
-}
-
 struct Context<'a>(Runner<'a>);
 
 impl Context<'_> {
-    fn run_job(&self, job: &Job) -> Result<Output, JobError> {
+    fn run_job(&self, job: &Job) -> Result<Output> {
         match job {
             Job::Backup { capture, kind, .. } => {
                 return self.back_up(capture, *kind, None, &mut self.progress(job));
@@ -118,69 +115,60 @@ impl Context<'_> {
         move |progress| self.0.shared.state().node.record_progress(job, progress)
     }
 
-    fn volume(&self, id: VolumeId) -> Result<(Volume, Sandbox, Paths), String> {
+    fn volume(&self, id: VolumeId) -> Result<(Volume, Sandbox, Paths)> {
         self.locate(id, None)
     }
 
     /// With a copy, the volume has the path beside which that copy is.
-    fn locate(
-        &self,
-        id: VolumeId,
-        copy: Option<CopyId>,
-    ) -> Result<(Volume, Sandbox, Paths), String> {
+    fn locate(&self, id: VolumeId, copy: Option<CopyId>) -> Result<(Volume, Sandbox, Paths)> {
         let state = self.0.shared.state();
-        let assignment = state.node.assignment(id).ok_or("the volume is unknown")?;
+        let assignment = state.node.assignment(id).ok_or(Error::UnknownVolume)?;
         let mut volume = assignment.volume.clone();
         if let Some(path) = copy.and_then(|copy| state.node.former_path(id, copy)) {
             volume.path = path.to_owned();
         }
-        let sandbox = state.sandbox.clone().ok_or(NO_SANDBOX)?;
+        let sandbox = state.sandbox.clone().ok_or(JobError::NoSandbox)?;
         let paths = self.0.shared.settings.paths(&sandbox, &volume)?;
         Ok((volume, sandbox, paths))
     }
 
     /// Like [`Context::volume`], for the jobs that rename or delete directories.
-    fn claim(&self, id: VolumeId) -> Result<(Volume, Sandbox, Paths), String> {
+    fn claim(&self, id: VolumeId) -> Result<(Volume, Sandbox, Paths)> {
         let found = self.volume(id)?;
-        found
-            .0
-            .claim()
-            .ok_or("a directory of node.data cannot be moved")?;
+        found.0.claim().ok_or(Error::NotAClaim)?;
         Ok(found)
     }
 
-    fn password(&self, volume: VolumeId) -> Result<Password, String> {
+    fn password(&self, volume: VolumeId) -> Result<Password> {
         let password = self.0.shared.state().node.password(volume).cloned();
-        Ok(password.ok_or("the node does not have the volume's password")?)
+        password.ok_or(Error::NoPassword)
     }
 
-    fn lock(&self) -> Result<guard::Lock, String> {
+    fn lock(&self) -> Result<guard::Lock> {
         let directory = &self.0.shared.settings.run_directory;
         guard::Lock::acquire(directory).map_err(failed("lock the fences in", directory))
     }
 
-    fn remove(&self, paths: Vec<PathBuf>) -> Result<(), JobError> {
+    fn remove(&self, paths: Vec<PathBuf>) -> Result<()> {
         self.0.run(Task::Remove(paths), &mut drop)
     }
 
-    fn adopt(&self, id: VolumeId) -> Result<(), String> {
+    fn adopt(&self, id: VolumeId) -> Result<()> {
         let (volume, _, paths) = self.volume(id)?;
         paths.marked.record().map_err(failed("adopt", &volume.path))
     }
 
-    fn await_unused(&self, id: VolumeId) -> Result<(), JobError> {
+    fn await_unused(&self, id: VolumeId) -> Result<()> {
         let deadline = Instant::now() + KILL_TIMEOUT;
-        let user = self.0.cancel.poll(|| {
+        let user = poll_until(self.0.cancel, || {
             let (volume, sandbox, _) = self.volume(id)?;
             let user = find_user(&sandbox, &[hide::hidden_path(&volume.path), volume.path])?;
             Ok((user.is_none() || Instant::now() > deadline).then_some(user))
         })?;
-        user.map_or(Ok(()), |user| {
-            Err(JobError::permanent(format!("{user} still uses the volume")))
-        })
+        user.map_or(Ok(()), |process| Err(Error::InUse { process }))
     }
 
-    fn set_aside(&self, id: VolumeId, copy: CopyId) -> Result<Outcome, String> {
+    fn set_aside(&self, id: VolumeId, copy: CopyId) -> Result<Outcome> {
         let (volume, sandbox, paths) = self.claim(id)?;
         let target = copy_path(&paths.marked.directory, copy);
         let deadline = Instant::now() + KILL_TIMEOUT;
@@ -190,7 +178,7 @@ impl Context<'_> {
             hide::hidden_path(&volume.path),
             volume.path.clone(),
         ];
-        self.0.cancel.poll(|| {
+        poll_until(self.0.cancel, || {
             let lock = self.lock()?;
             let move_and_kill = || {
                 // This records the frozen pods, so that their cgroups are thawed in the end.
@@ -201,23 +189,20 @@ impl Context<'_> {
             };
             move_and_kill().map_err(failed("set aside", &volume.path))?;
             match find_user(&sandbox, &directories)? {
-                Some(user) if Instant::now() > deadline => Err(format!("{user} does not exit")),
+                Some(process) if Instant::now() > deadline => Err(Error::Unkillable { process }),
                 user => Ok(user.is_none().then_some(())),
             }
         })?;
         if !hide::is_directory(&target) {
             // Everything looks absent through an init that has exited.
-            return sandbox
-                .is_running()
-                .then_some(Outcome::Absent)
-                .ok_or(NO_SANDBOX.into());
+            return require_running(&sandbox).map(|()| Outcome::Absent);
         }
         let path = directories[0].display();
         tracing::info!(volume = volume.name(), %path, "kept the volume's former directory");
         Ok(Outcome::Done)
     }
 
-    fn install(&self, id: VolumeId) -> Result<(), String> {
+    fn install(&self, id: VolumeId) -> Result<()> {
         let (volume, _, paths) = self.claim(id)?;
         let _lock = self.lock()?;
         let install = || {
@@ -232,7 +217,7 @@ impl Context<'_> {
         install().map_err(failed("install", &volume.path))
     }
 
-    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<(), JobError> {
+    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<()> {
         let (volume, sandbox, paths) = self.locate(id, Some(copy))?;
         let directory = &paths.marked.directory;
         self.remove(vec![copy_path(directory, copy)])?;
@@ -245,10 +230,10 @@ impl Context<'_> {
             // The placeholder. It does no harm if it stays.
             let _ = fs::remove_file(directory);
         }
-        sandbox.is_running().then_some(()).ok_or(NO_SANDBOX.into())
+        require_running(&sandbox)
     }
 
-    fn discard(&self, volume: VolumeId, branch: &Branch) -> Result<(), String> {
+    fn discard(&self, volume: VolumeId, branch: &Branch) -> Result<()> {
         let shared = self.0.shared;
         let (store, id) = (shared.settings.store.open(), volume.to_string());
         let result = store.catalog(&id).and_then(|catalog| {
@@ -259,14 +244,21 @@ impl Context<'_> {
             entries.try_for_each(|entry| store.discard(&id, &entry.snapshot))
         });
         repositories::refresh(shared, volume);
-        result.map_err(|error| error.to_string())
+        Ok(result?)
     }
 }
 
+fn require_running(sandbox: &Sandbox) -> Result<()> {
+    if !sandbox.is_running() {
+        return Err(JobError::NoSandbox.into());
+    }
+    Ok(())
+}
+
 /// Describes a process of a pod that has one of the directories mounted.
-fn find_user(sandbox: &Sandbox, directories: &[PathBuf]) -> Result<Option<String>, String> {
+fn find_user(sandbox: &Sandbox, directories: &[PathBuf]) -> Result<Option<String>> {
     let users = pods::users(sandbox, directories);
-    let users = users.map_err(|error| format!("cannot find the volume's pods: {error}"))?;
+    let users = users.map_err(|error| Error::Io("find the volume's pods", error))?;
     Ok(users
         .pods
         .iter()

@@ -1,20 +1,19 @@
-//! The service's main thread: waits for connections, changes and deadlines.
+//! The service's main thread: waits for changes and deadlines.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use hepto_diagnostic::{diagnostic, log};
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::dispatch::Dispatcher;
-use super::listener::Listener;
+use super::job_queue::JobQueue;
 use super::shared::Shared;
 use super::state::State;
-use super::{control, repositories, store_monitor};
+use super::{handlers, repositories, store_monitor};
+use crate::clock::boot_time;
 use crate::guard::pods;
-use crate::host::boot_time;
+use crate::launcher;
+use crate::message::{Lease, RenewRequest};
 use crate::model::Assignment;
-use crate::process;
 use crate::system::now;
 
 /// The interval while something is retried, or the guard is supervised.
@@ -26,7 +25,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Runs until the node stops.
 pub fn run(shared: &Arc<Shared>) {
-    let mut inherited = process::inherited_workers();
+    let mut inherited = launcher::inherited_workers();
     repositories::scan(shared);
     // Dropping the sender stops the monitor.
     let (_monitor, stop) = mpsc::channel();
@@ -36,17 +35,16 @@ pub fn run(shared: &Arc<Shared>) {
     {
         return log!(ERROR, diagnostic!(E_BACKUP_THREAD, error));
     }
-    let (mut listener, mut dispatcher) = (Listener::default(), Dispatcher::new(shared));
+    // Only after the scan, because an earlier report would lack the repositories.
+    handlers::register(shared);
+    let mut queue = JobQueue::new(shared);
     while !shared.is_stopping() {
-        process::reap(&mut inherited);
-        let is_bound = listener.bind(shared);
-        if !listener.accept(shared) {
-            // The listener stays readable.
-            std::thread::sleep(POLL_INTERVAL / 10);
-        }
-        let next = reconcile(shared, &mut dispatcher);
-        let retry = (!is_bound || !inherited.is_empty()).then(|| boot_time() + POLL_INTERVAL);
-        wait(shared, &listener, next.into_iter().chain(retry).min());
+        launcher::reap(&mut inherited);
+        let next = reconcile(shared, &mut queue);
+        let retry = (!inherited.is_empty()).then(|| boot_time() + POLL_INTERVAL);
+        let deadline = next.into_iter().chain(retry).min();
+        let timeout = deadline.map(|deadline| deadline.saturating_sub(boot_time()));
+        shared.wakeup.wait(&[], timeout);
     }
     for running in &shared.state().running {
         running.cancel.cancel();
@@ -54,10 +52,10 @@ pub fn run(shared: &Arc<Shared>) {
 }
 
 /// Starts whatever is due, and returns the boot time of the next deadline.
-fn reconcile(shared: &Arc<Shared>, dispatcher: &mut Dispatcher) -> Option<Duration> {
+fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
     let settings = &shared.settings;
     let mut state = shared.state();
-    let is_own = |it: &Assignment| it.primary == settings.name;
+    let is_own = |volume: &Assignment| volume.primary == *settings.name;
     let is_primary = state.node.assignments().any(is_own);
     let has_volumes = state.node.assignments().next().is_some();
     if has_volumes || state.needs_guard {
@@ -68,9 +66,9 @@ fn reconcile(shared: &Arc<Shared>, dispatcher: &mut Dispatcher) -> Option<Durati
     let now = now();
     for (node, leases) in state.node.renewal_requests(now) {
         // Without a thread, the next round tries again.
-        let _ = shared.spawn(move |shared| control::renew(shared, &node, leases));
+        let _ = shared.spawn(move |shared| renew(shared, &node, leases));
     }
-    let next_job = dispatcher.start_jobs(shared, &mut state, now);
+    let next_job = queue.start_jobs(shared, &mut state, now);
     let interval = if state.needs_guard || state.is_unsaved || !state.evicting.is_empty() {
         Some(POLL_INTERVAL)
     } else if is_primary && state.sandbox.is_none() {
@@ -85,7 +83,7 @@ fn reconcile(shared: &Arc<Shared>, dispatcher: &mut Dispatcher) -> Option<Durati
 
 /// Stops killing the pods of a copy once nothing has it mounted, so that a person can inspect it.
 fn finish_evictions(state: &mut State) {
-    let is_setting_aside = state.running.iter().any(|it| it.work.is_set_aside());
+    let is_setting_aside = state.running.iter().any(|job| job.work.is_set_aside());
     let Some(sandbox) = state.sandbox.as_ref().filter(|_| !is_setting_aside) else {
         return;
     };
@@ -96,12 +94,11 @@ fn finish_evictions(state: &mut State) {
     state.is_unsaved |= state.evicting.len() != count;
 }
 
-fn wait(shared: &Shared, listener: &Listener, deadline: Option<Duration>) {
-    let mut descriptors = vec![PollFd::new(&shared.wakeup, PollFlags::IN)];
-    descriptors.extend(listener.socket().map(|it| PollFd::new(it, PollFlags::IN)));
-    let timeout = deadline.map(|deadline| deadline.saturating_sub(boot_time()));
-    let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-    // After an error, the loop only runs once more than it had to.
-    let _ = poll(&mut descriptors, timeout.as_ref());
-    let _ = rustix::io::read(&shared.wakeup, &mut [0; 8]);
+/// Requests leases from a backup node.
+fn renew(shared: &Shared, node: &str, leases: Vec<Lease>) {
+    let route = shared.requests.members().route(node);
+    match route.and_then(|route| route.call_blocking(&RenewRequest(leases))) {
+        Ok(grants) => shared.update(|state| state.node.renewed(node, grants, now())),
+        Err(error) => tracing::debug!(node, %error, "no lease was granted"),
+    }
 }

@@ -5,12 +5,14 @@
 use std::sync::MutexGuard;
 
 use hepto_base::Timestamp;
+use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{CatalogEntry, StoreError, VolumeMetadata};
 
 use super::backup_disk::{BackupDisk, Identity, Unavailable};
+use super::error::{Error, Result};
 use super::quantity::parse_quantity;
-use super::shared::{Shared, lock};
+use super::shared::Shared;
 use super::state::{State, Subject};
 use crate::clock::correct_catalog;
 use crate::core::node::Job;
@@ -24,18 +26,19 @@ const LOSS_REPORT_SECONDS: u64 = 24 * 3600;
 
 /// Fails unless the backup disk is mounted and accepts writes. `probe` also writes to it, which
 /// detects an unplugged disk whose files are still cached.
-pub fn require_writable(shared: &Shared, probe: bool) -> Result<(), Diagnostic> {
-    check_disk(shared, &lock(&shared.metadata), probe).map_err(|error| error.diagnostic)
+pub fn require_writable(shared: &Shared, probe: bool) -> Result<()> {
+    check_disk(shared, &lock(&shared.metadata), probe)
+        .map_err(|error| Error::BackupDisk(error.diagnostic))
 }
 
 /// Fails unless the backup disk is mounted.
-pub fn require_readable(shared: &Shared) -> Result<(), Diagnostic> {
+pub fn require_readable(shared: &Shared) -> Result<()> {
     check_readable(shared, &lock(&shared.metadata))
 }
 
-fn check_readable(shared: &Shared, metadata: &MutexGuard<()>) -> Result<(), Diagnostic> {
+fn check_readable(shared: &Shared, metadata: &MutexGuard<()>) -> Result<()> {
     match check_disk(shared, metadata, false) {
-        Err(error) if !error.is_readable => Err(error.diagnostic),
+        Err(error) if !error.is_readable => Err(Error::BackupDisk(error.diagnostic)),
         _ => Ok(()),
     }
 }
@@ -92,8 +95,8 @@ pub fn scan(shared: &Shared) {
     };
     for name in names.iter().flatten() {
         let stored = store.info(name).ok().map(|info| info.metadata.extra);
-        let assignment = stored.and_then(|it| serde_json::from_value::<Assignment>(it).ok());
-        if let Some(assignment) = assignment.filter(|it| it.id().to_string() == *name) {
+        let assignment = stored.and_then(|json| serde_json::from_value::<Assignment>(json).ok());
+        if let Some(assignment) = assignment.filter(|found| found.id().to_string() == *name) {
             shared.state().node.recover(assignment);
         }
     }
@@ -108,12 +111,12 @@ pub fn scan(shared: &Shared) {
 }
 
 /// Creates or updates a volume's repository, if this node has one or should have one.
-pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
+pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
     let writing = lock(&shared.metadata);
     if let Err(error) = check_disk(shared, &writing, false) {
         drop(writing);
         refresh(shared, volume);
-        return Err(error.diagnostic.message());
+        return Err(Error::BackupDisk(error.diagnostic));
     }
     let state = shared.state();
     let Some(assignment) = state.node.assignment(volume).cloned() else {
@@ -134,7 +137,7 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
         result = created.and(store.fence(&id, assignment.version.epoch).map(drop));
     }
     if let Some(task) = &assignment.restore
-        && task.from == shared.settings.name
+        && task.from == *shared.settings.name
         && task.destination != Destination::Staging
         && let Ok(snapshot) = task.snapshot.parse()
         && let Err(error) = store.pin(&id, snapshot)
@@ -154,7 +157,7 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<(), String> {
         }
     });
     refresh(shared, volume);
-    result.map_err(|error| error.to_string())
+    Ok(result?)
 }
 
 fn metadata(assignment: &Assignment) -> VolumeMetadata {
@@ -289,20 +292,20 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
 }
 
 /// Returns the snapshots that can be restored.
-pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>, String> {
+pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>> {
     let (store, id) = (shared.settings.store.open(), volume.to_string());
     match require_readable(shared) {
         Err(_) if shared.settings.store.offered == 0 => return Ok(Vec::new()),
-        result => result.map_err(|error| error.message())?,
+        result => result?,
     }
     match store.check_keys(&id).and_then(|()| store.catalog(&id)) {
         Ok(catalog) => Ok(correct_catalog(catalog)
             .iter()
-            .filter(|it| !it.damaged)
+            .filter(|entry| !entry.damaged)
             .map(snapshot)
             .collect()),
         Err(StoreError::UnknownVolume(_)) => Ok(Vec::new()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -2,25 +2,25 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_restic::CaptureLimits;
 use hepto_sandbox::disk::{VOLUMES, WORK_DIR};
 
+use super::error::{Error, Result};
+use super::state_file::state_directory;
 use crate::core::node::CopyId;
-use crate::host::Sandbox;
-use crate::identity::Marked;
+use crate::directory_identity::Marked;
+use crate::launcher::Launcher;
 use crate::model::Volume;
-use crate::process::Launcher;
+use crate::sandbox::Sandbox;
 use crate::worker::store::StoreSettings;
-
-/// The error of a job that needs the volumes while the node is starting or paused.
-pub const NO_SANDBOX: &str = "k3s is not running on the node";
 
 /// Constant while the service runs.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    pub name: String,
-    pub masters: Vec<String>,
+    pub name: NodeName,
+    pub masters: Vec<NodeName>,
     pub node_directory: PathBuf,
     pub run_directory: PathBuf,
     pub store: StoreSettings,
@@ -40,10 +40,9 @@ pub struct Settings {
 
 impl Settings {
     pub fn new(config: &Config, eviction_thresholds: String) -> Settings {
-        let masters = config.cluster.masters.iter();
         Settings {
-            name: config.node.name.to_string(),
-            masters: masters.map(ToString::to_string).collect(),
+            name: config.node.name.clone(),
+            masters: config.cluster.masters.iter().cloned().collect(),
             node_directory: config.node_directory(),
             run_directory: config.run_directory(),
             store: StoreSettings {
@@ -55,19 +54,15 @@ impl Settings {
             data: config.node.data.clone(),
             include: config.backup.include.clone(),
             eviction_thresholds,
-            launcher: Launcher::default(),
+            launcher: Launcher(vec!["volume-worker".into()]),
             limits: CaptureLimits::default(),
             sandbox: None,
         }
     }
 
-    pub fn is_master(&self, node: &str) -> bool {
-        self.masters.iter().any(|master| master == node)
-    }
-
     /// Returns the directory of the service's durable state.
     pub fn state_directory(&self) -> PathBuf {
-        self.node_directory.join("volumes")
+        state_directory(&self.node_directory)
     }
 
     /// Returns the host path of a directory for temporary data, inside `limits.disk`.
@@ -77,21 +72,21 @@ impl Settings {
 
     /// Checks that a claim's directory is in a place that the node gives to pods. The service
     /// renames and deletes such directories.
-    pub fn check_claim_path(&self, path: &Path) -> Result<(), String> {
+    pub fn check_claim_path(&self, path: &Path) -> Result<()> {
         let is_plain = |part| matches!(part, Component::Normal(name) if name != WORK_DIR);
         let contains = |root: &PathBuf| {
             let relative = path.strip_prefix(root);
-            path != root && relative.is_ok_and(|it| it.components().all(is_plain))
+            path != root && relative.is_ok_and(|path| path.components().all(is_plain))
         };
         if contains(&self.volumes) || self.data.iter().any(contains) {
             return Ok(());
         }
-        let (path, volumes) = (path.display(), self.volumes.display());
-        Err(format!("{path} is neither in {volumes} nor in node.data"))
+        let (path, volumes) = (path.into(), self.volumes.clone());
+        Err(Error::ForeignPath { path, volumes })
     }
 
     /// Returns the host paths of a volume.
-    pub fn paths(&self, sandbox: &Sandbox, volume: &Volume) -> Result<Paths, String> {
+    pub fn paths(&self, sandbox: &Sandbox, volume: &Volume) -> Result<Paths> {
         let id = volume.id.to_string();
         if volume.claim().is_some() {
             self.check_claim_path(&volume.path)?;
@@ -102,8 +97,7 @@ impl Settings {
             return Ok(Paths { marked, work, id });
         }
         if !self.include.contains(&volume.path) {
-            let path = volume.path.display();
-            return Err(format!("{path} is not in backup.include"));
+            return Err(Error::NotIncluded(volume.path.clone()));
         }
         let marked = Marked {
             directory: volume.path.clone(),

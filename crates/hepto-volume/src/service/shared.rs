@@ -1,26 +1,25 @@
 //! What the handle and the service's threads share.
 
 use std::io;
-use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use hepto_base::sync::{Wakeup, lock};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use rustix::event::{EventfdFlags, eventfd};
+use hepto_rpc::Service;
 
-use super::directory::Directory;
-use super::settings::{NO_SANDBOX, Settings};
+use super::settings::Settings;
 use super::state::State;
 use crate::core::node::{Job, Node};
-use crate::model::{Report, SnapshotKind};
+use crate::model::{JobError, Report, SnapshotKind};
 use crate::system::now;
 
 pub struct Shared {
     pub settings: Settings,
-    pub directory: Directory,
-    /// Readable when the main loop has something to do.
-    pub wakeup: OwnedFd,
+    pub requests: Arc<Service>,
+    /// Pending when the main loop has something to do.
+    pub wakeup: Wakeup,
     /// Held while a repository's metadata is written, so that an older assignment cannot win.
     /// Lock it before the state.
     pub metadata: Mutex<()>,
@@ -37,17 +36,12 @@ pub struct View {
     pub problems: Vec<Diagnostic>,
 }
 
-/// A panic is reported through [`Shared::has_panicked`].
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Shared {
     /// Loads the state, and writes its fences to the run directory.
-    pub fn new(settings: Settings) -> io::Result<Shared> {
+    pub fn new(settings: Settings, requests: Arc<Service>) -> io::Result<Shared> {
         let shared = Shared {
-            directory: Directory::default(),
-            wakeup: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            requests,
+            wakeup: Wakeup::new()?,
             metadata: Mutex::new(()),
             state: Mutex::new(State::load(&settings)),
             view: Mutex::default(),
@@ -73,7 +67,7 @@ impl Shared {
         let mut state = self.state();
         let result = change(&mut state);
         self.apply(&mut state);
-        self.wake();
+        self.wakeup.wake();
         result
     }
 
@@ -92,14 +86,9 @@ impl Shared {
         *self.view() = view;
     }
 
-    pub fn wake(&self) {
-        // This fails only if the counter is full, and then the descriptor is readable.
-        let _ = rustix::io::write(&self.wakeup, &1_u64.to_ne_bytes());
-    }
-
     pub fn request_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        self.wake();
+        self.wakeup.wake();
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -126,14 +115,8 @@ impl Shared {
 fn job_problems(node: &Node) -> impl Iterator<Item = Diagnostic> {
     node.reported_failures(now()).filter_map(|(job, error)| {
         // These have messages of their own.
-        if matches!(
-            job,
-            Job::Backup {
-                kind: SnapshotKind::Regular,
-                ..
-            }
-        ) || error.message == NO_SANDBOX
-        {
+        let is_regular = matches!(job, Job::Backup { kind, .. } if *kind == SnapshotKind::Regular);
+        if is_regular || *error == JobError::NoSandbox {
             return None;
         }
         let assignments = job

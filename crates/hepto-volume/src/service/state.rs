@@ -6,18 +6,20 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
+use hepto_rpc::Cancel;
 
 use super::backup_disk::Unavailable;
-use super::cancel::Cancel;
+use super::backup_schedule::Schedule;
 use super::quantity::available_before_eviction;
-use super::schedule::Schedule;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
-use crate::core::node::{Access, Capture, Gate, Job, Node};
+use crate::core::node::{Access, Capture, Denied, Gate, Job, Node};
+use crate::directory_identity::create_private_directory;
 use crate::guard::{self, Rule, Table};
-use crate::host::Sandbox;
 use crate::model::{Lifecycle, Now, Phase, VolumeFacts, VolumeId};
+use crate::sandbox::Sandbox;
 use crate::system::{now, random};
 
 /// What a job's thread does.
@@ -58,16 +60,22 @@ pub struct Running {
 #[derive(Debug)]
 pub struct Session {
     pub volume: VolumeId,
-    pub peer: String,
+    pub peer: NodeName,
     /// `None` for a scrub, and once the session has ended and its thread runs maintenance.
     pub access: Option<Access>,
     pub cancel: Cancel,
 }
 
+impl Session {
+    /// Maintenance needs its repository alone, and a node maintains one repository at a time.
+    pub fn blocks_maintenance(&self, volume: VolumeId) -> bool {
+        self.volume == volume || self.access.is_none()
+    }
+}
+
 /// What a problem is about. Each subject has at most one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    Listener,
     Load,
     Save,
     Fence,
@@ -107,7 +115,7 @@ pub struct State {
     /// The boot time before which a repository gets no maintenance.
     pub maintenance_backoff: BTreeMap<VolumeId, Duration>,
     /// The arrival time of recent captures, by peer and capture ID.
-    pub arrivals: Vec<(String, String, Timestamp)>,
+    pub arrivals: Vec<(NodeName, String, Timestamp)>,
     pub problems: BTreeMap<Subject, Diagnostic>,
     /// The fences of an unreadable state. They hold until their assignments arrive again.
     inherited: Table,
@@ -118,9 +126,9 @@ pub struct State {
 impl State {
     /// Loads the durable state.
     pub fn load(settings: &Settings) -> State {
-        let directory = settings.state_directory();
-        let (stored, error) = match state_file::load(&directory) {
-            Ok(stored) => (stored, None),
+        let file = state_file::of(&settings.node_directory);
+        let (stored, error) = match file.load() {
+            Ok(stored) => (stored.unwrap_or_default(), None),
             Err(error) => (Stored::default(), Some(error)),
         };
         let is_same_boot = !stored.boot_id.is_empty() && stored.boot_id == state_file::boot_id();
@@ -151,7 +159,7 @@ impl State {
         };
         state.schedule.resume(now());
         if let Some(error) = error {
-            let path = state_file::path(&directory);
+            let path = file.path();
             let problem = diagnostic!(E_BACKUP_STATE::read, path = path.display(), error);
             state.set_problem(Subject::Load, Some(problem));
             state.inherited = table;
@@ -203,14 +211,14 @@ impl State {
         let volumes = sandbox.host_path(&settings.volumes);
         // local-path creates its directory with the first volume.
         let mut candidates = volumes.ancestors().take(2);
-        let disk = candidates.find_map(|it| rustix::fs::statvfs(it).ok());
+        let disk = candidates.find_map(|path| rustix::fs::statvfs(path).ok());
         self.node.facts.available = disk.map(|disk| {
             let [size, free] =
                 [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
             available_before_eviction(&settings.eviction_thresholds, size, free)
         });
         let check = self.node.assignments().filter_map(|assignment| {
-            if assignment.primary != settings.name {
+            if assignment.primary != *settings.name {
                 return Some((assignment.id(), Ok(true)));
             }
             let is_intact = match settings.paths(&sandbox, &assignment.volume) {
@@ -247,7 +255,7 @@ impl State {
 
     fn forget_former_backup_nodes(&mut self, settings: &Settings) {
         let own = self.node.assignments();
-        let own = own.filter(|it| it.primary == settings.name);
+        let own = own.filter(|volume| volume.primary == *settings.name);
         let (mut targets, mut groups) = (BTreeSet::new(), BTreeSet::new());
         for assignment in own {
             for node in &assignment.backup_nodes {
@@ -264,7 +272,8 @@ impl State {
             facts.sent.retain(|node, _| is_used(*id, node));
             facts.errors.retain(|node, _| is_used(*id, node));
         }
-        let is_current = |it: &Subject| !matches!(it, Subject::Backup(..)) || groups.contains(it);
+        let is_current =
+            |key: &Subject| !matches!(key, Subject::Backup(..)) || groups.contains(key);
         self.problems.retain(|subject, _| is_current(subject));
     }
 
@@ -283,10 +292,11 @@ impl State {
             evicting: self.evicting.clone(),
             histories: self.histories.clone(),
         };
-        let directory = settings.state_directory();
-        let error = state_file::save(&directory, &stored).err();
+        let file = state_file::of(&settings.node_directory);
+        let created = create_private_directory(&settings.state_directory());
+        let error = created.and_then(|()| file.save(&stored)).err();
         self.is_unsaved = error.is_some();
-        let path = state_file::path(&directory);
+        let path = file.path();
         let problem =
             |error: io::Error| diagnostic!(E_BACKUP_STATE::write, path = path.display(), error);
         self.set_problem(Subject::Save, error.map(problem));
@@ -297,7 +307,7 @@ impl State {
         for running in &self.running {
             let is_wanted = match &running.work {
                 Work::Job(job) => jobs.contains(job),
-                Work::Scheduled(capture) => captures.iter().any(|(it, _)| it == capture),
+                Work::Scheduled(capture) => captures.iter().any(|(wanted, _)| wanted == capture),
                 Work::StartGuard | Work::Housekeeping => true,
             };
             if !is_wanted {
@@ -305,12 +315,12 @@ impl State {
             }
         }
         for session in &self.sessions {
+            let (peer, volume) = (&session.peer, session.volume);
             let is_allowed = match session.access {
-                Some(access) => self.authorize(settings, &session.peer, session.volume, access),
-                None if self.has_operation(session.volume) => Err(String::new()),
-                None => Ok(()),
+                Some(access) => self.authorize(settings, peer, volume, access).is_ok(),
+                None => !self.has_operation(volume),
             };
-            if is_allowed.is_err() {
+            if !is_allowed {
                 session.cancel.cancel();
             }
         }
@@ -320,21 +330,20 @@ impl State {
     pub fn authorize(
         &self,
         settings: &Settings,
-        peer: &str,
+        peer: &NodeName,
         volume: VolumeId,
         access: Access,
-    ) -> Result<(), String> {
-        if access == Access::Read && settings.is_master(peer) {
+    ) -> Result<(), Denied> {
+        if access == Access::Read && settings.masters.contains(peer) {
             return Ok(());
         }
-        let result = self.node.authorize(peer, volume, access);
-        result.map_err(|denied| denied.to_string())
+        self.node.authorize(peer, volume, access)
     }
 
     /// Whether an operation may be about to use the volume's snapshots.
     pub fn has_operation(&self, volume: VolumeId) -> bool {
-        self.node.assignment(volume).is_some_and(|it| {
-            it.backup.is_some() || it.restore.is_some() || it.version.phase != Phase::Active
+        self.node.assignment(volume).is_some_and(|own| {
+            own.backup.is_some() || own.restore.is_some() || own.version.phase != Phase::Active
         })
     }
 
@@ -359,7 +368,7 @@ impl State {
         let gates = self.node.gates(now);
         let mut assignments: Vec<_> = self.node.assignments().collect();
         // A new claim may have the directory of a deleted one, and then its rule applies.
-        assignments.sort_by_key(|it| it.lifecycle == Lifecycle::Bound);
+        assignments.sort_by_key(|volume| volume.lifecycle == Lifecycle::Bound);
         let mut table = Table::new();
         for assignment in assignments {
             let path = &assignment.volume.path;
@@ -367,7 +376,7 @@ impl State {
             let rule = match gates.get(&assignment.id()) {
                 Some(Gate::Fenced) => Rule::Until(Duration::ZERO),
                 Some(Gate::Leased(deadline)) => Rule::Until(*deadline),
-                _ if assignment.primary == settings.name => Rule::Open,
+                _ if assignment.primary == *settings.name => Rule::Open,
                 _ => continue,
             };
             if assignment.volume.claim().is_some() && settings.check_claim_path(path).is_ok() {
@@ -375,7 +384,7 @@ impl State {
             }
         }
         table.extend(self.inherited.clone());
-        table.extend(self.evicting.iter().map(|it| (it.clone(), Rule::Evict)));
+        table.extend(self.evicting.iter().map(|copy| (copy.clone(), Rule::Evict)));
         table
     }
 }

@@ -9,27 +9,29 @@ mod protection;
 mod released;
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hepto_config::VOLUME_PORT;
 use hepto_restic::{CaptureLimits, Password};
+use hepto_rpc::{Error, Reason, Request, Route, Service};
 use tempfile::TempDir;
 
 use super::Volumes;
 use super::settings::Settings;
-use crate::host::Sandbox;
-use crate::message::{Delivery, Request, Response, SyncRequest};
-use crate::model::{Assignment, Snapshot, Source, Volume, VolumeId, VolumeReport};
-use crate::process::Launcher;
-use crate::wire::client::call_blocking;
-use crate::wire::remote::Route;
+use crate::launcher::Launcher;
+use crate::message::{Delivery, HistoryRequest, SyncRequest};
+use crate::model::{
+    Assignment, BackupTask, LocalState, Phase, Snapshot, SnapshotKind, TaskId, VolumeReport,
+    fixtures,
+};
+use crate::sandbox::Sandbox;
 use crate::worker::store::StoreSettings;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: [&str; 4] = ["master", "sleepy", "happy", "grumpy"];
+const BOTH: [&str; 2] = ["happy", "sleepy"];
 
 #[test]
 #[ignore = "the entry point of the helper processes that the other tests start"]
@@ -42,10 +44,7 @@ fn helper_process() {
 
 fn launcher() -> Launcher {
     let arguments = ["--ignored", "--exact", "service::tests::helper_process"];
-    Launcher {
-        arguments: arguments.map(Into::into).into(),
-        ..Launcher::default()
-    }
+    Launcher(arguments.map(Into::into).into())
 }
 
 fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
@@ -64,10 +63,11 @@ fn wait_until(what: &str, mut check: impl FnMut() -> bool) {
 }
 
 fn stop(volumes: Volumes) {
-    let shared = Arc::downgrade(&volumes.shared);
-    assert!(!volumes.has_failed());
+    let requests = volumes.shared.requests.clone();
+    assert!(!volumes.has_failed() && !requests.has_failed());
+    requests.stop();
     drop(volumes);
-    wait_until("all threads exit", || shared.strong_count() == 0);
+    wait_until("all threads exit", || Arc::strong_count(&requests) == 1);
 }
 
 /// The files and addresses of some nodes, and one volume whose primary is `sleepy`.
@@ -83,17 +83,7 @@ struct Cluster {
 
 impl Cluster {
     fn new() -> Cluster {
-        let volume = Volume {
-            id: VolumeId::of_claim("uid"),
-            path: "/volumes/data".into(),
-            source: Source::Claim {
-                namespace: "blog".into(),
-                name: "data".into(),
-                capacity: "1Mi".into(),
-                class: "local-path".into(),
-            },
-        };
-        let mut assignment = Assignment::new(volume, "sleepy");
+        let mut assignment = Assignment::new(fixtures::claim("data"), "sleepy");
         assignment.backup_nodes = vec!["happy".into()];
         let [a, b, ..] = crate::system::random().to_be_bytes();
         let cluster = Cluster {
@@ -117,14 +107,14 @@ impl Cluster {
     }
 
     fn address(&self, node: &str) -> IpAddr {
-        let index = NODES.iter().position(|it| *it == node).unwrap_or(100);
+        let index = NODES.iter().position(|name| *name == node).unwrap_or(100);
         Ipv4Addr::new(127, self.subnet[0], self.subnet[1], index as u8 + 1).into()
     }
 
     fn route(&self, from: &str, to: &str) -> Route {
         Route {
             source: self.address(from),
-            address: SocketAddr::new(self.address(to), VOLUME_PORT),
+            target: self.address(to),
         }
     }
 
@@ -135,8 +125,8 @@ impl Cluster {
         }
         fs::write(self.path(node, "init/mountinfo"), "").unwrap();
         let settings = Settings {
-            name: node.into(),
-            masters: vec!["master".into()],
+            name: node.parse().unwrap(),
+            masters: vec!["master".parse().unwrap()],
             node_directory: self.directory.path().join(node),
             run_directory: self.path(node, "run"),
             store: StoreSettings {
@@ -159,29 +149,29 @@ impl Cluster {
                 cgroups: Default::default(),
             }),
         };
-        let volumes = Volumes::with_settings(settings, Arc::new(|| Ok(()))).unwrap();
+        let requests = Service::start(settings.masters.clone(), "lo", || Ok(())).unwrap();
         let members = [node].into_iter().chain(NODES);
-        let members = members.map(|it| (it.parse().unwrap(), vec![self.address(it)]));
-        volumes.set_members(&members.collect::<Vec<_>>());
-        let request = Request::Sync(SyncRequest::default());
-        wait_for("the node listens", || self.call("master", node, &request));
+        let members = members.map(|name| (name.parse().unwrap(), vec![self.address(name)]));
+        requests.set_members(&members.collect::<Vec<_>>());
+        let volumes = Volumes::with_settings(settings, Arc::new(|| Ok(())), requests).unwrap();
+        let poll = || self.call("master", node, &SyncRequest::default()).ok();
+        wait_for("the node listens", poll);
         volumes
     }
 
-    fn call(&self, from: &str, to: &str, request: &Request) -> Option<Response> {
-        let route = self.route(from, to);
-        call_blocking(route.source, route.address, request, TIMEOUT).ok()
+    fn call<R: Request>(&self, from: &str, to: &str, request: &R) -> Result<R::Response, Error> {
+        self.route(from, to).call_blocking(request)
     }
 
-    fn delivery(&self) -> Request {
-        Request::Sync(SyncRequest {
+    fn delivery(&self) -> SyncRequest {
+        SyncRequest {
             deliveries: vec![Delivery {
                 assignment: self.assignment.clone(),
                 password: Some(self.password.clone()),
                 recovery_key: Some(hex::encode("sealed")),
             }],
             ..SyncRequest::default()
-        })
+        }
     }
 
     /// Changes the assignment, and sends it to some nodes.
@@ -189,20 +179,49 @@ impl Cluster {
         change(&mut self.assignment);
         self.assignment.version.revision += 1;
         for node in nodes {
-            let response = self.call("master", node, &self.delivery());
-            assert!(
-                matches!(response, Some(Response::Report(_))),
-                "{response:?}"
-            );
+            // Like a master, it retries after a timeout.
+            let deliver = || self.call("master", node, &self.delivery());
+            let is_final = |result: &Result<_, _>| !matches!(result, Err(Error::Io(_)));
+            wait_for("a response", || Some(deliver()).filter(is_final)).unwrap();
         }
     }
 
+    fn set_phase(&mut self, nodes: &[&str], phase: Phase) {
+        self.assign(nodes, |assignment| assignment.version.phase = phase);
+    }
+
+    fn set_interval(&mut self, nodes: &[&str], seconds: u64) {
+        let interval = Some(Duration::from_secs(seconds));
+        self.assign(nodes, |assignment| assignment.interval = interval);
+    }
+
+    /// Sends `nodes` the task of a backup to the node `to`.
+    fn request_backup(&mut self, nodes: &[&str], to: &str, kind: SnapshotKind) -> TaskId {
+        let id = TaskId(crate::system::random());
+        let task = BackupTask {
+            id,
+            nodes: vec![to.into()],
+            kind,
+        };
+        self.assign(nodes, |assignment| assignment.backup = Some(task));
+        id
+    }
+
+    /// Takes a backup. Returns the task and the snapshot's ID.
+    fn back_up(&mut self, nodes: &[&str], to: &str, kind: SnapshotKind) -> (TaskId, String) {
+        let id = self.request_backup(nodes, to, kind);
+        let report = self.wait_for_report("sleepy", |report| report.task(id).is_some());
+        (id, report.task(id).unwrap().snapshots[to].clone())
+    }
+
+    fn wait_for_state(&self, node: &str, state: LocalState) -> VolumeReport {
+        self.wait_for_report(node, |report| report.state == state)
+    }
+
     fn wait_for_report(&self, node: &str, check: impl Fn(&VolumeReport) -> bool) -> VolumeReport {
-        let (request, mut last) = (Request::Sync(SyncRequest::default()), None);
+        let (request, mut last) = (SyncRequest::default(), None);
         wait_for("a report", || {
-            let Response::Report(response) = self.call("master", node, &request)? else {
-                return None;
-            };
+            let response = self.call("master", node, &request).ok()?;
             let report = response.report?.volumes.remove(&self.assignment.id())?;
             let errors = Some((report.failure.clone(), report.facts.errors.clone()));
             if std::mem::replace(&mut last, errors) != last {
@@ -213,10 +232,8 @@ impl Cluster {
     }
 
     fn history(&self, node: &str) -> Vec<Snapshot> {
-        match self.call("master", node, &Request::History(self.assignment.id())) {
-            Some(Response::History(snapshots)) => snapshots,
-            other => panic!("{other:?}"),
-        }
+        let request = HistoryRequest(self.assignment.id());
+        self.call("master", node, &request).unwrap()
     }
 }
 

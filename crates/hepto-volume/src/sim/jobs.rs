@@ -5,8 +5,10 @@ use super::{NAMES, World, index};
 use crate::core::node::{Access, Capture, Job, Outcome};
 use crate::model::{Branch, Destination, Epoch, RestoreTask, Snapshot, SnapshotKind, VolumeId};
 
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
 impl World {
-    pub fn execute(&mut self, index: usize, job: &Job) -> Result<Outcome, String> {
+    pub fn execute(&mut self, index: usize, job: &Job) -> Result<Outcome> {
         let (volume, machine) = (job.volumes()[0], &mut self.machines[index]);
         if matches!(job, Job::SetAside(..)) {
             machine.pod = None;
@@ -50,19 +52,13 @@ impl World {
         Ok(Outcome::Done)
     }
 
-    fn connect(
-        &self,
-        (from, to): (usize, usize),
-        id: VolumeId,
-        access: Access,
-    ) -> Result<(), String> {
+    fn connect(&self, (from, to): (usize, usize), id: VolumeId, access: Access) -> Result<()> {
         let node = |machine: usize| self.machines[machine].node.as_ref().unwrap();
         assert!(node(from).password(id).is_some(), "a job has no password");
         if !self.is_connected(from, to) {
             return Err("timeout".into());
         }
-        let result = node(to).authorize(NAMES[from], id, access);
-        result.map_err(|error| error.to_string())
+        Ok(node(to).authorize(NAMES[from], id, access)?)
     }
 
     pub fn capture(
@@ -70,7 +66,7 @@ impl World {
         from: usize,
         capture: &Capture,
         kind: SnapshotKind,
-    ) -> Result<Outcome, String> {
+    ) -> Result<Outcome> {
         let (capture_id, mut ids) = (self.random.next(), Vec::new());
         for (volume, epoch) in &capture.volumes {
             let data = self.machines[from].disk(*volume).live.clone();
@@ -86,7 +82,7 @@ impl World {
         volume: VolumeId,
         (kind, epoch, capture): (SnapshotKind, Epoch, u64),
         data: Data,
-    ) -> Result<String, String> {
+    ) -> Result<String> {
         self.connect((from, to), volume, Access::Append(kind, epoch))?;
         if self.machines[to].disk(volume).is_full {
             return Err("the offered space is full".into());
@@ -115,7 +111,7 @@ impl World {
         Ok(id)
     }
 
-    fn restore(&mut self, machine: usize, id: VolumeId, task: &RestoreTask) -> Result<(), String> {
+    fn restore(&mut self, machine: usize, id: VolumeId, task: &RestoreTask) -> Result<()> {
         let from = index(&task.from);
         self.connect((machine, from), id, Access::Read)?;
         if self.machines[from].disk(id).is_repository_broken {

@@ -7,8 +7,8 @@ use super::api::{CLAIMS, volume_ids};
 use super::{NAMES, Random, SECOND, World, index};
 use crate::core::controller::Effect;
 use crate::core::node::{CopyId, Gate, Job, Node, Saved};
-use crate::message::{Request, Response};
-use crate::model::{Destination, Repository, Snapshot, SnapshotKind, VolumeId};
+use crate::message::{RenewRequest, SyncRequest};
+use crate::model::{Destination, JobError, Now, Repository, Snapshot, SnapshotKind, VolumeId};
 
 /// The guard freezes the pods this long after the lease has ended.
 const GUARD_LATENCY: Duration = Duration::from_secs(1);
@@ -115,6 +115,23 @@ impl Machine {
     }
 }
 
+/// A request that the simulation sends. In place of the others, it reads the disks.
+pub trait Served: hepto_rpc::Request + Clone {
+    fn serve(self, node: &mut Node, peer: &str, now: Now) -> Self::Response;
+}
+
+impl Served for SyncRequest {
+    fn serve(self, node: &mut Node, _: &str, now: Now) -> Self::Response {
+        node.sync(self, now)
+    }
+}
+
+impl Served for RenewRequest {
+    fn serve(self, node: &mut Node, peer: &str, now: Now) -> Self::Response {
+        node.renew(peer, self.0, now)
+    }
+}
+
 impl World {
     /// Does what the local-path provisioner does.
     pub fn provision(&mut self, machine: usize) {
@@ -202,16 +219,10 @@ impl World {
         }
     }
 
-    pub fn serve(&mut self, from: usize, to: usize, request: Request) -> Option<Response> {
+    pub fn serve<R: Served>(&mut self, from: usize, to: usize, request: R) -> Option<R::Response> {
         let now = self.now(to);
         let node = self.machines[to].node.as_mut()?;
-        let response = match request {
-            Request::Sync(request) => Response::Report(node.sync(request, now)),
-            Request::Renew(leases) => Response::Grants(node.renew(NAMES[from], leases, now)),
-            Request::History(_) | Request::CheckRestore(_) => {
-                unreachable!("the simulation reads the disks")
-            }
-        };
+        let response = request.serve(node, NAMES[from], now);
         self.settle(to);
         Some(response)
     }
@@ -272,19 +283,14 @@ impl World {
             drop(self.capture(from, &capture, SnapshotKind::Regular));
         }
         for (peer, leases) in requests {
-            self.call(
-                (from, index(&peer)),
-                Request::Renew(leases),
-                move |world, result| {
-                    let now = world.now(from);
-                    if let (Ok(Response::Grants(grants)), Some(node)) =
-                        (result, &mut world.machines[from].node)
-                    {
-                        node.renewed(&peer, grants, now);
-                        world.settle(from);
-                    }
-                },
-            );
+            let route = (from, index(&peer));
+            self.call(route, RenewRequest(leases), move |world, result| {
+                let now = world.now(from);
+                if let (Ok(grants), Some(node)) = (result, &mut world.machines[from].node) {
+                    node.renewed(&peer, grants, now);
+                    world.settle(from);
+                }
+            });
         }
     }
 
@@ -297,6 +303,7 @@ impl World {
             return self.after(SECOND, move |world| world.complete(index, run));
         }
         let result = self.execute(index, job);
+        let result = result.map_err(|error| JobError::Transient(error.to_string()));
         self.log(|| format!("{} {job:?}: {result:?}", NAMES[index]));
         if self.maybe_crash(index) {
             return;
@@ -308,7 +315,7 @@ impl World {
     }
 }
 
-impl crate::model::Now {
+impl Now {
     fn before(self, milliseconds: u64) -> Self {
         let boot = self
             .boot

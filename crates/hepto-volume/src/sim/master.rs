@@ -15,7 +15,7 @@ use crate::core::peers::Peers;
 use crate::core::placement;
 use crate::core::view::View;
 use crate::keys::Keys;
-use crate::message::{CallError, Request, SyncRequest};
+use crate::message::SyncRequest;
 use crate::model::{Record, TaskId};
 use crate::status::{self, Status};
 
@@ -119,17 +119,13 @@ impl World {
         if self.reaches_api(master) && is_current {
             request.grants.extend(poll.grants.into_values().flatten());
         }
-        self.call(
-            (master, index(&node)),
-            Request::Sync(request),
-            move |world, result| {
-                let (now, state) = (world.now(master), &mut world.masters[master]);
-                if let Some(core) = state.core.as_mut().filter(|_| state.term == term) {
-                    core.polled(&node, result, now);
-                    state.wake_at = 0;
-                }
-            },
-        );
+        self.call((master, index(&node)), request, move |world, result| {
+            let (now, state) = (world.now(master), &mut world.masters[master]);
+            if let Some(core) = state.core.as_mut().filter(|_| state.term == term) {
+                core.polled(&node, result, now);
+                state.wake_at = 0;
+            }
+        });
     }
 
     /// Sends the plan's next request. It may take effect long after the record was last read.
@@ -165,14 +161,12 @@ impl World {
     fn observe(&mut self, master: usize) -> (View, Peers) {
         let (mut peers, sent) = (Peers::default(), self.now(master).boot);
         for (machine, name) in NAMES.into_iter().enumerate() {
-            let request = Request::Sync(SyncRequest::default());
+            let request = SyncRequest::default();
             let response = self
                 .is_connected(master, machine)
                 .then(|| self.serve(master, machine, request));
-            let result = response
-                .flatten()
-                .ok_or(CallError::Failed("timeout".into()));
-            peers.update(name, sent, result);
+            let timeout = hepto_rpc::Error::Io(std::io::ErrorKind::TimedOut.into());
+            peers.update(name, sent, response.flatten().ok_or(timeout));
         }
         let cluster = Cluster::clone(&self.api.data.cluster);
         (View::new(Arc::new(cluster)), peers)

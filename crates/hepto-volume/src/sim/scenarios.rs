@@ -15,7 +15,7 @@ use super::{NAMES, SECOND, World, index};
 use crate::admin::Command;
 use crate::core::controller::Effect;
 use crate::core::node::{Access, Denied};
-use crate::message::{Delivery, Request, SyncRequest};
+use crate::message::{Delivery, SyncRequest};
 use crate::model::{Lifecycle, RestorePoint, SnapshotKind, Step};
 use crate::status::Protection;
 

@@ -5,16 +5,17 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_base::Timestamp;
 use hepto_restic::{CaptureLimits, CaptureRequest, Consistency, LiveReason, Source, capture};
+use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
 
 use super::freeze::PodFreeze;
 use super::{Context, Failure};
+use crate::directory_identity::{Marked, create_private_directory};
 use crate::guard::hide;
-use crate::host::Sandbox;
-use crate::identity::{Marked, create_private_directory};
 use crate::model::{Progress, Snapshot, VolumeId};
-use crate::wire::remote::{Remote, Route};
-use crate::wire::repository::{Append, Commit, Open};
+use crate::repository::client::Remote;
+use crate::repository::message::{Append, Commit, Open};
+use crate::sandbox::Sandbox;
 
 /// The task. Its output is a [`BackupOutput`].
 #[derive(Serialize, Deserialize)]

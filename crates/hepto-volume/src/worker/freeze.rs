@@ -11,14 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::Duration;
 
+use hepto_base::helper_process::Channel;
 use hepto_restic::{Cgroup, Error, Freeze, freeze_all, mapped_inodes, thaw_all};
 use serde::{Deserialize, Serialize};
 
 use super::Role;
 use super::sys::{self, Priority};
+use crate::clock::boot_time;
 use crate::guard::{Lock, hide, pods};
-use crate::host::{Sandbox, boot_time};
-use crate::process::{Channel, Launcher};
+use crate::launcher::Launcher;
+use crate::sandbox::Sandbox;
 
 const FREEZE_LOCK: &str = "volume-freeze.lock";
 /// Lets the worker abandon a freeze by itself before the watchdog does.

@@ -4,16 +4,18 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{
     Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot, restore,
 };
+use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
 
 use super::Context;
-use crate::identity::create_private_directory;
+use crate::directory_identity::create_private_directory;
 use crate::model::{JobError, Progress, VolumeId};
-use crate::wire::remote::{Readers, Route};
+use crate::repository::client::Readers;
 
 /// The share of the target's file system that a restore leaves free for the running pods.
 const RESERVE_DIVISOR: u64 = 50;
@@ -50,7 +52,9 @@ impl Restore {
     }
 
     fn connect(&self) -> Result<Readers, JobError> {
-        let failed = |error| format!("cannot open the repository on {}: {error}", self.from).into();
+        let from = &self.from;
+        let failed =
+            |error| JobError::Transient(format!("cannot open the repository on {from}: {error}"));
         Readers::open(self.route, self.volume).map_err(failed)
     }
 
@@ -80,14 +84,12 @@ impl Restore {
             error.is_damage() || matches!(error, RestoreError::Engine(Error::Storage { .. }));
         // A rollback waits for space, rather than leave a mix of old and new files.
         let waits = self.is_rollback && matches!(error, RestoreError::NoSpace { .. });
-        JobError {
-            message: if is_remote {
-                format!("backup node {}: {error}", self.from)
-            } else {
-                error.to_string()
-            },
-            is_permanent: error.is_permanent() && !waits,
-        }
+        let message = if is_remote {
+            format!("backup node {}: {error}", self.from)
+        } else {
+            error.to_string()
+        };
+        JobError::new(message, error.is_permanent() && !waits)
     }
 }
 
@@ -98,11 +100,11 @@ pub struct Check {
     pub is_in_place: bool,
     /// The names of the volume and of this node, for messages.
     pub volume: String,
-    pub node: String,
+    pub node: NodeName,
 }
 
 impl Check {
-    pub(super) fn run(&self) -> Result<Result<bool, Diagnostic>, JobError> {
+    pub(super) fn run(&self, context: &Context) -> Result<Result<bool, Diagnostic>, JobError> {
         let storage = self.restore.connect()?;
         let request = self.restore.request(&storage);
         let result = if self.is_in_place {
@@ -112,13 +114,14 @@ impl Check {
         };
         match result {
             Err(error) if !error.is_permanent() => Err(self.restore.job_error(&error)),
-            result => Ok(result.map_err(|error| self.refusal(&error))),
+            result => Ok(result.map_err(|error| self.refusal(context, &error))),
         }
     }
 
-    fn refusal(&self, error: &RestoreError) -> Diagnostic {
+    fn refusal(&self, context: &Context, cause: &RestoreError) -> Diagnostic {
         let (volume, node, from) = (&self.volume, &self.node, &self.restore.from);
-        match error {
+        let error = context.describe(cause);
+        match cause {
             RestoreError::UnknownPath { suggestions, .. } if !suggestions.is_empty() => {
                 let paths = suggestions.iter().map(|path| path.to_string_lossy());
                 let suggestions = Vec::from_iter(paths).join(", ");
@@ -149,7 +152,7 @@ impl Check {
             RestoreError::NoSpace { .. } => {
                 diagnostic!(E_BACKUP_RESTORE::space, volume, node, error)
             }
-            _ if error.is_damage() => {
+            _ if cause.is_damage() => {
                 diagnostic!(E_BACKUP_RESTORE::damaged, volume, node, error, from)
             }
             _ => diagnostic!(E_BACKUP_RESTORE::disk, volume, node, error),

@@ -90,9 +90,9 @@ impl StoreTask {
                     result => CommitOutput::Committed(result?),
                 }));
             }
-            // No snapshot is pinned, because maintenance never runs during an operation.
+            // It never runs during an operation, whose snapshots could otherwise expire.
             Operation::Maintain(volume, password) => {
-                let report = store.maintain(&volume.to_string(), password, now, &[], &mut drop)?;
+                let report = store.maintain(&volume.to_string(), password, now, &mut drop)?;
                 return Ok(to_value(report));
             }
             Operation::Checkpoint(volume, password) => {

@@ -1,4 +1,4 @@
-//! The connection of a `volume` command to a master: its API server, and the nodes' volume ports.
+//! The connection of a `volume` command to a master: its API server, and the other nodes.
 
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -8,19 +8,18 @@ use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::api_target;
 use hepto_kube::storage::Storage;
+use hepto_rpc::Members;
 use hepto_sandbox as sandbox;
 use hepto_volume::admin::{Admin, Command, History, Plan, State, Ticket};
 use hepto_volume::clock;
 use hepto_volume::model::Operation;
-use hepto_volume::service::Directory;
 use tokio::runtime::Runtime;
 
 use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
-use crate::control::{Request, Response};
 use crate::state::RunRecord;
-use crate::status::{Status, VolumeStatus, VolumesStatus};
+use crate::status::{Role, Status, VolumeStatus, VolumesStatus};
 use crate::target::{self, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,7 +33,7 @@ const USUAL_START_TIME: Duration = Duration::from_secs(30);
 /// A running node that has the volume service.
 pub struct LocalNode {
     run: RunDirectory,
-    status: Box<Status>,
+    status: Status,
     /// The node's own, possibly cached, view of the volumes.
     pub volumes: VolumesStatus,
 }
@@ -43,9 +42,7 @@ impl LocalNode {
     /// Queries the node's status.
     pub fn find(target: &Target) -> anyhow::Result<LocalNode> {
         let run = target::resolve(target)?;
-        let Response::Status(mut status) = target::connect(&run)?.request(Request::Status)? else {
-            anyhow::bail!("unexpected response from the node to a status request");
-        };
+        let mut status = target::status(&run)?;
         let volumes = status.volumes.take().ok_or_else(|| no_service(&run))?;
         Ok(LocalNode {
             run,
@@ -55,14 +52,12 @@ impl LocalNode {
     }
 
     pub fn is_master(&self) -> bool {
-        self.status.role == "master"
+        self.status.role == Role::Master
     }
 
     /// Returns the overlay addresses of all members, starting with this node's.
     fn members(&self) -> anyhow::Result<Vec<(NodeName, Vec<IpAddr>)>> {
-        let Response::Peers(peers) = target::connect(&self.run)?.request(Request::Peers)? else {
-            anyhow::bail!("unexpected response from the node to a peers request");
-        };
+        let peers = target::connect(&self.run)?.peers()?;
         let own = (self.status.node.clone(), self.status.mesh.addresses.clone());
         let peers = peers.into_iter().map(|peer| (peer.name, peer.addresses));
         let members = std::iter::once(own).chain(peers);
@@ -78,7 +73,7 @@ fn no_service(run: &RunDirectory) -> Diagnostic {
 
 /// An administrator's session on a master.
 pub struct Session {
-    pub admin: Admin<Directory>,
+    pub admin: Admin,
     /// The names of all members.
     pub nodes: Vec<String>,
     runtime: Runtime,
@@ -101,10 +96,10 @@ impl Session {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        let directory = Directory::default();
-        directory.set(&members);
+        let routes = Members::default();
+        routes.set(&members);
         Ok(Session {
-            admin: runtime.block_on(async { Admin::new(Storage::connect(&api), directory) }),
+            admin: runtime.block_on(async { Admin::new(Storage::connect(&api), routes) }),
             nodes: members.iter().map(|(name, _)| name.to_string()).collect(),
             runtime,
         })

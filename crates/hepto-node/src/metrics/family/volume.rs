@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Metric, Sample, from_count, gauge, unlabelled};
+use super::{Metric, Sample, from_count, gauge, gauge_by};
 use crate::status::{Status, VolumeStatus};
 
 /// Bounds the number of per-volume series.
@@ -29,65 +29,49 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         samples(&|volume| value(volume).filter(|_| volume.needs_backups()))
     };
     vec![
-        (
-            gauge(
-                "hepto_volume_last_backup_age_seconds",
-                LABELS,
-                "Age of the volume's newest good backup; absent if it has none.",
-            ),
+        gauge_by(
+            "hepto_volume_last_backup_age_seconds",
+            LABELS,
+            "Age of the volume's newest good backup; absent if it has none.",
             backed_up(|volume| volume.last_backup_age_s),
         ),
-        (
-            gauge(
-                "hepto_volume_backups",
-                LABELS,
-                "Number of backup nodes known to have a backup of the volume; absent if it is \
+        gauge_by(
+            "hepto_volume_backups",
+            LABELS,
+            "Number of backup nodes known to have a backup of the volume; absent if it is \
                  excluded from backups.",
-            ),
             backed_up(|volume| {
                 let former = u64::from(volume.former_backup_age_s().is_some());
                 Some(volume.copies().count() as u64 + former)
             }),
         ),
-        (
-            gauge(
-                "hepto_volume_backup_interval_seconds",
-                LABELS,
-                "Interval between the volume's backups.",
-            ),
+        gauge_by(
+            "hepto_volume_backup_interval_seconds",
+            LABELS,
+            "Interval between the volume's backups.",
             backed_up(|volume| volume.interval_s),
         ),
-        (
-            gauge(
-                "hepto_volume_size_bytes",
-                LABELS,
-                "Size of the volume at its last backup.",
-            ),
+        gauge_by(
+            "hepto_volume_size_bytes",
+            LABELS,
+            "Size of the volume at its last backup.",
             backed_up(|volume| volume.size),
         ),
-        (
-            gauge(
-                "hepto_volume_diverged_copies",
-                LABELS,
-                "Number of diverged copies that former primaries left after a failover.",
-            ),
+        gauge_by(
+            "hepto_volume_diverged_copies",
+            LABELS,
+            "Number of diverged copies that former primaries left after a failover.",
             samples(&|volume| Some(volume.diverged.len() as u64)),
         ),
-        (
-            gauge(
-                "hepto_backup_space_offered_bytes",
-                &[],
-                "Disk space that this node offers for backups of volumes.",
-            ),
-            unlabelled(store.map(|store| from_count(store.offered))),
+        gauge(
+            "hepto_backup_space_offered_bytes",
+            "Disk space that this node offers for backups of volumes.",
+            store.map(|store| from_count(store.offered)),
         ),
-        (
-            gauge(
-                "hepto_backup_space_used_bytes",
-                &[],
-                "Disk space used by the backups of volumes on this node.",
-            ),
-            unlabelled(store.map(|store| from_count(store.used))),
+        gauge(
+            "hepto_backup_space_used_bytes",
+            "Disk space used by the backups of volumes on this node.",
+            store.map(|store| from_count(store.used)),
         ),
     ]
 }

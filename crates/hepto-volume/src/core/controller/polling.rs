@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::core::view::View;
-use crate::message::{CallError, Delivery, Lease, Response, SyncRequest};
+use crate::message::{Delivery, Lease, SyncRequest, SyncResponse};
 use crate::model::{Assignment, LocalState, Now, Phase, Version, VolumeId};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,15 +48,8 @@ impl Controller {
     /// Returns the requests that are due, and the time at which the next one is. Report the result
     /// of each to [`Controller::polled`].
     pub fn polls(&mut self, view: &View, now: Now) -> (Vec<(String, Poll)>, Option<Duration>) {
-        let mut nodes: Vec<&str> = view
-            .assignments()
-            .flat_map(|it| it.participants())
-            .collect();
-        nodes.extend(view.cluster.nodes.keys().map(String::as_str));
-        nodes.sort_unstable();
-        nodes.dedup();
         let (mut polls, mut next) = (Vec::new(), None);
-        for node in nodes.into_iter().filter(|_| view.is_in_use()) {
+        for node in view.nodes() {
             match self.due_time(view, node, now) {
                 Some(due) if due <= now.boot => {
                     self.schedules.entry(node.into()).or_default().in_flight = Some(now.boot);
@@ -69,7 +62,7 @@ impl Controller {
     }
 
     /// Records the result of a request.
-    pub fn polled(&mut self, node: &str, result: Result<Response, CallError>, now: Now) {
+    pub fn polled(&mut self, node: &str, result: Result<SyncResponse, hepto_rpc::Error>, now: Now) {
         let schedule = self.schedules.entry(node.into()).or_default();
         if let Some(sent) = schedule.in_flight.take() {
             schedule.completed_at = Some(now.boot);

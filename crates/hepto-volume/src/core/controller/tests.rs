@@ -6,10 +6,10 @@ use hepto_kube::storage::{Claim, Cluster, LocalVolume, StoredRecord};
 
 use super::*;
 use crate::core::node::{Node, Saved};
-use crate::message::{Delivery, Response, SyncRequest};
+use crate::message::{Delivery, SyncRequest};
 use crate::model::{
-    Assignment, Cancel, Entry, Lifecycle, Operation, OperationKind, RestorePoint, Source, Step,
-    TaskId, Volume, VolumeId,
+    Assignment, Cancel, Entry, Lifecycle, Operation, OperationKind, RestorePoint, Step, TaskId,
+    Volume, VolumeId, fixtures,
 };
 
 /// Returns the record that follows one with this volume and operation.
@@ -39,13 +39,7 @@ fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Reco
 
 #[test]
 fn cancelled_restore_does_not_roll_back_a_directory_that_is_in_use() {
-    let volume = Volume {
-        id: VolumeId::of_directory("ceres", "/srv/media"),
-        path: "/srv/media".into(),
-        source: Source::Directory {
-            node: "ceres".into(),
-        },
-    };
+    let volume = fixtures::directory("ceres");
     let kind = OperationKind::Restore {
         point: RestorePoint::new("mars", "old"),
         points: BTreeMap::new(),
@@ -67,16 +61,7 @@ fn cancelled_restore_does_not_roll_back_a_directory_that_is_in_use() {
 #[test]
 fn edit_of_a_persistent_volume_during_a_move_is_saved() {
     let (id, mut cluster) = (VolumeId::of_claim("uid"), Cluster::default());
-    let volume = Volume {
-        id,
-        path: "/storage/db".into(),
-        source: Source::Claim {
-            namespace: "blog".into(),
-            name: "db".into(),
-            capacity: "1Gi".into(),
-            class: "local-path".into(),
-        },
-    };
+    let volume = fixtures::claim("uid");
     let local = LocalVolume {
         node: Some("ceres".into()),
         manifest: "edited".into(),
@@ -95,16 +80,7 @@ fn edit_of_a_persistent_volume_during_a_move_is_saved() {
 }
 
 fn claim_entry(uid: &str) -> Entry {
-    let volume = Volume {
-        id: VolumeId::of_claim(uid),
-        path: "/storage/db".into(),
-        source: Source::Claim {
-            namespace: "blog".into(),
-            name: uid.into(),
-            capacity: "1Gi".into(),
-            class: "local-path".into(),
-        },
-    };
+    let volume = fixtures::claim(uid);
     Entry::new(Assignment::new(volume, "ceres"), Some("saved".into()))
 }
 
@@ -127,8 +103,7 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
     };
     let report = Node::new("ceres", Saved::default(), false, 0).sync(request, now);
     let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
-    let response = Ok(Response::Report(report));
-    controller.peers.update("ceres", now.boot, response);
+    controller.peers.update("ceres", now.boot, Ok(report));
     let stored = StoredRecord {
         version: "1".into(),
         json: record.to_json(),
@@ -185,7 +160,7 @@ fn oldest_deleted_claim_above_the_limit_is_discarded() {
 fn persistent_volume_of_an_excluded_claim_is_not_repaired() {
     let re_pointed = LocalVolume {
         node: Some("mars".into()),
-        path: "/storage/db".into(),
+        path: "/volumes/db".into(),
         ..LocalVolume::default()
     };
     for local in [Some(re_pointed), None] {

@@ -3,6 +3,8 @@
 use std::mem::discriminant;
 use std::time::Duration;
 
+use hepto_base::Backoff;
+
 use super::job::Job;
 use super::{Failure, Node};
 use crate::model::{JobError, Now};
@@ -12,7 +14,8 @@ pub const REPORTED_FAILURES: u32 = 4;
 /// A permanent error counts as this many failures. So a master that knows only the count gives up
 /// at once too, and a job that stays wanted waits a minute for a person to remove the cause.
 const PERMANENT_FAILURES: u32 = 7;
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
+/// For jobs and for regular backups.
+pub const RETRY_BACKOFF: Backoff = Backoff::from_secs(1, 300);
 /// How long `status` shows a permanent error after its operation has given up.
 const ABANDONED_RETENTION: Duration = Duration::from_secs(3600);
 
@@ -58,15 +61,14 @@ impl Node {
         let index = self.failures.iter().position(|failure| failure.job == *job);
         let mut count = index.map_or(0, |index| self.failures.remove(index).count) + 1;
         let Some(error) = error else { return };
-        if error.is_permanent {
+        if error.is_permanent() {
             count = count.max(PERMANENT_FAILURES);
         }
-        let delay = Duration::from_secs(1 << (count - 1).min(10));
         self.failures.push(Failure {
             job: job.clone(),
             count,
             error,
-            retry_at: now.boot + delay.min(MAX_RETRY_DELAY),
+            retry_at: now.boot + RETRY_BACKOFF.delay(count - 1),
         });
     }
 
@@ -76,6 +78,6 @@ impl Node {
             .failures
             .extract_if(.., |failure| !pending.contains(&failure.job));
         self.abandoned
-            .extend(obsolete.filter(|failure| failure.error.is_permanent));
+            .extend(obsolete.filter(|failure| failure.error.is_permanent()));
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn carry_over(entry: &mut Entry, old: Option<&Assignment>, new: &Assi
 }
 
 impl Node {
-    /// Returns the [`crate::message::Request::Renew`] requests that are due, by backup node. Send
+    /// Returns the [`crate::message::RenewRequest`] requests that are due, by backup node. Send
     /// them concurrently.
     pub fn renewal_requests(&mut self, now: Now) -> BTreeMap<String, Vec<Lease>> {
         let mut requests = BTreeMap::<String, Vec<Lease>>::new();
@@ -74,7 +74,7 @@ impl Node {
         Some(times.min()?.max(self.next_renewal))
     }
 
-    /// Handles [`crate::message::Request::Renew`] from `peer`, and returns the grants.
+    /// Handles [`crate::message::RenewRequest`] from `peer`, and returns the grants.
     pub fn renew(&mut self, peer: &str, mut requests: Vec<Lease>, now: Now) -> Vec<Lease> {
         requests.retain(|request| {
             self.assignment(request.volume).is_some_and(|it| {
@@ -89,7 +89,7 @@ impl Node {
         requests
     }
 
-    /// Handles [`crate::message::Response::Grants`] from `peer`.
+    /// Handles the grants from `peer`.
     pub fn renewed(&mut self, peer: &str, grants: Vec<Lease>, now: Now) {
         for grant in grants {
             // A failover revokes the epoch only on the current backup nodes.

@@ -222,7 +222,7 @@ impl Node {
 
     /// Records the result of a job. It is ignored if the job is no longer needed. Call it before
     /// updating the facts.
-    pub fn finished(&mut self, job: &Job, result: Result<Outcome, impl Into<JobError>>, now: Now) {
+    pub fn finished(&mut self, job: &Job, result: Result<Outcome, JobError>, now: Now) {
         if !self.pending_jobs(now).contains(job) {
             return;
         }
@@ -231,7 +231,7 @@ impl Node {
             self.complete_transfer(job);
             self.is_unsaved = true;
         }
-        self.record_attempt(job, result.err().map(Into::into), now);
+        self.record_attempt(job, result.err(), now);
         self.forget_obsolete_failures(now);
     }
 

@@ -1,15 +1,10 @@
 //! The progress and the failures of jobs.
 
-use hepto_base::Timestamp;
-
 use super::*;
-use crate::model::{BackupTask, Source, TaskId, Volume};
+use crate::model::{BackupTask, TaskId, fixtures};
 
 fn at(seconds: u64) -> Now {
-    Now {
-        boot: Duration::from_secs(seconds),
-        wall: Timestamp(seconds),
-    }
+    fixtures::at(seconds, seconds)
 }
 
 fn deliver(node: &mut Node, assignment: Assignment) {
@@ -35,18 +30,8 @@ fn withdraw_task(node: &mut Node) {
 
 /// Returns a primary, and its backups to two nodes.
 fn backing_up() -> (Node, [Job; 2]) {
-    let id = VolumeId::of_directory("sleepy", "/srv");
-    let source = Source::Directory {
-        node: "sleepy".into(),
-    };
-    let mut assignment = Assignment::new(
-        Volume {
-            id,
-            path: "/srv".into(),
-            source,
-        },
-        "sleepy",
-    );
+    let mut assignment = Assignment::new(fixtures::directory("sleepy"), "sleepy");
+    let id = assignment.id();
     assignment.backup = Some(BackupTask {
         id: TaskId(1),
         nodes: vec!["grumpy".into(), "happy".into()],
@@ -54,7 +39,7 @@ fn backing_up() -> (Node, [Job; 2]) {
     });
     let mut node = Node::new("sleepy", Saved::default(), true, 1);
     deliver(&mut node, assignment);
-    node.finished(&Job::Adopt(id), Ok::<_, JobError>(Outcome::Done), at(0));
+    node.finished(&Job::Adopt(id), Ok(Outcome::Done), at(0));
     let jobs = node.jobs(at(0)).try_into().unwrap();
     (node, jobs)
 }
@@ -73,11 +58,7 @@ fn progress_adds_up_both_backup_nodes_and_survives_a_retry() {
         node.record_progress(job, Progress { done, total });
         assert_eq!(report(&node).facts.progress, sum(expected));
     }
-    node.finished(
-        &fast,
-        Ok::<_, JobError>(Outcome::Snapshots(vec!["a".into()])),
-        at(0),
-    );
+    node.finished(&fast, Ok(Outcome::Snapshots(vec!["a".into()])), at(0));
     assert_eq!(report(&node).facts.progress, sum(140));
     withdraw_task(&mut node);
     assert!(node.transfers.is_empty());
@@ -86,10 +67,10 @@ fn progress_adds_up_both_backup_nodes_and_survives_a_retry() {
 #[test]
 fn permanent_failure_is_reported_at_once_and_outlives_its_task() {
     let (mut node, [first, second]) = backing_up();
-    node.finished(&first, Err("timeout"), at(0));
+    node.finished(&first, Err(JobError::Transient("timeout".into())), at(0));
     assert!(!report(&node).is_failure_permanent);
     assert_eq!(node.reported_failures(at(0)).count(), 0);
-    node.finished(&second, Err(JobError::permanent("bad file")), at(0));
+    node.finished(&second, Err(JobError::Permanent("bad file".into())), at(0));
     assert!(report(&node).is_failure_permanent);
     assert_eq!(node.jobs(at(60)), [first]);
     withdraw_task(&mut node);

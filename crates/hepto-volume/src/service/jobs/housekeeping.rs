@@ -6,15 +6,15 @@ use std::path::Path;
 
 use super::{CACHE_DIR, Context, NEW_DIR};
 use crate::core::node::Job;
-use crate::model::{Assignment, JobError};
+use crate::service::error::Result;
 use crate::service::repositories;
-use crate::service::writers::Permit;
+use crate::service::repository_permit::Permit;
 use crate::system::now;
 use crate::worker::store::Operation;
 
 impl Context<'_> {
     /// Finishes interrupted removals, and deletes the caches and drafts that nothing needs.
-    pub(super) fn clean_up(&self) -> Result<(), JobError> {
+    pub(super) fn clean_up(&self) -> Result<()> {
         let (shared, settings) = (self.0.shared, &self.0.shared.settings);
         if names(&settings.store.directory)
             .iter()
@@ -46,12 +46,7 @@ impl Context<'_> {
 
     pub(super) fn scrub(&self) {
         let (shared, cancel) = (self.0.shared, self.0.cancel);
-        let volumes: Vec<_> = shared
-            .state()
-            .node
-            .assignments()
-            .map(Assignment::id)
-            .collect();
+        let volumes = repositories::known_volumes(shared);
         for volume in volumes.into_iter().take_while(|_| !cancel.is_cancelled()) {
             Permit::scrub(shared, volume, cancel);
         }
@@ -62,7 +57,7 @@ impl Context<'_> {
         let mut needed = BTreeSet::new();
         for assignment in state.node.assignments() {
             needed.extend(assignment.restore.iter().map(|task| task.id.to_string()));
-            if assignment.primary == self.0.shared.settings.name && !assignment.is_purged() {
+            if assignment.primary == *self.0.shared.settings.name && !assignment.is_purged() {
                 let nodes = assignment.backup_nodes.iter();
                 needed.extend(nodes.map(|node| format!("{}.{node}", assignment.id())));
             }

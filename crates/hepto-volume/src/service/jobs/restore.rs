@@ -6,15 +6,16 @@ use std::path::{Path, PathBuf};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_sandbox::disk::WORK_DIR;
 
-use super::{Context, NEW_DIR, failed};
+use super::{Context, NEW_DIR};
 use crate::core::node::{Gate, Job, Outcome};
+use crate::directory_identity::create_private_directory;
 use crate::guard::hide;
-use crate::identity::create_private_directory;
 use crate::message::{RestoreCheck, RestorePreview};
 use crate::model::{Destination, JobError, Progress, RestoreTask, Volume, VolumeId};
-use crate::service::runner::Runner;
-use crate::service::settings::{NO_SANDBOX, Paths, copy_path};
+use crate::service::error::{Error, Result, failed};
+use crate::service::settings::{Paths, copy_path};
 use crate::service::state::Work;
+use crate::service::worker_runner::Runner;
 use crate::system::now;
 use crate::worker::Task;
 use crate::worker::restore::{Check, Restore};
@@ -24,7 +25,7 @@ pub fn check_restore(
     runner: Runner<'_>,
     check: &RestoreCheck,
     tick: &mut dyn FnMut(),
-) -> Result<Result<RestorePreview, Diagnostic>, JobError> {
+) -> Result<Result<RestorePreview, Diagnostic>> {
     let (context, node) = (Context(runner), runner.shared.settings.name.clone());
     let (volume, _, paths) = context.volume(check.volume)?;
     let (path, mut target) = (check.path.as_deref(), paths.staging());
@@ -62,21 +63,10 @@ pub fn check_restore(
 }
 
 impl Context<'_> {
-    pub(super) fn restore(
-        &self,
-        job: &Job,
-        id: VolumeId,
-        task: &RestoreTask,
-    ) -> Result<Outcome, JobError> {
+    pub(super) fn restore(&self, job: &Job, id: VolumeId, task: &RestoreTask) -> Result<Outcome> {
         let (shared, progress) = (self.0.shared, &mut self.progress(job));
-        let request = |target| {
-            self.request(
-                id,
-                (&task.from, &task.snapshot),
-                task.path.as_deref(),
-                target,
-            )
-        };
+        let source = (task.from.as_str(), task.snapshot.as_str());
+        let request = |target| self.request(id, source, task.path.as_deref(), target);
         match &task.destination {
             Destination::Staging => {
                 let (.., paths) = self.claim(id)?;
@@ -85,14 +75,9 @@ impl Context<'_> {
                 {
                     tracing::info!(%error, "cannot start from this node's own data");
                 }
-                let baseline = Some(paths.baseline());
-                self.run_restore(
-                    Restore {
-                        baseline,
-                        ..request(paths.staging())?
-                    },
-                    progress,
-                )?;
+                let mut restore = request(paths.staging())?;
+                restore.baseline = Some(paths.baseline());
+                self.run_restore(restore, progress)?;
             }
             Destination::InPlace => {
                 let (volume, _, paths) = self.volume(id)?;
@@ -104,29 +89,22 @@ impl Context<'_> {
                     let _ = hide::hide(directory);
                 }
                 let target = self.in_place_target(&volume, &paths, task.path.as_deref());
-                let Some(target) =
-                    target.map_err(|refusal| JobError::permanent(refusal.message()))?
-                else {
+                let Some(target) = target.map_err(Error::RestoreRefused)? else {
                     self.run_restore(request(paths.staging())?, progress)?;
                     // An empty directory, as the kubelet creates it, is not worth keeping.
                     let _ = fs::remove_dir(hide::locate(directory));
                     return Ok(Outcome::Staged);
                 };
-                let is_rollback = shared.state().node.is_rollback(job);
-                self.run_restore(
-                    Restore {
-                        is_rollback,
-                        ..request(target)?
-                    },
-                    progress,
-                )?;
+                let mut restore = request(target)?;
+                restore.is_rollback = shared.state().node.is_rollback(job);
+                self.run_restore(restore, progress)?;
                 if !paths.marked.is_intact().unwrap_or(false) {
                     self.adopt(id)?;
                 }
             }
             Destination::NewDirectory(path) => {
                 shared.settings.check_claim_path(path)?;
-                let sandbox = shared.state().sandbox.clone().ok_or(NO_SANDBOX)?;
+                let sandbox = shared.state().sandbox.clone().ok_or(JobError::NoSandbox)?;
                 let directory = sandbox.host_path(path);
                 // The name is new, so only an earlier attempt can have created it.
                 if !hide::is_directory(&directory) {
@@ -146,14 +124,13 @@ impl Context<'_> {
         (from, snapshot): (&str, &str),
         path: Option<&Path>,
         target: PathBuf,
-    ) -> Result<Restore, JobError> {
-        let invalid = |_| JobError::permanent("the snapshot's ID is invalid");
+    ) -> Result<Restore> {
         Ok(Restore {
             from: from.into(),
-            route: self.0.shared.directory.route(from)?,
+            route: self.0.shared.requests.members().route(from)?,
             volume,
             password: self.password(volume)?,
-            snapshot: snapshot.parse().map_err(invalid)?,
+            snapshot: snapshot.parse().map_err(|_| Error::InvalidSnapshotId)?,
             target,
             path: path.map(Into::into),
             baseline: None,
@@ -161,11 +138,7 @@ impl Context<'_> {
         })
     }
 
-    fn run_restore(
-        &self,
-        restore: Restore,
-        progress: &mut dyn FnMut(Progress),
-    ) -> Result<(), JobError> {
+    fn run_restore(&self, restore: Restore, progress: &mut dyn FnMut(Progress)) -> Result<()> {
         let id = restore.volume;
         let count: u64 = self.0.run(Task::Restore(restore), progress)?;
         if count > 0 {
@@ -183,7 +156,7 @@ impl Context<'_> {
         from: &str,
         paths: &Paths,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<(), JobError> {
+    ) -> Result<()> {
         let (settings, staging) = (&self.0.shared.settings, paths.staging());
         let parent = hepto_base::atomic_file::folder(&staging);
         create_private_directory(parent).map_err(failed("create", parent))?;
@@ -205,14 +178,9 @@ impl Context<'_> {
             .catalog(&id.to_string())
             .unwrap_or_default();
         let newest = catalog.iter().rfind(|entry| !entry.damaged);
-        if let Some(newest) = newest.filter(|_| from != settings.name) {
-            let request = self.request(
-                id,
-                (&settings.name, &newest.snapshot.to_hex()),
-                None,
-                staging,
-            )?;
-            self.run_restore(request, progress)?;
+        if let Some(newest) = newest.filter(|_| from != settings.name.as_str()) {
+            let source = (settings.name.as_str(), &*newest.snapshot.to_hex());
+            self.run_restore(self.request(id, source, None, staging)?, progress)?;
         }
         Ok(())
     }

@@ -7,10 +7,11 @@ use hepto_restic::TRIGGERED_SUFFIX;
 use super::{CACHE_DIR, Context, Output};
 use crate::core::node::{Capture, CopyId};
 use crate::model::{JobError, Progress, SnapshotKind};
-use crate::service::settings::{NO_SANDBOX, copy_path};
+use crate::repository::message::Append;
+use crate::service::error::Result;
+use crate::service::settings::copy_path;
 use crate::service::state::Work;
 use crate::system::random;
-use crate::wire::repository::Append;
 use crate::worker::Task;
 use crate::worker::backup::{Backup, BackupVolume};
 
@@ -21,7 +22,7 @@ impl Context<'_> {
         kind: SnapshotKind,
         copy: Option<CopyId>,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<Output, JobError> {
+    ) -> Result<Output> {
         let (shared, to) = (self.0.shared, &capture.to);
         let (mut volumes, mut staging) = (Vec::new(), PathBuf::new());
         for &(id, epoch) in &capture.volumes {
@@ -58,11 +59,11 @@ impl Context<'_> {
             });
             staging = paths.work;
         }
-        let sandbox = shared.state().sandbox.clone().ok_or(NO_SANDBOX)?;
+        let sandbox = shared.state().sandbox.clone().ok_or(JobError::NoSandbox)?;
         let task = Task::Backup(Backup {
-            route: shared.directory.route(to)?,
+            route: shared.requests.members().route(to)?,
             sandbox,
-            hostname: shared.settings.name.clone(),
+            hostname: shared.settings.name.to_string(),
             capture_id: self.capture_id(),
             staging,
             limits: shared.settings.limits,
@@ -79,21 +80,14 @@ impl Context<'_> {
     /// Returns a random ID for this job's capture, marked if the backup is triggered.
     fn capture_id(&self) -> String {
         let state = self.0.shared.state();
-        let job = state
-            .running
-            .iter()
-            .find(|job| job.cancel.is_same(self.0.cancel));
+        let mut running = state.running.iter();
+        let job = running.find(|job| job.cancel.is_same(self.0.cancel));
+        let (schedule, mut captures) = (&state.schedule, state.node.captures().into_iter());
         let is_triggered = job.is_some_and(|job| {
-            state
-                .node
-                .captures()
-                .into_iter()
-                .any(|(capture, interval)| {
-                    state
-                        .schedule
-                        .is_triggered(&capture, interval, job.started.boot)
-                        && job.work == Work::Scheduled(capture)
-                })
+            captures.any(|(capture, interval)| {
+                schedule.is_triggered(&capture, interval, job.started.boot)
+                    && job.work == Work::Scheduled(capture)
+            })
         });
         let suffix = if is_triggered { TRIGGERED_SUFFIX } else { "" };
         format!("{:016x}{:016x}{suffix}", random(), random())

@@ -1,15 +1,12 @@
-//! Who may do what on the volume port.
+//! Who may send which request.
 
 use hepto_base::Timestamp;
 use hepto_restic::{FileType, Storage, content_id};
 
 use super::*;
-use crate::model::{Epoch, Phase, SnapshotKind};
-use crate::wire::Error;
-use crate::wire::connection::Connection;
-use crate::wire::frame::Kind;
-use crate::wire::remote::Remote;
-use crate::wire::repository::{Append, Commit, Open};
+use crate::model::Epoch;
+use crate::repository::client::Remote;
+use crate::repository::message::{Append, Commit, Open};
 
 fn open(cluster: &Cluster, from: &str, epoch: Option<Epoch>) -> Result<Arc<Remote>, Error> {
     let open = Open {
@@ -29,8 +26,9 @@ fn requests_are_authorized_by_role_and_epoch() {
     let happy = cluster.start("happy");
     assert!(!cluster.path("happy", "volumes/state.json").exists());
     let response = cluster.call("sleepy", "happy", &cluster.delivery());
-    assert!(matches!(response, Some(Response::Error(_))));
-    assert_eq!(cluster.call("nobody", "happy", &cluster.delivery()), None);
+    assert!(response.unwrap_err().is(Reason::Denied));
+    let response = cluster.call("nobody", "happy", &cluster.delivery());
+    assert!(matches!(response, Err(Error::Io(_))));
     assert!(happy.report().volumes.is_empty());
 
     cluster.assign(&["happy"], |_| ());
@@ -41,7 +39,7 @@ fn requests_are_authorized_by_role_and_epoch() {
         ("sleepy", Some(2)),
     ] {
         let result = open(&cluster, node, epoch);
-        assert!(matches!(result, Err(Error::Rejected(_))), "{node}");
+        assert!(result.err().unwrap().is(Reason::Denied), "{node}");
     }
     // A new session replaces the one that a partition has left behind.
     let stale = open(&cluster, "sleepy", Some(1)).unwrap();
@@ -63,14 +61,12 @@ fn requests_are_authorized_by_role_and_epoch() {
     );
 
     assert_eq!(session.list(FileType::Key).unwrap(), keys);
-    cluster.assign(&["happy"], |it| it.version.phase = Phase::Revoked);
+    cluster.set_phase(&["happy"], Phase::Revoked);
     assert!(session.list(FileType::Key).is_err());
     stop(happy);
     let happy = cluster.start("happy");
-    assert!(matches!(
-        open(&cluster, "sleepy", Some(1)),
-        Err(Error::Rejected(_))
-    ));
+    let result = open(&cluster, "sleepy", Some(1));
+    assert!(result.err().unwrap().is(Reason::Denied));
     stop(happy);
 }
 
@@ -104,30 +100,5 @@ fn garbage_never_reaches_the_history() {
             .contains("snapshot rejected")
     );
     assert_eq!(cluster.history("happy"), []);
-    stop(happy);
-}
-
-#[test]
-fn one_peer_cannot_take_all_connections() {
-    let cluster = Cluster::new();
-    let happy = cluster.start("happy");
-    let route = cluster.route("grumpy", "happy");
-    let connect = || Connection::connect(route.source, route.address).unwrap();
-    let renew = Request::Renew(Vec::new());
-    let mut idle = Vec::new();
-    wait_until("the limit", || {
-        idle.extend((0..20).map(|_| connect()));
-        cluster.call("grumpy", "happy", &renew).is_none()
-    });
-    assert!(cluster.call("sleepy", "happy", &renew).is_some());
-    drop(idle);
-    wait_for("a free connection", || {
-        cluster.call("grumpy", "happy", &renew)
-    });
-
-    let mut connection = connect();
-    connection.send(Kind::Control, &"nonsense").unwrap();
-    let response = connection.receive::<Response>(Kind::Control);
-    assert!(matches!(response, Err(Error::Rejected(_))));
     stop(happy);
 }

@@ -5,10 +5,7 @@ mod restores;
 use hepto_restic::{FileType, Storage};
 
 use super::*;
-use crate::model::{
-    BackupTask, Branch, Destination, Lifecycle, LocalState, Phase, RestoreTask, SnapshotKind,
-    TaskId,
-};
+use crate::model::{Branch, Destination, Lifecycle, RestoreTask};
 use crate::service::jobs;
 use crate::service::state::{Running, Work};
 
@@ -16,10 +13,9 @@ const ALL: [&str; 3] = ["happy", "sleepy", "grumpy"];
 
 /// Starts regular backups, and returns the first snapshot.
 fn first_backup(cluster: &mut Cluster) -> Snapshot {
-    let hourly = Some(Duration::from_secs(3600));
-    cluster.assign(&["happy", "sleepy"], |it| it.interval = hourly);
-    let report = cluster.wait_for_report("sleepy", |it| !it.facts.sent.is_empty());
-    cluster.assign(&["sleepy"], |it| it.may_adopt = false);
+    cluster.set_interval(&BOTH, 3600);
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    cluster.assign(&["sleepy"], |new| new.may_adopt = false);
     report.facts.sent["happy"].clone()
 }
 
@@ -38,8 +34,10 @@ pub fn restore(
         path: None,
         destination,
     };
-    cluster.assign(&["happy", node], |it| it.restore = Some(task));
-    cluster.wait_for_report(node, |it| it.task(id).is_some_and(|task| task.is_done));
+    cluster.assign(&["happy", node], |new| new.restore = Some(task));
+    cluster.wait_for_report(node, |report| {
+        report.task(id).is_some_and(|task| task.is_done)
+    });
     id
 }
 
@@ -55,10 +53,8 @@ fn make_primary(assignment: &mut Assignment, node: &str, origin: TaskId) {
 fn backup_waits_for_its_node_and_the_schedule_survives_a_restart() {
     let mut cluster = Cluster::new();
     let sleepy = cluster.start("sleepy");
-    cluster.assign(&["sleepy"], |it| {
-        it.interval = Some(Duration::from_secs(3600))
-    });
-    cluster.wait_for_report("sleepy", |it| it.facts.errors.contains_key("happy"));
+    cluster.set_interval(&["sleepy"], 3600);
+    cluster.wait_for_report("sleepy", |report| report.facts.errors.contains_key("happy"));
     let happy = cluster.start("happy");
     let snapshot = first_backup(&mut cluster);
     assert_eq!((snapshot.files, snapshot.size), (1, 5));
@@ -70,18 +66,20 @@ fn backup_waits_for_its_node_and_the_schedule_survives_a_restart() {
 
     stop(sleepy);
     let sleepy = cluster.start("sleepy");
-    let report = cluster.wait_for_report("sleepy", |it| it.state == LocalState::Open);
+    let report = cluster.wait_for_state("sleepy", LocalState::Open);
     assert_eq!(report.facts.sent["happy"], snapshot);
     let state = sleepy.shared.state();
     let (capture, interval) = state.node.captures().remove(0);
-    assert!(state.schedule.due(&capture, interval) > crate::host::boot_time() + interval / 2);
+    assert!(state.schedule.due(&capture, interval) > crate::clock::boot_time() + interval / 2);
     drop(state);
 
     // A backup node that has lost its state finds the repository.
     stop(happy);
     fs::write(cluster.path("happy", "volumes/state.json"), "garbage").unwrap();
     let happy = cluster.start("happy");
-    cluster.wait_for_report("happy", |it| it.newest() == std::slice::from_ref(&snapshot));
+    cluster.wait_for_report("happy", |report| {
+        report.newest() == std::slice::from_ref(&snapshot)
+    });
     let codes: Vec<_> = happy
         .problems()
         .iter()
@@ -98,30 +96,21 @@ fn move_carries_the_last_write_and_deletes_the_old_copy() {
     let first = first_backup(&mut cluster);
     restore(&mut cluster, "grumpy", &first.id, Destination::Staging);
     fs::write(cluster.data("sleepy").join("file"), "last").unwrap();
-    let task = TaskId(1);
-    cluster.assign(&ALL, |it| {
-        it.version.phase = Phase::Stopped;
-        it.backup = Some(BackupTask {
-            id: task,
-            nodes: vec!["happy".into()],
-            kind: SnapshotKind::Regular,
-        });
-    });
-    let report = cluster.wait_for_report("sleepy", |it| it.task(task).is_some());
+    let (task, last) = final_backup(&mut cluster, SnapshotKind::Regular);
+    let report = cluster.wait_for_report("sleepy", |_| true);
     assert!(report.state == LocalState::Closed && cluster.data("sleepy").is_file());
-    let last = &report.task(task).unwrap().snapshots["happy"];
-    let origin = restore(&mut cluster, "grumpy", last, Destination::Staging);
-    cluster.assign(&ALL, |it| {
-        make_primary(it, "grumpy", origin);
-        it.handover = Some(task);
+    let origin = restore(&mut cluster, "grumpy", &last, Destination::Staging);
+    cluster.assign(&ALL, |new| {
+        make_primary(new, "grumpy", origin);
+        new.handover = Some(task);
     });
-    cluster.wait_for_report("grumpy", |it| it.state == LocalState::Open);
+    cluster.wait_for_state("grumpy", LocalState::Open);
     assert_eq!(read(&cluster.data("grumpy")), "last");
 
-    let report = cluster.wait_for_report("sleepy", |it| it.state == LocalState::None);
+    let report = cluster.wait_for_state("sleepy", LocalState::None);
     assert!(report.holds_data && report.diverged.is_empty());
-    cluster.assign(&ALL, |it| it.has_backup = true);
-    cluster.wait_for_report("sleepy", |it| !it.holds_data);
+    cluster.assign(&ALL, |new| new.has_backup = true);
+    cluster.wait_for_report("sleepy", |report| !report.holds_data);
     let volumes = fs::read_dir(cluster.data("sleepy").parent().unwrap()).unwrap();
     let names: Vec<_> = volumes.map(|it| it.unwrap().file_name()).collect();
     assert_eq!(names, [".hepto"]);
@@ -131,16 +120,16 @@ fn move_carries_the_last_write_and_deletes_the_old_copy() {
 #[test]
 fn old_primary_keeps_and_uploads_its_last_writes_until_they_are_discarded() {
     let mut cluster = Cluster::new();
-    let nodes = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let nodes = BOTH.map(|node| cluster.start(node));
     let first = first_backup(&mut cluster);
     fs::write(cluster.data("sleepy").join("file"), "diverged").unwrap();
     let origin = restore(&mut cluster, "happy", &first.id, Destination::Staging);
     let (node, epoch) = ("sleepy".into(), 1);
-    cluster.assign(&["happy", "sleepy"], |it| {
-        make_primary(it, "happy", origin);
-        it.diverged.insert(Branch { node, epoch });
+    cluster.assign(&BOTH, |new| {
+        make_primary(new, "happy", origin);
+        new.diverged.insert(Branch { node, epoch });
     });
-    cluster.wait_for_report("happy", |it| it.state == LocalState::Open);
+    cluster.wait_for_state("happy", LocalState::Open);
     assert_eq!(read(&cluster.data("happy")), "first");
     let diverged = wait_for("the upload", || cluster.history("happy").into_iter().nth(1));
     assert_eq!(diverged.kind, SnapshotKind::Diverged);
@@ -153,16 +142,16 @@ fn old_primary_keeps_and_uploads_its_last_writes_until_they_are_discarded() {
         "diverged"
     );
 
-    cluster.assign(&["happy", "sleepy"], |it| {
-        it.restore = None;
-        it.discarded = std::mem::take(&mut it.diverged);
+    cluster.assign(&BOTH, |new| {
+        new.restore = None;
+        new.discarded = std::mem::take(&mut new.diverged);
     });
     wait_until("the discard", || {
         !copy.exists() && cluster.history("happy").len() == 1
     });
-    cluster.wait_for_report("happy", |it| {
-        let repository = it.facts.repository.as_ref();
-        repository.is_some_and(|it| it.diverged.is_empty())
+    cluster.wait_for_report("happy", |report| {
+        let repository = report.facts.repository.as_ref();
+        repository.is_some_and(|repository| repository.diverged.is_empty())
     });
 
     // A reader delays the deletion, which shows that nothing is written to the repository meanwhile.
@@ -170,7 +159,7 @@ fn old_primary_keeps_and_uploads_its_last_writes_until_they_are_discarded() {
     let id = cluster.assignment.id().to_string();
     let reader = wait_for("a read session", || store.read(&id).ok());
     let metadata = store.info(&id).unwrap().metadata;
-    cluster.assign(&["happy"], |it| it.lifecycle = Lifecycle::Discarded);
+    cluster.assign(&["happy"], |new| new.lifecycle = Lifecycle::Discarded);
     assert_eq!(store.info(&id).unwrap().metadata, metadata);
     drop(reader);
     let repository = cluster.path("happy", "backups").join(id);
@@ -181,23 +170,23 @@ fn old_primary_keeps_and_uploads_its_last_writes_until_they_are_discarded() {
 #[test]
 fn replaced_directory_is_not_backed_up_and_can_be_restored_in_place() {
     let mut cluster = Cluster::new();
-    let nodes = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let nodes = BOTH.map(|node| cluster.start(node));
     let first = first_backup(&mut cluster);
     let data = cluster.data("sleepy");
     fs::rename(&data, data.with_file_name("lost")).unwrap();
     fs::create_dir(&data).unwrap();
-    cluster.wait_for_report("sleepy", |it| it.state == LocalState::Missing);
+    cluster.wait_for_state("sleepy", LocalState::Missing);
     assert_eq!(nodes[1].shared.state().node.captures(), []);
 
     fs::remove_dir(&data).unwrap();
-    cluster.assign(&["sleepy"], |it| it.version.phase = Phase::Stopped);
+    cluster.set_phase(&["sleepy"], Phase::Stopped);
     restore(&mut cluster, "sleepy", &first.id, Destination::InPlace);
     assert!(!data.is_dir());
-    cluster.assign(&["sleepy"], |it| {
-        (it.version.epoch, it.version.phase) = (2, Phase::Active);
-        (it.restore, it.interval) = (None, None);
+    cluster.assign(&["sleepy"], |new| {
+        (new.version.epoch, new.version.phase) = (2, Phase::Active);
+        (new.restore, new.interval) = (None, None);
     });
-    cluster.wait_for_report("sleepy", |it| it.state == LocalState::Open);
+    cluster.wait_for_state("sleepy", LocalState::Open);
     assert_eq!(read(&data), "first");
     nodes.into_iter().for_each(stop);
 }
@@ -205,18 +194,22 @@ fn replaced_directory_is_not_backed_up_and_can_be_restored_in_place() {
 #[test]
 fn full_store_is_reported_on_both_nodes_and_keeps_its_history() {
     let mut cluster = Cluster::new();
-    let nodes = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let nodes = BOTH.map(|node| cluster.start(node));
     let first = first_backup(&mut cluster);
     let mut random = std::io::Read::take(fs::File::open("/dev/urandom").unwrap(), 20 << 20);
     let mut file = fs::File::create(cluster.data("sleepy").join("large")).unwrap();
     std::io::copy(&mut random, &mut file).unwrap();
-    cluster.assign(&["sleepy"], |it| it.interval = Some(Duration::from_secs(1)));
-    cluster.wait_for_report("sleepy", |it| {
-        it.facts.errors.values().any(|it| it.contains("space"))
+    cluster.set_interval(&["sleepy"], 1);
+    cluster.wait_for_report("sleepy", |report| {
+        report
+            .facts
+            .errors
+            .values()
+            .any(|error| error.contains("space"))
     });
     let mut problems = nodes[0].problems().into_iter();
     assert!(problems.any(|it| it.code().as_str() == "W-BACKUP-FULL"));
-    cluster.wait_for_report("happy", |it| it.facts.is_full);
+    cluster.wait_for_report("happy", |report| report.facts.is_full);
     assert_eq!(cluster.history("happy"), [first]);
     nodes.into_iter().for_each(stop);
 }
@@ -224,17 +217,17 @@ fn full_store_is_reported_on_both_nodes_and_keeps_its_history() {
 #[test]
 fn directory_that_cannot_be_checked_counts_as_missing() {
     let mut cluster = Cluster::new();
-    let nodes = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let nodes = BOTH.map(|node| cluster.start(node));
     first_backup(&mut cluster);
     // A symbolic link to itself makes the check fail with ELOOP, while the directory stays intact.
     let hidden = crate::guard::hide::hidden_path(&cluster.data("sleepy"));
     std::os::unix::fs::symlink(&hidden, &hidden).unwrap();
-    cluster.wait_for_report("sleepy", |it| {
-        it.state == LocalState::Missing && it.facts.is_unreadable
+    cluster.wait_for_report("sleepy", |report| {
+        report.state == LocalState::Missing && report.facts.is_unreadable
     });
     fs::remove_file(&hidden).unwrap();
-    cluster.wait_for_report("sleepy", |it| {
-        it.state == LocalState::Open && !it.facts.is_unreadable
+    cluster.wait_for_report("sleepy", |report| {
+        report.state == LocalState::Open && !report.facts.is_unreadable
     });
     nodes.into_iter().for_each(stop);
 }
@@ -242,11 +235,10 @@ fn directory_that_cannot_be_checked_counts_as_missing() {
 #[test]
 fn first_backup_reports_its_progress_until_it_is_committed() {
     let mut cluster = Cluster::new();
-    let nodes = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let nodes = BOTH.map(|node| cluster.start(node));
     // The commit waits while all workers for verification seem busy.
     nodes[0].shared.state().verifying += 100;
-    let hourly = Some(Duration::from_secs(3600));
-    cluster.assign(&["happy", "sleepy"], |it| it.interval = hourly);
+    cluster.set_interval(&BOTH, 3600);
     let progress = wait_for("the progress", || {
         cluster.wait_for_report("sleepy", |_| true);
         let status = nodes[1].status();
@@ -254,7 +246,7 @@ fn first_backup_reports_its_progress_until_it_is_committed() {
     });
     assert!(progress.total >= 5, "{progress:?}");
     nodes[0].shared.state().verifying -= 100;
-    let report = cluster.wait_for_report("sleepy", |it| !it.facts.sent.is_empty());
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
     assert!(report.facts.first_backups.is_empty());
     nodes.into_iter().for_each(stop);
 }
@@ -277,13 +269,10 @@ pub fn write_large_file(cluster: &Cluster) -> Vec<u8> {
     contents
 }
 
-/// Takes a backup to one node, and returns the snapshot's ID.
-fn back_up_to(cluster: &mut Cluster, node: &str) -> String {
-    let (id, nodes) = (TaskId(crate::system::random()), vec![node.into()]);
-    let kind = SnapshotKind::Regular;
-    cluster.assign(&ALL, |it| it.backup = Some(BackupTask { id, nodes, kind }));
-    let report = cluster.wait_for_report("sleepy", |it| it.task(id).is_some());
-    report.task(id).unwrap().snapshots[node].clone()
+/// Stops the volume and backs it up. Returns the task and the snapshot.
+fn final_backup(cluster: &mut Cluster, kind: SnapshotKind) -> (TaskId, String) {
+    cluster.assignment.version.phase = Phase::Stopped;
+    cluster.back_up(&BOTH, "happy", kind)
 }
 
 #[test]
@@ -295,19 +284,19 @@ fn failover_target_starts_from_its_own_backup_unless_that_is_damaged() {
         let nodes = ALL.map(|node| cluster.start(node));
         let (data, large) = (cluster.data("sleepy"), write_large_file(&cluster));
         fs::write(data.join("deleted"), "").unwrap();
-        back_up_to(&mut cluster, "grumpy");
-        back_up_to(&mut cluster, "happy");
+        cluster.back_up(&ALL, "grumpy", SnapshotKind::Regular);
+        cluster.back_up(&ALL, "happy", SnapshotKind::Regular);
         fs::write(data.join("file"), "later").unwrap();
         fs::remove_file(data.join("deleted")).unwrap();
-        let newest = back_up_to(&mut cluster, "happy");
+        let (_, newest) = cluster.back_up(&ALL, "happy", SnapshotKind::Regular);
         fs::remove_file(largest_pack(&cluster, damaged)).unwrap();
 
-        cluster.assign(&ALL, |it| {
-            (it.version.phase, it.backup) = (Phase::Revoked, None)
+        cluster.assign(&ALL, |new| {
+            (new.version.phase, new.backup) = (Phase::Revoked, None)
         });
         let origin = restore(&mut cluster, "grumpy", &newest, Destination::Staging);
-        cluster.assign(&["grumpy"], |it| make_primary(it, "grumpy", origin));
-        cluster.wait_for_report("grumpy", |it| it.state == LocalState::Open);
+        cluster.assign(&["grumpy"], |new| make_primary(new, "grumpy", origin));
+        cluster.wait_for_state("grumpy", LocalState::Open);
         let restored = cluster.data("grumpy");
         assert_eq!(read(&restored), "later");
         assert!(fs::read(restored.join("large")).unwrap() == large);
@@ -319,7 +308,7 @@ fn failover_target_starts_from_its_own_backup_unless_that_is_damaged() {
 #[test]
 fn damage_is_reported_while_the_primary_is_offline() {
     let mut cluster = Cluster::new();
-    let [happy, sleepy] = ["happy", "sleepy"].map(|node| cluster.start(node));
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
     let first = first_backup(&mut cluster);
     stop(sleepy);
     wait_until("the session ends", || {

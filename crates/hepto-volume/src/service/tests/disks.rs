@@ -7,7 +7,6 @@ use hepto_restic::{FileType, Storage, content_id};
 
 use super::protection::Pair;
 use super::*;
-use crate::model::SnapshotKind;
 
 const EXT4: &str = "mkfs.ext4 -q disk && mount -o loop disk usb";
 const MOUNT: &str = "mount -o loop disk usb";
@@ -224,7 +223,7 @@ fn assert_file_system_works(format: &str, mount: &str) {
         let store = pair.happy.shared.settings.store.open();
         let mut pair = pair.restart_backup_node(|cluster| {
             let (volume, now) = (cluster.assignment.id().to_string(), crate::system::now());
-            let report = store.maintain(&volume, &cluster.password, now.wall.0, &[], &mut drop);
+            let report = store.maintain(&volume, &cluster.password, now.wall.0, &mut drop);
             assert_eq!(report.unwrap().damaged_files, 0);
             shell(
                 cluster,

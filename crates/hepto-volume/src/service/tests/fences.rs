@@ -5,9 +5,8 @@ use std::process::{Child, Command};
 use hepto_restic::{Cgroup, Freeze};
 
 use super::*;
+use crate::clock::boot_time;
 use crate::guard::{self, Lock, Rule, Table};
-use crate::host::boot_time;
-use crate::model::LocalState;
 use crate::worker::freeze::{PodFreeze, Watchdog};
 use crate::worker::{Priority, Role};
 
@@ -17,26 +16,29 @@ fn guard_fences_without_the_service_and_a_backup_node_lifts_the_fence() {
     let (data, run) = (cluster.data("sleepy"), cluster.path("sleepy", "run"));
     let sleepy = cluster.start("sleepy");
     let delay = |seconds| Some(Duration::from_secs(seconds));
-    cluster.assign(&["sleepy"], |it| it.failover_delay = delay(3600));
-    cluster.wait_for_report("sleepy", |it| it.state == LocalState::Open);
+    cluster.assign(&["sleepy"], |new| new.failover_delay = delay(3600));
+    cluster.wait_for_state("sleepy", LocalState::Open);
     wait_until("the guard starts", || guard::is_running(&run));
 
     // A restart keeps the lease.
     stop(sleepy);
     let sleepy = cluster.start("sleepy");
     assert!(data.is_dir());
-    cluster.assign(&["sleepy"], |it| it.failover_delay = delay(5));
+    cluster.assign(&["sleepy"], |new| new.failover_delay = delay(5));
     stop(sleepy);
     wait_until("the guard hides the volume", || data.is_file());
 
     // A restart keeps the fence.
     let sleepy = cluster.start("sleepy");
-    cluster.wait_for_report("sleepy", |it| it.state == LocalState::Fenced);
+    cluster.wait_for_state("sleepy", LocalState::Fenced);
     assert!(data.is_file());
     let happy = cluster.start("happy");
+    // A longer lease cannot expire on a busy machine before the test sees it. Only a grant starts it.
+    cluster.assign(&["sleepy"], |new| new.failover_delay = delay(120));
+    assert!(data.is_file());
     cluster.assign(&["happy"], |_| ());
     wait_until("the lease is renewed", || data.is_dir());
-    cluster.assign(&["sleepy"], |it| it.failover_delay = None);
+    cluster.assign(&["sleepy"], |new| new.failover_delay = None);
     wait_until("the guard exits", || !guard::is_running(&run));
     assert_eq!(read(&data), "first");
     [sleepy, happy].into_iter().for_each(stop);

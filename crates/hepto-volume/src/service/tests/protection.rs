@@ -4,7 +4,7 @@ use hepto_diagnostic::{Code, Diagnostic};
 
 use super::backups::{largest_pack, restore, write_large_file};
 use super::*;
-use crate::model::{BackupTask, Destination, SnapshotKind, TaskId};
+use crate::model::Destination;
 use crate::status::Protection;
 
 /// A primary and its backup node.
@@ -17,9 +17,8 @@ pub struct Pair {
 impl Pair {
     pub fn start(mut cluster: Cluster) -> Pair {
         write_large_file(&cluster);
-        let [happy, sleepy] = ["happy", "sleepy"].map(|node| cluster.start(node));
-        cluster.assignment.interval = Some(Duration::from_secs(3600));
-        cluster.assign(&["happy", "sleepy"], |_| ());
+        let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+        cluster.set_interval(&BOTH, 3600);
         Pair {
             happy,
             sleepy,
@@ -61,16 +60,9 @@ impl Pair {
         });
     }
 
-    fn request_backup(&mut self) -> TaskId {
-        let (id, kind) = (TaskId(crate::system::random()), SnapshotKind::Regular);
-        let nodes = vec!["happy".into()];
-        self.cluster.assignment.backup = Some(BackupTask { id, nodes, kind });
-        self.cluster.assign(&["happy", "sleepy"], |_| ());
-        id
-    }
-
     pub fn assert_backup_fails(&mut self) {
-        self.request_backup();
+        self.cluster
+            .request_backup(&BOTH, "happy", SnapshotKind::Regular);
         self.cluster
             .wait_for_report("sleepy", |report| report.failure.is_some());
         assert_ne!(
@@ -78,13 +70,11 @@ impl Pair {
             Protection::Protected
         );
         self.cluster
-            .assign(&["happy", "sleepy"], |assignment| assignment.backup = None);
+            .assign(&BOTH, |assignment| assignment.backup = None);
     }
 
     pub fn assert_backup_works(&mut self) {
-        let id = self.request_backup();
-        self.cluster
-            .wait_for_report("sleepy", |report| report.task(id).is_some());
+        self.cluster.back_up(&BOTH, "happy", SnapshotKind::Regular);
         self.cluster.assignment.backup = None;
         self.assert_restore_works();
     }
@@ -95,7 +85,7 @@ impl Pair {
         let destination = Destination::NewDirectory(Path::new("/volumes").join(&name));
         restore(&mut self.cluster, "sleepy", &newest, destination);
         self.cluster
-            .assign(&["happy", "sleepy"], |assignment| assignment.restore = None);
+            .assign(&BOTH, |assignment| assignment.restore = None);
         let data = self.cluster.data("sleepy");
         let restored = fs::read(data.with_file_name(name).join("large")).unwrap();
         assert!(restored == fs::read(data.join("large")).unwrap());

@@ -14,9 +14,10 @@ fn node_state_is_preserved() {
         let storage = tempfile::tempdir().unwrap();
         for node in ["mars", "venus", "pluto"] {
             unpack_storage(&release.join("volumes"), node, storage.path());
-            let directory = storage.path().join(node).join("volumes");
-            let released = read_json(&directory, "state.json");
-            assert_preserved(&released, &state_file::load(&directory).unwrap());
+            let directory = storage.path().join(node);
+            let released = read_json(&directory, "volumes/state.json");
+            let stored = state_file::of(&directory).read().unwrap();
+            assert_preserved(&released, &stored.unwrap());
         }
     }
 }

@@ -182,7 +182,7 @@ fn forged_assignment_is_not_adopted() {
         deliveries: vec![delivery],
         ..SyncRequest::default()
     };
-    world.serve(PLUTO, PLUTO, Request::Sync(request));
+    world.serve(PLUTO, PLUTO, request);
     world.run(MINUTE);
     assert_eq!(world.primary(), CERES);
 }

@@ -5,47 +5,21 @@ use std::os::unix::fs::MetadataExt;
 use hepto_diagnostic::{Code, Diagnostic};
 
 use super::*;
-use crate::message::{RestoreCheck, RestorePreview};
-use crate::wire::connection::Connection;
-use crate::wire::frame::Kind;
+use crate::message::RestoreCheck;
 
-const BOTH: [&str; 2] = ["happy", "sleepy"];
-
-fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Request {
-    Request::CheckRestore(RestoreCheck {
+fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> RestoreCheck {
+    RestoreCheck {
         volume: cluster.assignment.id(),
         from: "happy".into(),
         snapshot: snapshot.into(),
         path: path.map(Into::into),
         is_in_place: true,
-    })
-}
-
-fn send_check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Response {
-    let route = cluster.route("master", "sleepy");
-    let mut connection = Connection::connect(route.source, route.address).unwrap();
-    connection
-        .send(Kind::Control, &check_request(cluster, snapshot, path))
-        .unwrap();
-    connection.receive(Kind::Control).unwrap()
-}
-
-fn check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Result<bool, Diagnostic> {
-    match send_check(cluster, snapshot, path) {
-        Response::RestoreCheck(verdict) => verdict.map(|preview| preview.is_unchanged),
-        other => panic!("{other:?}"),
     }
 }
 
-/// Stops the volume and backs it up. Returns the task and the snapshot.
-fn final_backup(cluster: &mut Cluster, kind: SnapshotKind) -> (TaskId, String) {
-    let (id, nodes) = (TaskId(1), vec!["happy".into()]);
-    cluster.assign(&BOTH, |assignment| {
-        assignment.version.phase = Phase::Stopped;
-        assignment.backup = Some(BackupTask { id, nodes, kind });
-    });
-    let report = cluster.wait_for_report("sleepy", |report| report.task(id).is_some());
-    (id, report.task(id).unwrap().snapshots["happy"].clone())
+fn check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Result<bool, Diagnostic> {
+    let verdict = cluster.call("master", "sleepy", &check_request(cluster, snapshot, path));
+    verdict.unwrap().map(|preview| preview.is_unchanged)
 }
 
 fn in_place_task(id: TaskId, snapshot: String) -> RestoreTask {
@@ -65,7 +39,7 @@ fn reopen(cluster: &mut Cluster) -> VolumeReport {
         assignment.version.phase = Phase::Active;
         (assignment.backup, assignment.restore, assignment.interval) = (None, None, None);
     });
-    cluster.wait_for_report("sleepy", |report| report.state == LocalState::Open)
+    cluster.wait_for_state("sleepy", LocalState::Open)
 }
 
 fn problem(node: &Volumes, code: Code) -> Option<String> {
@@ -90,37 +64,13 @@ fn check_previews_or_refuses_while_the_volume_is_open() {
     check(&cluster, &"0".repeat(64), None).unwrap_err();
     assert_eq!(read(&cluster.data("sleepy")), "later");
 
-    let from_agent = cluster.call("happy", "sleepy", &check_request(&cluster, &first, None));
-    assert!(matches!(from_agent, Some(Response::Error(_))));
+    let request = check_request(&cluster, &first, None);
+    let error = cluster.call("happy", "sleepy", &request).unwrap_err();
+    assert!(error.is(Reason::Denied));
     stop(happy);
-    assert!(
-        matches!(send_check(&cluster, &first, None), Response::Error(error) if error.contains("happy"))
-    );
+    let error = cluster.call("master", "sleepy", &request).unwrap_err();
+    assert!(error.is(Reason::Failed) && error.to_string().contains("happy"));
     stop(sleepy);
-}
-
-#[tokio::test]
-async fn only_a_check_accepts_keepalives() {
-    let cluster = Cluster::new();
-    let response = Response::RestoreCheck(Ok(RestorePreview { is_unchanged: true }));
-    for (request, expected) in [
-        (check_request(&cluster, "", None), Some(response.clone())),
-        (Request::History(cluster.assignment.id()), None),
-    ] {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let (address, response) = (listener.local_addr().unwrap(), response.clone());
-        let server = std::thread::spawn(move || {
-            let mut connection = Connection::new(listener.accept().unwrap().0).unwrap();
-            connection.receive::<Request>(Kind::Control).unwrap();
-            connection.send_keepalive().unwrap();
-            let _ = connection.send(Kind::Control, &response);
-        });
-        assert_eq!(
-            crate::wire::client::call(address, &request).await.ok(),
-            expected
-        );
-        server.join().unwrap();
-    }
 }
 
 #[test]
@@ -134,12 +84,8 @@ fn damaged_backup_fails_permanently_and_status_names_the_file_after_the_rollback
     fs::write(data.join("new"), "kept").unwrap();
     let (_, safety) = final_backup(&mut cluster, SnapshotKind::Safety);
     fs::remove_file(largest_pack(&cluster, "happy")).unwrap();
-    assert!(
-        check(&cluster, &first, None)
-            .unwrap_err()
-            .message()
-            .contains("/large")
-    );
+    let refusal = check(&cluster, &first, None).unwrap_err().message();
+    assert!(refusal.contains(" /volumes/data/large"), "{refusal}");
 
     let task = in_place_task(TaskId(2), first);
     cluster.assign(&BOTH, |assignment| assignment.restore = Some(task));
@@ -150,7 +96,7 @@ fn damaged_backup_fails_permanently_and_status_names_the_file_after_the_rollback
     assert!(data.join("new").exists() && !data.join("large").exists());
     let message = problem(&nodes[1], Code::W_BACKUP_JOB).unwrap();
     assert!(
-        message.contains("/volumes/data/large") && message.contains("happy"),
+        message.contains(" /volumes/data/large") && message.contains("happy"),
         "{message}"
     );
     nodes.into_iter().for_each(stop);
@@ -169,9 +115,7 @@ fn replacement_of_a_lost_directory_is_kept_as_diverged_unless_it_is_empty() {
         }
         check(&cluster, &first, Some("file")).unwrap_err();
         assert_eq!(check(&cluster, &first, None), Ok(false));
-        cluster.assign(&BOTH, |assignment| {
-            assignment.version.phase = Phase::Stopped
-        });
+        cluster.set_phase(&BOTH, Phase::Stopped);
         restore(&mut cluster, "sleepy", &first, Destination::InPlace);
         assert!(!data.is_dir());
         assert_eq!(reopen(&mut cluster).diverged.len(), usize::from(has_data));
@@ -224,8 +168,8 @@ fn move_back_reuses_the_directory_that_was_left_behind() {
             make_primary(assignment, to, origin);
             assignment.handover = Some(task);
         });
-        cluster.wait_for_report(from, |report| report.state == LocalState::None);
-        cluster.wait_for_report(to, |report| report.state == LocalState::Open);
+        cluster.wait_for_state(from, LocalState::None);
+        cluster.wait_for_state(to, LocalState::Open);
     }
     assert_eq!(
         path.metadata().unwrap().ino(),
@@ -246,17 +190,13 @@ fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() 
         let first = first_backup(&mut cluster).id;
         assert_eq!(check(&cluster, &first, None), Ok(true));
         fs::rename(data.join("d"), data.join("renamed")).unwrap();
-        cluster.assign(&BOTH, |assignment| {
-            assignment.version.phase = Phase::Stopped
-        });
+        cluster.set_phase(&BOTH, Phase::Stopped);
         restore(&mut cluster, "sleepy", &first, Destination::InPlace);
         reopen(&mut cluster);
         assert_eq!(read(&deepest), "deep");
 
         fs::create_dir(deepest.join("d")).unwrap();
-        cluster.assign(&BOTH, |assignment| {
-            assignment.interval = Some(Duration::from_secs(1))
-        });
+        cluster.set_interval(&BOTH, 1);
         cluster.wait_for_report("sleepy", |report| !report.facts.errors.is_empty());
         let message = problem(&nodes[1], Code::W_BACKUP_FAILED).unwrap();
         assert!(
@@ -301,8 +241,7 @@ fn intact_and_lost_claim_are_restored_by_one_task() {
         fs::create_dir(parent.join(name)).unwrap();
         fs::write(parent.join(name).join("file"), name).unwrap();
         cluster.assignment = template.clone();
-        cluster.assignment.volume.id = VolumeId::of_claim(name);
-        cluster.assignment.volume.path.set_file_name(name);
+        cluster.assignment.volume = fixtures::claim(name);
         (
             name,
             first_backup(&mut cluster).id,

@@ -1,30 +1,19 @@
 //! The client of a repository session, as a [`Storage`].
 
 use std::io::{self, ErrorKind, Read};
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
+use hepto_base::sync::lock;
 use hepto_restic::{FileType, Id, Storage};
-use serde::{Deserialize, Serialize};
+use hepto_rpc::{Connection, Error, KEEPALIVE_INTERVAL, Reason, Route};
 
-use super::Error;
-use super::connection::{Connection, KEEPALIVE_INTERVAL};
-use super::frame::Kind;
-use super::repository::{Commit, NOT_FOUND, Open, Request, decode_listing};
+use super::message::{Commit, Open, Request, decode_listing};
 use crate::model::{Snapshot, VolumeId};
 
 /// Packs that may be in flight, so that the uplink stays busy while the server writes one.
 const MAX_UNACKNOWLEDGED: usize = 4;
 /// A restore reads from this many threads.
 const READ_SESSIONS: usize = 4;
-
-/// The two ends of a connection to a node.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub struct Route {
-    /// This node's overlay address, which authenticates it.
-    pub source: IpAddr,
-    pub address: SocketAddr,
-}
 
 /// A repository on a backup node.
 pub struct Remote(Mutex<Session>);
@@ -40,9 +29,7 @@ struct Session {
 impl Remote {
     /// Opens a session, and keeps it alive until it is dropped.
     pub fn open(route: Route, open: &Open) -> Result<Arc<Remote>, Error> {
-        let mut connection = Connection::connect(route.source, route.address)?;
-        connection.send(Kind::Repository, open)?;
-        connection.receive::<()>(Kind::Repository)?;
+        let ((), connection) = route.open(open)?;
         let remote = Arc::new(Remote(Mutex::new(Session {
             connection,
             unacknowledged: 0,
@@ -57,22 +44,21 @@ impl Remote {
     pub fn commit(&self, commit: Commit) -> io::Result<Snapshot> {
         self.with_session(|session| {
             session.request(&Request::Commit(commit))?;
-            session.connection.receive(Kind::Repository)
+            session.connection.receive()
         })
     }
 
     fn with_session<T>(&self, run: impl FnOnce(&mut Session) -> Result<T, Error>) -> io::Result<T> {
-        let mut session = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut session = lock(&self.0);
         if let Some(failure) = &session.failure {
             return Err(io::Error::other(failure.clone()));
         }
         run(&mut session).map_err(|error| {
-            match &error {
-                Error::Rejected(reason) if reason == NOT_FOUND => {
-                    return io::Error::new(ErrorKind::NotFound, error);
-                }
-                Error::Rejected(_) => {}
-                _ => session.failure = Some(error.to_string()),
+            if error.is(Reason::NotFound) {
+                return io::Error::new(ErrorKind::NotFound, error);
+            }
+            if !matches!(error, Error::Rejected(_)) {
+                session.failure = Some(error.to_string());
             }
             io::Error::other(error)
         })
@@ -99,14 +85,14 @@ impl Session {
     fn await_acknowledgements(&mut self, max_remaining: usize) -> Result<(), Error> {
         while self.unacknowledged > max_remaining {
             self.unacknowledged -= 1;
-            self.connection.receive::<()>(Kind::Repository)?;
+            self.connection.receive::<()>()?;
         }
         Ok(())
     }
 
     fn request(&mut self, request: &Request) -> Result<(), Error> {
         self.await_acknowledgements(0)?;
-        self.connection.send(Kind::Repository, request)
+        self.connection.send(request)
     }
 }
 
@@ -128,7 +114,7 @@ impl Storage for Remote {
     fn create(&self, kind: FileType, id: &Id, data: &[u8]) -> io::Result<()> {
         self.with_session(|session| {
             let connection = &mut session.connection;
-            connection.send(Kind::Repository, &Request::Create(kind, *id))?;
+            connection.send(&Request::Create(kind, *id))?;
             connection.send_data(data.len() as u64, data)?;
             session.unacknowledged += 1;
             session.await_acknowledgements(match kind {
@@ -186,7 +172,7 @@ fn keep_alive(remote: &Weak<Remote>) {
         };
         if let Ok(mut session) = remote.0.try_lock() {
             // The next request reports a broken connection.
-            let _ = session.connection.send_keepalive();
+            let _ = session.connection.keep_alive();
         }
     }
 }

@@ -4,12 +4,13 @@
 //! volume, together with the identity of that file's own directory. If the latter has changed, the
 //! whole tree was copied (into `disk.img`, or to another disk), and the copy is accepted.
 
-use std::fs::{self, DirBuilder};
+use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use hepto_base::atomic_file;
+use hepto_base::state_file::LoadError;
+use hepto_base::{StateFile, atomic_file};
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, statx};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -44,19 +45,17 @@ impl Marked {
         let parent = atomic_file::folder(&self.record);
         create_private_directory(parent)?;
         let records = identify(parent)?.ok_or(ErrorKind::NotFound)?;
-        let json = serde_json::to_vec(&Record { volume, records })?;
-        atomic_file::write(&self.record, 0o600, &json)
+        StateFile::new(&self.record).save(&Record { volume, records })
     }
 
     /// Whether the directory is the recorded one.
     pub fn is_intact(&self) -> io::Result<bool> {
-        let bytes = match fs::read(&self.record) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-            bytes => bytes?,
+        let record: Record = match StateFile::new(&self.record).read() {
+            Ok(Some(record)) => record,
+            Err(LoadError::Io(error)) => return Err(error),
+            _ => return Ok(false),
         };
-        let (Ok(record), Some(current)) =
-            (serde_json::from_slice::<Record>(&bytes), self.current()?)
-        else {
+        let Some(current) = self.current()? else {
             return Ok(false);
         };
         if identify(atomic_file::folder(&self.record))? != Some(record.records) {
@@ -99,6 +98,8 @@ pub fn create_private_directory(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn marked(root: &Path) -> Marked {

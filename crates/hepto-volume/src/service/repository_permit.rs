@@ -7,17 +7,19 @@
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_diagnostic::diagnostic;
 use hepto_restic::{MaintenanceReport, Password};
+use hepto_rpc::Cancel;
 use serde::de::DeserializeOwned;
 
-use super::cancel::Cancel;
+use super::error::{Error, Result};
 use super::repositories;
-use super::runner::Runner;
 use super::shared::Shared;
 use super::state::{Session, Subject};
+use super::worker_runner::{Runner, poll_until};
+use crate::clock::boot_time;
 use crate::core::node::Access;
-use crate::host::boot_time;
 use crate::model::VolumeId;
 use crate::worker::Priority;
 use crate::worker::store::Operation;
@@ -39,22 +41,22 @@ impl<'a> Permit<'a> {
     /// Authorizes a session, and waits until the repository is available. Calls `tick` meanwhile.
     pub fn acquire(
         shared: &'a Shared,
-        (peer, cancel): (&str, &'a Cancel),
+        (peer, cancel): (&NodeName, &'a Cancel),
         (volume, access): (VolumeId, Access),
         tick: &mut dyn FnMut(),
-    ) -> Result<Permit<'a>, String> {
+    ) -> Result<Permit<'a>> {
         let deadline = Instant::now() + BUSY_TIMEOUT;
-        cancel.poll(|| {
+        poll_until(cancel, || {
             tick();
             let mut state = shared.state();
             state.authorize(&shared.settings, peer, volume, access)?;
             let mut is_free = true;
-            for other in state.sessions.iter().filter(|it| it.volume == volume) {
+            for other in state.sessions.iter().filter(|other| other.volume == volume) {
                 let preempts = match (access, other.access) {
                     (_, Some(Access::Read)) | (Access::Read, Some(_)) => continue,
                     (_, None) => access == Access::Read,
                     // A node has one session at a time, so its earlier connection is dead.
-                    (_, Some(_)) => other.peer == peer,
+                    (_, Some(_)) => other.peer == *peer,
                 };
                 if preempts {
                     other.cancel.cancel();
@@ -62,16 +64,14 @@ impl<'a> Permit<'a> {
                 is_free = false;
             }
             if !is_free {
-                let is_late = Instant::now() > deadline;
-                return if is_late {
-                    Err("the repository is in use".into())
-                } else {
-                    Ok(None)
-                };
+                if Instant::now() > deadline {
+                    return Err(Error::RepositoryBusy);
+                }
+                return Ok(None);
             }
             state.sessions.push(Session {
                 volume,
-                peer: peer.into(),
+                peer: peer.clone(),
                 access: Some(access),
                 cancel: cancel.clone(),
             });
@@ -101,8 +101,8 @@ impl<'a> Permit<'a> {
         &self,
         operation: Operation,
         tick: &mut dyn FnMut(),
-    ) -> Result<T, String> {
-        self.cancel.poll(|| {
+    ) -> Result<T> {
+        poll_until(self.cancel, || {
             tick();
             let mut state = self.shared.state();
             Ok((state.verifying < MAX_VERIFYING).then(|| state.verifying += 1))
@@ -127,7 +127,7 @@ impl<'a> Permit<'a> {
         let operation = Operation::Maintain(volume, password.clone());
         if is_due && let Err(error) = self.verify::<MaintenanceReport>(operation, tick) {
             // The repository is still reported as damaged.
-            tracing::info!(%volume, error, "cannot repair a backup repository");
+            tracing::info!(%volume, %error, "cannot repair a backup repository");
         }
     }
 
@@ -180,9 +180,7 @@ impl<'a> Permit<'a> {
         }
         let mut state = shared.state();
         let mut others = state.sessions.iter();
-        if others.any(|it| it.volume == volume || it.access.is_none())
-            || state.has_operation(volume)
-        {
+        if others.any(|other| other.blocks_maintenance(volume)) || state.has_operation(volume) {
             return;
         }
         state.sessions.push(Session {
@@ -203,7 +201,7 @@ impl<'a> Permit<'a> {
         if !cancel.is_cancelled() {
             let name = info.metadata.name;
             let problem =
-                |error: String| diagnostic!(W_BACKUP_STORE::maintenance, volume = name, error);
+                |error: Error| diagnostic!(W_BACKUP_STORE::maintenance, volume = name, error);
             let problem = result.err().map(problem);
             shared.update(|state| state.set_problem(Subject::Maintenance(volume), problem));
         }
@@ -213,16 +211,16 @@ impl<'a> Permit<'a> {
     fn start_maintenance(&self) -> bool {
         let mut state = self.shared.state();
         let is_own = |session: &Session| session.cancel.is_same(self.cancel);
-        let mut others = state.sessions.iter().filter(|it| !is_own(it));
+        let mut others = state.sessions.iter().filter(|other| !is_own(other));
         let backoff = state.maintenance_backoff.get(&self.volume);
-        if others.any(|it| it.volume == self.volume || it.access.is_none())
+        if others.any(|other| other.blocks_maintenance(self.volume))
             || backoff.is_some_and(|until| boot_time() < *until)
             || state.has_operation(self.volume)
             || self.cancel.is_cancelled()
         {
             return false;
         }
-        let own = state.sessions.iter_mut().filter(|it| is_own(it));
+        let own = state.sessions.iter_mut().filter(|session| is_own(session));
         own.for_each(|session| session.access = None);
         true
     }
@@ -231,6 +229,6 @@ impl<'a> Permit<'a> {
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let sessions = &mut self.shared.state().sessions;
-        sessions.retain(|it| !it.cancel.is_same(self.cancel));
+        sessions.retain(|session| !session.cancel.is_same(self.cancel));
     }
 }

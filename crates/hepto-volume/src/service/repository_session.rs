@@ -3,23 +3,20 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::net::Shutdown;
-use std::time::Instant;
 
 use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
 use hepto_diagnostic::diagnostic;
 use hepto_restic::{CatalogEntry, FileType, Id, Storage, StoreError, WriteSession};
+use hepto_rpc::{Call, Connection, Error, Reason, Rejection};
 
-use super::cancel::Cancel;
 use super::repositories;
+use super::repository_permit::Permit;
 use super::shared::Shared;
 use super::state::Subject;
-use super::writers::Permit;
 use crate::core::node::Access;
 use crate::model::{Snapshot, SnapshotKind};
-use crate::wire::Error;
-use crate::wire::connection::{Connection, KEEPALIVE_INTERVAL};
-use crate::wire::frame::Kind;
-use crate::wire::repository::{Append, Commit, NOT_FOUND, Open, Request, encode_listing};
+use crate::repository::message::{Append, Commit, Open, Request, encode_listing};
 use crate::worker::store::{CommitOutput, Operation, retry_while_busy};
 
 /// The snapshots of a capture get one arrival time if they are committed within this many seconds.
@@ -27,15 +24,11 @@ const SAME_ARRIVAL_SECONDS: u64 = 600;
 const MAX_ARRIVALS: usize = 32;
 const MAX_CAPTURE_ID_BYTES: usize = 64;
 
-/// Runs a session until the client closes it. The caller sends an [`Error::Rejected`] to the client.
-pub fn serve(
-    shared: &Shared,
-    (peer, cancel): (&str, &Cancel),
-    connection: &mut Connection,
-    open: Open,
-) -> Result<(), Error> {
+/// Runs a session until the client closes it.
+pub fn serve(shared: &Shared, call: &mut Call, open: Open) -> Result<(), Error> {
+    let (peer, cancel, connection) = (&call.peer, &call.cancel, &mut call.connection);
     let append = open.append.as_ref();
-    let access = append.map_or(Access::Read, |it| Access::Append(it.kind, it.epoch));
+    let access = append.map_or(Access::Read, |new| Access::Append(new.kind, new.epoch));
     let wanted = (open.volume, access);
     // Before the session is registered, because the loss of the disk cancels all sessions.
     let disk = match append {
@@ -43,8 +36,8 @@ pub fn serve(
         None => repositories::require_readable(shared),
     };
     let permit = Permit::acquire(shared, (peer, cancel), wanted, &mut keepalive(connection));
-    let permit = permit.map_err(Error::Rejected)?;
-    disk.map_err(|error| Error::Rejected(error.message()))?;
+    let permit = permit.map_err(Rejection::from)?;
+    disk.map_err(Rejection::from)?;
     let Some(append) = append else {
         return serve_reads(&permit, connection);
     };
@@ -69,32 +62,26 @@ pub fn serve(
 
 /// Returns a callback that keeps the client waiting.
 fn keepalive(connection: &mut Connection) -> impl FnMut() {
-    let mut sent = Instant::now();
-    move || {
-        if sent.elapsed() >= KEEPALIVE_INTERVAL {
-            // A commit is worth finishing even if the client is gone.
-            let _ = connection.send_keepalive();
-            sent = Instant::now();
-        }
-    }
+    // A commit is worth finishing even if the client is gone.
+    move || drop(connection.keep_alive())
 }
 
-fn rejected(error: StoreError) -> Error {
-    Error::Rejected(error.to_string())
+fn rejected(error: impl std::error::Error) -> Rejection {
+    Reason::Failed.with(error)
 }
 
 fn serve_reads(permit: &Permit<'_>, connection: &mut Connection) -> Result<(), Error> {
     let store = permit.shared.settings.store.open();
     let session = retry_while_busy(|| store.read(&permit.volume.to_string())).map_err(rejected)?;
-    connection.send(Kind::Repository, &())?;
+    connection.respond::<Open>(&())?;
     loop {
-        match connection.receive(Kind::Repository)? {
+        match connection.receive()? {
             Request::List(kind) => send_listing(connection, session.list(kind))?,
             Request::Read(kind, id, range) => {
                 send_file(connection, session.open(kind, &id), range)?
             }
             Request::Create(..) | Request::Commit(_) => {
-                return Err(Error::Rejected("the session is read-only".into()));
+                return Err(Reason::Denied.with("the session is read-only").into());
             }
         }
     }
@@ -106,7 +93,7 @@ fn send_listing(
 ) -> Result<(), Error> {
     match files.map(|files| encode_listing(&files)) {
         Ok(listing) => connection.send_data(listing.len() as u64, listing.as_slice()),
-        Err(error) => connection.send_error(&error.to_string()),
+        Err(error) => connection.reject(&rejected(error)),
     }
 }
 
@@ -126,15 +113,17 @@ fn send_file(
     });
     match positioned {
         Ok((file, length)) => connection.send_data(length, file),
-        Err(error) if error.kind() == ErrorKind::NotFound => connection.send_error(NOT_FOUND),
-        Err(error) => connection.send_error(&error.to_string()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            connection.reject(&Reason::NotFound.with(error))
+        }
+        Err(error) => connection.reject(&rejected(error)),
     }
 }
 
 /// A session that adds a snapshot.
 struct Upload<'a> {
     permit: &'a Permit<'a>,
-    peer: &'a str,
+    peer: &'a NodeName,
     append: &'a Append,
     /// A limit has refused data.
     is_full: bool,
@@ -145,7 +134,7 @@ impl Upload<'_> {
     fn serve(&mut self, connection: &mut Connection) -> Result<bool, Error> {
         let (shared, volume) = (self.permit.shared, self.permit.volume);
         let session = self.open(connection)?;
-        connection.send(Kind::Repository, &())?;
+        connection.respond::<Open>(&())?;
         let commit = self.receive_files(connection, &session);
         // The commit takes the same lock.
         drop(session);
@@ -153,12 +142,12 @@ impl Upload<'_> {
         // Before the response, so that any later report has the snapshot.
         repositories::inspect(shared, volume);
         match result? {
-            Ok(snapshot) => connection.send(Kind::Repository, &snapshot).map(|()| true),
-            Err(reason) => connection.send_error(&reason).map(|()| false),
+            Ok(snapshot) => connection.send(&snapshot).map(|()| true),
+            Err(reason) => connection.reject(&reason).map(|()| false),
         }
     }
 
-    fn open(&self, connection: &mut Connection) -> Result<WriteSession, Error> {
+    fn open(&self, connection: &mut Connection) -> Result<WriteSession, Rejection> {
         let (shared, volume) = (self.permit.shared, self.permit.volume);
         let (store, id) = (shared.settings.store.open(), volume.to_string());
         let Append {
@@ -168,7 +157,7 @@ impl Upload<'_> {
         } = self.append;
         let reconciled = repositories::reconcile(shared, volume);
         repositories::inspect(shared, volume);
-        self.authorize().map_err(Error::Rejected)?;
+        self.authorize()?;
         if *kind == SnapshotKind::Regular {
             self.permit.repair(password, &mut keepalive(connection));
         }
@@ -180,11 +169,7 @@ impl Upload<'_> {
                 .verify::<()>(operation, &mut keepalive(connection));
         }
         let session = retry_while_busy(|| store.write(&id, password, *epoch, *kind));
-        session.map_err(|error| {
-            reconciled
-                .err()
-                .map_or_else(|| rejected(error), Error::Rejected)
-        })
+        session.map_err(|error| reconciled.err().map_or_else(|| rejected(error), Into::into))
     }
 
     fn receive_files(
@@ -194,19 +179,19 @@ impl Upload<'_> {
     ) -> Result<Commit, Error> {
         // Once a write has failed, later files may depend on it. The client is still sending, and
         // would not see the reason if the connection were closed.
-        let mut failure: Option<String> = None;
+        let mut failure: Option<Rejection> = None;
         loop {
-            match (connection.receive(Kind::Repository)?, &failure) {
+            match (connection.receive()?, &failure) {
                 (Request::Create(kind, id), _) => {
                     let mut data = connection.receive_data()?;
                     failure = failure.or_else(|| self.store(session, (kind, id), &mut data).err());
                     io::copy(&mut data, &mut io::sink())?;
                     match &failure {
-                        Some(reason) => connection.send_error(reason)?,
-                        None => connection.send(Kind::Repository, &())?,
+                        Some(reason) => connection.reject(reason)?,
+                        None => connection.send(&())?,
                     }
                 }
-                (_, Some(reason)) => connection.send_error(reason)?,
+                (_, Some(reason)) => connection.reject(reason)?,
                 (Request::List(kind), _) => send_listing(connection, session.list(kind))?,
                 (Request::Read(kind, id, range), _) => {
                     send_file(connection, session.open(kind, &id), range)?;
@@ -221,28 +206,29 @@ impl Upload<'_> {
         session: &WriteSession,
         (kind, id): (FileType, Id),
         data: &mut io::Take<&mut Connection>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejection> {
         self.authorize()?;
         let result = session.upload(kind, &id, data.limit(), data);
         if let Err(StoreError::Full(limit)) = &result {
             self.set_full(Some(limit.to_string()));
         }
-        result.map_err(|error| error.to_string())
+        result.map_err(rejected)
     }
 
-    fn authorize(&self) -> Result<(), String> {
+    fn authorize(&self) -> Result<(), Rejection> {
         let (shared, volume) = (self.permit.shared, self.permit.volume);
         let access = Access::Append(self.append.kind, self.append.epoch);
-        repositories::require_writable(shared, false).map_err(|error| error.message())?;
+        repositories::require_writable(shared, false)?;
         let state = shared.state();
-        state.authorize(&shared.settings, self.peer, volume, access)
+        let result = state.authorize(&shared.settings, self.peer, volume, access);
+        result.map_err(|denied| Reason::Denied.with(denied))
     }
 
     fn set_full(&mut self, limit: Option<String>) {
         self.is_full = limit.is_some();
         let id = self.permit.volume;
         self.permit.shared.update(|state| {
-            let name = state.node.assignment(id).map(|it| it.volume.name());
+            let name = state.node.assignment(id).map(|own| own.volume.name());
             let problem = name.zip(limit);
             let problem = problem.map(|(volume, limit)| diagnostic!(W_BACKUP_FULL, volume, limit));
             state.facts(id).is_full = problem.is_some();
@@ -250,18 +236,22 @@ impl Upload<'_> {
         });
     }
 
-    fn commit(&mut self, connection: &mut Connection, commit: Commit) -> Result<Snapshot, String> {
+    fn commit(
+        &mut self,
+        connection: &mut Connection,
+        commit: Commit,
+    ) -> Result<Snapshot, Rejection> {
         self.authorize()?;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric();
         if commit.capture.len() > MAX_CAPTURE_ID_BYTES || !commit.capture.bytes().all(is_plain) {
-            return Err("the capture ID is invalid".into());
+            return Err(Reason::Invalid.with("the capture ID is invalid"));
         }
         let entry = CatalogEntry {
             snapshot: commit.snapshot,
             time: self.arrival(&commit.capture).0,
             captured: commit.captured.0,
             epoch: self.append.epoch,
-            primary: self.peer.into(),
+            primary: self.peer.to_string(),
             capture_id: commit.capture,
             kind: self.append.kind,
             consistent: commit.is_consistent,
@@ -278,7 +268,7 @@ impl Upload<'_> {
             }
             CommitOutput::Full(limit) => {
                 self.set_full(Some(limit.clone()));
-                Err(limit)
+                Err(Reason::Failed.with(limit))
             }
         }
     }
@@ -289,13 +279,13 @@ impl Upload<'_> {
         let arrivals = &mut self.permit.shared.state().arrivals;
         arrivals.retain(|(.., time)| *time <= now && time.until(now) < SAME_ARRIVAL_SECONDS);
         let mut known = arrivals.iter();
-        if let Some((.., time)) = known.find(|it| it.0 == self.peer && it.1 == capture) {
+        if let Some((.., time)) = known.find(|(peer, id, _)| peer == self.peer && id == capture) {
             return *time;
         }
         if arrivals.len() == MAX_ARRIVALS {
             arrivals.remove(0);
         }
-        arrivals.push((self.peer.into(), capture.into(), now));
+        arrivals.push((self.peer.clone(), capture.into(), now));
         now
     }
 }

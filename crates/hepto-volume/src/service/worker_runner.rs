@@ -1,17 +1,21 @@
 //! Runs a task in a worker process and waits for its result.
 
 use std::io::{self, ErrorKind};
+use std::time::Duration;
 
+use hepto_base::helper_process::Channel;
+use hepto_rpc::Cancel;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde::de::DeserializeOwned;
 
-use super::cancel::Cancel;
+use super::error::{Error, Result};
 use super::shared::Shared;
 use crate::model::{JobError, Progress};
-use crate::process::Channel;
 use crate::worker::store::{Operation, StoreTask};
 use crate::worker::{self, Event, GUARD_START_TIMEOUT, Priority, Role, Task};
 
+/// How often a waiting thread checks its condition.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The longest time between two calls of a progress callback.
 const TICK: Timespec = Timespec {
     tv_sec: 1,
@@ -32,11 +36,11 @@ impl Runner<'_> {
         let settings = &self.shared.settings;
         let mut state = self.shared.state();
         state.observe(settings);
-        let cgroups = state.sandbox.as_ref().map(|it| it.cgroups.clone());
         worker::Settings {
             launcher: settings.launcher.clone(),
+            node_directory: settings.node_directory.clone(),
             run_directory: settings.run_directory.clone(),
-            cgroups: cgroups.unwrap_or_default(),
+            sandbox: state.sandbox.clone(),
             priority: self.priority,
         }
     }
@@ -46,24 +50,32 @@ impl Runner<'_> {
         &self,
         task: Task,
         progress: &mut dyn FnMut(Progress),
-    ) -> Result<T, JobError> {
+    ) -> Result<T> {
         let request = Role::Worker(self.settings(), Box::new(task));
+        let output = self.exchange(request, |channel| receive_result(channel, progress))?;
+        serde_json::from_value(output).map_err(|error| Error::Worker(error.into()))
+    }
+
+    /// Starts a helper process, receives its result, and stops it.
+    fn exchange<T>(
+        &self,
+        request: Role,
+        receive: impl FnOnce(&mut Channel) -> io::Result<Result<T, JobError>>,
+    ) -> Result<T> {
         let started = self.shared.settings.launcher.spawn(&request);
         drop(request);
         let (mut child, mut channel) =
-            started.map_err(|error| format!("cannot start a worker: {error}"))?;
+            started.map_err(|error| Error::Io("start a worker", error))?;
         let watched = self.cancel.watch(channel.socket());
-        let result = watched.and_then(|()| receive_result(&mut channel, progress));
+        let result = watched.and_then(|()| receive(&mut channel));
         // Its file locks are free only once it has exited.
         let _ = child.kill();
         match (result, child.wait()) {
-            (Ok(output), _) => {
-                serde_json::from_value(output?).map_err(|error| error.to_string().into())
+            (Ok(output), _) => Ok(output?),
+            (Err(error), Ok(status)) if error.kind() != ErrorKind::WouldBlock => {
+                Err(Error::WorkerExited(status))
             }
-            (Err(_), Ok(status)) => {
-                Err(format!("the worker exited unexpectedly ({status})").into())
-            }
-            (Err(error), Err(_)) => Err(format!("the worker failed: {error}").into()),
+            (Err(error), _) => Err(Error::Worker(error)),
         }
     }
 
@@ -72,27 +84,31 @@ impl Runner<'_> {
         &self,
         operation: Operation,
         tick: &mut dyn FnMut(),
-    ) -> Result<T, String> {
+    ) -> Result<T> {
         let store = self.shared.settings.store.clone();
         self.run(Task::Store(StoreTask { store, operation }), &mut |_| tick())
-            .map_err(|error| error.message)
     }
 
     /// Starts the guard, if there is a sandbox.
-    pub fn start_guard(&self) -> Result<(), String> {
+    pub fn start_guard(&self) -> Result<()> {
         let settings = self.settings();
-        let Some(sandbox) = self.shared.state().sandbox.clone() else {
+        let Some(sandbox) = settings.sandbox.clone() else {
             return Ok(());
         };
-        let request = Role::GuardLauncher(settings, sandbox);
-        let started = self.shared.settings.launcher.spawn(&request);
-        let (mut launcher, mut channel) = started.map_err(|error| error.to_string())?;
-        let watched = self.cancel.watch(channel.socket());
-        let result = watched.and_then(|()| channel.receive(Some(GUARD_START_TIMEOUT)));
-        let _ = launcher.kill();
-        let _ = launcher.wait();
-        result.map_err(|error| error.to_string())?
+        let receive = |channel: &mut Channel| channel.receive(Some(GUARD_START_TIMEOUT));
+        self.exchange(Role::GuardLauncher(settings, sandbox), receive)
     }
+}
+
+/// Calls `check` until it returns a value or fails, or the token is cancelled.
+pub fn poll_until<T>(cancel: &Cancel, mut check: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    while !cancel.is_cancelled() {
+        if let Some(value) = check()? {
+            return Ok(value);
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Err(Error::Cancelled)
 }
 
 fn receive_result(

@@ -11,10 +11,8 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::core::node::Capture;
+use crate::core::node::{Capture, RETRY_BACKOFF};
 use crate::model::{Assignment, Destination, Epoch, Lifecycle, Now, Phase, SnapshotKind, VolumeId};
-
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 
 /// The last result of each capture. Only successes are stored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -152,10 +150,7 @@ impl Schedule {
         let regular = entry.age.map(|(age, at)| at + interval.saturating_sub(age));
         let retry = match entry.failures {
             (0, at) => at,
-            (count, at) => {
-                let delay = Duration::from_secs(1 << (count - 1).min(10));
-                at + delay.min(MAX_RETRY_DELAY).min(interval)
-            }
+            (count, at) => at + RETRY_BACKOFF.delay(count - 1).min(interval),
         };
         regular.unwrap_or_default().max(retry)
     }
@@ -199,7 +194,7 @@ impl Schedule {
 
     /// Forgets the captures of which no volume is in use any more.
     pub fn retain(&mut self, is_used: impl Fn(VolumeId, &str) -> bool) {
-        let is_needed = |it: &Entry| it.volumes.iter().any(|(id, _)| is_used(*id, &it.to));
+        let is_needed = |entry: &Entry| entry.volumes.iter().any(|(id, _)| is_used(*id, &entry.to));
         self.0.retain(is_needed);
     }
 
@@ -209,7 +204,7 @@ impl Schedule {
             let (application, to) = (&capture.application, &capture.to);
             let period = self.period(application, to);
             self.0
-                .retain(|it| (&it.application, &it.to) != (application, to));
+                .retain(|old| (&old.application, &old.to) != (application, to));
             self.0.push(Entry {
                 application: application.clone(),
                 to: to.clone(),
@@ -226,16 +221,10 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{BackupTask, Source, TaskId, Volume};
+    use crate::model::fixtures::{at, claim};
+    use crate::model::{BackupTask, TaskId};
 
     const INTERVAL: Duration = Duration::from_secs(900);
-
-    fn at(boot: u64, wall: u64) -> Now {
-        Now {
-            boot: Duration::from_secs(boot),
-            wall: Timestamp(wall),
-        }
-    }
 
     fn capture(epoch: Epoch) -> Capture {
         Capture {
@@ -270,10 +259,8 @@ mod tests {
             false,
             at(7020, 10_020),
         );
-        let json = serde_json::to_string(&schedule).unwrap();
         for (wall, due) in [(10_600, 310), (20_000, 10), (5, 0)] {
-            let mut schedule: Schedule = serde_json::from_str(&json).unwrap();
-            schedule.resume(at(10, wall));
+            let schedule = restart(&schedule, at(10, wall));
             assert_eq!(schedule.due(&capture(1), INTERVAL).as_secs(), due);
         }
     }
@@ -287,14 +274,7 @@ mod tests {
     }
 
     fn observe(schedule: &mut Schedule, seconds: u64, edit: fn(&mut Assignment)) {
-        let source = Source::Claim {
-            namespace: "blog".into(),
-            name: "data".into(),
-            capacity: String::new(),
-            class: String::new(),
-        };
-        let (id, path) = (VolumeId::of_claim("uid"), "/data".into());
-        let mut assignment = Assignment::new(Volume { id, path, source }, "sleepy");
+        let mut assignment = Assignment::new(claim("uid"), "sleepy");
         assignment.backup_nodes.push("happy".into());
         edit(&mut assignment);
         schedule.observe("sleepy", [&assignment].into_iter(), at(seconds, seconds));

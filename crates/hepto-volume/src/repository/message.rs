@@ -5,15 +5,14 @@
 
 use hepto_base::Timestamp;
 use hepto_restic::{FileType, Id, Password};
+use hepto_rpc::Error;
+use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
-use super::Error;
 use crate::model::{Epoch, SnapshotKind, VolumeId};
 
 /// The length of one entry of a listing: the ID, and the size as a big-endian `u32`.
 const ENTRY_BYTES: usize = 36;
-/// The reason with which a read of a missing file is rejected.
-pub const NOT_FOUND: &str = "the backup node has no such file";
 
 /// The first message of a session. The response is `null`, once the repository is available.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -22,6 +21,11 @@ pub struct Open {
     pub volume: VolumeId,
     /// `None` to only read.
     pub append: Option<Append>,
+}
+
+impl hepto_rpc::Request for Open {
+    const RULE: Rule = access::VOLUME_REPOSITORY;
+    type Response = ();
 }
 
 /// What a session adds.
@@ -41,7 +45,7 @@ pub struct Append {
 pub enum Request {
     /// The response is a data frame with a listing.
     List(FileType),
-    /// Reads a file, or its (offset, length). The response is a data frame.
+    /// Reads a file, or its (offset, length). The response is a data frame, or `Reason::NotFound`.
     Read(FileType, Id, Option<(u32, u32)>),
     /// A data frame with the contents follows. The response is `null`.
     Create(FileType, Id),

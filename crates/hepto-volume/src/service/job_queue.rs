@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use hepto_diagnostic::{diagnostic, text};
 use hepto_restic::LiveReason;
+use hepto_rpc::Cancel;
 
-use super::cancel::Cancel;
+use super::error::Error;
 use super::jobs::{self, Output};
 use super::settings::copy_path;
 use super::shared::Shared;
@@ -64,7 +65,7 @@ fn destination(work: &Work) -> Option<&str> {
 /// Whether `work` must wait until `running` has ended.
 fn conflicts(work: &Work, running: &Running) -> bool {
     let volumes = work.volumes();
-    let overlaps = running.work.volumes().iter().any(|it| volumes.contains(it));
+    let overlaps = running.work.volumes().iter().any(|id| volumes.contains(id));
     let to = destination(work);
     let shares_repository = to.is_some() && to == destination(&running.work);
     *work == running.work || overlaps && (shares_repository || running.cancel.is_cancelled())
@@ -76,15 +77,15 @@ fn is_safe_while_unsaved(work: &Work) -> bool {
     class(work) == Class::Background || *work == Work::StartGuard
 }
 
-pub struct Dispatcher {
+pub struct JobQueue {
     next_housekeeping: Option<Duration>,
     next_guard_start: Duration,
 }
 
-impl Dispatcher {
-    pub fn new(shared: &Shared) -> Dispatcher {
+impl JobQueue {
+    pub fn new(shared: &Shared) -> JobQueue {
         let has_store = shared.settings.store.directory.exists();
-        Dispatcher {
+        JobQueue {
             next_housekeeping: has_store.then(|| now().boot + HOUSEKEEPING_DELAY),
             next_guard_start: Duration::ZERO,
         }
@@ -113,7 +114,7 @@ impl Dispatcher {
         }
         captures.sort_by_key(|(_, time)| *time);
         let later = captures.split_off(captures.partition_point(|(_, time)| *time <= now.boot));
-        due.extend(captures.into_iter().map(|(it, _)| Work::Scheduled(it)));
+        due.extend(captures.into_iter().map(|(next, _)| Work::Scheduled(next)));
 
         let can_guard = state.sandbox.is_some() && now.boot >= self.next_guard_start;
         if !state.needs_guard || guard::is_running(&shared.settings.run_directory) {
@@ -131,7 +132,7 @@ impl Dispatcher {
         }
 
         // Before the first member list, every connection would fail.
-        let has_members = shared.directory.local_address().is_some();
+        let has_members = shared.requests.members().local_address().is_some();
         for work in due {
             let is_possible = has_members || class(&work) == Class::Inline;
             if is_possible && make_room(state, &work, now) {
@@ -150,7 +151,7 @@ fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
     }
     let class = class(work);
     let mut is_free = true;
-    for running in state.running.iter().filter(|it| conflicts(work, it)) {
+    for running in state.running.iter().filter(|job| conflicts(work, job)) {
         if class == Class::Urgent && self::class(&running.work) == Class::Background {
             running.cancel.cancel();
         }
@@ -165,7 +166,7 @@ fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
         state
             .running
             .iter()
-            .filter(|it| self::class(&it.work) == class)
+            .filter(|job| self::class(&job.work) == class)
     };
     if !is_free || peers().count() < limit {
         return is_free;
@@ -203,25 +204,19 @@ fn start(shared: &Arc<Shared>, state: &mut State, work: Work, now: Now) {
         shared.update(|state| finish(state, &job, result));
     });
     if let Err(error) = spawned {
-        finish(
-            state,
-            &running,
-            Err(format!("cannot start a thread: {error}").into()),
-        );
+        finish(state, &running, Err(Error::Io("start a thread", error)));
     }
 }
 
-fn finish(state: &mut State, job: &Running, result: Result<Output, JobError>) {
-    state.running.retain(|it| !it.cancel.is_same(&job.cancel));
+fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
+    state
+        .running
+        .retain(|other| !other.cancel.is_same(&job.cancel));
     // The same job may be wanted again by now, but it must then start from the beginning.
     if job.cancel.is_cancelled() {
         return;
     }
-    // By the time a person reads the path, the directory is no longer hidden.
-    let result = result.map_err(|error| JobError {
-        message: error.message.replacen(".fenced/", "/", 1),
-        ..error
-    });
+    let result = result.map_err(JobError::from);
     match &job.work {
         Work::Job(core_job) => {
             let outcome = result.as_ref().map(|output| match output {
@@ -230,7 +225,7 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, JobError>) {
                     Outcome::Done
                 }
                 Output::Backup(backup) => {
-                    Outcome::Snapshots(backup.snapshots.iter().map(|it| it.id.clone()).collect())
+                    Outcome::Snapshots(backup.snapshots.iter().map(|new| new.id.clone()).collect())
                 }
             });
             match &outcome {
@@ -314,10 +309,10 @@ fn record_backup(
             tracing::debug!(application, node, %error, "a backup failed");
             for (volume, _) in &capture.volumes {
                 let errors = &mut state.facts(*volume).errors;
-                errors.insert(node.clone(), error.message.clone());
+                errors.insert(node.clone(), error.to_string());
             }
             let problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
-            if error.is_permanent {
+            if error.is_permanent() {
                 state.schedule.failed_permanently(capture, now());
                 state.set_problem(subject, Some(problem.with_fix(text!(backup_fix_local))));
             } else if state.schedule.failed(capture, now()) >= REPORTED_FAILURES {
