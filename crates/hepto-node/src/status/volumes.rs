@@ -18,7 +18,9 @@ pub struct VolumesStatus {
     /// The operations in progress.
     pub operations: Vec<OperationStatus>,
     /// The claims that cannot be backed up, such as those of another storage class, unless they are excluded.
+    // Always printed, but optional in the schema, because earlier releases lack it.
     #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<String>,
     /// This node as a backup node; `null` if it offers no space and stores no backups.
     pub store: Option<StoreStatus>,

@@ -27,6 +27,8 @@ pub struct HistoryEntry {
     #[schemars(with = "SnapshotKindSchema")]
     pub kind: SnapshotKind,
     /// Whether it was neither scheduled nor requested, so that a restore skips it by default.
+    // Always printed, but optional in the schema, because earlier releases lack it.
+    #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub triggered: bool,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: bool,
