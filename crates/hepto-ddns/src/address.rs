@@ -93,6 +93,19 @@ pub struct Record {
     pub ipv6: Vec<Ipv6Addr>,
 }
 
+impl FromIterator<IpAddr> for Record {
+    fn from_iter<I: IntoIterator<Item = IpAddr>>(addresses: I) -> Record {
+        let mut record = Record::default();
+        for address in addresses {
+            match address {
+                IpAddr::V4(address) => record.ipv4.push(address),
+                IpAddr::V6(address) => record.ipv6.push(address),
+            }
+        }
+        record
+    }
+}
+
 impl Record {
     /// Whether the name has no address.
     pub fn is_empty(&self) -> bool {

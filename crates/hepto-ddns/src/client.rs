@@ -1,18 +1,13 @@
 //! The blocking HTTPS client.
 
-use std::io::{self, Read};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, SystemTime};
 
 use hepto_base::host_name::absolute;
-use ureq::Agent;
-use ureq::config::Config;
-use ureq::http::Uri;
-use ureq::tls::{RootCerts, TlsConfig, TlsProvider};
-// `ureq::unversioned` is exempt from semver: a ureq update may require changes here.
-use ureq::unversioned::resolver::{ResolvedSocketAddrs, Resolver};
-use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
+use hepto_http::client::{self, Resolver};
+use ureq::tls::RootCerts;
 
 use crate::address::Update;
 use crate::failure::Failure;
@@ -21,7 +16,7 @@ use crate::response::{Receipt, Response, parse_retry_after};
 use crate::settings::Settings;
 
 /// Limit for one request, from connecting to the end of the response.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: u64 = 4096;
 /// Connection attempts share the timeout, so few addresses of each family are tried.
 const MAX_ADDRESSES_PER_FAMILY: usize = 2;
@@ -65,7 +60,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// The first failure; later requests of the update are not sent.
-    pub fn update(
+    fn update(
         &self,
         update: Update,
         token: &str,
@@ -83,27 +78,14 @@ impl<'a> Client<'a> {
         roots: &RootCerts,
         timeout: Duration,
     ) -> Result<Response, ureq::Error> {
-        let tls = TlsConfig::builder()
-            .provider(TlsProvider::Rustls)
-            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .root_certs(roots.clone());
-        let config = Agent::config_builder()
-            .tls_config(tls.build())
-            .https_only(true)
-            .http_status_as_error(false)
-            // A redirect could pass the token on, and a proxy would hide the source address.
-            .max_redirects(0)
-            .proxy(None)
-            .user_agent(concat!("hepto-node/", env!("CARGO_PKG_VERSION")))
-            .accept_encoding("identity")
-            .timeout_global(Some(timeout));
+        let config = client::verified(roots.clone()).timeout_global(Some(timeout));
         let family = |ipv4: bool| {
             let servers = self.servers.iter().filter(move |it| it.is_ipv4() == ipv4);
             servers.take(MAX_ADDRESSES_PER_FAMILY).copied()
         };
         let ipv6 = family(false).filter(|_| !request.needs_ipv4);
-        let resolver = StaticResolver(ipv6.chain(family(true)).collect());
-        let agent = Agent::with_parts(config.build(), DefaultConnector::default(), resolver);
+        let resolver = Resolver::Fixed(ipv6.chain(family(true)).collect());
+        let agent = client::agent(config.build(), resolver);
         let mut builder = agent.get(request.url.as_str());
         if let Some(authorization) = &request.authorization {
             builder = builder.header("authorization", authorization.as_str());
@@ -112,56 +94,57 @@ impl<'a> Client<'a> {
         let retry_after = response.headers().get("retry-after");
         let retry_after =
             retry_after.and_then(|it| parse_retry_after(it.to_str().ok()?, SystemTime::now()));
-        let mut body = Vec::new();
-        let reader = response.body_mut().as_reader();
-        reader.take(MAX_RESPONSE_BYTES).read_to_end(&mut body)?;
         Ok(Response {
             status: response.status().as_u16(),
             retry_after,
-            body: String::from_utf8_lossy(&body).into_owned(),
+            body: client::read_text(response.body_mut(), MAX_RESPONSE_BYTES)?,
         })
     }
 }
 
-/// Returns fixed addresses instead of querying DNS.
-#[derive(Debug)]
-struct StaticResolver(Vec<SocketAddr>);
+/// Resolves the provider with the host's resolver, which may listen on the host's loopback
+/// interface, and then sends the update from the namespace that `enter` moves this thread into. The
+/// provider must see the uplink's address, and the host may use another route, such as a VPN.
+pub fn send_update(
+    settings: &Settings,
+    update: Update,
+    token: &str,
+    enter: impl FnOnce() -> io::Result<()>,
+) -> Result<Receipt, Failure> {
+    let roots = hepto_http::trusted_roots(None).map_err(Failure::io)?;
+    let client = Client::resolve(settings)?;
+    enter().map_err(Failure::io)?;
+    client.update(update, token, &roots, REQUEST_TIMEOUT)
+}
 
-impl Resolver for StaticResolver {
-    fn resolve(
-        &self,
-        _: &Uri,
-        _: &Config,
-        _: NextTimeout,
-    ) -> Result<ResolvedSocketAddrs, ureq::Error> {
-        if self.0.is_empty() {
-            return Err(io::Error::other("the provider has no IPv4 address").into());
-        }
-        let mut addresses = self.empty();
-        self.0.iter().for_each(|address| addresses.push(*address));
-        Ok(addresses)
-    }
+/// Returns the sorted addresses of a name. `None` stands for both a missing record and an
+/// unreachable resolver, which the standard library does not distinguish.
+pub fn lookup(name: &str) -> Option<BTreeSet<IpAddr>> {
+    let addresses = (&*absolute(name), 0).to_socket_addrs().ok()?;
+    Some(addresses.map(|address| address.ip()).collect())
 }
 
 /// Keeps only the messages that cannot contain the URL or a part of the response.
 fn convert_error(error: ureq::Error) -> Failure {
     match error {
         ureq::Error::Timeout(_) | ureq::Error::BodyStalled => Failure::Timeout,
-        ureq::Error::Io(error) => Failure::Io(error.to_string()),
-        ureq::Error::Rustls(error) => Failure::Io(error.to_string()),
-        ureq::Error::ConnectionFailed => Failure::Io("connection failed".to_owned()),
+        ureq::Error::Io(error) => Failure::io(error),
+        ureq::Error::Rustls(error) => Failure::io(error),
+        ureq::Error::ConnectionFailed => Failure::io("connection failed"),
+        ureq::Error::HostNotFound => Failure::io("the provider has no IPv4 address"),
         _ => invalid_request(),
     }
 }
 
 fn invalid_request() -> Failure {
-    Failure::Io("invalid HTTP request or response".to_owned())
+    Failure::io("invalid HTTP request or response")
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Write};
     use std::net::TcpListener;
+    use std::sync::Arc;
     use std::thread;
 
     use rustls::pki_types::PrivatePkcs8KeyDer;

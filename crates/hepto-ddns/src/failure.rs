@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use hepto_base::Backoff;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use serde::{Deserialize, Serialize};
 
-/// Backoff after consecutive transient failures, in seconds. The maximum is short because an
+/// Backoff after consecutive transient failures. The maximum is short because an
 /// address usually changes during an outage.
-const MIN_BACKOFF: u64 = 30;
-const MAX_BACKOFF: u64 = 300;
+const BACKOFF: Backoff = Backoff::from_secs(30, 300);
 /// dyndns2 providers require 10 to 30 minutes after `911`.
 const OUTAGE_DELAY: u64 = 1800;
 const REFUSAL_DELAY: u64 = 3600;
@@ -41,9 +41,14 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// Wraps a local error.
+    pub fn io(error: impl ToString) -> Failure {
+        Failure::Io(error.to_string())
+    }
+
     /// Seconds until the next attempt after `count` consecutive failures.
     pub(crate) fn delay(&self, count: u32) -> u64 {
-        let backoff = (MIN_BACKOFF << count.saturating_sub(1).min(8)).min(MAX_BACKOFF);
+        let backoff = BACKOFF.delay(count.saturating_sub(1)).as_secs();
         match self {
             Failure::Rejected(_) | Failure::Refused(_) => REFUSAL_DELAY,
             Failure::RateLimited(Some(seconds)) => {
@@ -90,4 +95,12 @@ impl Failure {
             Failure::Io(error) => Text::verbatim(error),
         }
     }
+}
+
+/// Returns the delay that follows `previous`, in seconds. Saved states have their last delay
+/// instead of a count of retries.
+pub fn next_delay(backoff: Backoff, previous: u64) -> u64 {
+    let mut delays = (0..u64::BITS).map(|retries| backoff.delay(retries));
+    let longer = delays.find(|delay| delay.as_secs() > previous);
+    longer.unwrap_or(backoff.max).as_secs()
 }

@@ -1,7 +1,6 @@
 //! The providers, their capabilities, and the validation of their settings.
 
-use std::ops::RangeInclusive;
-
+use hepto_base::Backoff;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use ureq::http::Uri;
 
@@ -47,6 +46,11 @@ impl Provider {
         }
     }
 
+    /// The inverse of [`Provider::name`].
+    pub fn from_name(name: &str) -> Option<Provider> {
+        Provider::ALL.into_iter().find(|known| known.name() == name)
+    }
+
     /// The documented endpoint.
     pub fn default_url(self) -> Option<&'static str> {
         match self {
@@ -72,12 +76,12 @@ impl Provider {
         self == Provider::Desec
     }
 
-    /// The backoff, in seconds, between updates that may change nothing. Some dyndns2 providers
+    /// The backoff between updates that may change nothing. Some dyndns2 providers
     /// count those as abuse, so an unknown one gets few.
-    pub(crate) fn probe_interval(self) -> RangeInclusive<u64> {
+    pub(crate) fn probe_backoff(self) -> Backoff {
         match self {
-            Provider::Desec | Provider::Ovh | Provider::DuckDns => 30..=600,
-            Provider::Dyndns2 | Provider::Url => 600..=6 * HOUR,
+            Provider::Desec | Provider::Ovh | Provider::DuckDns => Backoff::from_secs(30, 600),
+            Provider::Dyndns2 | Provider::Url => Backoff::from_secs(600, 6 * HOUR),
         }
     }
 }
@@ -102,6 +106,18 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns settings without any option.
+    pub fn new(name: &str, provider: Provider, url: &str) -> Settings {
+        Settings {
+            name: name.into(),
+            provider,
+            url: url.into(),
+            username: None,
+            families: None,
+            combine_addresses: false,
+        }
+    }
+
     /// The sets of families that are updated together. They fail independently: a missing AAAA
     /// record at OVH must not stop the updates of the A record.
     pub fn scopes(&self) -> Vec<Families> {
@@ -217,14 +233,7 @@ pub fn check_url(url: &str, provider: Provider, has_username: bool) -> Result<()
 impl Settings {
     pub(crate) fn example(provider: Provider) -> Settings {
         let url = provider.default_url().unwrap_or("https://dns.example/up");
-        Settings {
-            name: "mars.example.org".into(),
-            provider,
-            url: url.into(),
-            username: None,
-            families: None,
-            combine_addresses: false,
-        }
+        Settings::new("mars.example.org", provider, url)
     }
 }
 

@@ -7,6 +7,7 @@
 //! - a *repair*: DNS returns other addresses than those that were published;
 //! - a *refresh*: providers delete names that get no updates.
 
+mod compat;
 mod rate_limit;
 mod shared_name;
 mod verification;
@@ -14,10 +15,11 @@ mod verification;
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use hepto_base::Backoff;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Families, Ipv4, Network, Record, Target, Update};
-use crate::failure::Failure;
+use crate::failure::{Failure, next_delay};
 use crate::response::Receipt;
 use crate::settings::{Provider, Settings};
 use rate_limit::SharedLimit;
@@ -28,8 +30,7 @@ const SETTLE_TIME: u64 = 5;
 /// Time for which a family must be gone before an update is sent only to remove it.
 const REMOVAL_DELAY: u64 = 300;
 /// Backoff between repairs, so that two clients that share a name do not make it flap.
-const MIN_REPAIR_INTERVAL: u64 = 3600;
-const MAX_REPAIR_INTERVAL: u64 = 86_400;
+const REPAIR_BACKOFF: Backoff = Backoff::from_secs(3600, 86_400);
 /// Time after an update from which a quiet network resets the backoff of probes.
 const PROBE_RESET_TIME: u64 = 600;
 
@@ -119,14 +120,7 @@ impl Updater {
             has_matched: false,
             is_address_polling: true,
         };
-        // Earlier releases took any record for the result of a request to an update URL.
-        if settings.provider == Provider::Url
-            && updater.is_ipv4_unnamed()
-            && updater.state.receipt.is_none()
-        {
-            updater.state.receipt = Some(Receipt::Unknown);
-            (updater.state.ipv4, updater.state.is_ipv4_confirmed) = (None, false);
-        }
+        updater.migrate_state();
         updater
     }
 
@@ -225,9 +219,9 @@ impl Updater {
     /// Whether the provider has not accepted the current target. A node without any address leaves
     /// the name as it is.
     fn has_change(&self, now: u64) -> bool {
-        let is_change = |published: Target| match self.target.is_subset_of(published) {
-            true => self.target != published && self.may_remove(now),
-            false => true,
+        let is_change = |published: Target| {
+            !self.target.is_subset_of(published)
+                || (self.target != published && self.may_remove(now))
         };
         !self.target.is_empty()
             && (self.state.is_dirty || self.state.published.is_none_or(is_change))
@@ -297,9 +291,9 @@ impl Updater {
         }
         let state = &mut self.state;
         if is_repair {
-            let is_repeated = now < state.repaired_at + state.repair_interval + MAX_REPAIR_INTERVAL;
-            let doubled = state.repair_interval * 2 * u64::from(is_repeated);
-            state.repair_interval = doubled.clamp(MIN_REPAIR_INTERVAL, MAX_REPAIR_INTERVAL);
+            let reset_at = state.repaired_at + state.repair_interval + REPAIR_BACKOFF.max.as_secs();
+            let previous = state.repair_interval * u64::from(now < reset_at);
+            state.repair_interval = next_delay(REPAIR_BACKOFF, previous);
             state.repaired_at = now;
         }
         state.is_dirty = is_change || is_repair;
@@ -326,10 +320,9 @@ impl Updater {
             Some(Ipv4::Source) => (named.or(state.ipv4), named.is_some()),
             None => (None, true),
         };
-        let range = self.provider.probe_interval();
         let is_change = state.is_dirty && state.published != Some(update.target);
-        let doubled = state.probe_interval * 2 * u64::from(!is_change);
-        state.probe_interval = doubled.clamp(*range.start(), *range.end());
+        let previous = if is_change { 0 } else { state.probe_interval };
+        state.probe_interval = next_delay(self.provider.probe_backoff(), previous);
         (state.published, state.updated_at) = (Some(update.target), Some(now));
         (state.is_dirty, state.failure, state.failure_count) = (false, None, 0);
         self.handled_reports.clone_from(&self.network.reported);

@@ -10,7 +10,7 @@ use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use super::verification::DRIFT_TIME;
 use super::*;
 use crate::request::exchange;
-use crate::{NodeName, Usage};
+use crate::{OwnName, Usage};
 use server::Server;
 
 const DAY: u64 = 86_400;
@@ -23,7 +23,7 @@ fn ipv6(prefix: u16, host: u16) -> Ipv6Addr {
 
 struct Simulation {
     settings: Settings,
-    name: NodeName,
+    name: OwnName,
     network: Network,
     /// The source address that the provider sees.
     source: Ipv4Addr,
@@ -48,7 +48,7 @@ impl Simulation {
 
     fn with_settings(settings: Settings) -> Self {
         Simulation {
-            name: NodeName::new(&settings, |_| State::default()),
+            name: OwnName::new(&settings, |_| State::default()),
             settings,
             network: Network {
                 ipv4: Some(Ipv4::Source),
@@ -113,7 +113,7 @@ impl Simulation {
     }
 
     fn restart(&mut self) {
-        self.name = NodeName::new(&self.settings, |index| {
+        self.name = OwnName::new(&self.settings, |index| {
             self.name.updaters[index].state().clone()
         });
     }
@@ -186,7 +186,7 @@ fn isolated_node_probes_with_backoff() {
         assert_eq!(sim.server.record.ipv4, [SECOND]);
         assert!((4..max_per_day).contains(&sim.run(DAY)));
         sim.source = FIRST;
-        sim.run(provider.probe_interval().end() + 10);
+        sim.run(provider.probe_backoff().max.as_secs() + 10);
         assert_eq!(sim.server.record.ipv4, [FIRST]);
     }
 }

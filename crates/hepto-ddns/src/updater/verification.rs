@@ -156,7 +156,7 @@ impl Updater {
             return Some(diagnostic!(W_DDNS_DRIFT::erased, name, family));
         }
         // The first repair gets time to take effect.
-        let is_repairing = state.repair_interval <= super::MIN_REPAIR_INTERVAL
+        let is_repairing = state.repair_interval <= super::REPAIR_BACKOFF.min.as_secs()
             && self.record_at < state.repaired_at + PROPAGATION_TIME;
         if self.has_drifted() && !is_repairing && now < state.repaired_at + state.repair_interval {
             return Some(if self.has_matched {

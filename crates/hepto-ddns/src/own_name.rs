@@ -7,17 +7,17 @@ use crate::usage::Usage;
 
 /// The name in `[ddns]`. Ingress names have priority in a zone that it shares with them.
 #[derive(Debug)]
-pub struct NodeName {
+pub struct OwnName {
     /// One for each of [`Settings::scopes`].
     pub updaters: Vec<Updater>,
 }
 
-impl NodeName {
+impl OwnName {
     /// `state` returns the saved state of the updater with an index.
     pub fn new(settings: &Settings, state: impl Fn(usize) -> State) -> Self {
         let scopes = settings.scopes().into_iter().enumerate();
         let updater = |(index, scope)| Updater::new(settings, scope, state(index));
-        NodeName {
+        OwnName {
             updaters: scopes.map(updater).collect(),
         }
     }
