@@ -1,9 +1,11 @@
 //! Decides which check requests of other nodes this node performs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+
+use hepto_base::name::NodeName;
 
 use crate::member::Member;
+use crate::message::CheckRequest;
 
 const MAX_RUNNING: usize = 16;
 /// A node may start this many checks per window. A correct one needs at most ten.
@@ -24,10 +26,10 @@ pub enum Admission {
 /// The checks that this node performs for others.
 #[derive(Debug, Default)]
 pub struct Checker {
-    /// The requesters of each running check, by address and check ID.
-    running: BTreeMap<(IpAddr, String), BTreeSet<String>>,
+    /// The requesters of each running check.
+    running: BTreeMap<CheckRequest, BTreeSet<NodeName>>,
     /// The checks that each requester has started in the current window.
-    counts: BTreeMap<String, u32>,
+    counts: BTreeMap<NodeName, u32>,
     window_end: u64,
 }
 
@@ -36,40 +38,37 @@ impl Checker {
     /// for a home that the requester cannot reach.
     pub fn on_request(
         &mut self,
-        from: &str,
-        address: IpAddr,
-        check_id: &str,
+        from: &NodeName,
+        request: &CheckRequest,
         members: &[Member],
         now: u64,
     ) -> Admission {
         // The own home is excluded: without hairpin NAT it would seem closed.
         let is_remote = |it: &Member| it.home.is_some() || !it.is_live;
-        let is_owner = |it: &Member| is_remote(it) && it.addresses.contains(&address);
+        let is_owner = |it: &Member| is_remote(it) && it.addresses.contains(&request.address);
         if !members.iter().any(is_owner) {
             return Admission::Declined;
         }
-        let key = (address, check_id.to_owned());
-        if let Some(requesters) = self.running.get_mut(&key) {
-            requesters.insert(from.to_owned());
+        if let Some(requesters) = self.running.get_mut(request) {
+            requesters.insert(from.clone());
             return Admission::Joined;
         }
         if now >= self.window_end {
             self.counts.clear();
             self.window_end = now + WINDOW;
         }
-        let count = self.counts.entry(from.to_owned()).or_default();
+        let count = self.counts.entry(from.clone()).or_default();
         if *count >= MAX_CHECKS_PER_WINDOW || self.running.len() >= MAX_RUNNING {
             return Admission::Declined;
         }
         *count += 1;
-        self.running.insert(key, [from.to_owned()].into());
+        self.running.insert(request.clone(), [from.clone()].into());
         Admission::Start
     }
 
     /// Ends a check, and returns the nodes that wait for its result.
-    pub fn finish(&mut self, address: IpAddr, check_id: &str) -> BTreeSet<String> {
-        let key = (address, check_id.to_owned());
-        self.running.remove(&key).unwrap_or_default()
+    pub fn finish(&mut self, request: &CheckRequest) -> BTreeSet<NodeName> {
+        self.running.remove(request).unwrap_or_default()
     }
 }
 
@@ -77,23 +76,24 @@ impl Checker {
 mod tests {
     use super::*;
 
-    fn address(host: u8) -> IpAddr {
-        [192, 0, 2, host].into()
+    fn check(host: u8, id: &str) -> CheckRequest {
+        let (address, check_id) = ([192, 0, 2, host].into(), id.into());
+        CheckRequest { address, check_id }
     }
 
     fn request(checker: &mut Checker, from: &str, host: u8, id: &str, now: u64) -> Admission {
         let member = |host, is_live, home| Member {
-            name: format!("node{host}"),
+            name: format!("node{host}").parse().unwrap(),
             is_live,
             home,
-            addresses: vec![address(host)],
+            addresses: vec![check(host, id).address],
         };
         let members = [
             member(1, true, Some(1)),
             member(2, false, None),
             member(3, true, None),
         ];
-        checker.on_request(from, address(host), id, &members, now)
+        checker.on_request(&from.parse().unwrap(), &check(host, id), &members, now)
     }
 
     #[test]
@@ -109,7 +109,8 @@ mod tests {
         let mut checker = Checker::default();
         assert_eq!(request(&mut checker, "a", 1, "id", 0), Admission::Start);
         assert_eq!(request(&mut checker, "b", 1, "id", 0), Admission::Joined);
-        assert_eq!(Vec::from_iter(checker.finish(address(1), "id")), ["a", "b"]);
+        let requesters = Vec::from_iter(checker.finish(&check(1, "id")));
+        assert_eq!(requesters.join(" "), "a b");
         assert_eq!(request(&mut checker, "b", 1, "id", 0), Admission::Start);
     }
 

@@ -11,102 +11,22 @@ use crate::health::{Health, Offer};
 use crate::message::CheckResult;
 use crate::names::{Name, Names, Slot};
 use crate::reachability::Reachability;
+use crate::status::{DnsNameStatus, FamilyState, ReachabilityStatus};
 
 /// Time after the controller's start from which the lack of a checker is reported.
 const UNCHECKED_DELAY: u64 = 60;
 /// Time for which a record may differ: enough for a takeover and for caches to expire.
 const MISMATCH_DELAY: u64 = 180;
 
-/// What a visitor gets in one address family.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FamilyState {
-    /// A node in another home has reached this cluster on both ports.
-    Reachable,
-    /// No node in another home has checked recently.
-    Unchecked,
-    /// The node has no public address.
-    NoAddress,
-    /// Connections to this port are refused or time out.
-    Closed(u16),
-    /// Something other than this cluster responds on this port.
-    OtherDevice(u16),
-    /// The home shares its IPv4 address.
-    Cgnat,
-    /// The ingress controller does not serve the check route on this node.
-    ControllerDown,
-}
-
-impl FamilyState {
-    /// The name in `status` and in metrics.
-    pub fn name(self) -> &'static str {
-        match self {
-            FamilyState::Reachable => "reachable",
-            FamilyState::Unchecked => "unchecked",
-            FamilyState::NoAddress => "no-address",
-            FamilyState::Closed(_) => "port-closed",
-            FamilyState::OtherDevice(_) => "another-device-answers",
-            FamilyState::Cgnat => "cgnat",
-            FamilyState::ControllerDown => "controller-down",
-        }
-    }
-}
-
-/// The state of one address family.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FamilyReport {
-    /// What a visitor gets.
-    pub state: FamilyState,
-    /// The public address, if it is known.
-    pub address: Option<IpAddr>,
-    /// The node whose check `state` is based on.
-    pub checked_by: Option<String>,
-}
-
-/// A node's part in the DNS updates.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum DnsRole {
-    /// It keeps the names pointing to itself.
-    Active,
-    /// It takes over if the active node fails.
-    Standby,
-    /// It has no address to publish.
-    Unavailable,
-}
-
-impl DnsRole {
-    /// The name in `status`.
-    pub fn name(self) -> &'static str {
-        match self {
-            DnsRole::Active => "active",
-            DnsRole::Standby => "standby",
-            DnsRole::Unavailable => "unavailable",
-        }
-    }
-}
-
-/// A name and its record.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NameReport {
-    /// The DNS name.
-    pub name: String,
-    /// Its addresses according to the host's resolver.
-    pub addresses: Vec<IpAddr>,
-    /// Whether one of them is this node's.
-    pub points_here: bool,
-    /// Whether the record has been missing for minutes, or has had an address that is neither this
-    /// node's nor, on a standby, that of a connected ingress node.
-    pub points_elsewhere: bool,
-}
-
-pub(crate) fn families(health: &Health, now: u64) -> [FamilyReport; 2] {
+pub(crate) fn families(health: &Health, now: u64) -> [ReachabilityStatus; 2] {
     let is_cgnat = health.is_behind_cgnat && !health.is_ipv4_verified();
     let report = |family: &Reachability, has_address: bool, is_cgnat: bool| {
         let verdict = family.verdict.as_ref();
         let is_current = |address| family.is_current(now) && family.candidates.contains(address);
         let checked = verdict.and_then(|it| match it.result {
             CheckResult::Reachable => is_current(&it.address).then_some(FamilyState::Reachable),
-            CheckResult::Closed(port) => Some(FamilyState::Closed(port)),
-            CheckResult::OtherDevice(port) => Some(FamilyState::OtherDevice(port)),
+            CheckResult::Closed(_) => Some(FamilyState::PortClosed),
+            CheckResult::OtherDevice(_) => Some(FamilyState::AnotherDeviceAnswers),
             CheckResult::Inconclusive => None,
         });
         let state = match checked {
@@ -117,7 +37,7 @@ pub(crate) fn families(health: &Health, now: u64) -> [FamilyReport; 2] {
         };
         let address = verdict.map(|it| it.address).filter(|_| has_address);
         let is_candidate = |it: &IpAddr| family.candidates.contains(it);
-        FamilyReport {
+        ReachabilityStatus {
             state,
             address: (address.filter(is_candidate))
                 .or(family.candidates.first().copied())
@@ -137,16 +57,18 @@ pub(crate) fn health_problems(health: &Health, now: u64) -> Vec<Diagnostic> {
         CheckResult::Closed(port) => diagnostic!(W_INGRESS_CONTROLLER::not_running, port),
         _ => diagnostic!(W_INGRESS_CONTROLLER::not_running, port = 80),
     }));
-    for (report, family) in families(health, now).into_iter().zip(["IPv4", "IPv6"]) {
-        let checker = report.checked_by.unwrap_or_default();
-        problems.push(match (report.state, report.address) {
-            (FamilyState::Closed(port), Some(IpAddr::V4(address))) => {
+    let checks = [("IPv4", &health.ipv4), ("IPv6", &health.ipv6)];
+    for (report, (family, checks)) in families(health, now).into_iter().zip(checks) {
+        let checker = report.checked_by.as_deref().unwrap_or_default();
+        let port = (checks.verdict.as_ref()).and_then(|verdict| verdict.result.failed_port());
+        problems.push(match (report.state, report.address.zip(port)) {
+            (FamilyState::PortClosed, Some((IpAddr::V4(address), port))) => {
                 diagnostic!(W_INGRESS_CLOSED, checker, address, port)
             }
-            (FamilyState::Closed(port), Some(IpAddr::V6(address))) => {
+            (FamilyState::PortClosed, Some((IpAddr::V6(address), port))) => {
                 diagnostic!(W_INGRESS_CLOSED_IPV6, checker, address, port)
             }
-            (FamilyState::OtherDevice(port), Some(address)) => {
+            (FamilyState::AnotherDeviceAnswers, Some((address, port))) => {
                 diagnostic!(W_INGRESS_DEVICE, checker, address, port)
             }
             (FamilyState::Cgnat, _) => diagnostic!(W_INGRESS_CGNAT),
@@ -163,10 +85,10 @@ fn points_elsewhere(name: &Name, now: u64) -> bool {
     (name.mismatch_since).is_some_and(|since| now >= since + MISMATCH_DELAY)
 }
 
-pub(crate) fn names(names: &Names, own: &[IpAddr], now: u64) -> Vec<NameReport> {
+pub(crate) fn names(names: &Names, own: &[IpAddr], now: u64) -> Vec<DnsNameStatus> {
     let report = |name: &Name| {
         let addresses: Vec<IpAddr> = name.record.iter().flat_map(|it| it.addresses()).collect();
-        NameReport {
+        DnsNameStatus {
             name: name.name.clone(),
             points_here: addresses.iter().any(|it| own.contains(it)),
             points_elsewhere: points_elsewhere(name, now),
@@ -199,12 +121,9 @@ pub(crate) fn dns_problems(
     for entry in (names.names.iter()).filter(|it| is_responsible && points_elsewhere(it, now)) {
         let name = &entry.name;
         let mut addresses = entry.record.iter().flat_map(|it| it.addresses());
-        let is_published = |it: IpAddr| {
-            if it.is_ipv4() {
-                offer.has_ipv4
-            } else {
-                offer.has_ipv6
-            }
+        let is_published = |address| match address {
+            IpAddr::V4(_) => offer.has_ipv4,
+            IpAddr::V6(_) => offer.has_ipv6,
         };
         problems.push(match (addresses.find(|it| !own.contains(it)), provider) {
             (None, _) => diagnostic!(W_INGRESS_DNS::missing, name),
@@ -227,7 +146,7 @@ pub(crate) fn dns_problems(
         if failover.is_waiting_for_a_site(now) {
             problems.push(diagnostic!(W_INGRESS_DNS::no_site, name));
         }
-        if failover.is_provider_unreachable() {
+        if failover.monitor.is_provider_unreachable() {
             problems.push(diagnostic!(W_INGRESS_DNS_UPDATE::unreachable, name));
         }
     }

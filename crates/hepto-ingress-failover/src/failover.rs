@@ -16,12 +16,14 @@ mod tenure;
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use hepto_ddns::{Record, Target};
+use hepto_base::Backoff;
+use hepto_base::name::NodeName;
+use hepto_ddns::{Record, Target, next_delay};
 use serde::{Deserialize, Serialize};
 
 use crate::health::Offer;
 use crate::member::Member;
-use crate::message::{Announcement, CheckResult};
+use crate::message::Announcement;
 use crate::peers::Peers;
 use crate::round::Check;
 use monitor::Monitor;
@@ -35,8 +37,7 @@ const SHORT_TAKEOVER_DELAY: u64 = 15;
 const RANK_DELAY: u64 = 12;
 /// The checks for a takeover start this long before the provider permits its update.
 const PREPARATION_TIME: u64 = 60;
-const MIN_HOLD_DOWN: u64 = 1800;
-const MAX_HOLD_DOWN: u64 = 86_400;
+const HOLD_DOWN: Backoff = Backoff::from_secs(1800, 86_400);
 /// After a longer gap between lookups, a change says nothing about whether its writer is alive.
 const MAX_LOOKUP_GAP: u64 = 180;
 /// Limits the moves that an intermittent partition causes.
@@ -88,9 +89,9 @@ pub(crate) struct Decision {
 
 #[derive(Debug)]
 pub(crate) struct Failover {
-    name: String,
+    name: NodeName,
     state: State,
-    monitor: Monitor,
+    pub monitor: Monitor,
     is_taking_over: bool,
     looked_up_at: Option<u64>,
     /// The addresses that an active peer last announced.
@@ -102,9 +103,9 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    pub fn new(name: &str, state: State, now: u64) -> Self {
+    pub fn new(name: &NodeName, state: State, now: u64) -> Self {
         Failover {
-            name: name.to_owned(),
+            name: name.clone(),
             state,
             monitor: Monitor::new(now),
             is_taking_over: false,
@@ -176,7 +177,7 @@ impl Failover {
     /// `is_serving` is this node's own state.
     pub fn on_announcement(
         &mut self,
-        from: &str,
+        from: &NodeName,
         peer: &Announcement,
         offer: &Offer,
         is_serving: bool,
@@ -184,7 +185,7 @@ impl Failover {
     ) {
         (self.state.has_peer, self.contact_at) = (true, now);
         if let Some(tenure) = &self.state.tenure {
-            let has_lost = tenure.is_older(peer.update_age, from < self.name.as_str(), now);
+            let has_lost = tenure.is_older(peer.update_age, *from < self.name, now);
             if !peer.is_serving || (is_serving && !has_lost) {
                 return;
             }
@@ -225,7 +226,7 @@ impl Failover {
         if is_witnessed && !self.is_announced(record) {
             let state = &mut self.state;
             if now >= state.hold_down_until {
-                state.hold_down = (state.hold_down * 2).clamp(MIN_HOLD_DOWN, MAX_HOLD_DOWN);
+                state.hold_down = next_delay(HOLD_DOWN, state.hold_down);
             }
             state.hold_down_until = now + state.hold_down;
         }
@@ -251,18 +252,6 @@ impl Failover {
         if is_first_name {
             tenure.on_update(target, named, offer, now);
         }
-    }
-
-    pub fn on_check(&mut self, check: &Check, result: CheckResult) {
-        self.monitor.on_check(check, result);
-    }
-
-    pub fn on_provider_check(&mut self, is_reachable: bool) {
-        self.monitor.on_provider_check(is_reachable);
-    }
-
-    pub fn on_site_check(&mut self, serves_a_site: bool) {
-        self.monitor.on_site_check(serves_a_site);
     }
 
     fn is_announced(&self, record: &Record) -> bool {
@@ -303,10 +292,6 @@ impl Failover {
     /// Whether this standby has had no sign of the record for longer than a takeover needs.
     pub fn is_unserved(&self, now: u64) -> bool {
         !self.is_active() && self.monitor.unserved_time(now) >= 2 * TAKEOVER_DELAY
-    }
-
-    pub fn is_provider_unreachable(&self) -> bool {
-        self.monitor.is_provider_unreachable()
     }
 
     /// Whether this standby would take over if it could serve a site.

@@ -3,19 +3,23 @@
 
 use std::net::IpAddr;
 
+use hepto_base::name::NodeName;
 use hepto_ddns::{Failure, Network, Receipt, Settings, Update, Usage};
 use hepto_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
-use crate::diagnosis::{self, DnsRole, FamilyReport, NameReport};
+use crate::diagnosis;
 use crate::failover::{self, Context, Failover, points_to};
 use crate::health::{Health, Offer};
 use crate::member::Member;
-use crate::message::{Announcement, CheckResult, MAX_ANNOUNCED_ADDRESSES, Message};
+use crate::message::{
+    Announcement, CheckRequest, CheckResponse, CheckResult, MAX_ANNOUNCED_ADDRESSES, Message,
+};
 use crate::names::{Lookup, Names};
 use crate::peers::Peers;
 use crate::reachability::Verdict;
 use crate::round::Check;
+use crate::status::{DnsNameStatus, DnsRole, ReachabilityStatus};
 
 /// The cluster's ingress settings. Contains no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +51,7 @@ pub struct Inputs {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Send the message to the named node.
-    Send(String, Message),
+    Send(NodeName, Message),
     /// Check this node's controller, then call [`Ingress::on_local_check`].
     CheckLocal,
     /// Check the address over the Internet, then call [`Ingress::on_check`].
@@ -94,7 +98,7 @@ pub struct Ingress {
 
 impl Ingress {
     /// Creates the state machine of the node `name` from its saved state.
-    pub fn new(name: &str, setup: &Setup, mut state: State, now: u64) -> Self {
+    pub fn new(name: &NodeName, setup: &Setup, mut state: State, now: u64) -> Self {
         let provider = setup.provider.as_ref();
         let endpoint = provider.map(|settings| format!(" {}", settings.state_key()));
         let dns_settings = setup.names.join(",") + &endpoint.unwrap_or_default();
@@ -121,11 +125,9 @@ impl Ingress {
         let published = self.failover.published().find(IpAddr::is_ipv4);
         let checks = self.health.poll(published, &inputs.members, now);
         actions.extend(checks.into_iter().map(|it| self.check_action(it)));
-        actions.extend(
-            self.health
-                .start_local_check(now)
-                .then_some(Action::CheckLocal),
-        );
+        if self.health.start_local_check(now) {
+            actions.push(Action::CheckLocal);
+        }
         actions.extend(self.names.start_lookup(now).then_some(Action::Lookup));
         self.offer = self.health.offer(self.names.families(), now);
         let others = self.peers.usage(now).chain(inputs.node_name.clone());
@@ -182,7 +184,7 @@ impl Ingress {
     fn check_action(&self, Check { checker, address }: Check) -> Action {
         let check_id = self.check_id.clone();
         checker.map_or(Action::Check(address), |to| {
-            Action::Send(to, Message::Request { address, check_id })
+            Action::Send(to, CheckRequest { address, check_id }.into())
         })
     }
 
@@ -228,20 +230,20 @@ impl Ingress {
     }
 
     /// Takes a message from the node `from`. Requests are for the [`Checker`](crate::Checker).
-    pub fn on_message(&mut self, from: &str, message: Message, now: u64) {
+    pub fn on_message(&mut self, from: &NodeName, message: Message, now: u64) {
         match message {
             Message::Announce(peer) => {
                 let is_serving = self.is_serving();
                 (self.failover).on_announcement(from, &peer, &self.offer, is_serving, now);
                 self.peers.on_announcement(from, peer, now);
             }
-            Message::Response { address, result } => {
-                let checker = Some(from.to_owned());
+            Message::Response(CheckResponse { address, result }) => {
+                let checker = Some(from.clone());
                 let check = Check { checker, address };
                 self.health.on_result(&check, result);
-                self.failover.on_check(&check, result);
+                self.failover.monitor.on_check(&check, result);
             }
-            Message::Request { .. } => {}
+            Message::Request(_) => {}
         }
     }
 
@@ -253,17 +255,18 @@ impl Ingress {
     /// Takes the result of [`Action::Check`].
     pub fn on_check(&mut self, address: IpAddr, result: CheckResult) {
         let checker = None;
-        self.failover.on_check(&Check { checker, address }, result);
+        let check = Check { checker, address };
+        self.failover.monitor.on_check(&check, result);
     }
 
     /// Takes the result of [`Action::CheckProvider`].
     pub fn on_provider_check(&mut self, is_reachable: bool) {
-        self.failover.on_provider_check(is_reachable);
+        self.failover.monitor.on_provider_check(is_reachable);
     }
 
     /// Takes the result of [`Action::CheckSites`]. Without one, the previous result stays.
     pub fn on_site_check(&mut self, serves_a_site: bool) {
-        self.failover.on_site_check(serves_a_site);
+        self.failover.monitor.on_site_check(serves_a_site);
     }
 
     /// Takes the result of [`Action::Lookup`], in the order of the names.
@@ -309,7 +312,7 @@ impl Ingress {
     }
 
     /// What a visitor gets over IPv4 and over IPv6.
-    pub fn families(&self, now: u64) -> [FamilyReport; 2] {
+    pub fn families(&self, now: u64) -> [ReachabilityStatus; 2] {
         diagnosis::families(&self.health, now)
     }
 
@@ -329,22 +332,14 @@ impl Ingress {
     }
 
     /// The names and their records.
-    pub fn names(&self, now: u64) -> Vec<NameReport> {
+    pub fn names(&self, now: u64) -> Vec<DnsNameStatus> {
         diagnosis::names(&self.names, &self.valid_addresses(), now)
     }
 
     /// The current problems, each with its cause and its fix.
     pub fn problems(&self, now: u64) -> Vec<Diagnostic> {
-        let mut problems = diagnosis::health_problems(&self.health, now);
-        let (names, offer) = (&self.names, &self.offer);
         let own = self.valid_addresses();
-        problems.extend(diagnosis::dns_problems(
-            names,
-            &self.failover,
-            offer,
-            &own,
-            now,
-        ));
-        problems
+        let dns = diagnosis::dns_problems(&self.names, &self.failover, &self.offer, &own, now);
+        [diagnosis::health_problems(&self.health, now), dns].concat()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! [`Ingress`] runs on each ingress node, and [`Checker`] on every node. Both are pure state
 //! machines: the caller supplies the time, delivers [`Message`]s over the overlay and performs the
-//! [`Action`]s. Only [`http`] does I/O. Nothing here needs a master.
+//! [`Action`]s. Nothing here does I/O or needs a master.
 //!
 //! All times are seconds on a clock that never goes back, also across restarts. Clocks of different
 //! nodes are never compared.
@@ -11,7 +11,6 @@ mod checker;
 mod diagnosis;
 mod failover;
 mod health;
-pub mod http;
 mod ingress;
 mod member;
 mod message;
@@ -21,10 +20,11 @@ mod reachability;
 mod round;
 #[cfg(test)]
 mod simulation;
+mod status;
 
 pub use checker::{Admission, Checker};
-pub use diagnosis::{DnsRole, FamilyReport, FamilyState, NameReport};
 pub use ingress::{Action, Ingress, Inputs, Setup, State};
 pub use member::Member;
-pub use message::{Announcement, CheckResult, MAX_MESSAGE_BYTES, Message};
+pub use message::{Announcement, CheckRequest, CheckResponse, CheckResult, Message, is_check_id};
 pub use names::Lookup;
+pub use status::{DnsNameStatus, DnsRole, FamilyState, ReachabilityStatus};

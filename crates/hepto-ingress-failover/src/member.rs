@@ -2,11 +2,13 @@
 
 use std::net::IpAddr;
 
+use hepto_base::name::NodeName;
+
 /// Another node, according to the mesh.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     /// The node's name.
-    pub name: String,
+    pub name: NodeName,
     /// Whether there is a session with it.
     pub is_live: bool,
     /// Identifies its home; `None` if that is this node's home, or unknown.
@@ -20,13 +22,13 @@ pub struct Member {
 #[derive(Debug, Default)]
 pub(crate) struct Selector {
     /// The node whose result was last used. It is chosen first.
-    pub preferred: Option<String>,
+    pub preferred: Option<NodeName>,
     cursor: usize,
 }
 
 impl Selector {
     /// Returns up to `count` nodes, each in a different home.
-    pub fn select(&mut self, members: &[Member], needs_ipv6: bool, count: usize) -> Vec<String> {
+    pub fn select(&mut self, members: &[Member], needs_ipv6: bool, count: usize) -> Vec<NodeName> {
         let is_usable = |it: &&Member| {
             let has_family = !needs_ipv6 || it.addresses.iter().any(IpAddr::is_ipv6);
             it.is_live && it.home.is_some() && has_family
@@ -52,7 +54,7 @@ mod tests {
 
     fn members() -> Vec<Member> {
         let member = |(name, is_live, home, address): (&str, _, _, &str)| Member {
-            name: name.into(),
+            name: name.parse().unwrap(),
             is_live,
             home,
             addresses: vec![address.parse().unwrap()],
@@ -69,18 +71,19 @@ mod tests {
 
     #[test]
     fn checkers_are_live_nodes_of_different_other_homes() {
-        assert_eq!(Selector::default().select(&members(), false, 3), ["a", "c"]);
-        assert_eq!(Selector::default().select(&members(), true, 3), ["b"]);
+        let select = |needs_ipv6| Selector::default().select(&members(), needs_ipv6, 3);
+        assert_eq!(select(false).join(" "), "a c");
+        assert_eq!(select(true).join(" "), "b");
         assert!(Selector::default().select(&[], false, 3).is_empty());
     }
 
     #[test]
     fn nodes_take_turns_until_one_is_preferred() {
         let mut selector = Selector::default();
-        let turns = [(); 4].map(|()| selector.select(&members(), false, 1).remove(0));
+        let turns = [(); 4].map(|()| selector.select(&members(), false, 1).concat());
         assert_eq!(turns, ["a", "b", "c", "a"]);
-        selector.preferred = Some("c".into());
-        let turns = [(); 2].map(|()| selector.select(&members(), false, 1).remove(0));
+        selector.preferred = Some("c".parse().unwrap());
+        let turns = [(); 2].map(|()| selector.select(&members(), false, 1).concat());
         assert_eq!(turns, ["c", "c"]);
     }
 }

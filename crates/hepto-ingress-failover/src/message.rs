@@ -6,10 +6,10 @@
 use std::net::IpAddr;
 
 use hepto_ddns::Usage;
+use hepto_rpc::Request;
+use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
-/// Fits into the smallest tunnel MTU.
-pub const MAX_MESSAGE_BYTES: usize = 1024;
 pub(crate) const MAX_ANNOUNCED_ADDRESSES: usize = 12;
 const CHECK_ID_LEN: usize = 32;
 
@@ -49,58 +49,84 @@ pub struct Announcement {
     pub zone: Option<Usage>,
 }
 
-/// A datagram.
+/// Requests a check. The ports and the route are fixed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct CheckRequest {
+    /// A public address of a member.
+    pub address: IpAddr,
+    /// Identifies the cluster's check route; see [`is_check_id`].
+    pub check_id: String,
+}
+
+/// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckResponse {
+    /// The address in the request.
+    pub address: IpAddr,
+    /// What the checker found.
+    pub result: CheckResult,
+}
+
+impl Request for Announcement {
+    const RULE: Rule = access::INGRESS_ANNOUNCE;
+    type Response = ();
+}
+
+impl Request for CheckRequest {
+    const RULE: Rule = access::INGRESS_CHECK;
+    type Response = ();
+}
+
+impl Request for CheckResponse {
+    const RULE: Rule = access::INGRESS_CHECK_RESULT;
+    type Response = ();
+}
+
+/// A datagram. It serializes as it does on the wire.
+#[derive(Debug, Clone, PartialEq, Eq, derive_more::From, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Message {
     /// Sent by an ingress node, periodically and at every change.
     Announce(Announcement),
-    /// Requests a check. The ports and the route are fixed.
-    Request {
-        /// A public address of a member.
-        address: IpAddr,
-        /// Identifies the cluster's check route: 32 lower-case hexadecimal digits.
-        check_id: String,
-    },
+    /// Sent by an ingress node to a node in another home.
+    Request(CheckRequest),
     /// The response to a request.
-    Response {
-        /// The address in the request.
-        address: IpAddr,
-        /// What the checker found.
-        result: CheckResult,
-    },
+    Response(CheckResponse),
 }
 
 impl Message {
-    /// Encodes the message.
-    pub fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("a message has only string keys")
-    }
-
-    /// Decodes a datagram; `None` if it is too long, malformed or unknown.
-    pub fn decode(bytes: &[u8]) -> Option<Message> {
-        if bytes.len() > MAX_MESSAGE_BYTES {
-            return None;
-        }
-        serde_json::from_slice(bytes).ok().filter(Message::is_valid)
-    }
-
-    fn is_valid(&self) -> bool {
+    /// A receiver must drop a message unless it is valid.
+    pub fn is_valid(&self) -> bool {
         match self {
-            Message::Announce(it) => it.addresses.len() <= MAX_ANNOUNCED_ADDRESSES,
+            Message::Announce(peer) => peer.addresses.len() <= MAX_ANNOUNCED_ADDRESSES,
             // The ID becomes part of a URL.
-            Message::Request { check_id, .. } => {
-                let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-                check_id.len() == CHECK_ID_LEN && check_id.bytes().all(is_digit)
-            }
-            Message::Response { result, .. } => match result {
-                CheckResult::Closed(port) | CheckResult::OtherDevice(port) => {
-                    matches!(port, 80 | 443)
-                }
-                CheckResult::Reachable | CheckResult::Inconclusive => true,
-            },
+            Message::Request(request) => is_check_id(&request.check_id),
+            Message::Response(check) => matches!(check.result.failed_port(), None | Some(80 | 443)),
         }
     }
+}
+
+impl CheckRequest {
+    /// Returns the response with this result.
+    pub fn response(&self, result: CheckResult) -> Message {
+        let address = self.address;
+        CheckResponse { address, result }.into()
+    }
+}
+
+impl CheckResult {
+    pub(crate) fn failed_port(self) -> Option<u16> {
+        match self {
+            CheckResult::Closed(port) | CheckResult::OtherDevice(port) => Some(port),
+            CheckResult::Reachable | CheckResult::Inconclusive => None,
+        }
+    }
+}
+
+/// Whether `text` is 32 lowercase hexadecimal digits.
+pub fn is_check_id(text: &str) -> bool {
+    let is_digit = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    text.len() == CHECK_ID_LEN && text.bytes().all(is_digit)
 }
 
 #[cfg(test)]
@@ -108,44 +134,6 @@ mod tests {
     use std::net::Ipv6Addr;
 
     use super::*;
-
-    fn request(check_id: &str) -> String {
-        format!(r#"{{"request":{{"address":"192.0.2.1","check_id":"{check_id}"}}}}"#)
-    }
-
-    #[test]
-    fn wire_format_is_stable() {
-        for text in [
-            &request("0123456789abcdef0123456789abcdef"),
-            r#"{"response":{"address":"2001:db8::1","result":"reachable"}}"#,
-            r#"{"response":{"address":"192.0.2.1","result":{"other_device":443}}}"#,
-            r#"{"announce":{"addresses":["192.0.2.1"],"is_active":true,"is_serving":true,"has_ipv4":true,"priority":7,"update_age":3}}"#,
-            r#"{"announce":{"addresses":[],"is_active":false,"is_serving":false,"has_ipv4":true,"priority":7,"update_age":null,"zone":{"bucket":"a.dedyn.io","request_ages":[3],"retry_after":9}}}"#,
-        ] {
-            let message = Message::decode(text.as_bytes()).expect(text);
-            assert_eq!(message.encode(), text.as_bytes());
-        }
-    }
-
-    #[test]
-    fn unknown_fields_are_ignored() {
-        let decoded = Message::decode(br#"{"announce":{"added_later":[1]}}"#);
-        assert_eq!(decoded, Some(Message::Announce(Announcement::default())));
-    }
-
-    #[test]
-    fn invalid_messages_are_dropped() {
-        for text in [
-            "",
-            r#"{"added_later":{}}"#,
-            r#"{"response":{"address":"192.0.2.1","result":{"closed":22}}}"#,
-            &request("0123"),
-            &request("../../../../../../../../../admin"),
-            &format!(r#"{{"announce":{{}}}}{}"#, " ".repeat(MAX_MESSAGE_BYTES)),
-        ] {
-            assert_eq!(Message::decode(text.as_bytes()), None, "{text}");
-        }
-    }
 
     #[test]
     fn largest_announcement_fits() {
@@ -161,8 +149,8 @@ mod tests {
                 ..Announcement::default()
             })
         };
-        let decodes = |count| Message::decode(&announce(count).encode()).is_some();
-        assert!(decodes(MAX_ANNOUNCED_ADDRESSES));
-        assert!(!decodes(MAX_ANNOUNCED_ADDRESSES + 1));
+        let largest = announce(MAX_ANNOUNCED_ADDRESSES);
+        assert!(serde_json::to_vec(&largest).unwrap().len() <= access::MAX_DATAGRAM_BYTES);
+        assert!(largest.is_valid() && !announce(MAX_ANNOUNCED_ADDRESSES + 1).is_valid());
     }
 }

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use hepto_base::name::NodeName;
 use hepto_ddns::Usage;
 
 use crate::message::Announcement;
@@ -18,7 +19,7 @@ const MAX_BUSY_TIME: u64 = 600;
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     /// The last announcement of each, with the time of its arrival.
-    received: BTreeMap<String, (Announcement, u64)>,
+    received: BTreeMap<NodeName, (Announcement, u64)>,
     /// The last own announcement, without its times.
     sent: Announcement,
     next_announcement_at: u64,
@@ -27,8 +28,8 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    pub fn on_announcement(&mut self, from: &str, announcement: Announcement, now: u64) {
-        if (self.received.insert(from.to_owned(), (announcement, now))).is_none() {
+    pub fn on_announcement(&mut self, from: &NodeName, announcement: Announcement, now: u64) {
+        if (self.received.insert(from.clone(), (announcement, now))).is_none() {
             self.next_announcement_at = now;
         }
     }
@@ -73,7 +74,7 @@ impl Peers {
 
     /// The number of nodes that take over before the node `name`.
     pub fn rank(&self, name: &str, priority: u8) -> u64 {
-        let is_better = |(peer, (it, _)): &(&String, &(Announcement, u64))| {
+        let is_better = |(peer, (it, _)): &(&NodeName, &(Announcement, u64))| {
             !it.is_active && (it.priority, Reverse(peer.as_str())) > (priority, Reverse(name))
         };
         self.received.iter().filter(is_better).count() as u64
@@ -104,7 +105,7 @@ mod tests {
         };
         let mut peers = Peers::default();
         for now in 0..2 * MAX_BUSY_TIME {
-            peers.on_announcement("venus", announcement.clone(), now);
+            peers.on_announcement(&"venus".parse().unwrap(), announcement.clone(), now);
             peers.expire(now);
             assert_eq!(peers.usage(now).count(), usize::from(now < MAX_BUSY_TIME));
         }

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use hepto_base::name::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::member::{Member, Selector};
@@ -25,7 +26,7 @@ const MAX_RESULT_AGE: u64 = 90;
 pub(crate) struct Verdict {
     pub address: IpAddr,
     pub result: CheckResult,
-    pub checker: String,
+    pub checker: NodeName,
 }
 
 #[derive(Debug, Default)]
@@ -113,10 +114,10 @@ impl Reachability {
         };
         if success.is_some() || self.failures >= FAILURE_THRESHOLD {
             self.next_round_at = self.started_at + CHECK_INTERVAL;
-            self.verdict = Some(Verdict {
+            self.verdict = check.checker.clone().map(|checker| Verdict {
                 address: check.address,
                 result,
-                checker: check.checker.clone().unwrap_or_default(),
+                checker,
             });
         }
     }

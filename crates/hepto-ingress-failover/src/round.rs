@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use hepto_base::name::NodeName;
+
 use crate::message::CheckResult;
 
 /// Covers a check's timeout, the delivery of both messages and the polling on both nodes.
@@ -11,7 +13,7 @@ const ROUND_TIMEOUT: u64 = 9;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Check {
     /// `None` for this node.
-    pub checker: Option<String>,
+    pub checker: Option<NodeName>,
     pub address: IpAddr,
 }
 
@@ -24,7 +26,7 @@ pub(crate) struct Round {
 
 impl Round {
     /// Starts a round in which each checker checks each address.
-    pub fn new(checkers: &[Option<String>], addresses: &[IpAddr], now: u64) -> Round {
+    pub fn new(checkers: &[Option<NodeName>], addresses: &[IpAddr], now: u64) -> Round {
         let mut checks = Vec::new();
         for &address in addresses {
             for checker in checkers.iter().cloned() {
@@ -63,8 +65,7 @@ impl Round {
     pub fn failure(&self) -> Option<(&Check, CheckResult)> {
         let mut failures = self.checks.iter().filter_map(|(check, result)| {
             let result = (*result)?;
-            matches!(result, CheckResult::Closed(_) | CheckResult::OtherDevice(_))
-                .then_some((check, result))
+            result.failed_port().map(|_| (check, result))
         });
         let has_failed = |address| failures.clone().any(|(it, _)| it.address == address);
         let all_failed = self.checks.iter().all(|(it, _)| has_failed(it.address));

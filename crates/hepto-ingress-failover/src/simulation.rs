@@ -27,7 +27,11 @@ const MAX_OUTAGE: u64 = 150;
 /// Runs a scenario for each seed. In `layout`, each word is a home, and each letter a node:
 /// upper case for an ingress node. The scenario starts once `A` serves the names.
 fn simulate(layout: &str, scenario: impl Fn(&mut World)) {
-    simulate_with(Provider::Desec, layout, |_| {}, scenario);
+    simulate_provider(Provider::Desec, layout, scenario);
+}
+
+fn simulate_provider(provider: Provider, layout: &str, scenario: impl Fn(&mut World)) {
+    simulate_with(provider, layout, |_| {}, scenario);
 }
 
 /// Like [`simulate`], but `configure` runs before the nodes start.

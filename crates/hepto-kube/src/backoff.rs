@@ -2,25 +2,22 @@
 
 use std::time::Duration;
 
+use hepto_base::Backoff;
 use tokio::time::Instant;
 
-const MIN_DELAY: Duration = Duration::from_secs(1);
-const MAX_DELAY: Duration = Duration::from_secs(30);
-/// The delay is the duration of the failure divided by this. Doubling would leave a node unready
-/// for up to as long again as its API server took to start.
-const DIVISOR: u32 = 10;
+const BACKOFF: Backoff = Backoff::from_secs(1, 30);
 
 /// Tracks a series of consecutive failures.
 #[derive(Debug, Default)]
-pub struct Backoff {
+pub struct Failures {
     first_failure: Option<Instant>,
 }
 
-impl Backoff {
+impl Failures {
     /// Records a failure, and returns the delay before the next attempt.
     pub fn fail(&mut self) -> Duration {
         self.first_failure.get_or_insert_with(Instant::now);
-        (self.elapsed() / DIVISOR).clamp(MIN_DELAY, MAX_DELAY)
+        BACKOFF.delay_after(self.elapsed())
     }
 
     /// Returns the time since the first failure of the series.
@@ -40,13 +37,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn delay_grows_with_the_outage() {
-        let mut backoff = Backoff::default();
-        assert_eq!(backoff.fail(), MIN_DELAY);
+        let mut backoff = Failures::default();
+        assert_eq!(backoff.fail(), BACKOFF.min);
         tokio::time::advance(Duration::from_secs(50)).await;
         assert_eq!(backoff.fail(), Duration::from_secs(5));
         tokio::time::advance(Duration::from_secs(3600)).await;
-        assert_eq!(backoff.fail(), MAX_DELAY);
+        assert_eq!(backoff.fail(), BACKOFF.max);
         backoff.reset();
-        assert_eq!(backoff.fail(), MIN_DELAY);
+        assert_eq!(backoff.fail(), BACKOFF.min);
     }
 }

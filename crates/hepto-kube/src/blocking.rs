@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use kube::Client;
 
-use crate::client::{self, Https, Route};
+use crate::client::local_client;
 use crate::drain::{self, Drained, Initiator, Uncordoned};
 use crate::handle::new_runtime;
-use crate::volumes::{self, Volumes};
+use crate::node_local_volumes::{self, Volumes};
 use crate::{Error, Target};
 
 /// Cordons the node for its owner and evicts its pods, until they are gone or `timeout` has passed.
@@ -46,14 +46,11 @@ pub fn uncordon(target: &Target) -> Result<Uncordoned, drain::Error> {
 /// # Errors
 /// Fails if the API server is unreachable or rejects a request.
 pub fn volumes(target: &Target, node: &str) -> Result<Volumes, Error> {
-    let query = async |client| volumes::query(&client, target.role, node).await;
+    let query = async |client| node_local_volumes::query(&client, target.role, node).await;
     run(target, query)?
 }
 
 fn run<T>(target: &Target, requests: impl AsyncFnOnce(Client) -> T) -> Result<T, Error> {
     let runtime = new_runtime().map_err(|error| Error::Runtime(error.kind()))?;
-    Ok(runtime.block_on(async {
-        let transport = Https::new(target.credentials.clone());
-        requests(client::new(transport, Route::Fixed(vec![target.local_api]))).await
-    }))
+    Ok(runtime.block_on(async { requests(local_client(target)).await }))
 }

@@ -15,7 +15,7 @@ use kube::{Api, Resource};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::context::Context;
 use crate::state::State;
 use crate::{Error, Role};
@@ -67,13 +67,13 @@ where
 pub async fn run(context: &Context) {
     let state = &context.state;
     loop {
-        state.wait(|it| it.endpoint.is_some()).await;
+        state.wait(|state| state.endpoint.is_some()).await;
         let source = |state: &State| (state.endpoint, state.k3s_stops);
         let current @ (Some(endpoint), k3s_stops) = state.read(source) else {
             continue;
         };
         let watch = watch_nodes(context, endpoint, k3s_stops);
-        state.run_while(|it| source(it) == current, watch).await;
+        state.run_while(|new| source(new) == current, watch).await;
     }
 }
 
@@ -87,7 +87,7 @@ async fn watch_nodes(context: &Context, endpoint: SocketAddr, k3s_stops: u64) {
             .fields(&format!("metadata.name={}", context.target.node))
             .disable_bookmarks(),
     };
-    let mut backoff = Backoff::default();
+    let mut backoff = Failures::default();
     loop {
         let mut watch = Watch::new(api.clone(), config.clone(), strip);
         let mut listed_at = None;
@@ -95,11 +95,11 @@ async fn watch_nodes(context: &Context, endpoint: SocketAddr, k3s_stops: u64) {
             match watch.next().await {
                 Ok(nodes) => {
                     listed_at.get_or_insert_with(Instant::now);
-                    context.state.update(|it| {
+                    context.state.update(|state| {
                         // Another thread may have reported a stop of k3s just now.
-                        if it.k3s_stops == k3s_stops {
-                            (it.nodes, it.api_error) = (Some(nodes), None);
-                            it.demoted.remove(&endpoint);
+                        if state.k3s_stops == k3s_stops {
+                            (state.nodes, state.api_error) = (Some(nodes), None);
+                            state.demoted.remove(&endpoint);
                         }
                     });
                 }
@@ -111,16 +111,16 @@ async fn watch_nodes(context: &Context, endpoint: SocketAddr, k3s_stops: u64) {
             // Watches expire routinely. The cache stays in use unless the next list fails too.
             Some(at) if at.elapsed() >= STABLE_WATCH => backoff.reset(),
             Some(_) => {}
-            None => context.state.update(|it| {
-                (it.nodes, it.api_error) = (None, Some(error));
+            None => context.state.update(|state| {
+                (state.nodes, state.api_error) = (None, Some(error));
                 let now = Instant::now();
-                let should_demote = match it.demoted.get(&endpoint) {
+                let should_demote = match state.demoted.get(&endpoint) {
                     // After a demotion, it gets only one attempt.
                     Some(until) => *until <= now,
                     None => backoff.elapsed() >= DEMOTION_DELAY,
                 };
                 if should_demote {
-                    it.demoted.insert(endpoint, now + DEMOTION_PERIOD);
+                    state.demoted.insert(endpoint, now + DEMOTION_PERIOD);
                 }
             }),
         }

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 
 pub use self::failover::Route;
 pub use self::https::Https;
-use crate::Error;
+use crate::{Error, Target};
 
 /// The name under which the API server records our changes.
 pub const FIELD_MANAGER: &str = "hepto-node";
@@ -52,6 +52,13 @@ pub fn new(transport: Arc<dyn Transport>, route: Route) -> Client {
     let service =
         tower::service_fn(move |request| failover::send(transport.clone(), route.clone(), request));
     Client::new(service, SYSTEM_NAMESPACE)
+}
+
+/// Creates a command's client for the node's local endpoint. Call it inside a runtime in the node's
+/// network namespace.
+pub fn local_client(target: &Target) -> Client {
+    let transport = Https::new(target.credentials.clone());
+    new(transport, Route::Fixed(vec![target.local_api]))
 }
 
 /// Returns a body that is already complete.

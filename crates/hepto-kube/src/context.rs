@@ -7,6 +7,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use kube::runtime::events::{Event, EventType, Recorder, Reporter};
 use kube::{Api, Client};
+use serde_json::Value;
 use tokio::sync::Notify;
 
 use crate::client::{self, FIELD_MANAGER, Route, Transport, within};
@@ -19,18 +20,20 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Shared by all jobs of one node.
 #[derive(Clone)]
 pub struct Context {
+    /// The node itself.
     pub target: Arc<Target>,
+    /// The input and the observations of all jobs.
     pub state: SharedState,
     /// Uses the selected API server, and fails over to the other live ones.
     pub client: Client,
     /// Makes the monitor check the API servers now.
-    pub recheck: Arc<Notify>,
+    pub(crate) recheck: Arc<Notify>,
     transport: Arc<dyn Transport>,
 }
 
 impl Context {
     /// Call it inside the runtime.
-    pub fn new(target: Target, view: MeshView, transport: Arc<dyn Transport>) -> Context {
+    pub(crate) fn new(target: Target, view: MeshView, transport: Arc<dyn Transport>) -> Context {
         let target = Arc::new(target);
         let state = SharedState::new(target.clone(), view);
         Context {
@@ -47,8 +50,14 @@ impl Context {
         client::new(self.transport.clone(), Route::Fixed(endpoints.into()))
     }
 
+    /// Returns the API for Nodes.
     pub fn nodes(&self) -> Api<Node> {
         Api::all(self.client.clone())
+    }
+
+    /// Applies a JSON merge patch to a Node.
+    pub async fn patch_node(&self, name: &str, patch: &Value) -> kube::Result<Node> {
+        client::patch(&self.nodes(), name, patch).await
     }
 
     /// Logs a change that a controller has made, and records it as a Kubernetes Event.
@@ -83,11 +92,13 @@ pub struct Change {
 }
 
 impl Change {
+    /// Describes a routine change.
     pub fn normal(reason: &'static str, note: impl Into<String>) -> Change {
         let (kind, note) = (EventType::Normal, note.into());
         Change { kind, reason, note }
     }
 
+    /// Describes the response to a failure.
     pub fn warning(reason: &'static str, note: impl Into<String>) -> Change {
         let (kind, note) = (EventType::Warning, note.into());
         Change { kind, reason, note }

@@ -4,22 +4,22 @@
 //! and a candidate leads only while it holds the Lease. The Lease settles the case in which masters
 //! see the mesh differently.
 //!
-//! The first rule makes the election safe beside masters of release 3661291, which ignore the Lease.
-//! Such a master assigns zones only if it is ready and reaches no earlier master, so all later
-//! masters defer to it, and it defers to all earlier ones. Its other cluster-wide jobs run
-//! regardless, but compute the same result from the same objects.
+//! The first rule makes the election safe beside masters of earlier releases, which ignore the
+//! Lease. Such a master assigns zones only if it is ready and reaches no preceding master, so the
+//! following masters defer to it, and it defers to the preceding ones. Its other cluster-wide jobs
+//! run regardless, but compute the same result from the same objects.
 //!
-//! An earlier master may announce that it serves and still not campaign: its `/readyz` fails, its
-//! config differs, or it runs that release. So the other healthy masters are standbys. One takes a
+//! A preceding master may announce that it serves and still not campaign: its `/readyz` fails, its
+//! config differs, or it ignores the Lease. So the other healthy masters are standbys. One takes a
 //! Lease that stays vacant, and runs all controllers except the one that assigns zones. A candidate
-//! takes the Lease from it at once. Until the standby's next renewal both lead, which is as safe as
-//! it is beside that release.
+//! takes the Lease from it at once. Until the standby's next renewal both lead, which is safe
+//! because those controllers compute the same result on every master.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::context::Context;
 use crate::lease::{Holder, Lease};
 use crate::state::State;
@@ -57,7 +57,7 @@ pub async fn run(context: &Context) {
     loop {
         let current = state.read(candidacy);
         let is_unchanged = |state: &State| candidacy(state) == current;
-        state.set(|it| &mut it.is_standby, current == Candidacy::Standby);
+        state.set(|state| &mut state.is_standby, current == Candidacy::Standby);
         match current {
             Candidacy::Candidate => {
                 let campaign = Box::pin(campaign(context, &mut lease));
@@ -68,7 +68,7 @@ pub async fn run(context: &Context) {
             Candidacy::Standby => {
                 let stand_by = Box::pin(stand_by(context, &mut standby));
                 state.run_while(is_unchanged, stand_by).await;
-                if state.read(|it| it.is_leader) {
+                if state.read(|state| state.is_leader) {
                     set_leader(context, false);
                     Box::pin(standby.release(&context.client)).await;
                 }
@@ -91,10 +91,12 @@ fn candidacy(state: &State) -> Candidacy {
 
 /// A master that is leaving is not in `masters`, and so comes last.
 fn rank(own: &str, masters: &[Master]) -> Candidacy {
-    let mut earlier = masters.iter().take_while(|master| master.name != own);
+    let mut earlier = masters
+        .iter()
+        .take_while(|master| master.name.as_str() != own);
     match masters {
         [] => Candidacy::Ineligible,
-        [only] if only.name == own => Candidacy::Unopposed,
+        [only] if only.name.as_str() == own => Candidacy::Unopposed,
         _ if earlier.any(|master| master.is_live && master.is_serving) => Candidacy::Standby,
         _ => Candidacy::Candidate,
     }
@@ -141,7 +143,7 @@ async fn lead(context: &Context, lease: &mut Lease, mut renewed: Instant) {
 /// Retries until an API server responds. Returns the start of the successful attempt, or `None` if
 /// another master holds the Lease.
 async fn acquire(context: &Context, lease: &mut Lease) -> Option<Instant> {
-    let mut backoff = Backoff::default();
+    let mut backoff = Failures::default();
     loop {
         let start = Instant::now();
         match lease.acquire(&context.client).await {
@@ -153,9 +155,9 @@ async fn acquire(context: &Context, lease: &mut Lease) -> Option<Instant> {
 }
 
 fn set_leader(context: &Context, is_leader: bool) {
-    if context.state.read(|it| it.is_leader) != is_leader {
+    if context.state.read(|state| state.is_leader) != is_leader {
         tracing::debug!(is_leader, "the leadership of the controllers has changed");
-        context.state.update(|it| it.is_leader = is_leader);
+        context.state.update(|state| state.is_leader = is_leader);
     }
 }
 
@@ -166,7 +168,7 @@ mod tests {
     /// Masters are separated by spaces. The prefix `-` means offline, `?` live but not serving.
     fn rank_of(own: &str, masters: &str) -> Candidacy {
         let master = |text: &str| Master {
-            name: text.trim_start_matches(['-', '?']).into(),
+            name: text.trim_start_matches(['-', '?']).parse().unwrap(),
             api: None,
             is_live: !text.starts_with('-'),
             is_serving: !text.starts_with('?'),

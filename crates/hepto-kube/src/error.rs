@@ -140,7 +140,7 @@ impl From<watcher::Error> for Error {
 }
 
 /// Treats the responses with one of the HTTP status `codes` as "no result".
-pub(crate) fn tolerate<T>(codes: &[u16], result: kube::Result<T>) -> Result<Option<T>, Error> {
+pub fn tolerate<T>(codes: &[u16], result: kube::Result<T>) -> Result<Option<T>, Error> {
     match result {
         Ok(value) => Ok(Some(value)),
         Err(kube::Error::Api(status)) if codes.contains(&status.code) => Ok(None),
@@ -149,8 +149,8 @@ pub(crate) fn tolerate<T>(codes: &[u16], result: kube::Result<T>) -> Result<Opti
 }
 
 /// The object does not exist.
-pub(crate) const NOT_FOUND: u16 = 404;
+pub const NOT_FOUND: u16 = 404;
 /// Another client has changed or created the object first.
-pub(crate) const CONFLICT: u16 = 409;
+pub const CONFLICT: u16 = 409;
 /// For an eviction: a disruption budget forbids it for now.
-pub(crate) const TOO_MANY_REQUESTS: u16 = 429;
+pub const TOO_MANY_REQUESTS: u16 = 429;

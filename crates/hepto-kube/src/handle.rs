@@ -2,19 +2,22 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 use std::{io, thread};
 
+use hepto_base::name::NodeName;
+use hepto_base::sync::lock;
 use hepto_diagnostic::Diagnostic;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 
 use crate::client::{self, Https, Route};
 use crate::context::Context;
 use crate::drain::{self, Drained, Initiator};
 use crate::ha::{Datastore, LockStatus, Progress, learner, leaving, restart_lock, version_skew};
-use crate::ingress::{Delivery, NodeStatus, responder};
+use crate::state::SharedState;
 use crate::storage::{Offer, Storage};
 use crate::task::Updates;
 use crate::{
@@ -30,6 +33,7 @@ pub type Enter = Arc<dyn Fn() -> io::Result<()> + Send + Sync>;
 pub struct Kube {
     context: Context,
     runtime: runtime::Handle,
+    features: Mutex<Vec<JoinHandle<()>>>,
     /// `None` in tests, which run the jobs on their own runtime.
     thread: Option<(oneshot::Sender<()>, thread::JoinHandle<()>)>,
 }
@@ -57,7 +61,6 @@ impl Kube {
                 drop(started.send(Ok(Kube::on_current_runtime(context.clone()))));
                 tokio::select! {
                     () = Box::pin(run_jobs(&context, view)) => {}
-                    () = responder::run(&context) => {}
                     _ = stopped => {}
                 }
             });
@@ -73,23 +76,25 @@ impl Kube {
         Kube {
             context,
             runtime: runtime::Handle::current(),
+            features: Mutex::default(),
             thread: None,
         }
     }
 
-    /// Returns whether the thread has exited, which only a panic causes.
+    /// Returns whether the thread or a feature has exited, which only a panic causes.
     pub fn has_failed(&self) -> bool {
         let thread = self.thread.as_ref();
         thread.is_some_and(|(_, thread)| thread.is_finished())
+            || lock(&self.features).iter().any(JoinHandle::is_finished)
     }
 
     /// Publishes the state of k3s. After a drain, `Healthy` is ignored until another state has been
     /// set, so that a late probe cannot uncordon the node.
     pub fn set_k3s_state(&self, new: K3sState) {
         let state = &self.context.state;
-        let old = state.read(|it| it.k3s);
+        let old = state.read(|state| state.k3s);
         if old != new && (old, new) != (K3sState::Stopping, K3sState::Healthy) {
-            state.update(|it| it.set_k3s(new));
+            state.update(|state| state.set_k3s(new));
         }
     }
 
@@ -97,29 +102,28 @@ impl Kube {
     /// controller.
     pub fn set_service_lb_disabled(&self, is_disabled: bool) {
         let state = &self.context.state;
-        state.set(|it| &mut it.is_service_lb_disabled, is_disabled);
+        state.set(|state| &mut state.is_service_lb_disabled, is_disabled);
     }
 
     /// Publishes what this node offers and includes for volume backups.
     pub fn set_volume_offer(&self, offer: Offer) {
         let state = &self.context.state;
-        state.set(|it| &mut it.backup_offer, Some(offer));
+        state.set(|state| &mut state.backup_offer, Some(offer));
     }
 
-    /// Publishes this node's check results, or `None` if it is not an ingress node.
-    pub fn set_ingress_status(&self, status: Option<NodeStatus>) {
-        let (state, status) = (&self.context.state, Some(status));
-        if state.read(|it| it.ingress_status != status) {
-            state.update(|it| {
-                let was_ingress_node = it.is_ingress_node();
-                it.ingress_status = status;
-                match (was_ingress_node, it.is_ingress_node()) {
-                    (_, false) => it.ingress_setup = Delivery::Disabled,
-                    (false, true) => it.ingress_setup = Delivery::Unknown,
-                    (true, true) => {}
-                }
-            });
+    /// Starts a [feature](crate::feature) with its `initial` state, unless one with that type of
+    /// state is running. `jobs` must never complete.
+    pub fn start_feature<S, F>(&self, initial: S, jobs: impl FnOnce(Context) -> F) -> &SharedState
+    where
+        S: Clone + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (mut features, state) = (lock(&self.features), &self.context.state);
+        if state.read(|state| state.features.get::<S>().is_none()) {
+            state.update(|state| drop(state.features.insert(initial)));
+            features.push(self.runtime.spawn(jobs(self.context.clone())));
         }
+        state
     }
 
     /// Returns the handle for the volume controller. It does not keep the thread alive.
@@ -186,7 +190,7 @@ impl Kube {
     /// Promotes the etcd learners among `joining`, through etcd's JSON gateway.
     pub fn promote_learners(
         &self,
-        joining: BTreeSet<String>,
+        joining: BTreeSet<NodeName>,
         gateway: SocketAddr,
         credentials: Credentials,
     ) -> Task<()> {
@@ -228,7 +232,7 @@ pub(crate) async fn run_jobs(context: &Context, mut view: watch::Receiver<MeshVi
     let forward_view = async {
         while view.changed().await.is_ok() {
             let latest = view.borrow_and_update().clone();
-            context.state.set(|it| &mut it.view, latest);
+            context.state.set(|state| &mut state.view, latest);
         }
     };
     tokio::join!(

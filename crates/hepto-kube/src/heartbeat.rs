@@ -18,7 +18,7 @@ use k8s_openapi::jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::client::patch_status;
 use crate::context::Context;
 use crate::state::State;
@@ -34,7 +34,7 @@ pub async fn run<F: Future<Output = bool>>(context: &Context, is_kubelet_alive: 
     let patch = |state: &State| heartbeat_patch(state.own_node()?, Timestamp::now());
     for delay in DELAYS_SECS.map(Duration::from_secs) {
         sleep(delay).await;
-        let mut backoff = Backoff::default();
+        let mut backoff = Failures::default();
         loop {
             context.state.wait(|state| patch(state).is_some()).await;
             if is_kubelet_alive().await

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
+use hepto_base::name::NodeName;
+
 /// What the node's k3s runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -57,7 +59,7 @@ pub enum K3sState {
 }
 
 /// Names of the nodes that currently share a home.
-pub type Home = BTreeSet<String>;
+pub type Home = BTreeSet<NodeName>;
 
 /// What this node knows from the mesh.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -67,18 +69,18 @@ pub struct MeshView {
     /// The reachable homes, including this node's. Empty until they are known.
     pub homes: Vec<Home>,
     /// Names that the operator has removed from the cluster.
-    pub removed: BTreeSet<String>,
+    pub removed: BTreeSet<NodeName>,
     /// The identity that holds each name. An accepted identity counts even before it connects.
-    pub identities: BTreeMap<String, [u8; 32]>,
+    pub identities: BTreeMap<NodeName, [u8; 32]>,
     /// The last complete measurement for every peer, by name. `None` before the first one.
-    pub path_metrics: Option<BTreeMap<String, PathMetrics>>,
+    pub path_metrics: Option<BTreeMap<NodeName, PathMetrics>>,
 }
 
 /// A configured master.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Master {
     /// The node's name.
-    pub name: String,
+    pub name: NodeName,
     /// Its API server on the overlay, if the mesh knows the node.
     pub api: Option<SocketAddr>,
     /// The mesh reaches it.

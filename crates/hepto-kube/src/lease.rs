@@ -9,8 +9,8 @@ use std::time::Duration;
 use k8s_openapi::api::coordination::v1::{Lease as Object, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use k8s_openapi::jiff::Timestamp;
-use kube::api::{ObjectMeta, PostParams};
-use kube::{Api, Client};
+use kube::api::PostParams;
+use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -60,15 +60,11 @@ impl Lease {
         let api = Api::<Object>::default_namespaced(client.clone());
         let lease = api.get_opt(self.name).await?;
         let holder = lease.as_ref().map_or("", holder);
-        let version = lease
-            .as_ref()
-            .and_then(|it| it.metadata.resource_version.as_deref());
-        let must_wait = match self.identity.ends_with(STANDBY_SUFFIX) {
-            _ if holder == self.identity => false,
-            true => true,
-            false => !holder.is_empty() && !holder.ends_with(STANDBY_SUFFIX),
-        };
-        if must_wait && !self.is_expired(version.unwrap_or_default(), Instant::now()) {
+        let version = lease.as_ref().and_then(ResourceExt::resource_version);
+        let is_held = !holder.is_empty() && !holder.ends_with(STANDBY_SUFFIX);
+        let must_wait =
+            holder != self.identity && (self.identity.ends_with(STANDBY_SUFFIX) || is_held);
+        if must_wait && !self.is_expired(version.as_deref().unwrap_or_default(), Instant::now()) {
             return Ok(Holder::Other(holder.to_owned()));
         }
         let written = match &lease {
@@ -78,12 +74,8 @@ impl Lease {
                 patch(&api, self.name, &held).await
             }
             None => {
-                let metadata = ObjectMeta {
-                    name: Some(self.name.into()),
-                    ..ObjectMeta::default()
-                };
-                let spec = Some(self.spec());
-                let lease = Object { metadata, spec };
+                let mut lease = Object::default();
+                (lease.metadata.name, lease.spec) = (Some(self.name.into()), Some(self.spec()));
                 api.create(&PostParams::default(), &lease).await
             }
         };

@@ -7,11 +7,13 @@
 //!
 //! Jobs with a beginning and an end, such as a [`drain`] or the masters' restart lock ([`ha`]), are
 //! [`Task`]s on the same thread. Commands that run in another process use [`blocking`].
-//! The volume controller and its commands use [`storage`]. Websites are in [`ingress`].
+//! The volume controller and its commands use [`storage`]. Other crates add reconcilers through
+//! [`feature`].
 //!
 //! Start reading in `handle.rs`, then `state.rs` and `reconciler.rs`.
 
 mod backoff;
+mod backup_offer;
 pub mod blocking;
 mod cache;
 mod client;
@@ -20,27 +22,25 @@ mod controllers;
 pub mod drain;
 mod election;
 mod error;
+pub mod feature;
 pub mod ha;
 mod handle;
 mod heartbeat;
-pub mod ingress;
-mod ingress_objects;
 mod input;
 mod lease;
 mod monitor;
 mod node;
-pub mod pins;
+pub mod node_local_volumes;
 mod pod;
 mod reconciler;
 mod report;
-mod rest;
 mod state;
 pub mod storage;
-mod storage_objects;
 mod task;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
 mod tests;
-pub mod volumes;
 pub mod x509;
 
 pub use self::error::Error;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::client::check_ready;
 use crate::context::Context;
 use crate::state::State;
@@ -32,25 +32,25 @@ pub async fn run(context: &Context) {
         let input = |state: &State| (state.endpoints(), state.k3s, state.k3s_stops);
         let current = state.read(input);
         let checks = check_repeatedly(context, &current.0);
-        state.run_while(|it| input(it) == current, checks).await;
+        state.run_while(|new| input(new) == current, checks).await;
         // A check may have completed at the moment of the stop.
         if !state.read(State::is_k3s_running) {
-            state.update(|it| (it.endpoint, it.nodes, it.api_error) = (None, None, None));
+            state.update(|state| state.disconnect(None));
         }
     }
 }
 
 async fn check_repeatedly(context: &Context, endpoints: &[SocketAddr]) {
-    let mut backoff = Backoff::default();
+    let (state, mut backoff) = (&context.state, Failures::default());
     loop {
         match first_ready(context, endpoints).await {
             Ok(endpoint) => {
                 backoff.reset();
-                context.state.set(|it| &mut it.endpoint, Some(endpoint));
+                state.set(|state| &mut state.endpoint, Some(endpoint));
                 let is_due = async {
                     sleep(CHECK_INTERVAL).await;
                     let is_needed = |state: &State| !is_only_server(state, endpoint);
-                    context.state.wait(is_needed).await;
+                    state.wait(is_needed).await;
                 };
                 tokio::select! {
                     () = is_due => {}
@@ -59,9 +59,7 @@ async fn check_repeatedly(context: &Context, endpoints: &[SocketAddr]) {
             }
             Err(error) => {
                 tracing::debug!(%error, "no API server is ready");
-                context.state.update(|it| {
-                    (it.endpoint, it.nodes, it.api_error) = (None, None, Some(error));
-                });
+                state.update(|state| state.disconnect(Some(error)));
                 sleep(backoff.fail().min(MAX_RETRY_DELAY)).await;
             }
         }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use hepto_diagnostic::{Diagnostic, log};
 use tokio::time::Instant;
 
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::context::Context;
-use crate::state::{Failure, State};
+use crate::state::{Failure, SharedState, State};
 
 /// A failure that lasts this long is logged and listed by `status`. Shorter ones are routine when
 /// an API server restarts.
@@ -22,31 +22,42 @@ const MAX_INACTIVITY: Duration = Duration::from_secs(300);
 /// When to run again even if the input is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Requeue {
+    /// Only a change causes another run.
     Never,
+    /// At the latest after this time.
     After(Duration),
 }
 
+/// The result of one run.
+pub type Outcome<E = crate::Error> = Result<Requeue, E>;
+
 /// An idempotent job. A run is cancelled when the job stops being active. Its fields survive that
-/// for [`MAX_INACTIVITY`], so they must be consistent at every `await`.
+/// for `MAX_INACTIVITY`, so they must be consistent at every `await`.
 pub trait Reconciler: Default {
     /// Identifies it in the log and in the state.
     const NAME: &'static str;
     /// The part of the state that it depends on.
     type Input: PartialEq;
+    /// A failed run is retried with backoff.
     type Error: std::fmt::Display;
 
+    /// Returns whether it may run.
     fn is_active(state: &State) -> bool;
 
+    /// Extracts its input. This is called at every change of the state.
     fn input(state: &State) -> Self::Input;
 
-    async fn reconcile(
+    /// Makes the cluster match the input.
+    fn reconcile(
         &mut self,
         context: &Context,
         input: &Self::Input,
-    ) -> Result<Requeue, Self::Error>;
+    ) -> impl Future<Output = Outcome<Self::Error>>;
 
     /// Returns the message for `status`, or `None` if the failure does not concern the operator.
-    fn diagnostic(error: &Self::Error) -> Option<Diagnostic>;
+    fn diagnostic(_: &Self::Error) -> Option<Diagnostic> {
+        None
+    }
 }
 
 /// Runs `R` whenever it is active.
@@ -62,18 +73,18 @@ pub async fn run<R: Reconciler>(context: &Context) {
         // Boxed, so that an inactive reconciler takes little memory.
         let runs = Box::pin(reconcile_repeatedly(context, &mut reconciler));
         state.run_while(R::is_active, runs).await;
-        clear_failure::<R>(context);
+        clear_failure::<R>(state);
     }
 }
 
 async fn reconcile_repeatedly<R: Reconciler>(context: &Context, reconciler: &mut R) {
-    let mut backoff = Backoff::default();
+    let mut backoff = Failures::default();
     loop {
         let input = context.state.read(R::input);
         let requeue = match reconciler.reconcile(context, &input).await {
             Ok(requeue) => {
                 backoff.reset();
-                clear_failure::<R>(context);
+                clear_failure::<R>(&context.state);
                 requeue
             }
             Err(error) => {
@@ -108,8 +119,8 @@ fn record_failure<R: Reconciler>(context: &Context, error: &R::Error, is_persist
     context.state.update(insert);
 }
 
-fn clear_failure<R: Reconciler>(context: &Context) {
-    if context.state.read(|it| it.failures.contains_key(R::NAME)) {
-        context.state.update(|it| drop(it.failures.remove(R::NAME)));
+fn clear_failure<R: Reconciler>(state: &SharedState) {
+    if state.read(|state| state.failures.contains_key(R::NAME)) {
+        state.update(|state| drop(state.failures.remove(R::NAME)));
     }
 }

@@ -5,11 +5,8 @@ use std::time::SystemTime;
 
 use hepto_diagnostic::Diagnostic;
 
-use crate::controllers::ingress_certificates::IngressCertificates;
 use crate::controllers::pause_label::paused_since;
 use crate::controllers::uncordon::Uncordon;
-use crate::ingress::{Delivery, HostCertificate};
-use crate::ingress_objects::site_hosts;
 use crate::node::NodeExt;
 use crate::reconciler::Reconciler;
 use crate::state::State;
@@ -42,13 +39,7 @@ pub struct Report {
     pub paused: BTreeMap<String, SystemTime>,
     /// This master runs the cluster-wide controllers.
     pub is_leader: bool,
-    /// The cluster's ingress setup, on an ingress node.
-    pub ingress: Delivery,
-    /// The hosts of all Ingresses, on an ingress node; `None` until its Node is in the cache.
-    pub site_hosts: Option<Vec<String>>,
-    /// The hosts of all Ingresses, on a master of a cluster with an ingress node.
-    pub certificates: Vec<HostCertificate>,
-    /// One for each controller that keeps failing, and for each outdated or failed ingress chart.
+    /// One for each controller that keeps failing.
     pub problems: Vec<Diagnostic>,
 }
 
@@ -62,20 +53,11 @@ impl Report {
         let mut problems: Vec<Diagnostic> = persistent.map(|it| it.error.clone()).collect();
         // Some controllers share a message.
         problems.dedup();
-        if IngressCertificates::is_active(state) {
-            problems.extend_from_slice(&state.chart_problems);
-        }
         Report {
             registration: registration(state),
             zones: zones.collect(),
             paused: paused.collect(),
             is_leader: state.is_leader,
-            ingress: state.ingress_setup.clone(),
-            site_hosts: state.own_node().map(|it| site_hosts::decode(it)),
-            certificates: match IngressCertificates::is_active(state) {
-                true => state.certificates.clone(),
-                false => Vec::new(),
-            },
             problems,
         }
     }

@@ -9,11 +9,8 @@ use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::ingress_objects::certificate::HostCertificate;
-use crate::ingress_objects::node_status::{IngressNode, NodeStatus, revision};
-use crate::ingress_objects::setup::Delivery;
+use crate::backup_offer::Offer;
 use crate::node::NodeExt;
-use crate::storage_objects::Offer;
 use crate::{Error, K3sState, Master, MeshView, Role, Target};
 
 /// Cached Nodes, sorted by name.
@@ -22,38 +19,31 @@ pub type Nodes = Vec<Arc<Node>>;
 /// The caller's input, and what the jobs have observed.
 #[derive(Debug)]
 pub struct State {
+    /// The node itself.
     pub target: Arc<Target>,
-    pub k3s: K3sState,
+    pub(crate) k3s: K3sState,
     /// Counts the stops of k3s, so that a job notices even a restart that it did not see happen.
-    pub k3s_stops: u64,
-    pub is_service_lb_disabled: bool,
+    pub(crate) k3s_stops: u64,
+    pub(crate) is_service_lb_disabled: bool,
     /// `None` until the caller has set it.
-    pub backup_offer: Option<Offer>,
-    /// `None` until the caller has set it; `Some(None)` if this is not an ingress node.
-    pub ingress_status: Option<Option<NodeStatus>>,
-    pub ingress_setup: Delivery,
-    /// This master has let nodes read the ingress setup. It must revoke that even if their Nodes
-    /// are deleted, which leaves no other trace in the cache.
-    pub has_ingress_grants: bool,
-    /// The result of the last poll.
-    pub certificates: Vec<HostCertificate>,
-    /// The outdated and failed charts at that poll.
-    pub chart_problems: Vec<Diagnostic>,
-    pub view: MeshView,
+    pub(crate) backup_offer: Option<Offer>,
+    /// The state of each feature, by its type.
+    pub(crate) features: http::Extensions,
+    pub(crate) view: MeshView,
     /// The API server that passed the last health check.
-    pub endpoint: Option<SocketAddr>,
+    pub(crate) endpoint: Option<SocketAddr>,
     /// The API servers that keep failing to list the Nodes. Each is tried last until this time.
-    pub demoted: BTreeMap<SocketAddr, Instant>,
+    pub(crate) demoted: BTreeMap<SocketAddr, Instant>,
     /// All Nodes on a master, the own one on an agent. `None` while they cannot be kept current.
-    pub nodes: Option<Nodes>,
+    pub(crate) nodes: Option<Nodes>,
     /// Why `nodes` is `None`, once an attempt has failed.
-    pub api_error: Option<Error>,
+    pub(crate) api_error: Option<Error>,
     /// This master runs the cluster-wide controllers.
-    pub is_leader: bool,
+    pub(crate) is_leader: bool,
     /// This master defers to an earlier one, and leads only in its place.
-    pub is_standby: bool,
+    pub(crate) is_standby: bool,
     /// By the name of the reconciler.
-    pub failures: BTreeMap<&'static str, Failure>,
+    pub(crate) failures: BTreeMap<&'static str, Failure>,
 }
 
 /// The last error of a reconciler.
@@ -70,22 +60,28 @@ impl State {
         self.nodes.as_deref().unwrap_or_default()
     }
 
+    /// Returns this node's Node, if it is cached.
     pub fn own_node(&self) -> Option<&Arc<Node>> {
         let mut nodes = self.cached_nodes().iter();
         nodes.find(|node| node.name() == self.target.node)
     }
 
     /// Sets the state of k3s. A stop discards the cache, so the next k3s is never judged by it.
-    pub fn set_k3s(&mut self, new: K3sState) {
+    pub(crate) fn set_k3s(&mut self, new: K3sState) {
         self.k3s = new;
         if !self.is_k3s_running() {
             self.k3s_stops += 1;
             self.demoted.clear();
-            (self.endpoint, self.nodes, self.api_error) = (None, None, None);
+            self.disconnect(None);
         }
     }
 
-    pub fn is_k3s_running(&self) -> bool {
+    /// Forgets the API server, and the Nodes that came from it.
+    pub(crate) fn disconnect(&mut self, error: Option<Error>) {
+        (self.endpoint, self.nodes, self.api_error) = (None, None, error);
+    }
+
+    pub(crate) fn is_k3s_running(&self) -> bool {
         !matches!(self.k3s, K3sState::Stopped | K3sState::Paused(_))
     }
 
@@ -99,28 +95,23 @@ impl State {
         self.is_operational() && self.is_leader
     }
 
-    pub fn is_ingress_node(&self) -> bool {
-        matches!(self.ingress_status, Some(Some(_)))
+    /// Returns the state of a feature. Panics unless that feature was started.
+    pub fn feature<S: Send + Sync + 'static>(&self) -> &S {
+        self.features.get().expect("the feature was started")
     }
 
-    /// Returns whether the leader has delivered the ingress setup to any cached Node.
-    pub fn is_ingress_set_up(&self) -> bool {
-        self.cached_nodes().iter().any(|it| revision(it).is_some())
+    /// Like [`State::feature`], for a change.
+    pub fn feature_mut<S: Send + Sync + 'static>(&mut self) -> &mut S {
+        self.features.get_mut().expect("the feature was started")
     }
 
-    /// Returns the nodes that have opted in to ingress.
-    pub fn ingress_nodes(&self) -> Vec<IngressNode> {
-        let nodes = self.cached_nodes().iter();
-        nodes.filter_map(|node| IngressNode::of(node)).collect()
-    }
-
-    pub fn other_masters(&self) -> impl Iterator<Item = &Master> {
+    pub(crate) fn other_masters(&self) -> impl Iterator<Item = &Master> {
         let masters = self.view.masters.iter();
-        masters.filter(|master| master.name != self.target.node)
+        masters.filter(|master| *master.name != self.target.node)
     }
 
     /// Returns the API servers of the other masters that the mesh reaches.
-    pub fn live_masters(&self) -> Vec<SocketAddr> {
+    pub(crate) fn live_masters(&self) -> Vec<SocketAddr> {
         let live = self.other_masters().filter(|master| master.is_live);
         live.filter_map(|master| master.api).collect()
     }
@@ -129,7 +120,7 @@ impl State {
     ///
     /// An agent prefers the masters' own addresses, because k3s's proxy hides which master a
     /// connection depends on. The proxy comes last: k3s may know masters that the config does not.
-    pub fn endpoints(&self) -> Vec<SocketAddr> {
+    pub(crate) fn endpoints(&self) -> Vec<SocketAddr> {
         let mut endpoints = self.live_masters();
         match self.target.role {
             Role::Master => endpoints.insert(0, self.target.local_api),
@@ -144,18 +135,14 @@ impl State {
 pub struct SharedState(watch::Sender<State>);
 
 impl SharedState {
-    pub fn new(target: Arc<Target>, view: MeshView) -> SharedState {
+    pub(crate) fn new(target: Arc<Target>, view: MeshView) -> SharedState {
         SharedState(watch::Sender::new(State {
             target,
             k3s: K3sState::Stopped,
             k3s_stops: 0,
             is_service_lb_disabled: false,
             backup_offer: None,
-            ingress_status: None,
-            ingress_setup: Delivery::Unknown,
-            has_ingress_grants: false,
-            certificates: Vec::new(),
-            chart_problems: Vec::new(),
+            features: http::Extensions::new(),
             view,
             endpoint: None,
             demoted: BTreeMap::new(),
@@ -167,10 +154,12 @@ impl SharedState {
         }))
     }
 
+    /// Reads the current state.
     pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         read(&self.0.borrow())
     }
 
+    /// Changes the state, and wakes the waiting jobs.
     pub fn update(&self, update: impl FnOnce(&mut State)) {
         self.0.send_modify(update);
     }

@@ -2,6 +2,7 @@
 //!
 //! Every request needs a master's credentials.
 
+mod objects;
 mod persistent_volume;
 mod pods;
 mod record;
@@ -16,13 +17,14 @@ use kube::Client;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+pub use self::objects::{
+    Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, StoredRecord,
+};
 pub use self::pods::{Pod, Readiness, Workloads};
 pub use self::scheduling::{Obstacle, Scheduler};
+pub use crate::backup_offer::Offer;
 use crate::client::Https;
 use crate::context::{Change, Context};
-pub use crate::storage_objects::{
-    Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, Offer, StoredRecord,
-};
 use crate::{Error, MeshView, Target};
 
 /// A handle that may be used from any thread. Requests run on the runtime that created it.
@@ -135,9 +137,10 @@ impl Storage {
             uid: Some(claim.uid.clone()),
             ..ObjectReference::default()
         };
-        let change = match is_warning {
-            true => Change::warning(reason, note),
-            false => Change::normal(reason, note),
+        let change = if is_warning {
+            Change::warning(reason, note)
+        } else {
+            Change::normal(reason, note)
         };
         let context = self.context.clone();
         self.runtime

@@ -4,11 +4,8 @@ mod cache;
 mod controllers;
 mod drain;
 mod election;
-pub mod fixture;
 mod ha;
-mod ingress_commands;
-mod ingress_nodes;
-mod mock;
 mod own_node;
 mod storage;
-mod store;
+
+use crate::testing::{fixture, mock};

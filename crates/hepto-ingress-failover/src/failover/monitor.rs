@@ -28,8 +28,8 @@ struct Running {
     provider: Option<Option<bool>>,
 }
 
-#[derive(Debug)]
-pub(super) struct Monitor {
+#[derive(Debug, Default)]
+pub(crate) struct Monitor {
     /// The last sign that the record is served, or that this node cannot judge it.
     served_at: u64,
     running: Option<Running>,
@@ -48,13 +48,8 @@ impl Monitor {
     pub fn new(now: u64) -> Self {
         Monitor {
             served_at: now,
-            running: None,
-            next_round_at: 0,
-            failures: 0,
-            failed_at: 0,
-            provider_failures: 0,
             serves_a_site: true,
-            witnesses: Selector::default(),
+            ..Monitor::default()
         }
     }
 

@@ -37,9 +37,8 @@ impl Tenure {
 
     /// Starts a tenure for a record that already points to this node.
     pub fn adopt(record: &Record, offer: &Offer) -> Self {
-        let mut written = record.clone();
-        (written.ipv4).retain(|it| offer.addresses.contains(&(*it).into()));
-        (written.ipv6).retain(|it| offer.addresses.contains(&(*it).into()));
+        let is_own = |address: &IpAddr| offer.addresses.contains(address);
+        let written: Record = record.addresses().filter(is_own).collect();
         Tenure {
             has_written_ipv4: !written.ipv4.is_empty(),
             written,
@@ -53,11 +52,8 @@ impl Tenure {
                 Ipv4::Address(address) => Some(address),
                 Ipv4::Source => named,
             };
-            let candidates = offer.addresses.iter().filter_map(|it| match it {
-                IpAddr::V4(address) => Some(*address),
-                IpAddr::V6(_) => None,
-            });
-            self.written.ipv4 = known.map_or_else(|| candidates.collect(), |it| vec![it]);
+            let candidates = Record::from_iter(offer.addresses.clone()).ipv4;
+            self.written.ipv4 = known.map_or(candidates, |address| vec![address]);
             // After a takeover, an unknown address is more likely that of a concurrent writer.
             let is_takeover = !self.has_written_ipv4;
             self.expects_unknown_ipv4 =
@@ -86,10 +82,11 @@ impl Tenure {
         let has_own_ipv6 = record.ipv6.iter().all(|it| is_own((*it).into()));
         let is_baseline = is_same_home(record, &self.baseline);
         let by_ipv4 = self.has_written_ipv4 && !record.ipv4.is_empty();
-        let is_own_record = match by_ipv4 {
-            true if record.ipv4.iter().all(|it| is_own((*it).into())) => true,
-            true => self.expects_unknown_ipv4 && !is_baseline && has_own_ipv6,
-            false => !record.ipv6.is_empty() && has_own_ipv6,
+        let is_own_record = if by_ipv4 {
+            record.ipv4.iter().all(|it| is_own((*it).into()))
+                || (self.expects_unknown_ipv4 && !is_baseline && has_own_ipv6)
+        } else {
+            !record.ipv6.is_empty() && has_own_ipv6
         };
         if is_own_record {
             self.baseline = record.clone();
@@ -105,9 +102,10 @@ impl Tenure {
     pub fn is_older(&self, peer_age: Option<u64>, peer_wins_tie: bool, now: u64) -> bool {
         let own = self.update_age(now).unwrap_or(u64::MAX);
         let peer = peer_age.unwrap_or(u64::MAX);
-        match own.abs_diff(peer) <= AGE_TOLERANCE {
-            true => peer_wins_tie,
-            false => peer < own,
+        if own.abs_diff(peer) <= AGE_TOLERANCE {
+            peer_wins_tie
+        } else {
+            peer < own
         }
     }
 
@@ -122,8 +120,9 @@ impl Tenure {
 
 /// Whether `record` still leads where `previous` did. A lookup may return only one family.
 pub(super) fn is_same_home(record: &Record, previous: &Record) -> bool {
-    match record.ipv4.is_empty() {
-        true => record.ipv6 == previous.ipv6,
-        false => record.ipv4 == previous.ipv4,
+    if record.ipv4.is_empty() {
+        record.ipv6 == previous.ipv6
+    } else {
+        record.ipv4 == previous.ipv4
     }
 }

@@ -6,7 +6,7 @@ use hepto_diagnostic::Code;
 use super::network::Forward;
 use super::{World, simulate, simulate_with};
 use crate::FamilyState::{
-    self, Cgnat, Closed, ControllerDown, NoAddress, OtherDevice, Reachable, Unchecked,
+    self, AnotherDeviceAnswers, Cgnat, ControllerDown, NoAddress, PortClosed, Reachable, Unchecked,
 };
 
 /// Asserts the states and problems of a single ingress node, and its published families.
@@ -20,6 +20,10 @@ fn assert_diagnosis(
 ) {
     simulate_with(Provider::Desec, layout, configure, |world| {
         assert_eq!((world.states(0), &world.codes(0)[..]), (states, codes));
+        if states.contains(&PortClosed) || states.contains(&AnotherDeviceAnswers) {
+            let message = world.ingress(0).problems(world.now)[0].message();
+            assert!(message.contains("port 80"), "{message}");
+        }
         let record = &world.zone.records[0];
         assert_eq!([record.ipv4.len(), record.ipv6.len()], published);
     });
@@ -28,27 +32,17 @@ fn assert_diagnosis(
 #[test]
 fn closed_port_is_named_and_its_family_is_not_published() {
     let ipv4 = |it: &mut World| it.internet.homes[0].forward = Forward::Closed;
-    assert_diagnosis(
-        "A b",
-        ipv4,
-        [Closed(80), Reachable],
-        &[Code::W_INGRESS_CLOSED],
-        [0, 1],
-    );
+    let states = [PortClosed, Reachable];
+    assert_diagnosis("A b", ipv4, states, &[Code::W_INGRESS_CLOSED], [0, 1]);
     let ipv6 = |it: &mut World| it.internet.homes[0].is_ipv6_open = false;
-    assert_diagnosis(
-        "A b",
-        ipv6,
-        [Reachable, Closed(80)],
-        &[Code::W_INGRESS_CLOSED_IPV6],
-        [1, 0],
-    );
+    let states = [Reachable, PortClosed];
+    assert_diagnosis("A b", ipv6, states, &[Code::W_INGRESS_CLOSED_IPV6], [1, 0]);
 }
 
 #[test]
 fn another_device_is_named() {
     let configure = |it: &mut World| it.internet.homes[0].forward = Forward::AdminPage;
-    let states = [OtherDevice(80), Reachable];
+    let states = [AnotherDeviceAnswers, Reachable];
     assert_diagnosis("A b", configure, states, &[Code::W_INGRESS_DEVICE], [0, 1]);
 }
 
@@ -58,13 +52,8 @@ fn cgnat_is_named_unless_the_ports_are_forwarded_anyway() {
         let home = &mut it.internet.homes[0];
         (home.is_behind_cgnat, home.forward) = (true, Forward::Closed);
     };
-    assert_diagnosis(
-        "A b",
-        closed,
-        [Cgnat, Reachable],
-        &[Code::W_INGRESS_CGNAT],
-        [0, 1],
-    );
+    let states = [Cgnat, Reachable];
+    assert_diagnosis("A b", closed, states, &[Code::W_INGRESS_CGNAT], [0, 1]);
     let forwarded = |it: &mut World| it.internet.homes[0].is_behind_cgnat = true;
     assert_diagnosis("A b", forwarded, [Reachable; 2], &[], [1, 1]);
 }
@@ -74,13 +63,8 @@ fn without_a_checker_only_ipv4_is_published() {
     let codes = [Code::W_INGRESS_UNCHECKED];
     assert_diagnosis("Ab", |_| {}, [Unchecked; 2], &codes, [1, 0]);
     let checker_lacks_ipv6 = |it: &mut World| it.internet.homes[1].has_ipv6 = false;
-    assert_diagnosis(
-        "A b",
-        checker_lacks_ipv6,
-        [Reachable, Unchecked],
-        &codes,
-        [1, 0],
-    );
+    let states = [Reachable, Unchecked];
+    assert_diagnosis("A b", checker_lacks_ipv6, states, &codes, [1, 0]);
 }
 
 #[test]

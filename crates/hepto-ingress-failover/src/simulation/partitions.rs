@@ -3,7 +3,7 @@
 use hepto_ddns::Provider;
 use hepto_diagnostic::Code;
 
-use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_with};
+use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_provider, simulate_with};
 
 fn isolate_all(world: &mut World) {
     for one in 0..world.internet.homes.len() {
@@ -31,23 +31,18 @@ fn partition_of_the_mesh_alone_does_not_move_the_name() {
 #[test]
 fn partition_of_two_homes_moves_the_name_once() {
     for provider in [Provider::Desec, Provider::Ovh] {
-        simulate_with(
-            provider,
-            "A B",
-            |_| {},
-            |world| {
-                isolate_all(world);
-                assert_eq!(world.run(600), 0);
-                // The hold-down survives restarts.
-                (0..2).for_each(|node| world.start(node));
-                assert_eq!((world.run(1000), world.moves()), (0, "B".into()));
-                assert!(world.codes(0).contains(&Code::W_INGRESS_DNS));
-                assert_heals(world);
-                // Contact has ended the hold-down.
-                world.stop(1);
-                world.assert_recovers(MAX_OUTAGE);
-            },
-        );
+        simulate_provider(provider, "A B", |world| {
+            isolate_all(world);
+            assert_eq!(world.run(600), 0);
+            // The hold-down survives restarts.
+            (0..2).for_each(|node| world.start(node));
+            assert_eq!((world.run(1000), world.moves()), (0, "B".into()));
+            assert!(world.codes(0).contains(&Code::W_INGRESS_DNS));
+            assert_heals(world);
+            // Contact has ended the hold-down.
+            world.stop(1);
+            world.assert_recovers(MAX_OUTAGE);
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use hepto_ddns::{Failure, Families, Provider, Record};
 use hepto_diagnostic::Code;
 
-use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_with};
+use super::{HOUR, MAX_OUTAGE, World, simulate, simulate_provider, simulate_with};
 
 fn standby_lacks_ipv6(world: &mut World) {
     world.internet.homes[1].has_ipv6 = false;
@@ -144,28 +144,23 @@ fn active_node_refreshes_all_names_with_one_request_a_week() {
 #[test]
 fn update_without_effect_is_reported_and_repeated() {
     for (layout, node) in [("A b", 0), ("A B c", 1)] {
-        simulate_with(
-            Provider::Url,
-            layout,
-            |_| {},
-            |world| {
-                world.run(600);
-                world.zone.ignores = true;
-                world.internet.homes[0].lease += 1;
-                world.internet.homes[0].is_online = node == 0;
-                world.run(600);
-                assert!(world.codes(node).contains(&Code::W_INGRESS_DNS));
-                assert!(
-                    world
-                        .ingress(node)
-                        .names(world.now)
-                        .iter()
-                        .all(|name| !name.points_here)
-                );
-                world.zone.ignores = false;
-                world.assert_recovers(HOUR);
-            },
-        );
+        simulate_provider(Provider::Url, layout, |world| {
+            world.run(600);
+            world.zone.ignores = true;
+            world.internet.homes[0].lease += 1;
+            world.internet.homes[0].is_online = node == 0;
+            world.run(600);
+            assert!(world.codes(node).contains(&Code::W_INGRESS_DNS));
+            assert!(
+                world
+                    .ingress(node)
+                    .names(world.now)
+                    .iter()
+                    .all(|name| !name.points_here)
+            );
+            world.zone.ignores = false;
+            world.assert_recovers(HOUR);
+        });
     }
 }
 

@@ -1,4 +1,4 @@
-//! Nodes that start from the state of release d45c194.
+//! Nodes that start from the state of an earlier release.
 
 use hepto_ddns::Provider;
 
@@ -6,7 +6,7 @@ use super::{HOUR, MAX_OUTAGE, World};
 
 /// The `state` in `ingress.json` of the active node. `UPDATER` stands for [`UPDATER`].
 const ACTIVE: &str = r#"{
-    "verdicts":[{"address":"198.51.0.1","result":"reachable","checker":"B"},null],
+    "verdicts":[{"address":"198.51.0.1","result":"reachable","checker":"b"},null],
     "dns_settings":"web.example.org,example.org desec https://dns.example/ ",
     "failover":{"tenure":{"baseline":{"ipv4":["198.51.0.1"],"ipv6":[]},
         "written":{"ipv4":["198.51.0.1"],"ipv6":[]},"has_written_ipv4":true,

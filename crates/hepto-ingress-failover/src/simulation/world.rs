@@ -6,7 +6,8 @@ mod node_name;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
-use hepto_ddns::{Failure, NodeName, Provider, Record, Settings, Usage};
+use hepto_base::name::NodeName;
+use hepto_ddns::{Failure, OwnName, Provider, Record, Settings, Usage};
 use hepto_diagnostic::Code;
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
@@ -26,7 +27,7 @@ struct Node {
     name: String,
     is_running: bool,
     ingress: Option<Ingress>,
-    own_name: Option<(String, NodeName)>,
+    own_name: Option<(String, OwnName)>,
     announced_zone: Option<Usage>,
     /// The state file.
     saved: Option<String>,
@@ -37,6 +38,12 @@ struct Node {
     reported: Option<(Ipv4Addr, u64)>,
     /// For each other node: when they were last connected, and its addresses at that time.
     contacts: BTreeMap<usize, (u64, Vec<IpAddr>)>,
+}
+
+impl Node {
+    fn mesh_name(&self) -> NodeName {
+        self.name.to_lowercase().parse().unwrap()
+    }
 }
 
 pub struct World {
@@ -77,14 +84,7 @@ impl World {
                 });
             }
         }
-        let settings = Settings {
-            name: String::new(),
-            provider,
-            url: "https://dns.example/".into(),
-            username: None,
-            families: None,
-            combine_addresses: false,
-        };
+        let settings = Settings::new("", provider, "https://dns.example/");
         let mut world = World {
             omits_usage: false,
             now: 1_000_000,
@@ -153,8 +153,12 @@ impl World {
                 .saved
                 .as_deref()
                 .map(|it| serde_json::from_str(it).unwrap());
-            let ingress =
-                Ingress::new(&node.name, &self.setup, state.unwrap_or_default(), self.now);
+            let ingress = Ingress::new(
+                &node.mesh_name(),
+                &self.setup,
+                state.unwrap_or_default(),
+                self.now,
+            );
             node.ingress = Some(ingress);
             self.internet.machines[index].has_controller = true;
         }
@@ -251,7 +255,7 @@ impl World {
         let is_online = self.internet.homes[home].is_online;
         let has_provider = is_online && self.zone.is_online;
         match action {
-            Action::Send(to, message) => self.send(node, &to, &message),
+            Action::Send(to, message) => self.send(node, &to, message),
             Action::CheckLocal => {
                 let is_up = self.internet.machines[node].has_controller;
                 let result = if is_up {
@@ -288,9 +292,10 @@ impl World {
             } => {
                 let names = settings.name;
                 let (request, source) = (Request { at, node, names }, self.internet.ipv4(home));
-                let (result, delay) = match has_provider {
-                    true => (self.zone.update(request, update, source), 1),
-                    false => (Err(Failure::Timeout), 30),
+                let (result, delay) = if has_provider {
+                    (self.zone.update(request, update, source), 1)
+                } else {
+                    (Err(Failure::Timeout), 30)
                 };
                 self.complete(node, delay, move |it, now| {
                     it.on_update(slot, update, result, now)
@@ -299,20 +304,20 @@ impl World {
         }
     }
 
-    fn send(&mut self, from: usize, to: &str, message: &Message) {
-        let to = self.nodes.iter().position(|it| it.name == to).unwrap();
+    fn send(&mut self, from: usize, to: &str, message: Message) {
+        let is_receiver = |node: &Node| node.name.eq_ignore_ascii_case(to);
+        let to = self.nodes.iter().position(is_receiver).unwrap();
         if !self.is_connected(from, to) || self.random(100) < LOSS_PERCENT {
             return;
         }
-        let (message, from) = (
-            Message::decode(&message.encode()).unwrap(),
-            self.nodes[from].name.clone(),
-        );
+        let length = serde_json::to_vec(&message).unwrap().len();
+        assert!(message.is_valid() && length <= hepto_rpc::access::MAX_DATAGRAM_BYTES);
+        let from = self.nodes[from].mesh_name();
         let delay = self.random(2);
         self.later(to, delay, move |world| world.receive(to, &from, message));
     }
 
-    fn receive(&mut self, node: usize, from: &str, mut message: Message) {
+    fn receive(&mut self, node: usize, from: &NodeName, mut message: Message) {
         if let Message::Announce(announcement) = &mut message {
             announcement.zone.take_if(|_| self.omits_usage);
             self.nodes[node].announced_zone =
@@ -321,27 +326,26 @@ impl World {
                     ..Usage::default()
                 });
         }
-        let Message::Request { address, check_id } = message else {
+        let Message::Request(request) = message else {
             if let Some(ingress) = &mut self.nodes[node].ingress {
                 ingress.on_message(from, message, self.now);
             }
             return;
         };
         let (members, now) = (self.inputs(node).members, self.now);
-        let respond = move |world: &mut World, to: &str, result| {
-            world.send(node, to, &Message::Response { address, result });
-        };
-        match (self.nodes[node].checker).on_request(from, address, &check_id, &members, now) {
+        match (self.nodes[node].checker).on_request(from, &request, &members, now) {
             Admission::Start => {
-                let (result, delay) = self.check(node, address);
+                let (result, delay) = self.check(node, request.address);
                 self.later(node, delay, move |world| {
-                    for to in world.nodes[node].checker.finish(address, &check_id) {
-                        respond(world, &to, result);
+                    for to in world.nodes[node].checker.finish(&request) {
+                        world.send(node, &to, request.response(result));
                     }
                 });
             }
             Admission::Joined => {}
-            Admission::Declined => respond(self, from, CheckResult::Inconclusive),
+            Admission::Declined => {
+                self.send(node, from, request.response(CheckResult::Inconclusive))
+            }
         }
     }
 

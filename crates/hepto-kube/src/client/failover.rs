@@ -51,7 +51,11 @@ impl Route {
     async fn lost(&self, address: SocketAddr) {
         match self {
             Route::Fixed(_) => std::future::pending().await,
-            Route::Live(state) => state.wait(|it| !it.endpoints().contains(&address)).await,
+            Route::Live(state) => {
+                state
+                    .wait(|state| !state.endpoints().contains(&address))
+                    .await
+            }
         }
     }
 }
@@ -100,9 +104,10 @@ fn header_timeout(request: &Request<Bytes>) -> Duration {
         .uri()
         .path()
         .starts_with("/apis/coordination.k8s.io/");
-    match request.method() == Method::GET || is_lease {
-        true => HEADER_TIMEOUT,
-        false => WRITE_HEADER_TIMEOUT,
+    if request.method() == Method::GET || is_lease {
+        HEADER_TIMEOUT
+    } else {
+        WRITE_HEADER_TIMEOUT
     }
 }
 

@@ -8,11 +8,12 @@ use std::fs;
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use hepto_base::sync::lock;
 use http::header::{HeaderValue, USER_AGENT};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
@@ -55,20 +56,16 @@ impl Https {
     }
 
     fn pool(&self) -> Result<Pool, Error> {
-        let Credentials {
-            ca_file,
-            certificate,
-            key,
-        } = &self.credentials;
-        let versions = [ca_file, certificate, key].map(|path| {
+        let files = &self.credentials;
+        let versions = [&files.ca_file, &files.certificate, &files.key].map(|path| {
             let file = fs::metadata(path).ok()?;
             Some((file.ino(), file.ctime(), file.ctime_nsec()))
         });
-        let mut current = self.pool.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.pool);
         if let Some((_, pool)) = current.as_ref().filter(|(known, _)| *known == versions) {
             return Ok(pool.clone());
         }
-        let pool = new_pool(tls_config(&self.credentials)?);
+        let pool = new_pool(tls_config(files)?);
         *current = Some((versions, pool.clone()));
         Ok(pool)
     }

@@ -1,7 +1,7 @@
 //! The real transport and thread, against a TLS server on loopback.
 
 use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::{Arc, mpsc};
 use std::{fs, thread};
 
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use tokio::sync::watch;
 
 use super::*;
-use crate::tests::fixture::target;
+use crate::testing::fixture::target;
 use crate::{K3sState, Kube, MeshView, Registration, Role, Target, blocking};
 
 /// Responds to every GET with an empty list, except that it leaves watches open. Returns a target
@@ -51,9 +51,10 @@ fn respond(stream: impl io::Read + Write) -> io::Result<()> {
     let (mut stream, mut head) = (BufReader::new(stream), String::new());
     while stream.read_line(&mut head)? > 0 {
         if head.ends_with("\r\n\r\n") {
-            let response = match std::mem::take(&mut head).contains("watch=true") {
-                true => "Transfer-Encoding: chunked\r\n\r\n".into(),
-                false => format!("Content-Length: {}\r\n\r\n{BODY}", BODY.len()),
+            let response = if std::mem::take(&mut head).contains("watch=true") {
+                "Transfer-Encoding: chunked\r\n\r\n".into()
+            } else {
+                format!("Content-Length: {}\r\n\r\n{BODY}", BODY.len())
             };
             write!(stream.get_mut(), "HTTP/1.1 200 OK\r\n{response}")?;
             stream.get_mut().flush()?;
@@ -69,18 +70,21 @@ fn renew_certificate(target: &Target) {
     replace(&target.credentials.key, client.signing_key.serialize_pem()).unwrap();
 }
 
-fn client_for(target: &Target, address: SocketAddr) -> Client {
-    new(
-        Https::new(target.credentials.clone()),
-        Route::Fixed(vec![address]),
-    )
+/// Suspends the client's timeouts while the result is alive. Tokio does not advance a paused clock
+/// during a blocking task.
+fn suspend_timeouts() -> mpsc::Sender<()> {
+    tokio::time::pause();
+    let (guard, dropped) = mpsc::channel();
+    tokio::task::spawn_blocking(move || dropped.recv());
+    guard
 }
 
 #[tokio::test]
 async fn connection_is_reused_until_the_certificate_is_renewed() {
+    let _guard = suspend_timeouts();
     let directory = tempfile::tempdir().unwrap();
     let (target, connections) = serve(&directory);
-    let client = client_for(&target, target.local_api);
+    let client = local_client(&target);
     for _ in 0..2 {
         for _ in 0..5 {
             check_ready(&client).await.unwrap();
@@ -92,10 +96,13 @@ async fn connection_is_reused_until_the_certificate_is_renewed() {
 
 #[tokio::test]
 async fn errors_are_described_without_library_text() {
+    let _guard = suspend_timeouts();
     let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let [(target, _), (other, _)] = directories.each_ref().map(serve);
     let error_at = async |address| {
-        let error = check_ready(&client_for(&target, address)).await;
+        let mut target = target.clone();
+        target.local_api = address;
+        let error = check_ready(&local_client(&target)).await;
         error.unwrap_err().to_string()
     };
     let expected = format!("{} has a certificate from another cluster", other.local_api);
@@ -123,10 +130,15 @@ async fn thread_enters_the_namespace_and_stops_when_dropped() {
         assert_eq!(thread::current().name(), Some("hepto-kube"));
         Ok(())
     });
+    let timed_out = Error::timed_out(target.local_api);
     let kube = Kube::start(target, view(), enter).unwrap();
-    let first = kube.report();
+    let mut report = kube.report();
     kube.set_k3s_state(K3sState::Running);
-    let report = kube.report_changed(&first).await;
+    // On a busy machine, a first attempt may time out.
+    while let Registration::Unknown(error) = &report.registration {
+        assert_eq!(error.as_ref().unwrap_or(&timed_out), &timed_out);
+        report = kube.report_changed(&report).await;
+    }
     assert_eq!(report.registration, Registration::Unregistered);
     assert!(!kube.has_failed());
     let mut task = kube.wait_for_masters(async { 36 });

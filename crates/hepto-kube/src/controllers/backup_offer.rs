@@ -1,15 +1,15 @@
 //! Announces the node's backup space and included directories as annotations on its Node.
 
-use hepto_diagnostic::Diagnostic;
 use serde_json::json;
 
+use crate::Error;
+use crate::backup_offer::{INCLUDE_ANNOTATION, Offer, SPACE_ANNOTATION};
 use crate::context::Context;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
-use crate::storage_objects::{INCLUDE_ANNOTATION, Offer, SPACE_ANNOTATION};
-use crate::{Error, client};
 
 /// Keeps the annotations equal to the offer.
+/// `status` reports the consequence of a failure: volumes without backups.
 #[derive(Default)]
 pub struct BackupOffer;
 
@@ -28,24 +28,15 @@ impl Reconciler for BackupOffer {
         state.backup_offer.clone().filter(|it| *it != published)
     }
 
-    async fn reconcile(
-        &mut self,
-        context: &Context,
-        offer: &Self::Input,
-    ) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, offer: &Self::Input) -> Outcome {
         if let Some(Offer { space, directories }) = offer {
             let annotations = json!({
                 SPACE_ANNOTATION: (*space > 0).then(|| space.to_string()),
                 INCLUDE_ANNOTATION: (!directories.is_empty()).then(|| json!(directories).to_string()),
             });
             let patch = json!({ "metadata": { "annotations": annotations } });
-            client::patch(&context.nodes(), &context.target.node, &patch).await?;
+            context.patch_node(&context.target.node, &patch).await?;
         }
         Ok(Requeue::Never)
-    }
-
-    /// `status` reports the consequence: volumes without backups.
-    fn diagnostic(_: &Error) -> Option<Diagnostic> {
-        None
     }
 }

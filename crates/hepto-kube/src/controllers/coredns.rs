@@ -30,7 +30,7 @@ use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, TOO_MANY_REQUESTS, tolerate};
 use crate::node::NodeExt;
 use crate::pod::evict_params;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
 
 /// The objects are polled instead of watched, which saves three connections and caches.
@@ -50,20 +50,12 @@ const ADDON_ANNOTATION: &str = "objectset.rio.cattle.io/owner-name";
 const ADDON: &str = "coredns";
 
 /// Scales CoreDNS, and moves its pods to the nodes that have none.
+#[derive(Default)]
 pub struct CoreDns {
-    since: Instant,
+    /// The time of the first run.
+    since: Option<Instant>,
     scaler: Scaler,
     placement: Placement,
-}
-
-impl Default for CoreDns {
-    fn default() -> Self {
-        CoreDns {
-            since: Instant::now(),
-            scaler: Scaler::default(),
-            placement: Placement::default(),
-        }
-    }
 }
 
 impl Reconciler for CoreDns {
@@ -82,11 +74,8 @@ impl Reconciler for CoreDns {
         eligible.map(|node| node.name().to_owned()).collect()
     }
 
-    async fn reconcile(
-        &mut self,
-        context: &Context,
-        nodes: &Self::Input,
-    ) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, nodes: &Self::Input) -> Outcome {
+        let since = *self.since.get_or_insert_with(Instant::now);
         let client = &context.client;
         let services = Api::<Service>::default_namespaced(client.clone());
         let deployments = Api::<Deployment>::default_namespaced(client.clone());
@@ -97,9 +86,10 @@ impl Reconciler for CoreDns {
         let service = services.get_opt(SERVICE).await?.filter(is_from_k3s);
         let deployment = deployments.get_opt(DEPLOYMENT).await?.filter(is_from_k3s);
         let (Some(service), Some(deployment)) = (service, deployment) else {
-            return match self.since.elapsed() < STARTUP_PERIOD {
-                true => Ok(Requeue::After(STARTUP_INTERVAL)),
-                false => resync,
+            return if since.elapsed() < STARTUP_PERIOD {
+                Ok(Requeue::After(STARTUP_INTERVAL))
+            } else {
+                resync
             };
         };
         match service

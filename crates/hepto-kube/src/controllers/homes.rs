@@ -12,11 +12,10 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use self::zones::Zones;
-use crate::client;
 use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::{Nodes, State};
 use crate::{Error, Home};
 
@@ -35,7 +34,7 @@ impl Reconciler for Homes {
     type Error = Error;
 
     fn is_active(state: &State) -> bool {
-        // An earlier master of release 3661291 may be assigning zones (see `election.rs`).
+        // A preceding master that ignores the Lease may be assigning zones (see `election.rs`).
         state.is_leading() && !state.is_standby && !state.view.homes.is_empty()
     }
 
@@ -43,11 +42,7 @@ impl Reconciler for Homes {
         (state.cached_nodes().to_vec(), state.view.homes.clone())
     }
 
-    async fn reconcile(
-        &mut self,
-        context: &Context,
-        (nodes, homes): &Self::Input,
-    ) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, (nodes, homes): &Self::Input) -> Outcome {
         // The outage comes first: it has a deadline.
         for (node, is_isolated) in outage::plan(nodes, homes) {
             let change = match is_isolated {
@@ -86,7 +81,7 @@ async fn patch_node(
     change: Change,
 ) -> Result<(), Error> {
     patch["metadata"]["resourceVersion"] = json!(node.metadata.resource_version);
-    let patched = client::patch(&context.nodes(), node.name(), &patch).await;
+    let patched = context.patch_node(node.name(), &patch).await;
     if tolerate(&[NOT_FOUND, CONFLICT], patched)?.is_some() {
         context.record(node.object_ref(&()), change).await;
     }

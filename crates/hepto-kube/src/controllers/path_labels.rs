@@ -7,14 +7,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hepto_diagnostic::Diagnostic;
+use hepto_base::name::NodeName;
 use kube::ResourceExt;
 use serde_json::json;
 
 use crate::context::Context;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
-use crate::{Error, PathMetrics, client};
+use crate::{Error, PathMetrics};
 
 /// Followed by the peer's name. The value is an upper bound for the RTT in milliseconds.
 const RTT_LABEL_PREFIX: &str = "round-trip-ms.hepto-node/";
@@ -24,6 +24,7 @@ const BANDWIDTH_LABEL_PREFIX: &str = "mbit-s.hepto-node/";
 const HYSTERESIS_PERCENT: u64 = 20;
 
 /// Updates this node's labels from the metrics of all peers.
+/// A failure is not reported, because the labels are only hints.
 #[derive(Default)]
 pub struct PathLabels;
 
@@ -44,22 +45,13 @@ impl Reconciler for PathLabels {
         }
     }
 
-    async fn reconcile(
-        &mut self,
-        context: &Context,
-        labels: &Self::Input,
-    ) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, labels: &Self::Input) -> Outcome {
         if !labels.is_empty() {
             let patch = json!({ "metadata": { "labels": labels } });
-            client::patch(&context.nodes(), &context.target.node, &patch).await?;
+            context.patch_node(&context.target.node, &patch).await?;
             tracing::debug!("published the path metrics to Kubernetes");
         }
         Ok(Requeue::Never)
-    }
-
-    /// The labels are only hints.
-    fn diagnostic(_: &Error) -> Option<Diagnostic> {
-        None
     }
 }
 
@@ -67,7 +59,7 @@ impl Reconciler for PathLabels {
 fn changes(
     labels: &BTreeMap<String, String>,
     own: &str,
-    peers: &BTreeMap<String, PathMetrics>,
+    peers: &BTreeMap<NodeName, PathMetrics>,
 ) -> BTreeMap<String, Option<String>> {
     let number = |label: &String| labels.get(label)?.parse().ok();
     // A pod that should be near this node may also run on it.
@@ -124,22 +116,24 @@ fn steps() -> impl Iterator<Item = u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::name;
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn metrics(rtt: Option<Duration>, mbit: u64) -> PathMetrics {
-        PathMetrics {
+    /// A peer's name, RTT and receive rate in Mbit/s.
+    type Peer = (&'static str, Option<Duration>, u64);
+
+    fn metrics(&(node, rtt, mbit): &Peer) -> (NodeName, PathMetrics) {
+        let metrics = PathMetrics {
             rtt,
             peak_receive_rate: mbit * 1_000_000,
-        }
+        };
+        (name(node), metrics)
     }
 
     /// Applies the changes, and returns the labels as space-separated `name=number`.
-    fn apply(labels: &mut BTreeMap<String, String>, peers: &[(&str, PathMetrics)]) -> String {
-        let peers = peers
-            .iter()
-            .map(|(name, metrics)| ((*name).to_owned(), *metrics));
-        for (label, number) in changes(labels, "mars", &peers.collect()) {
+    fn apply(labels: &mut BTreeMap<String, String>, peers: &[Peer]) -> String {
+        for (label, number) in changes(labels, "mars", &peers.iter().map(metrics).collect()) {
             match number {
                 Some(number) => labels.insert(label, number),
                 None => labels.remove(&label),
@@ -156,31 +150,18 @@ mod tests {
     #[test]
     fn labels_track_metrics_and_drop_removed_peers() {
         let mut labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
-        let first = [
-            ("venus", metrics(Some(13 * MS), 23)),
-            ("pluto", metrics(None, 0)),
-        ];
+        let first = [("venus", Some(13 * MS), 23), ("pluto", None, 0)];
         assert_eq!(
             apply(&mut labels, &first),
             "a=b mbit/venus=20 ms/mars=0 ms/venus=20"
         );
-        let quiet = [
-            ("venus", metrics(None, 1)),
-            ("pluto", metrics(Some(MS / 3), 0)),
-        ];
+        let quiet = [("venus", None, 1), ("pluto", Some(MS / 3), 0)];
         assert_eq!(
             apply(&mut labels, &quiet),
             "a=b mbit/venus=20 ms/mars=0 ms/pluto=1 ms/venus=20"
         );
-        assert!(
-            changes(
-                &labels,
-                "mars",
-                &BTreeMap::from(quiet.map(|(name, metrics)| (name.to_owned(), metrics)))
-            )
-            .is_empty()
-        );
-        let one = [("pluto", metrics(None, 0))];
+        assert!(changes(&labels, "mars", &quiet.iter().map(metrics).collect()).is_empty());
+        let one = [("pluto", None, 0)];
         assert_eq!(apply(&mut labels, &one), "a=b ms/mars=0 ms/pluto=1");
     }
 

@@ -6,7 +6,6 @@
 use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
-use hepto_diagnostic::Diagnostic;
 use k8s_openapi::api::core::v1::Node;
 use kube::{Api, ResourceExt};
 use serde_json::json;
@@ -14,7 +13,7 @@ use serde_json::json;
 use crate::context::Context;
 use crate::error::{NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
 use crate::{Error, K3sState, client};
 
@@ -57,7 +56,7 @@ impl Reconciler for PauseLabel {
         }
     }
 
-    async fn reconcile(&mut self, context: &Context, update: &Update) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, update: &Update) -> Outcome {
         let (api, since) = match update {
             Update::Set(since, masters) if self.published != Some(*since) => {
                 (Api::all(context.client_for(masters.clone())), Some(*since))
@@ -74,10 +73,6 @@ impl Reconciler for PauseLabel {
         tolerate(&[NOT_FOUND], patched)?;
         self.published = since;
         Ok(Requeue::Never)
-    }
-
-    fn diagnostic(_: &Error) -> Option<Diagnostic> {
-        None
     }
 }
 

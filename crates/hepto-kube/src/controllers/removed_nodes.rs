@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use k8s_openapi::api::core::v1::Node;
 use kube::Resource;
@@ -17,7 +18,7 @@ use crate::client::delete_params;
 use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::node::NodeExt;
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::{Nodes, State};
 use crate::{Error, Role};
 
@@ -25,7 +26,7 @@ use crate::{Error, Role};
 /// replacement. It is assumed to have done so after this time.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 
-type Identities = BTreeMap<String, [u8; 32]>;
+type Identities = BTreeMap<NodeName, [u8; 32]>;
 
 /// Deletes the Nodes whose names are no longer in use.
 #[derive(Default)]
@@ -44,7 +45,7 @@ impl Reconciler for RemovedNodes {
         named(state.cached_nodes(), &state.view.removed)
     }
 
-    async fn reconcile(&mut self, context: &Context, nodes: &Nodes) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, nodes: &Nodes) -> Outcome {
         for node in nodes {
             delete(context, node).await?;
         }
@@ -77,7 +78,11 @@ pub struct ReplacedNodes {
 
 impl ReplacedNodes {
     /// Returns the names that have passed to another identity since the last call.
-    fn replaced(&mut self, current: &Identities, removed: &BTreeSet<String>) -> BTreeSet<String> {
+    fn replaced(
+        &mut self,
+        current: &Identities,
+        removed: &BTreeSet<NodeName>,
+    ) -> BTreeSet<NodeName> {
         // A machine that takes a free name replaces nobody.
         self.holders.retain(|name, _| !removed.contains(name));
         let changed = current.iter().filter(|&(name, identity)| {
@@ -91,7 +96,7 @@ impl ReplacedNodes {
 impl Reconciler for ReplacedNodes {
     const NAME: &'static str = "replaced-nodes";
     /// The identities, the removed names, and the Nodes unless there is an outage.
-    type Input = (Identities, BTreeSet<String>, Option<Nodes>);
+    type Input = (Identities, BTreeSet<NodeName>, Option<Nodes>);
     type Error = Error;
 
     fn is_active(state: &State) -> bool {
@@ -111,7 +116,7 @@ impl Reconciler for ReplacedNodes {
         &mut self,
         context: &Context,
         (identities, removed, nodes): &Self::Input,
-    ) -> Result<Requeue, Error> {
+    ) -> Outcome {
         let names = self.replaced(identities, removed);
         self.pending
             .extend(named(self.known.as_deref().unwrap_or_default(), &names));
@@ -141,7 +146,7 @@ impl Reconciler for ReplacedNodes {
     }
 }
 
-fn named(nodes: &[Arc<Node>], names: &BTreeSet<String>) -> Nodes {
+fn named(nodes: &[Arc<Node>], names: &BTreeSet<NodeName>) -> Nodes {
     let nodes = nodes.iter().filter(|node| names.contains(node.name()));
     nodes.cloned().collect()
 }
@@ -161,20 +166,20 @@ async fn delete(context: &Context, node: &Node) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::{name, names};
 
     #[test]
     fn replaced_name_is_reported_once() {
         let mut reconciler = ReplacedNodes::default();
-        let mut update = |nodes: &[(&str, u8)], removed: &[&str]| {
-            let current = nodes.iter().map(|&(name, id)| (name.into(), [id; 32]));
-            let removed = removed.iter().map(|&name| name.into()).collect();
-            Vec::from_iter(reconciler.replaced(&current.collect(), &removed)).join(" ")
+        let mut update = |nodes: &[(&str, u8)], removed| {
+            let current = nodes.iter().map(|&(node, id)| (name(node), [id; 32]));
+            Vec::from_iter(reconciler.replaced(&current.collect(), &names(removed))).join(" ")
         };
-        assert_eq!(update(&[("mars", 1), ("venus", 2)], &[]), "");
-        assert_eq!(update(&[("mars", 1)], &[]), "", "absent for a while");
-        assert_eq!(update(&[("mars", 1), ("venus", 3)], &[]), "venus");
-        assert_eq!(update(&[("mars", 1), ("venus", 3)], &[]), "");
-        update(&[], &["venus"]);
-        assert_eq!(update(&[("venus", 4)], &[]), "", "the name was free");
+        assert_eq!(update(&[("mars", 1), ("venus", 2)], ""), "");
+        assert_eq!(update(&[("mars", 1)], ""), "", "absent for a while");
+        assert_eq!(update(&[("mars", 1), ("venus", 3)], ""), "venus");
+        assert_eq!(update(&[("mars", 1), ("venus", 3)], ""), "");
+        update(&[], "venus");
+        assert_eq!(update(&[("venus", 4)], ""), "", "the name was free");
     }
 }

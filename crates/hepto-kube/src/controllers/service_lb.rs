@@ -16,7 +16,7 @@ use serde_json::json;
 use crate::client::{patch, patch_status};
 use crate::context::{Change, Context};
 use crate::error::{NOT_FOUND, tolerate};
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
 use crate::{Error, Master};
 
@@ -46,7 +46,7 @@ impl Reconciler for ServiceLbCleanup {
         state.view.masters.clone()
     }
 
-    async fn reconcile(&mut self, context: &Context, _: &Vec<Master>) -> Result<Requeue, Error> {
+    async fn reconcile(&mut self, context: &Context, _: &Vec<Master>) -> Outcome {
         let api = Api::<Service>::all(context.client.clone());
         let services = api.list(&ListParams::default()).await?;
         let mut result = Ok(Requeue::After(RESYNC_INTERVAL));

@@ -4,7 +4,7 @@ use hepto_diagnostic::Diagnostic;
 
 use crate::context::Context;
 use crate::drain::{self, Initiator, Uncordoned};
-use crate::reconciler::{Reconciler, Requeue};
+use crate::reconciler::{Outcome, Reconciler, Requeue};
 use crate::state::State;
 
 /// Undoes a drain that a stop initiated.
@@ -25,11 +25,7 @@ impl Reconciler for Uncordon {
         drain::initiator(&state.target.directory) == Some(Initiator::Stop)
     }
 
-    async fn reconcile(
-        &mut self,
-        context: &Context,
-        is_drained: &bool,
-    ) -> Result<Requeue, drain::Error> {
+    async fn reconcile(&mut self, context: &Context, is_drained: &bool) -> Outcome<drain::Error> {
         if *is_drained {
             let result = drain::uncordon(&context.client, &context.target).await?;
             if let Uncordoned::CordonedBy(client) = result {

@@ -53,9 +53,10 @@ impl Attempts {
 
     /// Returns why the pod is still on the node.
     fn reason(&self) -> &str {
-        match self.is_accepted {
-            true => TERMINATING,
-            false => self.last_rejection.as_deref().unwrap_or(NOT_REQUESTED),
+        if self.is_accepted {
+            TERMINATING
+        } else {
+            self.last_rejection.as_deref().unwrap_or(NOT_REQUESTED)
         }
     }
 }
@@ -159,19 +160,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::fixture::object;
 
     #[test]
     fn only_controller_managed_pods_are_evicted() {
         let pod = |name: &str, owner: Option<&str>, phase: &str, mirror: bool| {
-            let owners: Vec<_> = owner
-                .map(|kind| json!({ "kind": kind, "name": "x", "uid": "1", "controller": true }))
-                .into_iter()
-                .collect();
-            let annotations = if mirror {
-                json!({ "kubernetes.io/config.mirror": "x" })
-            } else {
-                json!({})
-            };
+            let owners = owner.map(|kind| json!([{ "kind": kind, "controller": true }]));
+            let annotations = mirror.then(|| json!({ "kubernetes.io/config.mirror": "x" }));
             json!({
                 "metadata": { "name": name, "namespace": "n", "ownerReferences": owners, "annotations": annotations },
                 "spec": {}, "status": { "phase": phase },
@@ -185,15 +180,10 @@ mod tests {
             pod("static", Some("Node"), "Running", true),
             pod("lonely", None, "Running", false),
         ];
-        let pods = pods.map(|pod| Arc::new(serde_json::from_value(pod).unwrap()));
+        let pods = pods.map(|pod| Arc::new(object(pod)));
         let (evictable, unmanaged) = partition(&pods);
-        assert_eq!(
-            evictable
-                .into_iter()
-                .map(qualified_name)
-                .collect::<Vec<_>>(),
-            ["n/web", "n/db"]
-        );
+        let evictable = Vec::from_iter(evictable.into_iter().map(qualified_name));
+        assert_eq!(evictable, ["n/web", "n/db"]);
         assert_eq!(unmanaged.into_iter().collect::<Vec<_>>(), ["n/lonely"]);
     }
 }

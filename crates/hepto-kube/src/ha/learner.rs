@@ -10,14 +10,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use kube::Client;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::member::MemberList;
 use crate::Error;
 
 /// Interval between checks.
@@ -27,7 +28,7 @@ const LEARNER_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Promotes the learners among `joining`. Exits after a while without learners: a master that is
 /// merely unready is already a voter. `etcd` is a client for etcd's JSON gateway.
-pub async fn run(etcd: &Client, joining: &BTreeSet<String>) {
+pub async fn run(etcd: &Client, joining: &BTreeSet<NodeName>) {
     let mut last = Instant::now();
     while last.elapsed() < LEARNER_STALL_TIMEOUT {
         sleep(POLL_INTERVAL).await;
@@ -43,7 +44,7 @@ pub async fn run(etcd: &Client, joining: &BTreeSet<String>) {
 }
 
 /// Tries to promote each learner once. Returns whether there was one.
-async fn promote_once(etcd: &Client, joining: &BTreeSet<String>) -> Result<bool, Error> {
+async fn promote_once(etcd: &Client, joining: &BTreeSet<NodeName>) -> Result<bool, Error> {
     let list: MemberList = call(etcd, "list", &json!({})).await?;
     let learners = list.learners(joining);
     for learner in &learners {
@@ -61,41 +62,10 @@ async fn call<T: DeserializeOwned>(etcd: &Client, method: &str, body: &Value) ->
     etcd.request(request.map_err(kube::Error::HttpError)?).await
 }
 
-/// Subset of a `MemberListResponse`. 64-bit numbers are JSON strings.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct MemberList {
-    members: Vec<Member>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    #[serde(rename = "ID")]
-    id: String,
-    name: String,
-    #[serde(rename = "isLearner")]
-    is_learner: bool,
-}
-
-impl MemberList {
-    /// Returns the started learners that belong to `nodes`.
-    fn learners(&self, nodes: &BTreeSet<String>) -> Vec<&Member> {
-        let learners = self.members.iter().filter(|member| member.is_learner);
-        learners.filter(|it| nodes.contains(it.node())).collect()
-    }
-}
-
-impl Member {
-    /// Returns the node name, which is empty before the member's first start.
-    fn node(&self) -> &str {
-        self.name.rsplit_once('-').map_or("", |(node, _)| node)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::names;
 
     #[test]
     fn only_reachable_started_learners_are_selected() {
@@ -105,12 +75,11 @@ mod tests {
             { "ID": "3", "isLearner": true },
         ] });
         let list: MemberList = serde_json::from_value(list).expect("members");
-        let learners = |reachable: &[&str]| -> Vec<String> {
-            let reachable = reachable.iter().map(|node| (*node).to_owned()).collect();
-            let learners = list.learners(&reachable).into_iter();
+        let learners = |reachable| -> Vec<Value> {
+            let learners = list.learners(&names(reachable)).into_iter();
             learners.map(|learner| learner.id.clone()).collect()
         };
-        assert_eq!(learners(&["mars", "big-venus"]), ["16027372034234170115"]);
-        assert!(learners(&["mars", "pluto"]).is_empty());
+        assert_eq!(learners("mars big-venus"), ["16027372034234170115"]);
+        assert!(learners("mars pluto").is_empty());
     }
 }

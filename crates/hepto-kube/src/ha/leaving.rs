@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, Text, text};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
@@ -18,12 +19,13 @@ use tokio::time::sleep;
 use super::masters::Masters;
 use super::member::{
     ADDRESS_ANNOTATION, ETCD_LABEL, Member, NAME_ANNOTATION, REMOVE_ANNOTATION, REMOVED_ANNOTATION,
-    SERVER_LABEL, has_removed_member,
+    has_removed_member,
 };
 use super::restart_lock::{LockStatus, RestartLock};
 use crate::client::patch;
 use crate::context::Context;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
+use crate::node::CONTROL_PLANE_LABEL;
 use crate::task::Updates;
 
 /// Interval between checks.
@@ -96,7 +98,7 @@ async fn step(
     }
     let others = lock.masters.list_others().await;
     let others = others.map_err(|error| text!(k3s_leaving_own_api, error))?;
-    let staying: Vec<String> = context.state.read(|state| {
+    let staying: Vec<NodeName> = context.state.read(|state| {
         let masters = state.view.masters.iter();
         masters.map(|master| master.name.clone()).collect()
     });
@@ -133,13 +135,11 @@ async fn confirm_removal(
 
 /// Returns the unmet precondition, phrased to follow "waits for". `others` are the masters except
 /// the leaving one.
-fn obstacle(others: &[Member], staying: &[String]) -> Option<Text> {
-    let is_voter = |name: &&String| others.iter().any(|it| it.name == **name && it.is_voter);
-    let missing: Vec<&str> = staying
-        .iter()
-        .filter(|name| !is_voter(name))
-        .map(String::as_str)
-        .collect();
+fn obstacle(others: &[Member], staying: &[NodeName]) -> Option<Text> {
+    let mut missing = staying.to_vec();
+    for voter in others.iter().filter(|other| other.is_voter) {
+        missing.retain(|name| **name != voter.name);
+    }
     if !missing.is_empty() {
         return Some(text!(k3s_leaving_new_masters, masters = missing.join(", ")));
     }
@@ -152,7 +152,7 @@ fn obstacle(others: &[Member], staying: &[String]) -> Option<Text> {
 /// Returns a patch that removes all traces of the master role from a Node.
 fn demotion_patch() -> Value {
     json!({ "metadata": {
-        "labels": { ETCD_LABEL: null, SERVER_LABEL: null, MASTER_LABEL: null },
+        "labels": { ETCD_LABEL: null, CONTROL_PLANE_LABEL: null, MASTER_LABEL: null },
         "annotations": { NAME_ANNOTATION: null, ADDRESS_ANNOTATION: null, REMOVE_ANNOTATION: null, REMOVED_ANNOTATION: null },
     } })
 }
@@ -160,6 +160,7 @@ fn demotion_patch() -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::name;
 
     fn members(all: &[(&str, bool)]) -> Vec<Member> {
         let member = |(name, is_voter): &(&str, bool)| Member {
@@ -172,7 +173,7 @@ mod tests {
 
     #[test]
     fn leaving_waits_for_all_configured_masters() {
-        let staying = ["mars", "venus", "ceres"].map(str::to_owned);
+        let staying = ["mars", "venus", "ceres"].map(name);
         let obstacle_with = |others: &[(&str, bool)]| obstacle(&members(others), &staying);
         let message = obstacle_with(&[("mars", true), ("venus", true)]).expect("ceres is missing");
         assert_eq!(message, text!(k3s_leaving_new_masters, masters = "ceres"));
@@ -184,7 +185,7 @@ mod tests {
 
     #[test]
     fn leaving_preserves_quorum() {
-        let staying = ["mars".to_owned()];
+        let staying = [name("mars")];
         let obstacle_with = |others: &[(&str, bool)]| obstacle(&members(others), &staying);
         assert_eq!(obstacle_with(&[("mars", true)]), None);
         assert_eq!(obstacle_with(&[("mars", true), ("venus", true)]), None);

@@ -1,7 +1,9 @@
 //! The members of k3s's etcd, as shown by the cluster's Node objects.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use hepto_base::name::NodeName;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde::Deserialize;
@@ -12,8 +14,6 @@ use crate::node::NodeExt;
 const API_PORT: u16 = 6443;
 /// k3s sets this on each etcd member (`registerMetadataHandlers` in its pkg/etcd).
 pub const ETCD_LABEL: &str = "node-role.kubernetes.io/etcd";
-/// k3s sets this on each server (`setNodeLabelsAndAnnotations` in its pkg/server).
-pub const SERVER_LABEL: &str = "node-role.kubernetes.io/control-plane";
 /// The member name, `<node>-<8 digits>`. It changes with each join.
 pub const NAME_ANNOTATION: &str = "etcd.k3s.cattle.io/node-name";
 /// The member's address.
@@ -26,8 +26,8 @@ pub const REMOVED_ANNOTATION: &str = "etcd.k3s.cattle.io/removed-node-name";
 /// etcd's leader updates this condition every 15 s. It is true for a healthy voter.
 const VOTER_CONDITION: &str = "EtcdIsVoter";
 
-/// etcd's member list, as served by k3s (`infoHandler` in its pkg/etcd). A joining master appears
-/// here before its Node shows it.
+/// Subset of etcd's `MemberListResponse`, which k3s serves too (`infoHandler` in its pkg/etcd). A
+/// joining master appears here before its Node shows it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct MemberList {
@@ -36,22 +36,35 @@ pub struct MemberList {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-struct MemberEntry {
+pub struct MemberEntry {
+    /// A 64-bit number, which etcd's JSON gateway writes as a string.
+    #[serde(rename = "ID")]
+    pub id: serde_json::Value,
     /// `<node>-<8 digits>`; empty before the member's first start.
     name: String,
+    #[serde(rename = "isLearner")]
+    is_learner: bool,
+}
+
+impl MemberEntry {
+    /// Returns the node name, or a placeholder before the member's first start.
+    pub fn node(&self) -> &str {
+        let parts = self.name.rsplit_once('-');
+        parts.map_or("a new master", |(node, _)| node)
+    }
 }
 
 impl MemberList {
+    /// Returns the started learners that belong to `nodes`.
+    pub fn learners(&self, nodes: &BTreeSet<NodeName>) -> Vec<&MemberEntry> {
+        let is_wanted = |member: &&MemberEntry| member.is_learner && nodes.contains(member.node());
+        self.members.iter().filter(is_wanted).collect()
+    }
+
     /// Returns the node names of the members that are not in `known`, with a placeholder for an
     /// unnamed member.
     pub fn nodes_except(&self, known: &[&str]) -> Vec<String> {
-        let nodes = self
-            .members
-            .iter()
-            .map(|member| match member.name.rsplit_once('-') {
-                Some((node, _)) => node,
-                None => "a new master",
-            });
+        let nodes = self.members.iter().map(MemberEntry::node);
         let others = nodes.filter(|node| !known.contains(node));
         others.map(str::to_owned).collect()
     }
@@ -86,9 +99,7 @@ fn is_member(node: &Node) -> bool {
 }
 
 fn member(node: &Node) -> Member {
-    let mut addresses = node.status.iter().flat_map(|it| &it.addresses).flatten();
-    let address = addresses.find(|address| address.type_ == "InternalIP");
-    let ip = address.and_then(|address| address.address.parse().ok());
+    let ip = node.internal_ips().next();
     Member {
         name: node.name().to_owned(),
         api: ip.map(|ip| SocketAddr::new(ip, API_PORT)),
@@ -101,13 +112,14 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::node::CONTROL_PLANE_LABEL;
 
     /// Returns the Node object of a master.
     fn node(name: &str, is_voter: bool) -> Value {
         json!({
             "metadata": {
                 "name": name,
-                "labels": { ETCD_LABEL: "true", SERVER_LABEL: "true" },
+                "labels": { ETCD_LABEL: "true", CONTROL_PLANE_LABEL: "true" },
                 "annotations": { NAME_ANNOTATION: format!("{name}-1a2b3c4d"), ADDRESS_ANNOTATION: "10.98.0.1" },
             },
             "status": {

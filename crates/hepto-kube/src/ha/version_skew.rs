@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use hepto_base::name::NodeName;
 use tokio::time::{Instant, sleep};
 
 use super::restart_lock::{API_TIMEOUT, LockStatus};
@@ -32,7 +33,7 @@ pub async fn run(context: Context, new: u32, updates: Updates<LockStatus>) {
 }
 
 /// Decides from the minor versions of the responding masters.
-fn decide(new: u32, versions: &[(String, u32)], waited: Duration) -> LockStatus {
+fn decide(new: u32, versions: &[(NodeName, u32)], waited: Duration) -> LockStatus {
     let older = versions.iter().filter(|(_, running)| new > *running);
     let older: Vec<&str> = older.map(|(master, _)| master.as_str()).collect();
     match (older.is_empty(), versions.is_empty()) {
@@ -47,10 +48,10 @@ fn decide(new: u32, versions: &[(String, u32)], waited: Duration) -> LockStatus 
 }
 
 /// Returns the minor version of each responding master.
-async fn versions(context: &Context) -> Vec<(String, u32)> {
+async fn versions(context: &Context) -> Vec<(NodeName, u32)> {
     let masters: Vec<Master> = context
         .state
-        .read(|it| it.other_masters().cloned().collect());
+        .read(|state| state.other_masters().cloned().collect());
     let mut versions = Vec::new();
     for Master { name, api, .. } in masters {
         if let Ok(Some(minor)) = minor_version(&context.client_for(api.as_slice())).await {
@@ -63,10 +64,11 @@ async fn versions(context: &Context) -> Vec<(String, u32)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::name;
 
     #[test]
     fn agent_upgrades_once_no_master_is_older() {
-        let both = [("mars".to_owned(), 37), ("venus".to_owned(), 36)];
+        let both = [(name("mars"), 37), (name("venus"), 36)];
         let LockStatus::Waiting(condition) = decide(37, &both, 10 * API_TIMEOUT) else {
             panic!("venus is older");
         };

@@ -9,7 +9,7 @@ use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, from_value, json};
 
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
-use crate::storage_objects::{LocalVolume, NewClaim};
+use super::objects::{LocalVolume, NewClaim};
 use crate::{Error, client};
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";

@@ -6,7 +6,7 @@ use kube::{Api, Client, ResourceExt};
 
 use crate::Error;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
-use crate::storage_objects::StoredRecord;
+use super::objects::StoredRecord;
 
 /// Every record has this label.
 pub const LABEL: &str = "hepto-node/volumes";

@@ -13,14 +13,14 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
+use super::objects::{Claim, Cluster, Node, own_annotations};
 use super::{persistent_volume, record};
 use crate::Error;
-use crate::backoff::Backoff;
+use crate::backoff::Failures;
 use crate::cache::Watch;
 use crate::context::Context;
 use crate::node::NodeExt;
 use crate::state::State;
-use crate::storage_objects::{Claim, Cluster, Node, own_annotations};
 
 /// Watches that fail sooner than this continue the series of failures.
 const STABLE_WATCH: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ pub async fn watch(context: &Context, output: &Output) {
 }
 
 async fn watch_repeatedly(context: &Context, endpoint: SocketAddr, output: &Output) {
-    let mut backoff = Backoff::default();
+    let mut backoff = Failures::default();
     loop {
         let start = Instant::now();
         let Err(error) = watch_once(context, endpoint, output).await;
@@ -115,7 +115,8 @@ async fn watch_once(
     let shared = |state: &State| {
         let mut part = Cluster::default();
         part.set_nodes(state.cached_nodes().iter().map(Arc::as_ref));
-        (part.nodes, state.is_leading(), state.view.removed.clone())
+        part.removed = state.view.removed.iter().map(ToString::to_string).collect();
+        (part.nodes, state.is_leading(), part.removed)
     };
     loop {
         let current = context.state.read(shared);

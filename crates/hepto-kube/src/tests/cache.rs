@@ -1,12 +1,18 @@
 //! The Node cache and the choice of the API server.
 
+use std::net::SocketAddr;
+
 use serde_json::json;
 
-use super::fixture::{THREE_MASTERS, TestNode, api, cluster, pass, reject, set_zone};
+use super::fixture::{THREE_MASTERS, TestNode, api, cluster, pass, reject, set_ready, set_zone};
 use crate::{K3sState, Registration};
 
 fn own_zone(node: &TestNode) -> Option<String> {
     node.kube.report().zones.remove(&node.context.target.node)
+}
+
+fn endpoint(node: &TestNode) -> Option<SocketAddr> {
+    node.context.state.read(|state| state.endpoint)
 }
 
 #[tokio::test(start_paused = true)]
@@ -22,8 +28,7 @@ async fn master_reports_all_zones_and_agent_its_own() {
 
 #[tokio::test(start_paused = true)]
 async fn registration_follows_the_node_object() {
-    let cluster = cluster("");
-    let agent = TestNode::start(&cluster, "pluto", "mars");
+    let (cluster, agent) = TestNode::in_cluster("", "pluto", "mars");
     let first = agent.kube.report();
     assert_eq!(first.registration, Registration::Unknown(None));
     let listed = agent.kube.report_changed(&first).await;
@@ -40,19 +45,15 @@ async fn large_fields_are_not_cached() {
     cluster.put("nodes/pluto", node);
     let agent = TestNode::start(&cluster, "pluto", "mars");
     pass(1).await;
-    let node = agent
-        .context
-        .state
-        .read(|it| it.own_node().cloned())
-        .unwrap();
+    let state = &agent.context.state;
+    let node = state.read(|state| state.own_node().cloned()).unwrap();
     assert_eq!(node.metadata.managed_fields, None);
     assert_eq!(node.status.as_ref().unwrap().images, None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn idle_agent_only_checks_health_and_renews_its_watch() {
-    let cluster = cluster("mars pluto");
-    let agent = TestNode::start(&cluster, "pluto", THREE_MASTERS);
+    let (cluster, agent) = TestNode::in_cluster("mars pluto", "pluto", THREE_MASTERS);
     pass(1).await;
     cluster.lock().log.clear();
     pass(3600).await;
@@ -66,8 +67,7 @@ async fn idle_agent_only_checks_health_and_renews_its_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn idle_agent_of_a_single_master_only_renews_its_watch() {
-    let cluster = cluster("mars pluto");
-    let _agent = TestNode::start(&cluster, "pluto", "mars");
+    let (cluster, _agent) = TestNode::in_cluster("mars pluto", "pluto", "mars");
     pass(1).await;
     cluster.lock().log.clear();
     pass(3600).await;
@@ -78,28 +78,24 @@ async fn idle_agent_of_a_single_master_only_renews_its_watch() {
 
 #[tokio::test(start_paused = true)]
 async fn agent_leaves_its_frozen_single_master_and_returns_to_it() {
-    let cluster = cluster("pluto");
-    let agent = TestNode::start(&cluster, "pluto", "mars");
-    let endpoint = || agent.context.state.read(|it| it.endpoint);
+    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
     pass(1).await;
     cluster.freeze(api("mars"));
     pass(320).await;
-    assert_eq!(endpoint(), Some(agent.context.target.local_api));
+    assert_eq!(endpoint(&agent), Some(agent.context.target.local_api));
     cluster.clear(api("mars"));
     pass(40).await;
-    assert_eq!(endpoint(), Some(api("mars")));
+    assert_eq!(endpoint(&agent), Some(api("mars")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn expired_watch_is_replaced_without_losing_readiness() {
-    let cluster = cluster("mars pluto");
-    let master = TestNode::start(&cluster, "mars", "mars");
+    let (cluster, master) = TestNode::in_cluster("mars pluto", "mars", "mars");
     set_zone(&cluster, "pluto", "attic");
     pass(60).await;
     let before = master.kube.report();
     cluster.expire_watches();
-    let deleted = cluster.lock().store.delete("nodes/pluto", &json!({}));
-    deleted.unwrap();
+    cluster.delete("nodes/pluto");
     let after = master.kube.report_changed(&before).await;
     assert_eq!(after.registration, Registration::Registered);
     assert!(after.zones.is_empty(), "the deletion was missed");
@@ -107,8 +103,7 @@ async fn expired_watch_is_replaced_without_losing_readiness() {
 
 #[tokio::test(start_paused = true)]
 async fn cache_recovers_from_api_server_restart() {
-    let cluster = cluster("mars");
-    let master = TestNode::start(&cluster, "mars", "mars");
+    let (cluster, master) = TestNode::in_cluster("mars", "mars", "mars");
     pass(5).await;
     cluster.stop(api("mars"));
     pass(1).await;
@@ -125,8 +120,7 @@ async fn cache_recovers_from_api_server_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn restart_of_k3s_discards_the_cache() {
-    let cluster = cluster("mars");
-    let master = TestNode::start(&cluster, "mars", "mars");
+    let (_cluster, master) = TestNode::in_cluster("mars", "mars", "mars");
     pass(1).await;
     // The jobs do not run in between, so they see no change of the state.
     master.kube.set_k3s_state(K3sState::Stopped);
@@ -162,8 +156,7 @@ async fn rejected_watch_degrades_to_polling_with_backoff() {
 
 #[tokio::test(start_paused = true)]
 async fn agent_leaves_a_master_that_the_mesh_has_lost() {
-    let cluster = cluster("pluto");
-    let agent = TestNode::start(&cluster, "pluto", THREE_MASTERS);
+    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", THREE_MASTERS);
     pass(1).await;
     cluster.freeze(api("mars"));
     set_zone(&cluster, "pluto", "attic");
@@ -174,8 +167,7 @@ async fn agent_leaves_a_master_that_the_mesh_has_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn master_leaves_its_frozen_api_server_and_returns_to_it() {
-    let cluster = cluster("venus");
-    let master = TestNode::start(&cluster, "venus", THREE_MASTERS);
+    let (cluster, master) = TestNode::in_cluster("venus", "venus", THREE_MASTERS);
     pass(1).await;
     cluster.freeze(api("venus"));
     set_zone(&cluster, "venus", "attic");
@@ -183,8 +175,7 @@ async fn master_leaves_its_frozen_api_server_and_returns_to_it() {
     assert_eq!(own_zone(&master).unwrap(), "attic");
     cluster.clear(api("venus"));
     pass(40).await;
-    let endpoint = master.context.state.read(|it| it.endpoint);
-    assert_eq!(endpoint, Some(api("venus")));
+    assert_eq!(endpoint(&master), Some(api("venus")));
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,25 +201,17 @@ async fn ready_server_that_cannot_list_is_avoided_until_it_recovers() {
     assert!(cluster.count(&list) < 25);
     cluster.clear(&list);
     pass(660).await;
-    assert_eq!(
-        agent.context.state.read(|it| it.endpoint),
-        Some(api("mars"))
-    );
+    assert_eq!(endpoint(&agent), Some(api("mars")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn agent_is_not_ready_while_its_kubelet_is_unreachable() {
-    let cluster = cluster("pluto");
-    let agent = TestNode::start(&cluster, "pluto", "mars");
+    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
     for (status, expected) in [
         ("Unknown", Registration::NoHeartbeat),
         ("False", Registration::Registered),
     ] {
-        let conditions = json!([{ "type": "Ready", "status": status }]);
-        cluster.patch(
-            "nodes/pluto",
-            json!({ "status": { "conditions": conditions } }),
-        );
+        set_ready(&cluster, "pluto", status);
         pass(1).await;
         assert_eq!(agent.kube.report().registration, expected);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use hepto_diagnostic::Code;
 use serde_json::{Value, json};
 
-use super::fixture::{TestNode, api, cluster, label, pass, reject, set_zone};
+use super::fixture::{TestNode, api, label, name, pass, reject, set_zone};
 use super::mock::{Cluster, Fault};
 use crate::node::ZONE;
 
@@ -13,9 +13,7 @@ const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 
 /// Starts mars as the only master of three nodes.
 fn start() -> (Cluster, TestNode) {
-    let cluster = cluster("mars venus pluto");
-    let master = TestNode::start(&cluster, "mars", "mars");
-    (cluster, master)
+    TestNode::in_cluster("mars venus pluto", "mars", "mars")
 }
 
 fn start_with_zones() -> (Cluster, TestNode) {
@@ -24,6 +22,13 @@ fn start_with_zones() -> (Cluster, TestNode) {
         set_zone(&cluster, node, node);
     }
     (cluster, master)
+}
+
+async fn set_identity(master: &TestNode, node: &str, id: u8) {
+    master.view.send_modify(|view| {
+        view.identities.insert(name(node), [id; 32]);
+    });
+    pass(1).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -87,9 +92,7 @@ async fn only_a_lasting_failure_is_reported() {
 #[tokio::test(start_paused = true)]
 async fn removed_node_is_deleted_whenever_it_appears() {
     let (cluster, master) = start();
-    master
-        .view
-        .send_modify(|it| it.removed = ["pluto".into()].into());
+    master.set_removed("pluto");
     for _ in 0..2 {
         pass(1).await;
         assert!(cluster.get("nodes/pluto").is_null());
@@ -101,19 +104,14 @@ async fn removed_node_is_deleted_whenever_it_appears() {
 #[tokio::test(start_paused = true)]
 async fn retry_never_deletes_the_node_of_the_replacement() {
     let (cluster, master) = start();
-    let set_identity = async |id| {
-        let identities = [("pluto".into(), [id; 32])].into();
-        master.view.send_modify(|it| it.identities = identities);
-        pass(1).await;
-    };
-    set_identity(1).await;
+    set_identity(&master, "pluto", 1).await;
     assert_eq!(cluster.count("DELETE"), 0);
-    set_identity(2).await;
+    set_identity(&master, "pluto", 2).await;
     assert!(cluster.get("nodes/pluto").is_null());
     cluster.put("nodes/pluto", json!({}));
     pass(1).await;
     cluster.inject("DELETE", reject(500));
-    set_identity(3).await;
+    set_identity(&master, "pluto", 3).await;
     // Another master deletes the Node, and the new machine registers.
     cluster.put("nodes/pluto", json!({}));
     cluster.clear("DELETE");
@@ -196,23 +194,17 @@ async fn other_pods_with_the_dns_label_are_not_evicted() {
 #[tokio::test(start_paused = true)]
 async fn replacement_during_an_outage_deletes_only_the_old_node() {
     let (cluster, master) = start();
-    let set_identity = async |name: &str, id| {
-        master.view.send_modify(|it| {
-            it.identities.insert(name.into(), [id; 32]);
-        });
-        pass(1).await;
-    };
-    set_identity("pluto", 1).await;
-    set_identity("venus", 2).await;
+    set_identity(&master, "pluto", 1).await;
+    set_identity(&master, "venus", 2).await;
     cluster.stop(api("mars"));
     pass(1).await;
-    set_identity("pluto", 3).await;
+    set_identity(&master, "pluto", 3).await;
     // The new venus registers, and this master learns of it only after the outage.
     cluster.put("nodes/venus", json!({}));
     pass(600).await;
     cluster.clear(api("mars"));
     pass(5).await;
-    set_identity("venus", 4).await;
+    set_identity(&master, "venus", 4).await;
     assert!(cluster.get("nodes/pluto").is_null());
     assert!(cluster.get("nodes/venus").is_object());
 }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::fixture::{TestNode, api, cluster, pass, reject};
 use super::mock::{Cluster, Fault};
 use crate::drain::{Drained, Initiator, initiator};
-use crate::{K3sState, Registration, Role, volumes};
+use crate::{K3sState, Registration, Role, node_local_volumes};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -121,7 +121,7 @@ async fn drain_survives_an_expired_watch() {
     let mut task = agent.kube.drain(TIMEOUT);
     pass(5).await;
     cluster.expire_watches();
-    cluster.lock().store.delete("pods/db", &json!({})).unwrap();
+    cluster.delete("pods/db");
     assert_eq!(task.recv().await.unwrap().unwrap().evicted.len(), 2);
     assert_eq!(cluster.count("db/eviction"), 1);
 }
@@ -139,7 +139,7 @@ async fn agent_finds_its_volumes_without_listing_them() {
         "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } },
     } });
     cluster.put("persistentvolumes/pvc-1", volume);
-    let query = |role| volumes::query(&agent.context.client, role, "pluto");
+    let query = |role| node_local_volumes::query(&agent.context.client, role, "pluto");
     let volumes = query(Role::Agent).await.unwrap();
     assert_eq!(volumes["n/data"].pods, ["n/db".into()].into());
     assert_eq!(cluster.count("persistentvolumes?"), 0);
@@ -152,7 +152,7 @@ async fn late_eviction_spares_a_new_pod_of_the_same_name() {
     cluster.inject("db/eviction", Fault::Delay(Duration::from_secs(5)));
     let mut task = agent.kube.drain(TIMEOUT);
     pass(1).await;
-    cluster.lock().store.delete("pods/db", &json!({})).unwrap();
+    cluster.delete("pods/db");
     cluster.put("pods/db", json!({ "spec": { "nodeName": "mars" } }));
     assert_eq!(task.recv().await.unwrap().unwrap().evicted.len(), 2);
     assert!(cluster.get("pods/db").is_object());
@@ -166,7 +166,7 @@ async fn drain_resumes_its_watch_when_the_master_is_lost() {
     pass(5).await;
     cluster.freeze(api("mars"));
     agent.set_live("mars", false);
-    cluster.lock().store.delete("pods/db", &json!({})).unwrap();
+    cluster.delete("pods/db");
     assert_eq!(task.recv().await.unwrap().unwrap().evicted.len(), 2);
 }
 

@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
 use super::fixture::{THREE_MASTERS, TestNode, api, cluster, label, pass, reject};
 use super::mock::{Cluster, Fault};
 use crate::K3sState;
@@ -22,8 +20,7 @@ fn leaders(masters: &[TestNode]) -> Vec<&str> {
 
 #[tokio::test(start_paused = true)]
 async fn single_master_leads_without_a_lease() {
-    let cluster = cluster("mars");
-    let master = TestNode::start(&cluster, "mars", "mars");
+    let (cluster, master) = TestNode::in_cluster("mars", "mars", "mars");
     pass(600).await;
     assert!(master.is_leader());
     assert_eq!(cluster.count("leases"), 0);
@@ -72,11 +69,10 @@ async fn leader_steps_down_before_its_successor_takes_over() {
     assert_eq!(leaders(&masters), ["venus"]);
 }
 
-/// mars runs release 3661291: it assigns zones while it is ready, and never takes the Lease.
+/// mars runs an earlier release: it assigns zones while it is ready, and never takes the Lease.
 #[tokio::test(start_paused = true)]
 async fn later_master_defers_to_an_earlier_release() {
-    let cluster = cluster(THREE_MASTERS);
-    let venus = TestNode::start(&cluster, "venus", THREE_MASTERS);
+    let (cluster, venus) = TestNode::in_cluster(THREE_MASTERS, "venus", THREE_MASTERS);
     venus.set_homes(&[THREE_MASTERS]);
     pass(600).await;
     assert_eq!(
@@ -100,9 +96,7 @@ async fn standby_leads_until_the_first_master_campaigns() {
     pass(1).await;
     masters[0].kube.set_k3s_state(K3sState::Running);
     for master in &masters {
-        master
-            .view
-            .send_modify(|it| it.removed = ["pluto".into()].into());
+        master.set_removed("pluto");
     }
     pass(100).await;
     assert!(leaders(&masters).is_empty());
@@ -118,13 +112,12 @@ async fn standby_leads_until_the_first_master_campaigns() {
 
 #[tokio::test(start_paused = true)]
 async fn losing_the_lease_cancels_a_running_reconcile() {
-    let cluster = cluster(THREE_MASTERS);
-    let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
+    let (cluster, mars) = TestNode::in_cluster(THREE_MASTERS, "mars", THREE_MASTERS);
     pass(18).await;
     cluster.inject("PATCH /api/v1/nodes", Fault::Delay(Duration::from_secs(8)));
     mars.set_homes(&["mars", "venus", "ceres"]);
     // The renewal at 30 s finds the new holder, during the second of three patches.
-    cluster.patch(LEASE, json!({ "spec": { "holderIdentity": "venus" } }));
+    cluster.set(LEASE, "spec.holderIdentity", "venus");
     pass(60).await;
     assert!(!mars.is_leader());
     assert_eq!(cluster.count("PATCH /api/v1/nodes"), 2);
@@ -136,8 +129,7 @@ async fn losing_the_lease_cancels_a_running_reconcile() {
 
 #[tokio::test(start_paused = true)]
 async fn short_api_outage_keeps_the_leader() {
-    let cluster = cluster(THREE_MASTERS);
-    let mars = TestNode::start(&cluster, "mars", THREE_MASTERS);
+    let (cluster, mars) = TestNode::in_cluster(THREE_MASTERS, "mars", THREE_MASTERS);
     pass(25).await;
     cluster.inject("leases", reject(500));
     pass(30).await;

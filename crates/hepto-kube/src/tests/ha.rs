@@ -7,7 +7,7 @@ use hepto_diagnostic::text;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::fixture::{THREE_MASTERS, TestNode, api, cluster, label, pass};
+use super::fixture::{THREE_MASTERS, TestNode, api, cluster, label, names, pass};
 use super::mock::{Cluster, Fault};
 use crate::ha::{Datastore, LocalMember, LockStatus, Progress, learner};
 use crate::{Role, Task};
@@ -61,7 +61,7 @@ async fn masters_restart_one_at_a_time() {
     assert!(time_to_acquire(&mut second).await <= 2);
 }
 
-/// Release 3661291 writes the Lease in this form every 10 s, and takes it after 60 s without change.
+/// Earlier releases write the Lease in this form every 10 s, and take it after 60 s unchanged.
 #[tokio::test(start_paused = true)]
 async fn lock_interoperates_with_an_earlier_release() {
     let cluster = etcd_cluster();
@@ -137,10 +137,7 @@ async fn master_leaves_once_another_confirms_its_removal() {
     assert_eq!(cluster.get(LEASE)["spec"]["holderIdentity"], "ceres");
     assert!(!has_left.load(Ordering::Relaxed));
     let removed = json!({ "etcd.k3s.cattle.io/removed-node-name": "ceres-1a2b3c4d" });
-    cluster.patch(
-        "nodes/ceres",
-        json!({ "metadata": { "annotations": removed } }),
-    );
+    cluster.set("nodes/ceres", "metadata.annotations", removed);
     cluster.stop(api("ceres"));
     assert_eq!(task.recv().await, Some(Progress::Left));
     assert!(has_left.load(Ordering::Relaxed));
@@ -155,10 +152,7 @@ async fn learner_is_promoted_and_the_job_exits() {
     let list = json!({ "members": [{ "ID": "7", "name": "pluto-1a2b3c4d", "isLearner": true }] });
     cluster.inject("member/list", Fault::Respond(200, list));
     cluster.inject("member/promote", Fault::Respond(200, json!({})));
-    let (etcd, joining) = (
-        mars.context.client_for([api("mars")]),
-        ["pluto".into()].into(),
-    );
+    let (etcd, joining) = (mars.context.client_for([api("mars")]), names("pluto"));
     let becomes_voter = async {
         pass(2).await;
         cluster.inject("member/list", Fault::Respond(200, json!({})));

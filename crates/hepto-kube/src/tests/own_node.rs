@@ -5,19 +5,18 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
-use super::fixture::{TestNode, api, cluster, label, pass};
+use super::fixture::{TestNode, api, cluster, label, name, pass};
 use crate::{K3sState, PathMetrics, heartbeat};
 
 #[tokio::test(start_paused = true)]
 async fn path_labels_are_written_only_when_they_change() {
-    let cluster = cluster("pluto");
-    let agent = TestNode::start(&cluster, "pluto", "mars");
+    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
     for millis in [13, 14] {
         let metrics = PathMetrics {
             rtt: Some(Duration::from_millis(millis)),
             peak_receive_rate: 0,
         };
-        let peers = Some([("mars".into(), metrics)].into());
+        let peers = Some([(name("mars"), metrics)].into());
         agent.view.send_modify(|view| view.path_metrics = peers);
         pass(3600).await;
     }
@@ -51,8 +50,7 @@ async fn master_sees_a_pause_until_the_node_is_healthy() {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_need_a_pod_network_and_a_live_kubelet() {
-    let cluster = cluster("pluto");
-    let agent = TestNode::start(&cluster, "pluto", "mars");
+    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
     let run = async |is_alive| {
         let heartbeats = heartbeat::run(&agent.context, || ready(is_alive));
         let _ = tokio::time::timeout(Duration::from_secs(600), heartbeats).await;
@@ -63,4 +61,16 @@ async fn heartbeats_need_a_pod_network_and_a_live_kubelet() {
     cluster.patch("nodes/pluto", spec);
     assert_eq!(run(false).await, 0);
     assert_eq!(run(true).await, 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn feature_starts_once_and_its_exit_is_a_failure() {
+    let agent = TestNode::start(&cluster("pluto"), "pluto", "mars");
+    agent.kube.start_feature(1_u8, |_| pass(10));
+    let state = agent.kube.start_feature(2_u8, |_| ready(()));
+    pass(5).await;
+    assert_eq!(state.read(|state| *state.feature::<u8>()), 1);
+    assert!(!agent.kube.has_failed());
+    pass(10).await;
+    assert!(agent.kube.has_failed());
 }

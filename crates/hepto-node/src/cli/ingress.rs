@@ -2,36 +2,31 @@
 
 mod args;
 mod options;
-mod report;
-mod update_url;
 
-use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
-use std::net::{IpAddr, ToSocketAddrs};
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_config::secret::SystemRandom;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_ingress::Setup;
+pub use hepto_ingress::commands::IngressReport;
+use hepto_ingress::commands::{Admin, Pending};
 use hepto_k3s::api_target;
-use hepto_kube::ingress::{Admin, Pending, Setup};
 use hepto_sandbox as sandbox;
 use rand_core::Rng;
 
 use super::exec::sandbox_error;
-use super::{opt_in, print};
-use crate::control::{Request, Response};
+use super::{opt_in, print_report};
 use crate::state::RunRecord;
+use crate::status::Role;
 use crate::target::{self, Target};
 pub use args::IngressCommand;
 use args::{CommonArgs, DisableArgs, EnableArgs};
-use options::Options;
-pub use report::IngressReport;
 
 /// How often a step that takes long is printed again.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
-const MAX_CONCURRENT_LOOKUPS: usize = 16;
 
 /// Runs the subcommand.
 pub fn run(command: IngressCommand) -> anyhow::Result<ExitCode> {
@@ -46,7 +41,7 @@ pub fn run(command: IngressCommand) -> anyhow::Result<ExitCode> {
 
 fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
     let usage = |error: Diagnostic| error.with_exit(Exit::Usage);
-    let options = Options::read(args).map_err(usage)?;
+    let options = options::read(args).map_err(usage)?;
     let mut names = args.nodes.clone();
     if let Some(names) = &mut names {
         names.retain(|name| !name.is_empty());
@@ -71,9 +66,7 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
         let is_changed = admin.enable(&update, args.timeout, &mut progress()).await?;
         Ok((is_changed, admin.overview().await?))
     })?;
-    // No lookups: a resolver would cache the absence of a record that is about to be created.
-    let mut report = IngressReport::new(&overview, &BTreeMap::new());
-    report.changed = is_changed;
+    let report = IngressReport::after_change(&overview, is_changed);
     let text = format!("{}\n{}", report.text(), report.next_steps());
     output(&args.common, &report, text)
 }
@@ -110,26 +103,18 @@ fn disable(args: &DisableArgs) -> anyhow::Result<ExitCode> {
         let is_changed = admin.disable(args.timeout, &mut progress()).await?;
         Ok((is_changed, admin.overview().await?))
     })?;
-    let mut report = IngressReport::new(&overview, &BTreeMap::new());
-    report.changed = is_changed;
+    let report = IngressReport::after_change(&overview, is_changed);
     output(&args.common, &report, report.disabled_text())
 }
 
 fn status(args: &CommonArgs) -> anyhow::Result<ExitCode> {
     let overview = on_master(&args.target, async |admin| admin.overview().await)?;
-    let names = overview.settings.iter().flat_map(|it| &it.names);
-    let hosts = overview.hosts.iter().map(|it| &it.host);
-    let names: Vec<&String> = names.chain(hosts).filter(|it| !it.contains('*')).collect();
-    let report = IngressReport::new(&overview, &resolve(&names));
+    let report = IngressReport::with_lookups(&overview);
     output(args, &report, report.text())
 }
 
 fn output(args: &CommonArgs, report: &IngressReport, text: String) -> anyhow::Result<ExitCode> {
-    let text = match args.json {
-        true => serde_json::to_string_pretty(report)? + "\n",
-        false => text,
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, report, || text)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -140,14 +125,13 @@ fn on_master<T: Send>(
     requests: impl AsyncFnOnce(Admin) -> Result<T, Diagnostic> + Send,
 ) -> anyhow::Result<T> {
     let run = target::resolve(target)?;
-    let Response::Status(status) = target::connect(&run)?.request(Request::Status)? else {
-        anyhow::bail!("unexpected response from the node to a status request");
-    };
+    let status = target::status(&run)?;
     let node = run.name();
-    if status.role != "master" {
+    if status.role != Role::Master {
         return Err(diagnostic!(E_INGRESS_COMMAND::agent, node).into());
     }
-    let api = RunRecord::read(&run.path).and_then(|it| api_target::last_started(&it.directory));
+    let api =
+        RunRecord::read(&run.path).and_then(|record| api_target::last_started(&record.directory));
     let no_k3s = || diagnostic!(E_INGRESS_COMMAND::no_k3s, node).with_exit(Exit::NotReady);
     let api = api.ok_or_else(no_k3s)?;
     let in_namespace = || -> anyhow::Result<T> {
@@ -172,25 +156,4 @@ fn progress() -> impl FnMut(&Pending) {
             last = Some((pending.clone(), Instant::now()));
         }
     }
-}
-
-/// Looks up each name. One that does not resolve has no addresses.
-fn resolve(names: &[&String]) -> BTreeMap<String, Vec<IpAddr>> {
-    let lookup = |name: &str| {
-        // The final dot disables the search domains.
-        let results = (format!("{name}."), 0).to_socket_addrs();
-        let mut addresses: Vec<IpAddr> = results.into_iter().flatten().map(|it| it.ip()).collect();
-        addresses.sort_unstable();
-        addresses.dedup();
-        (name.to_owned(), addresses)
-    };
-    let mut records = BTreeMap::new();
-    for names in names.chunks(MAX_CONCURRENT_LOOKUPS) {
-        thread::scope(|scope| {
-            let lookups = names.iter().map(|name| scope.spawn(|| lookup(name)));
-            let lookups: Vec<_> = lookups.collect();
-            records.extend(lookups.into_iter().filter_map(|it| it.join().ok()));
-        });
-    }
-    records
 }

@@ -3,26 +3,23 @@
 
 pub(super) mod network;
 mod store;
-mod task;
 
 use std::net::IpAddr;
 use std::os::unix::fs::MetadataExt;
-use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use hepto_base::PersistentClock;
 use hepto_config::Config;
 use hepto_config::secret::quote;
-use hepto_ddns::{Action, Failure, NodeName, Updater, Usage};
+use hepto_ddns::store::Store;
+use hepto_ddns::{Action, Client, Failure, OwnName, Record, Tasks, Update, Updater, Usage};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_mesh_io::driver::{Command, Mesh, Report};
+use hepto_mesh_io::driver::Mesh;
 use hepto_net::Netns;
-use hepto_portmap::{Outcome, State as MappingState};
-use tokio::sync::oneshot;
+use hepto_portmap::{Outcome, State as MappingState, is_public};
 
 use crate::status::DdnsStatus;
-use network::MeshView;
-use store::Store;
-use task::TaskResult;
+use network::MeshPoller;
 
 /// Max time after the start that the client waits for the router to respond.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
@@ -35,14 +32,12 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Ddns {
     config: hepto_config::Ddns,
     netns: Netns,
-    store: Store,
-    name: NodeName,
-    /// The running action and the index of its updater.
-    task: Option<(usize, Action, JoinHandle<TaskResult>)>,
-    mesh_view: MeshView,
-    pending_report: Option<oneshot::Receiver<Report>>,
-    /// When the last report was requested, and the number of connected peers at that time.
-    last_report: Option<(Instant, usize)>,
+    store: Store<store::Saved>,
+    clock: PersistentClock,
+    name: OwnName,
+    /// At most one runs at a time.
+    tasks: Tasks<Ddns>,
+    mesh: MeshPoller,
     is_behind_cgnat: bool,
     is_ipv6_only: bool,
     is_provider_ipv4_only: bool,
@@ -53,16 +48,16 @@ impl Ddns {
     /// Returns `None` without `[ddns]`.
     pub fn new(config: &Config, netns: Netns) -> Option<Self> {
         let ddns = config.ddns.clone()?;
-        let store = Store::open(&config.node_directory(), &ddns.settings);
+        let mut store = store::open(&config.node_directory());
+        let saved = |index| store::state(&store, &ddns.settings, index);
         Some(Ddns {
-            name: NodeName::new(&ddns.settings, |index| store.state(index)),
+            name: OwnName::new(&ddns.settings, saved),
             config: ddns,
             netns,
+            clock: store.resume_clock(),
             store,
-            task: None,
-            mesh_view: MeshView::default(),
-            pending_report: None,
-            last_report: None,
+            tasks: Tasks::new("hepto-ddns"),
+            mesh: MeshPoller::default(),
             is_behind_cgnat: false,
             is_ipv6_only: false,
             is_provider_ipv4_only: false,
@@ -82,98 +77,81 @@ impl Ddns {
         ingress: &[Usage],
     ) {
         self.is_ipv6_only = network::is_ipv6_only(own);
-        self.refresh_mesh_view(own, mesh, connected);
-        if let Some((index, action, thread)) = self.task.take_if(|task| task.2.is_finished()) {
-            let result = thread.join().ok();
-            self.finish(index, action, result);
+        self.mesh.poll(mesh, own, connected, REPORT_INTERVAL);
+        if let Some(finish) = self.tasks.pop_finished() {
+            let before: Vec<_> = self.problems().iter().map(Diagnostic::code).collect();
+            finish(self);
+            let mut new = self.problems();
+            new.retain(|problem| !before.contains(&problem.code()));
+            new.iter().for_each(Diagnostic::log);
         }
         // The router's response reveals CGNAT, whose address must not be published.
-        let is_pending = |it: &Outcome| it.route.own.is_ipv4() && it.state == MappingState::Pending;
+        let is_pending = |mapping: &Outcome| {
+            mapping.route.own.is_ipv4() && mapping.state == MappingState::Pending
+        };
         let is_waiting = mappings.iter().any(is_pending) && self.started.elapsed() < STARTUP_TIME;
-        if self.task.is_none() && !is_waiting {
+        if self.tasks.is_empty() && !is_waiting {
             self.start_due_action(own, mappings, ingress);
         }
-        self.store
-            .save(self.name.updaters.iter().map(Updater::state));
-    }
-
-    fn refresh_mesh_view(&mut self, own: &[IpAddr], mesh: &Mesh, connected: usize) {
-        if let Some(Ok(report)) = self.pending_report.as_mut().map(|it| it.try_recv()) {
-            self.mesh_view = MeshView::new(&report.core, own);
-            self.pending_report = None;
-        }
-        let is_fresh =
-            |(at, before): (Instant, usize)| before == connected && at.elapsed() < REPORT_INTERVAL;
-        if !self.last_report.is_some_and(is_fresh) {
-            let (sender, receiver) = oneshot::channel();
-            mesh.command(Command::Report(sender));
-            self.pending_report = Some(receiver);
-            self.last_report = Some((Instant::now(), connected));
-        }
+        let states = self.name.updaters.iter().map(Updater::state).cloned();
+        store::save(&mut self.store, &self.config.settings, states.collect());
+        self.store.retry(Instant::now());
     }
 
     fn start_due_action(&mut self, own: &[IpAddr], mappings: &[Outcome], ingress: &[Usage]) {
         let is_automatic = self.config.settings.families.is_none();
         self.is_behind_cgnat = is_automatic && network::is_behind_cgnat(own, mappings);
-        let network = network::network(own, mappings, &self.mesh_view, self.is_behind_cgnat);
-        let modified = (self.config.token_file.metadata()).map(|it| (it.mtime(), it.mtime_nsec()));
+        let network = network::network(own, mappings, &self.mesh.view, self.is_behind_cgnat);
+        let modified =
+            (self.config.token_file.metadata()).map(|file| (file.mtime(), file.mtime_nsec()));
         let (seconds, nanoseconds) = modified.unwrap_or_default();
         let token_version = ((seconds << 30) | nanoseconds).cast_unsigned();
-        let now = self.store.now();
-        let Some((index, action)) = self.name.poll(&network, ingress, token_version, now) else {
-            return;
-        };
-        let (config, netns) = (self.config.clone(), self.netns.clone());
-        let builder = thread::Builder::new().name("hepto-ddns".into());
-        match builder.spawn(move || task::run(action, &config, &netns)) {
-            Ok(thread) => self.task = Some((index, action, thread)),
-            Err(_) => self.finish(index, action, None),
+        let now = self.clock.now();
+        match self.name.poll(&network, ingress, token_version, now) {
+            Some((index, Action::Update(update))) => self.start_update(index, update),
+            Some((index, Action::Lookup)) => self.start_lookup(index),
+            None => {}
         }
     }
 
-    /// `result` is `None` if the thread did not start, or panicked.
-    fn finish(&mut self, index: usize, action: Action, result: Option<TaskResult>) {
-        let (now, name) = (self.store.now(), &self.config.settings.name);
-        let before: Vec<_> = self.problems().iter().map(Diagnostic::code).collect();
-        let updater = &mut self.name.updaters[index];
-        match (action, result) {
-            (Action::Update(update), Some(TaskResult::Update(result))) => {
-                if result.is_ok() {
-                    tracing::info!(%name, "sent an update of the DNS name");
-                }
-                updater.on_update(update, result, now);
+    fn start_update(&mut self, index: usize, update: Update) {
+        let (config, netns) = (self.config.clone(), self.netns.clone());
+        let work = move || {
+            let token = config.read_token();
+            let (token, _) = token.map_err(|error| Failure::Io(error.message()))?;
+            hepto_ddns::send_update(&config.settings, update, &token, || netns.enter())
+        };
+        self.tasks.spawn(work, move |ddns, result| {
+            let result = result.unwrap_or_else(|| Err(Failure::io("the update thread failed")));
+            if result.is_ok() {
+                tracing::info!(name = %ddns.config.settings.name, "sent an update of the DNS name");
             }
-            (Action::Update(update), _) => {
-                let failure = Failure::Io("the update thread failed".to_owned());
-                updater.on_update(update, Err(failure), now);
-            }
-            (
-                Action::Lookup,
-                Some(TaskResult::Lookup {
-                    record,
-                    is_provider_ipv4_only,
-                }),
-            ) => {
-                self.is_provider_ipv4_only = is_provider_ipv4_only;
-                updater.on_lookup(record, now);
-            }
-            (Action::Lookup, _) => updater.on_lookup(None, now),
-        }
-        let problems = self.problems();
-        let new = problems
-            .iter()
-            .filter(|problem| !before.contains(&problem.code()));
-        new.for_each(Diagnostic::log);
+            ddns.name.updaters[index].on_update(update, result, ddns.clock.now());
+        });
+    }
+
+    fn start_lookup(&mut self, index: usize) {
+        let settings = self.config.settings.clone();
+        let work = move || {
+            let client = Client::resolve(&settings);
+            let record = lookup(&settings.name, client.is_ok());
+            (record, client.is_ok_and(|client| client.is_ipv4_only()))
+        };
+        self.tasks.spawn(work, move |ddns, result| {
+            let (record, is_ipv4_only) = result.unwrap_or((None, ddns.is_provider_ipv4_only));
+            ddns.is_provider_ipv4_only = is_ipv4_only;
+            ddns.name.updaters[index].on_lookup(record, ddns.clock.now());
+        });
     }
 
     /// This name's use of the provider's rate limit.
     pub fn usage(&self) -> Usage {
-        self.name.usage(self.store.now())
+        self.name.usage(self.clock.now())
     }
 
     /// The section of `status`.
     pub fn status(&self) -> DdnsStatus {
-        let (now, updaters) = (self.store.now(), &self.name.updaters);
+        let (now, updaters) = (self.clock.now(), &self.name.updaters);
         let updated_at = updaters.iter().filter_map(Updater::updated_at).max();
         DdnsStatus {
             name: self.config.settings.name.clone(),
@@ -186,7 +164,7 @@ impl Ddns {
 
     /// The current problems.
     pub fn problems(&self) -> Vec<Diagnostic> {
-        let (now, name) = (self.store.now(), &self.config.settings.name);
+        let (now, name) = (self.clock.now(), &self.config.settings.name);
         if self.is_ipv6_only && self.is_provider_ipv4_only {
             return vec![diagnostic!(W_DDNS_IPV6_ONLY, name)];
         }
@@ -203,4 +181,14 @@ impl Ddns {
         }
         problems
     }
+}
+
+/// Resolves the name. Returns `None` if the result says nothing about the public record.
+fn lookup(name: &str, has_resolver: bool) -> Option<Record> {
+    let Some(addresses) = hepto_ddns::lookup(name).map(Vec::from_iter) else {
+        return has_resolver.then(Record::default);
+    };
+    // A private address comes from `/etc/hosts` or split-horizon DNS.
+    let is_override = |address: &IpAddr| address.is_ipv4() && !is_public(*address);
+    (!addresses.iter().any(is_override)).then(|| network::public(&addresses))
 }

@@ -1,8 +1,11 @@
 //! The website section: what a visitor gets from this node. The fixes are in the problem list.
 
+use hepto_ingress::status::{
+    DnsNameStatus, DnsRole, FamilyState, IngressStatus, ReachabilityStatus,
+};
+
 use super::language::{Language, fill};
 use super::markup::{Markup, tag};
-use crate::status::{DnsNameStatus, IngressStatus, ReachabilityStatus};
 
 /// Renders the body of the section.
 pub fn ingress(status: &IngressStatus, language: Language) -> Markup {
@@ -17,34 +20,34 @@ pub fn ingress(status: &IngressStatus, language: Language) -> Markup {
             reachability(it, language),
         )
     });
-    let names = (status.names.iter()).map(|it| (it.name.clone(), record(it, language)));
+    let names = (status.names.iter()).map(|name| (name.name.clone(), record(name, language)));
     let certificates = (!status.certificates.is_empty()).then(|| {
         let (valid, all) = (status.valid_certificates(), status.certificates.len());
         let count = fill(strings.of, &[&valid, &all]);
         (strings.valid_certificates.to_owned(), count.into())
     });
     let rows: Vec<Markup> = families.chain(names).chain(certificates).map(row).collect();
-    let role = match status.dns.as_deref() {
-        Some("active") => Some(strings.dns_active),
-        Some("standby") => Some(strings.dns_standby),
+    let role = match status.dns {
+        Some(DnsRole::Active) => Some(strings.dns_active),
+        Some(DnsRole::Standby) => Some(strings.dns_standby),
         _ => (status.enabled && status.ipv4.is_none()).then_some(strings.ingress_waiting),
     };
     let table = (!rows.is_empty()).then(|| tag("table", &[], tag("tbody", &[], rows)));
-    let parts: [Markup; 2] = [role.map(|it| tag("p", &[], it)).into(), table.into()];
+    let parts: [Markup; 2] = [role.map(|role| tag("p", &[], role)).into(), table.into()];
     parts.into()
 }
 
 fn reachability(status: &ReachabilityStatus, language: Language) -> Markup {
     let strings = language.strings();
     let failure = |text: &str| tag("strong", &[], text);
-    match status.state.as_str() {
-        "reachable" => strings.visitors_reach.into(),
-        "no-address" => strings.no_public_address.into(),
-        "port-closed" => failure(strings.port_closed),
-        "another-device-answers" => failure(strings.other_device),
-        "cgnat" => failure(strings.behind_cgnat),
-        "controller-down" => failure(strings.controller_down),
-        _ => strings.visitors_unchecked.into(),
+    match status.state {
+        FamilyState::Reachable => strings.visitors_reach.into(),
+        FamilyState::NoAddress => strings.no_public_address.into(),
+        FamilyState::PortClosed => failure(strings.port_closed),
+        FamilyState::AnotherDeviceAnswers => failure(strings.other_device),
+        FamilyState::Cgnat => failure(strings.behind_cgnat),
+        FamilyState::ControllerDown => failure(strings.controller_down),
+        FamilyState::Unchecked | FamilyState::Unknown => strings.visitors_unchecked.into(),
     }
 }
 
@@ -55,9 +58,10 @@ fn record(name: &DnsNameStatus, language: Language) -> Markup {
         Some(address) => fill(strings.points_to, &[address]),
         None => strings.no_record.to_owned(),
     };
-    match name.points_elsewhere {
-        true => tag("strong", &[], text),
-        false => text.into(),
+    if name.points_elsewhere {
+        tag("strong", &[], text)
+    } else {
+        text.into()
     }
 }
 

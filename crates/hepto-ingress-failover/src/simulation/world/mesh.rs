@@ -45,7 +45,7 @@ impl World {
         let member = |(&other, (at, addresses)): (&usize, &(u64, Vec<IpAddr>))| {
             let is_live = self.now < at + LIVENESS_TIMEOUT;
             Member {
-                name: self.nodes[other].name.clone(),
+                name: self.nodes[other].mesh_name(),
                 is_live,
                 home: Some(self.home(other)).filter(|it| is_live && *it != self.home(index)),
                 addresses: addresses.clone(),

@@ -1,6 +1,6 @@
 //! The nodes' own names, which share the provider with the ingress names.
 
-use hepto_ddns::{Action, Failure, NodeName, Settings, State};
+use hepto_ddns::{Action, Failure, OwnName, Settings, State};
 
 use super::{Request, World};
 
@@ -12,7 +12,7 @@ impl World {
             ..self.settings().clone()
         };
         self.nodes[node].own_name =
-            Some((name.into(), NodeName::new(&settings, |_| State::default())));
+            Some((name.into(), OwnName::new(&settings, |_| State::default())));
     }
 
     pub fn is_node_name_current(&self, node: usize) -> bool {

@@ -5,15 +5,12 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Node;
 use tokio::time::Instant;
 
-use crate::node::NodeExt;
+use crate::node::{CONTROL_PLANE_LABEL, NodeExt};
 
 /// A home that is offline for less than this keeps its replica, and has DNS as soon as it is back.
 const SCALE_DOWN_DELAY: Duration = Duration::from_secs(600);
 /// Taints that k3s's CoreDNS tolerates.
-const TOLERATED: [&str; 2] = [
-    "CriticalAddonsOnly",
-    "node-role.kubernetes.io/control-plane",
-];
+const TOLERATED: [&str; 2] = ["CriticalAddonsOnly", CONTROL_PLANE_LABEL];
 
 /// Tracks since when CoreDNS has had too many replicas.
 #[derive(Debug, Default)]
@@ -63,19 +60,14 @@ mod tests {
             can_run_dns(&serde_json::from_value(node).expect("a node"))
         };
         assert!(can_run(json!([])));
-        let taint = |key: &str, effect: &str| json!([{ "key": key, "effect": effect }]);
-        assert!(can_run(taint(
-            "node-role.kubernetes.io/control-plane",
-            "NoSchedule"
-        )));
-        assert!(can_run(taint("slow", "PreferNoSchedule")));
-        assert!(!can_run(taint(
-            "node.kubernetes.io/unreachable",
-            "NoSchedule"
-        )));
-        assert!(!can_run(taint(
-            "node.kubernetes.io/unschedulable",
-            "NoSchedule"
-        )));
+        for (key, effect, expected) in [
+            ("node-role.kubernetes.io/control-plane", "NoSchedule", true),
+            ("slow", "PreferNoSchedule", true),
+            ("node.kubernetes.io/unreachable", "NoSchedule", false),
+            ("node.kubernetes.io/unschedulable", "NoSchedule", false),
+        ] {
+            let taints = json!([{ "key": key, "effect": effect }]);
+            assert_eq!(can_run(taints), expected, "{key}");
+        }
     }
 }

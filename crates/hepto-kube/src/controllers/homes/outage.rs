@@ -83,6 +83,7 @@ pub(super) fn patch(is_isolated: bool) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::{self, object};
 
     /// Nodes are written `name=zone`. The prefix `!` means excluded by us, `?` by another client.
     fn planned(nodes: &str, homes: &[&str]) -> String {
@@ -96,12 +97,10 @@ mod tests {
             }
             let name = name.trim_start_matches(['!', '?']);
             let node = json!({ "metadata": { "name": name, "labels": labels } });
-            Arc::new(serde_json::from_value(node).expect("a node"))
+            Arc::new(object(node))
         };
         let nodes: Vec<Arc<Node>> = nodes.split(' ').map(node).collect();
-        let home = |names: &&str| names.split(' ').map(str::to_owned).collect();
-        let homes: Vec<Home> = homes.iter().map(home).collect();
-        let planned = plan(&nodes, &homes).into_iter();
+        let planned = plan(&nodes, &fixture::homes(homes)).into_iter();
         let planned = planned.map(|(node, on)| format!("{}={on}", node.name()));
         planned.collect::<Vec<_>>().join(" ")
     }
@@ -140,22 +139,22 @@ mod tests {
             let metadata =
                 json!({ "name": name, "labels": { "topology.kubernetes.io/zone": name } });
             let node = json!({ "metadata": metadata, "spec": { "taints": taints } });
-            Arc::new(serde_json::from_value(node).expect("a node"))
+            Arc::new(object(node))
         };
         let nodes: [Arc<Node>; 3] = [
             node("mars", &[]),
             node("venus", &["NoSchedule"]),
             node("pluto", &["NoSchedule", "NoExecute"]),
         ];
-        let home = |name: &str| Home::from([name.to_owned()]);
-        let [(untainted, kept)] = &taint_removals(&nodes, &[home("mars")])[..] else {
+        let removals = |homes: &[&str]| taint_removals(&nodes, &fixture::homes(homes));
+        let [(untainted, kept)] = &removals(&["mars"])[..] else {
             panic!("expected exactly one node");
         };
         let kept: Vec<_> = kept.iter().map(|taint| &taint.key).collect();
         assert_eq!(untainted.name(), "pluto");
         assert_eq!(kept, [UNREACHABLE, "gpu"]);
         assert!(
-            taint_removals(&nodes, &[home("mars"), home("venus")]).is_empty(),
+            removals(&["mars", "venus"]).is_empty(),
             "the node's own home is offline"
         );
     }

@@ -21,7 +21,7 @@ use crate::node::{NodeExt, ZONE};
 const ASSIGNED_ZONE_ANNOTATION: &str = "hepto-node/zone";
 /// k3s's cloud controller copies a zone that it finds while initializing a node to this label. From
 /// then on it resets the zone to the copy (`reconcileNodeLabels` in Kubernetes' cloud-provider).
-const LEGACY_ZONE: &str = "failure-domain.beta.kubernetes.io/zone";
+const BETA_ZONE: &str = "failure-domain.beta.kubernetes.io/zone";
 /// Marks a node that the cloud controller has yet to initialize.
 const UNINITIALIZED_TAINT: &str = "node.cloudprovider.kubernetes.io/uninitialized";
 /// A node changes its zone only after this long in another home. ISPs change addresses at night,
@@ -60,13 +60,13 @@ impl Zones {
             };
             for node in home {
                 let since = match Zone::of(node) {
-                    Zone::External(_) => continue,
+                    Zone::External => continue,
                     Zone::Assigned(own) if own == zone => continue,
                     Zone::Assigned(_) => before
                         .get(node.name())
                         .filter(|(wanted, _)| wanted == zone)
                         .map_or(now, |(_, since)| *since),
-                    // Otherwise the zone could never be changed: see `LEGACY_ZONE`.
+                    // Otherwise the zone could never be changed: see `BETA_ZONE`.
                     Zone::None if is_uninitialized(node) => continue,
                     Zone::None => {
                         changes.push((node, zone.to_owned()));
@@ -89,7 +89,7 @@ impl Zones {
 /// Returns the Node patch that assigns a zone.
 pub(super) fn patch(zone: &str) -> Value {
     json!({ "metadata": {
-        "labels": { ZONE: zone, LEGACY_ZONE: null },
+        "labels": { ZONE: zone, BETA_ZONE: null },
         "annotations": { ASSIGNED_ZONE_ANNOTATION: zone },
     } })
 }
@@ -104,7 +104,7 @@ enum Zone<'a> {
     /// Set by hepto-node.
     Assigned(&'a str),
     /// Set by another client.
-    External(&'a str),
+    External,
 }
 
 impl Zone<'_> {
@@ -113,7 +113,7 @@ impl Zone<'_> {
         match node.zone() {
             None => Zone::None,
             Some(zone) if assigned.is_some_and(|assigned| assigned == zone) => Zone::Assigned(zone),
-            Some(zone) => Zone::External(zone),
+            Some(_) => Zone::External,
         }
     }
 }
@@ -122,44 +122,38 @@ impl Zone<'_> {
 /// assigned one, else a node's name. `taken` holds the zones of older homes, from which a node may
 /// have moved here.
 fn zone_of<'a>(home: &[&'a Node], taken: &BTreeSet<&str>) -> Option<&'a str> {
-    let zones = || home.iter().map(|node| Zone::of(node));
-    let external = zones().find_map(|zone| match zone {
-        Zone::External(zone) => Some(zone),
-        _ => None,
-    });
-    let assigned_zones = zones().filter_map(|zone| match zone {
-        Zone::Assigned(zone) => Some(zone),
-        _ => None,
-    });
-    let names = home.iter().map(|node| node.name());
-    let mut free = assigned_zones
-        .chain(names)
-        .filter(|name| !taken.contains(name));
-    external.or_else(|| free.next())
+    let is_external = |node: &&&Node| matches!(Zone::of(node), Zone::External);
+    let external = home.iter().find(is_external).and_then(|node| node.zone());
+    let zones = home.iter().filter_map(|node| node.zone());
+    let mut candidates = zones.chain(home.iter().map(|node| node.name()));
+    external.or_else(|| candidates.find(|name| !taken.contains(name)))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::fixture::{self, object};
 
-    /// Fake Node objects, oldest first.
-    struct Cluster(Vec<Arc<Node>>);
+    /// Fake Node objects, oldest first, and the controller's state.
+    struct Cluster {
+        nodes: Vec<Arc<Node>>,
+        zones: Zones,
+    }
 
     impl Cluster {
         fn new(names: &[&str]) -> Cluster {
             let node = |(day, name): (usize, &&str)| {
                 let created = format!("2026-01-0{day}T00:00:00Z");
                 let metadata = json!({ "name": name, "creationTimestamp": created });
-                Arc::new(serde_json::from_value(json!({ "metadata": metadata })).expect("a node"))
+                Arc::new(object(json!({ "metadata": metadata })))
             };
-            Cluster((1..).zip(names).map(node).collect())
+            let (nodes, zones) = ((1..).zip(names).map(node).collect(), Zones::default());
+            Cluster { nodes, zones }
         }
 
         /// Plans and applies the changes. Each home is a space-separated list of names.
-        fn reconcile(&mut self, zones: &mut Zones, homes: &[&str], now: Instant) -> String {
-            let home = |names: &&str| names.split(' ').map(str::to_owned).collect();
-            let homes: Vec<Home> = homes.iter().map(home).collect();
-            let planned = zones.plan(&self.0, &homes, now);
+        fn reconcile(&mut self, homes: &[&str], now: Instant) -> String {
+            let planned = self.zones.plan(&self.nodes, &fixture::homes(homes), now);
             let planned = planned
                 .into_iter()
                 .map(|(node, zone)| (node.name().to_owned(), zone));
@@ -169,13 +163,13 @@ mod tests {
                 node.annotations_mut()
                     .insert(ASSIGNED_ZONE_ANNOTATION.into(), zone);
             }
-            let zones = self.0.iter().map(|node| node.labels().get(ZONE));
+            let zones = self.nodes.iter().map(|node| node.labels().get(ZONE));
             let zones: Vec<&str> = zones.map(|zone| zone.map_or("-", String::as_str)).collect();
             zones.join(" ")
         }
 
         fn node(&mut self, name: &str) -> &mut Node {
-            let mut nodes = self.0.iter_mut();
+            let mut nodes = self.nodes.iter_mut();
             let node = nodes.find(|node| node.name() == name);
             Arc::make_mut(node.expect("the node exists"))
         }
@@ -189,95 +183,74 @@ mod tests {
 
     #[test]
     fn zone_is_named_after_oldest_node_and_stable() {
-        let (mut zones, now) = (Zones::default(), Instant::now());
+        let now = Instant::now();
         let mut cluster = Cluster::new(&["mars", "venus", "ceres"]);
-        let first = cluster.reconcile(&mut zones, &["mars", "venus"], now);
+        let first = cluster.reconcile(&["mars", "venus"], now);
         assert_eq!(first, "mars venus -", "an offline node gets no zone yet");
-        let all = cluster.reconcile(&mut zones, &["ceres venus", "mars"], now);
+        let all = cluster.reconcile(&["ceres venus", "mars"], now);
         assert_eq!(all, "mars venus venus");
         // The node that gave the zone its name is offline for days.
         for day in 1..4 {
             let now = now + Duration::from_secs(day * 86_400);
-            let zones = cluster.reconcile(&mut zones, &["mars", "ceres"], now);
+            let zones = cluster.reconcile(&["mars", "ceres"], now);
             assert_eq!(zones, "mars venus venus");
         }
     }
 
     #[test]
     fn zone_waits_for_the_cloud_controller() {
-        let (mut zones, now) = (Zones::default(), Instant::now());
+        let now = Instant::now();
         let mut cluster = Cluster::new(&["mars", "venus"]);
         let taints = json!({ "taints": [{ "key": UNINITIALIZED_TAINT, "effect": "NoSchedule" }] });
-        cluster.node("mars").spec = serde_json::from_value(taints).expect("a spec");
+        cluster.node("mars").spec = object(taints);
         let homes = ["mars venus"];
-        assert_eq!(cluster.reconcile(&mut zones, &homes, now), "- mars");
+        assert_eq!(cluster.reconcile(&homes, now), "- mars");
         cluster.node("mars").spec = None;
-        assert_eq!(cluster.reconcile(&mut zones, &homes, now), "mars mars");
+        assert_eq!(cluster.reconcile(&homes, now), "mars mars");
     }
 
     #[test]
     fn external_zone_is_kept_and_adopted() {
-        let (mut zones, now) = (Zones::default(), Instant::now());
+        let now = Instant::now();
         let mut cluster = Cluster::new(&["mars", "venus", "ceres", "pluto"]);
         cluster.label("ceres", "attic");
         let homes = ["mars", "venus ceres", "pluto"];
-        assert_eq!(
-            cluster.reconcile(&mut zones, &homes, now),
-            "mars attic attic pluto"
-        );
+        assert_eq!(cluster.reconcile(&homes, now), "mars attic attic pluto");
         cluster.label("pluto", "attic");
         cluster.label("mars", "cellar");
         for day in 0..3 {
             let now = now + Duration::from_secs(day * 86_400);
-            let zones = cluster.reconcile(&mut zones, &homes, now);
+            let zones = cluster.reconcile(&homes, now);
             assert_eq!(zones, "cellar attic attic attic");
         }
         cluster.node("mars").labels_mut().remove(ZONE);
-        assert_eq!(
-            cluster.reconcile(&mut zones, &homes, now),
-            "mars attic attic attic"
-        );
+        assert_eq!(cluster.reconcile(&homes, now), "mars attic attic attic");
     }
 
     #[test]
     fn moved_node_changes_zone_after_delay() {
-        let (mut zones, now) = (Zones::default(), Instant::now());
+        let now = Instant::now();
         let mut cluster = Cluster::new(&["mars", "venus", "ceres"]);
         let together = ["mars venus", "ceres"];
-        assert_eq!(
-            cluster.reconcile(&mut zones, &together, now),
-            "mars mars ceres"
-        );
+        assert_eq!(cluster.reconcile(&together, now), "mars mars ceres");
         let moved = ["mars", "ceres venus"];
-        assert_eq!(
-            cluster.reconcile(&mut zones, &moved, now),
-            "mars mars ceres"
-        );
+        assert_eq!(cluster.reconcile(&moved, now), "mars mars ceres");
         // A nightly address change is not a move.
         let later = now + MOVE_DELAY;
-        assert_eq!(
-            cluster.reconcile(&mut zones, &together, later),
-            "mars mars ceres"
-        );
-        assert_eq!(
-            cluster.reconcile(&mut zones, &moved, later),
-            "mars mars ceres"
-        );
+        assert_eq!(cluster.reconcile(&together, later), "mars mars ceres");
+        assert_eq!(cluster.reconcile(&moved, later), "mars mars ceres");
         let later = later + MOVE_DELAY;
-        assert_eq!(
-            cluster.reconcile(&mut zones, &moved, later),
-            "mars ceres ceres"
-        );
+        assert_eq!(cluster.reconcile(&moved, later), "mars ceres ceres");
     }
 
     #[test]
     fn home_is_renamed_when_oldest_node_moves() {
-        let (mut zones, now) = (Zones::default(), Instant::now());
+        let now = Instant::now();
         let mut cluster = Cluster::new(&["mars", "venus", "ceres"]);
-        cluster.reconcile(&mut zones, &["mars venus", "ceres"], now);
+        cluster.reconcile(&["mars venus", "ceres"], now);
         let moved = ["venus", "mars", "ceres"];
-        cluster.reconcile(&mut zones, &moved, now);
-        let zones = cluster.reconcile(&mut zones, &moved, now + MOVE_DELAY);
+        cluster.reconcile(&moved, now);
+        let zones = cluster.reconcile(&moved, now + MOVE_DELAY);
         assert_eq!(zones, "mars venus ceres");
     }
 }

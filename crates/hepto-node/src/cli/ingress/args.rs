@@ -124,8 +124,6 @@ pub struct DisableArgs {
 }
 
 fn provider_parser() -> impl TypedValueParser<Value = Provider> {
-    PossibleValuesParser::new(Provider::ALL.map(Provider::name)).try_map(|name| {
-        let mut providers = Provider::ALL.into_iter();
-        providers.find(|it| it.name() == name).ok_or("unknown")
-    })
+    PossibleValuesParser::new(Provider::ALL.map(Provider::name))
+        .try_map(|name| Provider::from_name(&name).ok_or("unknown"))
 }

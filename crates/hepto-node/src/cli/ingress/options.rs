@@ -1,173 +1,65 @@
-//! Validates the options of `ingress enable`, and applies them to the stored setup.
+//! Validates the options of `ingress enable`, and reads the files that they name.
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::Path;
 
 use hepto_config::text_file;
-use hepto_ddns::{Families, Provider, Settings, check_url, is_valid_name, is_valid_token};
+use hepto_ddns::{Provider, check_url, is_valid_name, is_valid_token};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::ingress::{Chart, Dns, Setup, Token};
+use hepto_ingress::commands::{Server, SetupChange, update_url};
+use hepto_ingress::{Chart, Dns, Token};
 use rustix::termios::{self, LocalModes, OptionalActions};
 use zeroize::Zeroizing;
 
 use super::args::EnableArgs;
-use super::update_url;
 
 /// Exceeds a system's whole CA bundle.
 const MAX_FILE_BYTES: u64 = 512 << 10;
 
-/// The validated options. `None` keeps the stored value.
-#[derive(Debug, Default)]
-pub struct Options {
-    names: Option<Vec<String>>,
-    email: Option<String>,
-    dns: Option<Option<Dns>>,
-    families: Option<Vec<String>>,
-    combine_addresses: Option<bool>,
-    token: Option<Token>,
-    acme_server: Option<Server>,
-    chart_repo: Option<Server>,
-    /// The charts whose option was given. `None` selects the default version.
-    chart_versions: Vec<(Chart, Option<String>)>,
-    ingress_class: Option<String>,
-}
-
-/// Without a URL, the default server.
-#[derive(Debug, Clone)]
-struct Server {
-    url: Option<String>,
-    ca: Option<String>,
-}
-
-impl Options {
-    /// Validates `args`, and reads the files that they name.
-    ///
-    /// # Errors
-    /// `E-INGRESS-OPTION`, which never quotes a secret or the path given for one.
-    pub fn read(args: &EnableArgs) -> Result<Options, Diagnostic> {
-        let mut names = Vec::new();
-        for name in &args.names {
-            let name = parse_name(name)?;
-            if !names.contains(&name) {
-                names.push(name);
-            }
+/// Validates `args`, and reads the files that they name.
+///
+/// # Errors
+/// `E-INGRESS-OPTION`, which never quotes a secret or the path given for one.
+pub fn read(args: &EnableArgs) -> Result<SetupChange, Diagnostic> {
+    let mut names = Vec::new();
+    for name in &args.names {
+        let name = parse_name(name)?;
+        if !names.contains(&name) {
+            names.push(name);
         }
-        let acme = (args.acme_server.as_deref()).map(|url| {
-            let ca = (args.acme_ca_file.as_deref(), "--acme-ca-file");
-            server((url, "--acme-server"), &["https://"], ca)
-        });
-        let repo = (args.chart_repo.as_deref()).map(|url| {
-            let ca = (args.chart_ca_file.as_deref(), "--chart-ca-file");
-            server((url, "--chart-repo"), &["https://", "http://"], ca)
-        });
-        let mut options = Options {
-            names: (!names.is_empty()).then_some(names),
-            email: args.email.as_deref().map(parse_email).transpose()?,
-            dns: (args.provider.map(|it| provider(it, args).map(Some))).transpose()?,
-            families: args.families.clone(),
-            combine_addresses: args.combine_addresses,
-            token: None,
-            acme_server: acme.transpose()?,
-            chart_repo: repo.transpose()?,
-            chart_versions: chart_versions(args)?,
-            ingress_class: args.ingress_class.clone(),
-        };
-        if let Some(path) = &args.token_file {
-            options.token = Some(Token::new(read_secret(path, "--token-file")?.as_str()));
-        } else if let Some(path) = &args.update_url_file {
-            let url = read_secret(path, "--update-url-file")?;
-            let invalid = || diagnostic!(E_INGRESS_OPTION::update_url);
-            let (dns, token) = update_url::split(&url).ok_or_else(invalid)?;
-            (options.dns, options.token) = (Some(Some(dns)), Some(token));
-        } else if args.no_dns_updates {
-            (options.dns, options.token) = (Some(None), Some(Token::default()));
-        }
-        Ok(options)
     }
-
-    /// Returns `setup` with these options.
-    ///
-    /// # Errors
-    /// `E-INGRESS-OPTION` if the names, the provider and the token do not fit together, and
-    /// `E-DDNS-SETTING` if the provider does not support an option.
-    pub fn apply(&self, mut setup: Setup) -> Result<Setup, Diagnostic> {
-        let settings = &mut setup.settings;
-        if let Some(names) = &self.names {
-            settings.names.clone_from(names);
-        }
-        settings.dns = self.apply_dns(settings.dns.take())?;
-        if let Some(token) = &self.token {
-            setup.token = token.clone();
-        }
-        if let Some(Server { url, ca }) = self.acme_server.clone() {
-            (settings.acme.server, settings.acme.ca) = (url, ca);
-        }
-        if let Some(Server { url, ca }) = self.chart_repo.clone() {
-            (settings.chart_repo, settings.chart_ca) = (url, ca);
-        }
-        for (chart, version) in self.chart_versions.clone() {
-            match version {
-                Some(version) => settings.chart_versions.insert(chart.name().into(), version),
-                None => settings.chart_versions.remove(chart.name()),
-            };
-        }
-        settings.acme.email = self.email.clone().or(settings.acme.email.take());
-        settings.ingress_class = self.ingress_class.clone().or(settings.ingress_class.take());
-        match &settings.dns {
-            Some(dns) => check_names(dns, &settings.names)?,
-            None if setup.token.expose().is_empty() => {}
-            None => return Err(diagnostic!(E_INGRESS_OPTION::no_provider)),
-        }
-        Ok(setup)
-    }
-
-    fn apply_dns(&self, stored: Option<Dns>) -> Result<Option<Dns>, Diagnostic> {
-        let Some(mut dns) = self.dns.as_ref().unwrap_or(&stored).clone() else {
-            if self.families.is_some() || self.combine_addresses == Some(true) {
-                return Err(diagnostic!(E_DDNS_SETTING::no_provider));
-            }
-            return Ok(None);
-        };
-        let stored = stored.unwrap_or_default();
-        let was_combined = stored.combine_addresses && stored.provider == dns.provider;
-        dns.combine_addresses = self.combine_addresses.unwrap_or(was_combined);
-        dns.families = self.families.clone().unwrap_or(stored.families);
-        check_families(&dns)?;
-        Ok(Some(dns))
-    }
-}
-
-fn check_families(dns: &Dns) -> Result<(), Diagnostic> {
-    // A later release may have stored another provider.
-    let Some(provider) = Provider::ALL
-        .into_iter()
-        .find(|known| known.name() == dns.provider)
-    else {
-        return Ok(());
+    let acme = (args.acme_server.as_deref()).map(|url| {
+        let ca = (args.acme_ca_file.as_deref(), "--acme-ca-file");
+        server((url, "--acme-server"), &["https://"], ca)
+    });
+    let repo = (args.chart_repo.as_deref()).map(|url| {
+        let ca = (args.chart_ca_file.as_deref(), "--chart-ca-file");
+        server((url, "--chart-repo"), &["https://", "http://"], ca)
+    });
+    let mut options = SetupChange {
+        names: (!names.is_empty()).then_some(names),
+        email: args.email.as_deref().map(parse_email).transpose()?,
+        dns: (args.provider.map(|kind| provider(kind, args).map(Some))).transpose()?,
+        families: args.families.clone(),
+        combine_addresses: args.combine_addresses,
+        token: None,
+        acme_server: acme.transpose()?,
+        chart_repo: repo.transpose()?,
+        chart_versions: chart_versions(args)?,
+        ingress_class: args.ingress_class.clone(),
     };
-    if dns.combine_addresses && !provider.is_generic() {
-        let (setting, provider) = ("--combine-addresses", provider.name());
-        return Err(diagnostic!(
-            E_DDNS_SETTING::combine_addresses,
-            setting,
-            provider
-        ));
+    if let Some(path) = &args.token_file {
+        options.token = Some(Token::new(read_secret(path, "--token-file")?.as_str()));
+    } else if let Some(path) = &args.update_url_file {
+        let url = read_secret(path, "--update-url-file")?;
+        let invalid = || diagnostic!(E_INGRESS_OPTION::update_url);
+        let (dns, token) = update_url::split(&url).ok_or_else(invalid)?;
+        (options.dns, options.token) = (Some(Some(dns)), Some(token));
+    } else if args.no_dns_updates {
+        (options.dns, options.token) = (Some(None), Some(Token::default()));
     }
-    let settings = Settings {
-        name: String::new(),
-        provider,
-        url: dns.url.clone(),
-        username: None,
-        families: None,
-        combine_addresses: dns.combine_addresses,
-    };
-    let wanted = Families::from_names(&dns.families);
-    let is_wanted = |scope: &Families| (scope.ipv4 && wanted.ipv4) || (scope.ipv6 && wanted.ipv6);
-    if !dns.families.is_empty() && !settings.scopes().iter().any(is_wanted) {
-        return Err(diagnostic!(E_DDNS_SETTING::unsupported_families));
-    }
-    Ok(())
+    Ok(options)
 }
 
 fn chart_versions(args: &EnableArgs) -> Result<Vec<(Chart, Option<String>)>, Diagnostic> {
@@ -183,24 +75,6 @@ fn chart_versions(args: &EnableArgs) -> Result<Vec<(Chart, Option<String>)>, Dia
     Ok(versions)
 }
 
-fn check_names(dns: &Dns, names: &[String]) -> Result<(), Diagnostic> {
-    let is_duckdns = |name: &&String| {
-        let label = name.strip_suffix(".duckdns.org");
-        label.is_some_and(|label| !label.contains('.'))
-    };
-    let other_name = names.iter().find(|name| !is_duckdns(name));
-    if names.is_empty() {
-        Err(diagnostic!(E_INGRESS_OPTION::no_name))
-    } else if let Some(name) = other_name.filter(|_| dns.provider == Provider::DuckDns.name()) {
-        Err(diagnostic!(E_INGRESS_OPTION::duckdns_name, name))
-    } else if dns.provider == Provider::Url.name() && names.len() > 1 && !dns.url.contains("{name}")
-    {
-        Err(diagnostic!(E_INGRESS_OPTION::one_name))
-    } else {
-        Ok(())
-    }
-}
-
 fn parse_name(text: &str) -> Result<String, Diagnostic> {
     let name = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
     if is_valid_name(&name) {
@@ -214,9 +88,10 @@ fn parse_name(text: &str) -> Result<String, Diagnostic> {
 fn parse_email(email: &str) -> Result<String, Diagnostic> {
     let (user, domain) = email.split_once('@').unwrap_or_default();
     let is_user = !user.is_empty() && user.chars().all(|c| c.is_ascii_graphic());
-    match is_user && is_valid_name(&domain.to_ascii_lowercase()) {
-        true => Ok(email.into()),
-        false => Err(diagnostic!(E_INGRESS_OPTION::email, email)),
+    if is_user && is_valid_name(&domain.to_ascii_lowercase()) {
+        Ok(email.into())
+    } else {
+        Err(diagnostic!(E_INGRESS_OPTION::email, email))
     }
 }
 
@@ -249,7 +124,9 @@ fn server(
     (ca_file, ca_option): (Option<&Path>, &str),
 ) -> Result<Server, Diagnostic> {
     let rest = schemes.iter().find_map(|scheme| url.strip_prefix(scheme));
-    let host = rest.and_then(|it| it.split('/').next()).unwrap_or_default();
+    let host = rest
+        .and_then(|rest| rest.split('/').next())
+        .unwrap_or_default();
     let is_url =
         !host.is_empty() && !host.contains('@') && url.chars().all(|c| c.is_ascii_graphic());
     if !is_url && url != "default" {
@@ -266,24 +143,27 @@ fn read_ca(path: &Path, option: &str) -> Result<String, Diagnostic> {
     let bytes = bytes.map_err(|error| diagnostic!(E_INGRESS_OPTION::unreadable, option, error))?;
     // The bundle is stored in objects that are not Secrets.
     let is_bundle =
-        |it: &&str| it.contains("-----BEGIN CERTIFICATE-----") && !it.contains("PRIVATE KEY");
+        |text: &&str| text.contains("-----BEGIN CERTIFICATE-----") && !text.contains("PRIVATE KEY");
     let text = str::from_utf8(&bytes).ok().filter(is_bundle);
     text.map(Into::into)
         .ok_or_else(|| diagnostic!(E_INGRESS_OPTION::ca, option))
 }
 
 fn read_secret(path: &Path, option: &str) -> Result<Zeroizing<String>, Diagnostic> {
-    let bytes = match path == Path::new("-") {
-        true if io::stdin().is_terminal() => prompt(option),
-        true => read_limited(io::stdin()),
-        false => File::open(path).and_then(read_limited),
+    let bytes = if path != Path::new("-") {
+        File::open(path).and_then(read_limited)
+    } else if io::stdin().is_terminal() {
+        prompt(option)
+    } else {
+        read_limited(io::stdin())
     };
     let bytes = bytes.map_err(|error| diagnostic!(E_INGRESS_OPTION::unreadable, option, error))?;
     let text = text_file::decode(&bytes).unwrap_or_default();
     let secret = text.trim();
-    match !secret.is_empty() && is_valid_token(secret) {
-        true => Ok(Zeroizing::new(secret.into())),
-        false => Err(diagnostic!(E_INGRESS_OPTION::secret, option)),
+    if !secret.is_empty() && is_valid_token(secret) {
+        Ok(Zeroizing::new(secret.into()))
+    } else {
+        Err(diagnostic!(E_INGRESS_OPTION::secret, option))
     }
 }
 
@@ -315,6 +195,8 @@ mod tests {
     use std::fmt::Write;
 
     use clap::Parser;
+    use hepto_diagnostic::Code;
+    use hepto_ingress::Setup;
 
     use super::*;
 
@@ -336,7 +218,7 @@ mod tests {
             path.into_os_string()
         });
         let command = Command::try_parse_from(["enable".into()].into_iter().chain(words));
-        Options::read(&command.expect(line).args)?.apply(setup.clone())
+        read(&command.expect(line).args)?.apply(setup.clone())
     }
 
     #[test]
@@ -389,11 +271,7 @@ mod tests {
             &format!("{url} --families ipv6"),
         ] {
             let error = enable(&Setup::default(), line).expect_err(line);
-            assert_eq!(
-                error.code(),
-                hepto_diagnostic::Code::E_DDNS_SETTING,
-                "{line}"
-            );
+            assert_eq!(error.code(), Code::E_DDNS_SETTING, "{line}");
         }
     }
 

@@ -1,11 +1,49 @@
 //! Determines which public addresses the node can be reached at.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv6Addr};
+use std::time::{Duration, Instant};
 
-use hepto_ddns::{Ipv4, Network};
+use hepto_ddns::{Ipv4, Network, Record};
 use hepto_mesh::core::Report;
 use hepto_mesh::record::EndpointKind;
+use hepto_mesh_io::driver::{self, Command, Mesh};
 use hepto_portmap::{Outcome, is_public};
+use tokio::sync::oneshot;
+
+/// Requests the mesh's report without waiting for it.
+#[derive(Default)]
+pub struct MeshPoller {
+    pub view: MeshView,
+    /// When the report in use was requested.
+    pub reported_at: Option<Instant>,
+    pending: Option<oneshot::Receiver<driver::Report>>,
+    /// When the last report was requested, and the number of connected peers at that time.
+    requested: Option<(Instant, usize)>,
+}
+
+impl MeshPoller {
+    /// Returns the report that has arrived, and requests the next one if it is due.
+    pub fn poll(
+        &mut self,
+        mesh: &Mesh,
+        own: &[IpAddr],
+        connected: usize,
+        interval: Duration,
+    ) -> Option<Report> {
+        let report = (self.pending.as_mut()).and_then(|pending| pending.try_recv().ok());
+        if let Some(report) = &report {
+            self.view = MeshView::new(&report.core, own);
+            (self.pending, self.reported_at) = (None, self.requested.map(|(at, _)| at));
+        }
+        let is_fresh = |(at, before): (Instant, _)| before == connected && at.elapsed() < interval;
+        if !self.requested.is_some_and(is_fresh) {
+            let (sender, receiver) = oneshot::channel();
+            mesh.command(Command::Report(sender));
+            (self.pending, self.requested) = (Some(receiver), Some((Instant::now(), connected)));
+        }
+        Some(report?.core)
+    }
+}
 
 /// What the mesh knows about the home's public IPv4 address.
 #[derive(Debug, Default)]
@@ -15,19 +53,19 @@ pub struct MeshView {
 }
 
 impl MeshView {
-    pub fn new(report: &Report, own: &[IpAddr]) -> Self {
+    fn new(report: &Report, own: &[IpAddr]) -> Self {
         let endpoints = report.own.endpoints.iter();
-        let observed = endpoints.filter(|it| it.kind == EndpointKind::Observed);
-        let observed: Vec<IpAddr> = observed.map(|it| it.address.ip()).collect();
+        let observed = endpoints.filter(|entry| entry.kind == EndpointKind::Observed);
+        let observed: Vec<IpAddr> = observed.map(|entry| entry.address.ip()).collect();
         let is_remote = |peer: IpAddr| match peer {
             // A peer in the same home may connect through the router's public address.
             IpAddr::V4(_) => is_public(peer) && !observed.contains(&peer),
             IpAddr::V6(peer) => {
                 let is_other = |own: Ipv6Addr| own.segments()[..4] != peer.segments()[..4];
-                is_public(peer.into()) && public_ipv6(own).all(is_other)
+                is_public(peer.into()) && public(own).ipv6.into_iter().all(is_other)
             }
         };
-        let direct = (report.members.iter()).filter(|it| it.live && it.relay.is_none());
+        let direct = (report.members.iter()).filter(|peer| peer.live && peer.relay.is_none());
         let mut peers = direct.filter_map(|member| member.endpoint);
         MeshView {
             has_remote_peer: peers.any(|endpoint| is_remote(endpoint.ip().to_canonical())),
@@ -38,9 +76,9 @@ impl MeshView {
     /// Whether the IPv4 router has no public address although this home is online. miniupnpd
     /// behind CGNAT responds exactly like a router that is still connecting.
     pub fn reveals_cgnat(&self, mappings: &[Outcome]) -> bool {
-        let has_no_address = |it: &Outcome| {
-            it.route.own.is_ipv4()
-                && matches!(it.state, hepto_portmap::State::NoPublicAddress { .. })
+        let has_no_address = |mapping: &Outcome| {
+            mapping.route.own.is_ipv4()
+                && matches!(mapping.state, hepto_portmap::State::NoPublicAddress { .. })
         };
         self.has_remote_peer && mappings.iter().any(has_no_address)
     }
@@ -51,17 +89,16 @@ pub fn is_behind_cgnat(own: &[IpAddr], mappings: &[Outcome]) -> bool {
     // The shared address space (RFC 6598), and the range of DS-Lite and 464XLAT (RFC 7335).
     let is_shared = |address: &IpAddr| matches!(address, IpAddr::V4(it) if matches!(it.octets(), [100, 64..=127, ..] | [192, 0, 0, 0..=7]));
     // A router that is still connecting reports no external address.
-    let is_double_nat = |it: &Outcome| {
-        matches!(it.state, hepto_portmap::State::Mapped { external, .. }
-            if external.is_ipv4() && !external.ip().is_unspecified() && it.is_double_nat())
+    let is_double_nat = |mapping: &Outcome| {
+        matches!(mapping.state, hepto_portmap::State::Mapped { external, .. }
+            if external.is_ipv4() && !external.ip().is_unspecified() && mapping.is_double_nat())
     };
-    public_ipv4(own).next().is_none()
-        && (own.iter().any(is_shared) || mappings.iter().any(is_double_nat))
+    public(own).ipv4.is_empty() && (own.iter().any(is_shared) || mappings.iter().any(is_double_nat))
 }
 
 /// Whether the uplink has a public IPv6 address, and no IPv4 address at all.
 pub fn is_ipv6_only(own: &[IpAddr]) -> bool {
-    public_ipv6(own).next().is_some() && !own.iter().any(IpAddr::is_ipv4)
+    !public(own).ipv6.is_empty() && !own.iter().any(IpAddr::is_ipv4)
 }
 
 /// Builds the updater's input. `own` are the uplink's addresses, which in NAT mode are the host's.
@@ -72,29 +109,22 @@ pub fn network(
     is_behind_cgnat: bool,
 ) -> Network {
     let is_behind_nat = own.iter().any(IpAddr::is_ipv4) && !is_behind_cgnat;
-    let mapped = mappings.iter().filter_map(|it| Some(it.endpoint()?.ip()));
+    let mapped = mappings
+        .iter()
+        .filter_map(|mapping| Some(mapping.endpoint()?.ip()));
     let reported: Vec<IpAddr> = mapped.chain(mesh.observed.iter().copied()).collect();
     Network {
-        ipv4: (public_ipv4(own).next().map(Ipv4::Address))
+        ipv4: (public(own).ipv4.first().copied().map(Ipv4::Address))
             .or(is_behind_nat.then_some(Ipv4::Source)),
-        ipv6: public_ipv6(own).collect(),
-        reported: public_ipv4(&reported).collect(),
+        ipv6: public(own).ipv6,
+        reported: public(&reported).ipv4.into_iter().collect(),
         has_remote_peer: mesh.has_remote_peer,
     }
 }
 
-pub fn public_ipv4(addresses: &[IpAddr]) -> impl Iterator<Item = Ipv4Addr> {
-    addresses.iter().filter_map(|address| match address {
-        IpAddr::V4(ipv4) if is_public(*address) => Some(*ipv4),
-        _ => None,
-    })
-}
-
-pub fn public_ipv6(addresses: &[IpAddr]) -> impl Iterator<Item = Ipv6Addr> {
-    addresses.iter().filter_map(|address| match address {
-        IpAddr::V6(ipv6) if is_public(*address) => Some(*ipv6),
-        _ => None,
-    })
+pub fn public(addresses: &[IpAddr]) -> Record {
+    let addresses = addresses.iter().copied();
+    addresses.filter(|address| is_public(*address)).collect()
 }
 
 #[cfg(test)]
@@ -105,7 +135,7 @@ mod tests {
 
     /// The input for an uplink with these addresses, whose router reports `external`.
     fn input(own: &str, external: Option<&str>) -> Network {
-        let own: Vec<IpAddr> = own.split(' ').map(|it| it.parse().unwrap()).collect();
+        let own: Vec<IpAddr> = own.split(' ').map(|ip| ip.parse().unwrap()).collect();
         let mapping = external.map(|external| Outcome {
             route: Route {
                 own: own[0],
@@ -165,6 +195,6 @@ mod tests {
     fn only_public_addresses_are_passed_on() {
         let network = input("10.0.0.2 fd00::1 fe80::1 2001:db8::1", Some("203.0.113.1"));
         assert_eq!(network.ipv6, ["2001:db8::1".parse::<Ipv6Addr>().unwrap()]);
-        assert_eq!(network.reported, [Ipv4Addr::new(203, 0, 113, 1)].into());
+        assert_eq!(network.reported, [[203, 0, 113, 1].into()].into());
     }
 }

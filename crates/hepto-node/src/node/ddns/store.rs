@@ -1,10 +1,8 @@
 //! Persists the updaters' state, so that a restart neither repeats an update nor skips a backoff.
 
-use std::fs;
-use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::path::Path;
 
-use hepto_base::{Timestamp, atomic_file};
+use hepto_ddns::store::Store;
 use hepto_ddns::{Settings, State};
 use hepto_diagnostic::diagnostic;
 use serde::{Deserialize, Serialize};
@@ -12,69 +10,40 @@ use serde::{Deserialize, Serialize};
 /// The file's name in the node directory.
 const FILE: &str = "ddns.json";
 
-#[derive(Debug, Default, Serialize, Deserialize)]
-struct Contents {
+#[derive(PartialEq, Serialize, Deserialize)]
+pub struct Saved {
     /// The settings that the states apply to.
     settings: String,
-    saved_at: u64,
     states: Vec<State>,
 }
 
-/// The state file, and the clock that its times refer to.
-pub(super) struct Store {
-    path: PathBuf,
-    contents: Contents,
-    /// The clock's value at an instant.
-    origin: (u64, Instant),
+pub fn open(directory: &Path) -> Store<Saved> {
+    let problem = |path: &Path, error| diagnostic!(W_DDNS_STATE, path = path.display(), error);
+    Store::open(directory.join(FILE), problem)
 }
 
-impl Store {
-    /// Reads the file. It is ignored if it is damaged or was written for other settings.
-    pub fn open(directory: &Path, settings: &Settings) -> Self {
-        let path = directory.join(FILE);
-        let settings = format!("{} {}", settings.name, settings.state_key());
-        let saved = fs::read(&path).ok();
-        let saved = saved.and_then(|bytes| serde_json::from_slice::<Contents>(&bytes).ok());
-        let contents = saved.filter(|it| it.settings == settings);
-        let contents = contents.unwrap_or(Contents {
-            settings,
-            ..Contents::default()
-        });
-        Store {
-            // A machine without a real-time clock boots with a time in the past.
-            origin: (Timestamp::now().0.max(contents.saved_at), Instant::now()),
-            path,
-            contents,
-        }
-    }
+/// Returns the saved state of an updater, unless it was written for other settings.
+pub fn state(store: &Store<Saved>, settings: &Settings, index: usize) -> State {
+    let saved = store.get().filter(|saved| saved.settings == key(settings));
+    let state = saved.and_then(|saved| saved.states.get(index));
+    state.cloned().unwrap_or_default()
+}
 
-    /// Seconds on a clock that does not go back, also across restarts.
-    pub fn now(&self) -> u64 {
-        self.origin.0 + self.origin.1.elapsed().as_secs()
-    }
+/// Writes the states if they have changed.
+pub fn save(store: &mut Store<Saved>, settings: &Settings, states: Vec<State>) {
+    let settings = key(settings);
+    store.set(Some(Saved { settings, states }));
+}
 
-    /// The saved state of an updater.
-    pub fn state(&self, index: usize) -> State {
-        self.contents.states.get(index).cloned().unwrap_or_default()
-    }
-
-    /// Writes the states if they have changed. A failed write is retried at the next change.
-    pub fn save<'a>(&mut self, states: impl Iterator<Item = &'a State> + Clone) {
-        if states.clone().eq(&self.contents.states) {
-            return;
-        }
-        self.contents.states = states.cloned().collect();
-        self.contents.saved_at = self.now();
-        let json = serde_json::to_vec(&self.contents).expect("the state has only string keys");
-        if let Err(error) = atomic_file::write(&self.path, 0o600, &json) {
-            diagnostic!(W_DDNS_STATE, path = self.path.display(), error).log();
-        }
-    }
+fn key(settings: &Settings) -> String {
+    format!("{} {}", settings.name, settings.state_key())
 }
 
 #[cfg(test)]
 mod tests {
-    use hepto_ddns::{Action, Ipv4, Network, NodeName, Provider, Record};
+    use std::fs;
+
+    use hepto_ddns::{Action, Ipv4, Network, OwnName, Provider, Record};
 
     use super::*;
 
@@ -89,18 +58,11 @@ mod tests {
     fn released_state_is_restored_and_verified() {
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(FILE), RELEASED).unwrap();
-        let settings = Settings {
-            name: "a.example".into(),
-            provider: Provider::Url,
-            url: "https://dns.example/{token}".into(),
-            username: None,
-            families: None,
-            combine_addresses: false,
-        };
-        let store = Store::open(directory.path(), &settings);
+        let settings = Settings::new("a.example", Provider::Url, "https://dns.example/{token}");
+        let store = open(directory.path());
         let address = |host| std::net::Ipv4Addr::new(192, 0, 2, host);
         for (reported, is_current) in [(Some(1), true), (Some(2), false), (None, false)] {
-            let mut name = NodeName::new(&settings, |index| store.state(index));
+            let mut name = OwnName::new(&settings, |index| state(&store, &settings, index));
             let network = Network {
                 ipv4: Some(Ipv4::Source),
                 reported: reported.map(address).into_iter().collect(),
@@ -108,10 +70,7 @@ mod tests {
                 ..Network::default()
             };
             assert_eq!(name.poll(&network, &[], 1, 2000), Some((0, Action::Lookup)));
-            let record = Record {
-                ipv4: vec![address(1)],
-                ipv6: Vec::new(),
-            };
+            let record = Record::from_iter([address(1).into()]);
             name.updaters[0].on_lookup(Some(record), 2000);
             assert_eq!(name.is_current(2000), is_current, "{reported:?}");
             assert_eq!(name.poll(&network, &[], 1, 2010).is_none(), is_current);
@@ -121,25 +80,18 @@ mod tests {
     #[test]
     fn state_is_restored_only_for_the_same_settings() {
         let directory = tempfile::tempdir().unwrap();
-        let open = |name: &str| {
-            let settings = Settings {
-                name: name.into(),
-                provider: Provider::Desec,
-                url: "https://dns.example/".into(),
-                username: None,
-                families: None,
-                combine_addresses: false,
-            };
-            Store::open(directory.path(), &settings)
-        };
-        let state: State = serde_json::from_str(r#"{"failure":{"rejected":"badauth"}}"#).unwrap();
-        let mut store = open("a.example");
-        store.origin.0 *= 2;
-        store.save([&state].into_iter());
-        assert_eq!(open("a.example").state(0), state);
-        assert!(open("a.example").now() >= store.origin.0);
-        assert_eq!(open("b.example").state(0), State::default());
+        let settings = |name| Settings::new(name, Provider::Desec, "https://dns.example/");
+        let restore = |name| state(&open(directory.path()), &settings(name), 0);
+        let saved: State = serde_json::from_str(r#"{"failure":{"rejected":"badauth"}}"#).unwrap();
+        let from_the_future = RELEASED.replace("1091", "9000000000");
+        fs::write(directory.path().join(FILE), from_the_future).unwrap();
+        let mut store = open(directory.path());
+        store.resume_clock();
+        save(&mut store, &settings("a.example"), vec![saved.clone()]);
+        assert_eq!(restore("a.example"), saved);
+        assert!(open(directory.path()).resume_clock().now() >= 9_000_000_000);
+        assert_eq!(restore("b.example"), State::default());
         fs::write(directory.path().join(FILE), "{\"sett").unwrap();
-        assert_eq!(open("a.example").state(0), State::default());
+        assert_eq!(restore("a.example"), State::default());
     }
 }

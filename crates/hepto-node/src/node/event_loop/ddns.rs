@@ -6,7 +6,7 @@ impl EventLoop<'_> {
     pub(super) fn poll_ddns(&mut self) {
         if let Some(ddns) = &mut self.ddns {
             let (own, mappings) = (self.core.usable(), self.parts.port.outcomes());
-            let (connected, ingress) = (self.core.reachable().0, self.ingress.usage());
+            let (connected, ingress) = (self.core.reachable().0, self.ingress.service.usage());
             ddns.poll(own, &mappings, self.parts.mesh, connected, &ingress);
         }
     }

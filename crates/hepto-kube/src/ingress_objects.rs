@@ -1,8 +1,0 @@
-//! The data that ingress nodes, masters and the `ingress` commands exchange through Kubernetes.
-
-pub mod certificate;
-pub mod chart;
-pub mod names;
-pub mod node_status;
-pub mod setup;
-pub mod site_hosts;
