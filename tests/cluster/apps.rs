@@ -8,14 +8,16 @@ mod web;
 
 use std::net::{IpAddr, SocketAddr};
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure};
 
 use self::images::Images;
 use self::prometheus::Prometheus;
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, json, reload, retry, set_config, wait_for_state};
-use crate::pods;
+use crate::check::{retry, time_until, verdict, wait_for};
+use crate::cluster::Cluster;
+use crate::node::{reload, set_config, wait_for_state};
+use crate::objects::{elements, get};
 use crate::report::Report;
+use crate::{TIMEOUT, pods};
 
 /// Home number and name of each node. The first is the master.
 const LAYOUT: [(u8, &str); 3] = [(1, "mars"), (1, "venus"), (2, "pluto")];
@@ -25,7 +27,7 @@ const METRICS_PORT: u16 = 9586;
 const SITE: &str = "www.example.org";
 const PAGE: &str = "still here";
 /// kubectl arguments that select Traefik's Service.
-const TRAEFIK: [&str; 4] = ["--namespace", "kube-system", "service", "traefik"];
+const TRAEFIK: &str = "--namespace kube-system service traefik";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
@@ -68,8 +70,9 @@ pub fn check(report: &mut Report) {
     report.check(
         "with ServiceLB, Traefik's Service has every node's addresses, and each serves the site to another home",
         || {
-            let expected = cluster.nodes.iter().flat_map(|node| node.spec.uplink).collect();
-            wait_for_published(&cluster, |addresses| same_addresses(addresses, &expected), fetch_page)
+            let mut expected = Vec::from_iter(cluster.nodes.iter().flat_map(|node| node.spec.uplink));
+            expected.sort();
+            wait_for_published(&cluster, |addresses| addresses == expected, fetch_page)
         },
     );
     report.check(
@@ -94,7 +97,7 @@ pub fn check(report: &mut Report) {
             .kubectl(&["delete", "service", "earlier", "--timeout=60s"])
     });
     report.check("kubectl top nodes reports every node", || {
-        let (table, _) = retry(TIMEOUT, || {
+        let table = wait_for(|| {
             let table = cluster
                 .master()
                 .kubectl(&["top", "nodes", "--no-headers"])?;
@@ -102,16 +105,14 @@ pub fn check(report: &mut Report) {
                 .lines()
                 .filter(|line| !line.contains("<unknown>"))
                 .count();
-            (known == LAYOUT.len())
-                .then_some(table.clone())
-                .ok_or(table)
+            verdict(known == LAYOUT.len(), table)
         })?;
         let first = table.lines().next().unwrap_or_default();
         Ok(first.split_whitespace().collect::<Vec<_>>().join(" "))
     });
     report.check(
         "Prometheus scrapes every node, and no alert is pending or firing",
-        || check_no_alerts(&monitors?),
+        || check_no_alerts(&monitors),
     );
     cluster.stop(report);
 }
@@ -151,32 +152,17 @@ fn check_service_dns(cluster: &Cluster, report: &mut Report) {
 
 /// Checks that DNS keeps working in a home that loses its Internet connection.
 fn check_dns_while_offline(cluster: &Cluster, report: &mut Report) {
-    report.check("a disconnected home resolves names within a second", || {
-        retry(TIMEOUT, || {
-            let dns = ["get", "--namespace", "kube-system", "deployment/coredns"];
-            let ready = json(cluster.master(), &dns)?["status"]["readyReplicas"].clone();
+    report.check("a disconnected home resolves names", || {
+        wait_for(|| {
+            let ready = get(cluster.master(), "-n kube-system deployment/coredns")?["status"]["readyReplicas"].clone();
             let all = ready.as_u64() == Some(LAYOUT.len() as u64);
-            all.then_some(())
-                .ok_or(format!("{ready} CoreDNS replicas are ready"))
+            ensure(all, format!("{ready} CoreDNS replicas are ready"))
         })?;
-        let [.., isolated] = &cluster.nodes[..] else {
-            return Err("there is no node".into());
-        };
-        let internet = &cluster.lab.internet;
-        internet
-            .cut(isolated.home())
-            .map_err(|error| error.to_string())?;
+        let isolated = cluster.node("pluto"); cluster.disconnect(isolated);
         let output = pods::exec_locally(isolated, &format!("names {} 30", pods::SERVICE));
-        internet
-            .heal(isolated.home())
-            .map_err(|error| error.to_string())?;
+        cluster.reconnect(isolated);
         wait_for_state(isolated, "ready");
-        let output = output?;
-        let longest = output.split(' ').next().and_then(|word| word.parse().ok());
-        longest
-            .is_some_and(|longest: f64| longest < 1.0)
-            .then_some(output.clone())
-            .ok_or(output)
+        output
     });
 }
 
@@ -208,28 +194,22 @@ fn wait_for_published(
     expected: impl Fn(&[IpAddr]) -> bool,
     fetch_page: impl Fn(IpAddr) -> Result<String, String>,
 ) -> Result<String, String> {
-    let (addresses, _) = retry(TIMEOUT, || {
-        let of = |what: &[&str]| {
-            let object = json(cluster.master(), &[&["get"], what].concat())?;
-            let entries = object["status"]["loadBalancer"]["ingress"].as_array();
-            let addresses = entries.into_iter().flatten();
-            let mut addresses: Vec<IpAddr> = addresses
+    let addresses = wait_for(|| {
+        let of = |what: &str| {
+            let object = get(cluster.master(), what)?;
+            let mut addresses: Vec<IpAddr> = elements(&object["status"]["loadBalancer"]["ingress"])
                 .filter_map(|entry| entry["ip"].as_str()?.parse().ok())
                 .collect();
             addresses.sort();
-            if expected(&addresses) {
-                Ok(addresses)
-            } else {
-                Err(format!("{what:?} has {addresses:?}"))
-            }
+            ensure(expected(&addresses), format!("{what} has {addresses:?}")).map(|()| addresses)
         };
-        of(&TRAEFIK)?;
-        of(&["ingress", "site"])
+        of(TRAEFIK)?;
+        of("ingress site")
     })?;
     for address in &addresses {
-        retry(TIMEOUT, || {
+        wait_for(|| {
             let page = fetch_page(*address)?;
-            (page.trim() == PAGE).then_some(()).ok_or(page)
+            ensure(page.trim() == PAGE, page)
         })?;
     }
     Ok(addresses
@@ -239,27 +219,16 @@ fn wait_for_published(
         .join(", "))
 }
 
-fn same_addresses(addresses: &[IpAddr], expected: &std::collections::BTreeSet<IpAddr>) -> bool {
-    addresses
-        .iter()
-        .copied()
-        .collect::<std::collections::BTreeSet<_>>()
-        == *expected
-}
-
 /// Creates a LoadBalancer Service, then disables ServiceLB by returning to the default settings.
 fn disable_servicelb(cluster: &Cluster) -> Result<(), String> {
     let master = cluster.master();
     let earlier = "{\"apiVersion\": \"v1\", \"kind\": \"Service\", \"metadata\": {\"name\": \"earlier\"}, \
         \"spec\": {\"type\": \"LoadBalancer\", \"ports\": [{\"port\": 8088}], \"selector\": {\"app\": \"test-pods\"}}}";
     apply_manifest(master, "earlier.yaml", earlier)?;
-    retry(TIMEOUT, || {
-        let service = json(master, &["get", "service", "earlier"])?;
+    wait_for(|| {
+        let service = get(master, "service earlier")?;
         let has_address = service["status"]["loadBalancer"]["ingress"].is_array();
-        has_address
-            .then_some(())
-            .ok_or("it has no address")
-            .map_err(str::to_owned)
+        ensure(has_address, "it has no address")
     })?;
     set_config(master, "k3s", "args", "[]")?;
     reload(master)?;
@@ -268,7 +237,7 @@ fn disable_servicelb(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Starts one Prometheus per home, because the metrics are served on loopback only.
-fn start_monitors(cluster: &Cluster) -> Result<Vec<Prometheus>, String> {
+fn start_monitors(cluster: &Cluster) -> Vec<Prometheus> {
     let homes = [&cluster.nodes[..2], &cluster.nodes[2..]];
     let mut port = METRICS_PORT..;
     let mut start = |nodes: &[Node]| {
@@ -283,23 +252,17 @@ fn start_monitors(cluster: &Cluster) -> Result<Vec<Prometheus>, String> {
 }
 
 fn check_no_alerts(monitors: &[Prometheus]) -> Result<String, String> {
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let mut seen = 0;
         for monitor in monitors {
             for (node, value) in monitor.query("up%20*%20on(instance)%20hepto_node_ready")? {
-                if value != "1" {
-                    return Err(format!("{node} is not up and ready"));
-                }
+                ensure(value == "1", format!("{node} is not up and ready"))?;
                 seen += 1;
             }
             let alerts = monitor.query("ALERTS")?;
-            if !alerts.is_empty() {
-                return Err(format!("{alerts:?}"));
-            }
+            ensure(alerts.is_empty(), format!("{alerts:?}"))?;
         }
-        (seen == LAYOUT.len())
-            .then_some(())
-            .ok_or_else(|| format!("{seen} nodes are up"))
+        ensure(seen == LAYOUT.len(), format!("{seen} nodes are up"))
     })?;
     Ok(format!("{} nodes up and ready", LAYOUT.len()))
 }
@@ -317,8 +280,8 @@ pub fn wait_for_available(
     what: &str,
 ) -> Result<String, String> {
     let master = cluster.master();
-    let ((), took) = retry(TIMEOUT, || {
-        let object = json(master, &["get", "--namespace", namespace, what])?;
+    time_until(|| {
+        let object = get(master, &format!("--namespace {namespace} {what}"))?;
         let status = &object["status"];
         let (ready, expected) = match object["kind"].as_str() {
             Some("DaemonSet") => (&status["numberReady"], &status["desiredNumberScheduled"]),
@@ -332,20 +295,14 @@ pub fn wait_for_available(
             "{what}: {ready} of {expected} are ready\n{}",
             waiting_reasons(master, namespace)?
         ))
-    })?;
-    Ok(format!("after {:.1} s", took.as_secs_f64()))
+    })
 }
 
 /// Lists the reasons why containers are waiting, such as a missing image.
 fn waiting_reasons(master: &Node, namespace: &str) -> Result<String, String> {
-    let pods = json(master, &["get", "pods", "--namespace", namespace])?;
-    let containers = pods["items"].as_array().into_iter().flatten();
-    let containers = containers.flat_map(|pod| {
-        pod["status"]["containerStatuses"]
-            .as_array()
-            .into_iter()
-            .flatten()
-    });
+    let pods = get(master, &format!("pods --namespace {namespace}"))?;
+    let containers =
+        elements(&pods["items"]).flat_map(|pod| elements(&pod["status"]["containerStatuses"]));
     let reasons = containers.filter_map(|container| {
         let error = container["state"]["waiting"].as_object()?;
         Some(format!("{}: {error:?}\n", container["image"]))

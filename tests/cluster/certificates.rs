@@ -9,12 +9,12 @@ use std::time::Instant;
 
 use hepto_tests::Node;
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, data_dir, k3s_pid, retry, run_cli, wait_for_state};
+use crate::check::retry;
+use crate::cluster::Cluster;
 use crate::lifecycle::assert_undisturbed;
-use crate::pods;
+use crate::node::{data_dir, k3s_pids, run_cli};
 use crate::report::Report;
-use crate::small::is_kubelab;
+use crate::{TIMEOUT, pods};
 
 /// The CAs, relative to a master's `server/tls`.
 const CAS: [&str; 5] = [
@@ -28,15 +28,9 @@ const DAY_SECONDS: u64 = 86_400;
 
 /// Runs all checks on a master and an agent.
 pub fn check(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "certificate renewal");
-    }
     let mut cluster = Cluster::new(&["mars", "venus"]);
     cluster.nodes.iter_mut().for_each(Node::start);
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| wait_for_state(node, "ready"));
+    cluster.wait_for_ready_status();
     pods::start(&cluster, report);
     let [master, agent] = [&cluster.nodes[0], &cluster.nodes[1]];
     report.check(
@@ -71,10 +65,7 @@ pub fn check_masters(cluster: &Cluster, report: &mut Report) {
 /// one may be down at a time.
 fn check_renewal(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String, String> {
     let pod_states = pods::list(cluster.master())?;
-    let before: Vec<i32> = nodes
-        .iter()
-        .map(|node| k3s_pid(node))
-        .collect::<Result<_, _>>()?;
+    let before = k3s_pids(nodes.iter().copied())?;
     let tls = data_dir(cluster.master()).join("server/tls");
     let files: Vec<PathBuf> = nodes
         .iter()
@@ -100,27 +91,20 @@ fn check_renewal(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String
             let is_starting = is_new && !renewed.contains(node.name());
             down += usize::from(k3s["state"] == "restarting" || is_starting);
         }
-        let check_status = renewed.len();
+        let restarted = renewed.len();
         if days > 0 && down > 1 {
             return Ok(Err(format!("{down} nodes are without k3s at once")));
         }
-        (check_status == nodes.len())
+        (restarted == nodes.len())
             .then_some(Ok(()))
-            .ok_or_else(|| format!("{check_status} have restarted\n{}", cluster.logs()))
+            .ok_or_else(|| format!("{restarted} have restarted\n{}", cluster.logs()))
     })?;
     outcome?;
     let took = start.elapsed().as_secs_f64();
     let almost_a_year = (364 * DAY_SECONDS).to_string();
     for file in &files {
-        openssl(&[
-            "x509",
-            "-noout",
-            "-checkend",
-            &almost_a_year,
-            "-in",
-            text(file),
-        ])
-        .map_err(|_| format!("{} was not renewed", file.display()))?;
+        inspect(text(file), &["-checkend", &almost_a_year])
+            .map_err(|_| format!("{} was not renewed", file.display()))?;
     }
     assert_undisturbed(cluster, &pod_states)?;
     for node in nodes {
@@ -134,9 +118,7 @@ fn check_renewal(cluster: &Cluster, nodes: &[&Node], days: i32) -> Result<String
 
 fn reported_dates(master: &Node) -> Result<String, String> {
     let date = |file: &str| -> Result<String, String> {
-        let line = openssl(&[
-            "x509", "-noout", "-enddate", "-dateopt", "iso_8601", "-in", file,
-        ])?;
+        let line = inspect(file, &["-enddate", "-dateopt", "iso_8601"])?;
         let date = line.trim_start_matches("notAfter=").split(' ').next();
         Ok(date.unwrap_or_default().to_owned())
     };
@@ -163,7 +145,7 @@ fn leaf_certificates(data: &Path) -> Vec<PathBuf> {
     ];
     let entries = directories
         .iter()
-        .filter_map(|it| fs::read_dir(data.join(it)).ok());
+        .filter_map(|directory| fs::read_dir(data.join(directory)).ok());
     let is_leaf = |path: &PathBuf| {
         let name = text(path);
         name.ends_with(".crt") && !name.ends_with("-ca.crt") && !name.ends_with("-ca.nochain.crt")
@@ -180,7 +162,7 @@ fn resign(file: &Path, tls: &Path, days: i32) -> Result<(), String> {
     };
     let ca = CAS.into_iter().find(issued);
     let ca = ca.ok_or_else(|| format!("no CA has issued {}", file.display()))?;
-    let [certificate, key] = ["crt", "key"].map(|it| tls.join(format!("{ca}.{it}")));
+    let [certificate, key] = ["crt", "key"].map(|extension| tls.join(format!("{ca}.{extension}")));
     // OpenSSL signs a request, or a certificate that is self-signed.
     let (own_key, request) = (file.with_extension("key"), file.with_extension("csr"));
     let x509 = |input: &Path, options: &[&str]| {
@@ -198,13 +180,12 @@ fn resign(file: &Path, tls: &Path, days: i32) -> Result<(), String> {
     fs::write(file, signed + &chain).map_err(|error| error.to_string())
 }
 
+fn inspect(certificate: &str, options: &[&str]) -> Result<String, String> {
+    openssl(&[&["x509", "-noout", "-in", certificate], options].concat())
+}
+
 fn openssl(arguments: &[&str]) -> Result<String, String> {
-    let output = Command::new("openssl").args(arguments).output();
-    let output = output.map_err(|error| format!("openssl, of the package openssl: {error}"))?;
-    match output.status.success() {
-        true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-    }
+    hepto_tests::stdout(Command::new("openssl").args(arguments))
 }
 
 fn text(path: &Path) -> &str {

@@ -1,12 +1,14 @@
 //! A drain respects the administrator's cordon, and gets past a pod that cannot be evicted.
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, json as get, retry, run_cli, wait_for_state};
-use crate::pods;
+use crate::check::wait_for;
+use crate::cluster::{Cluster, json as get};
+use crate::node::{run_cli, wait_for_state};
+use crate::objects::deployment_of;
 use crate::report::Report;
+use crate::{TIMEOUT, pods};
 
 /// Runs all checks on the second node, which is schedulable afterwards.
 pub fn check(cluster: &mut Cluster, report: &mut Report) {
@@ -32,37 +34,26 @@ pub fn check(cluster: &mut Cluster, report: &mut Report) {
 
 /// Builds a Deployment with one pod that is pinned to `node`.
 pub fn deployment(name: &str, node: &Node) -> Value {
-    let mut spec = pods::pod("", None)["spec"].take();
+    let mut spec = pods::spec();
     spec["nodeSelector"] = json!({ "kubernetes.io/hostname": node.name() });
-    let labels = json!({ "app": name });
-    json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },
-        "spec": {
-            "selector": { "matchLabels": labels },
-            "template": { "metadata": { "labels": labels }, "spec": spec },
-        },
-    })
+    deployment_of(name, 1, &spec)
 }
 
 /// Waits for the running pod of a Deployment, and returns its name.
 pub fn await_running(master: &Node, app: &str) -> Result<String, String> {
-    let running = retry(TIMEOUT, || {
-        let pod_states = pods::of_app(master, app)?;
-        let running = pod_states
-            .iter()
-            .find(|pod_state| !pod_state.addresses.is_empty());
-        running
-            .map(|pod_state| pod_state.name.clone())
-            .ok_or_else(|| format!("{pod_states:?}"))
-    });
-    running.map(|(name, _)| name)
+    wait_for(|| {
+        let pods = pods::of_app(master, app)?;
+        let running = pods.iter().find(|pod| !pod.addresses.is_empty());
+        Ok(running.ok_or(format!("{pods:?}"))?.name.clone())
+    })
 }
 
 fn expect_cordoned(master: &Node, name: &str, expected: bool) -> Result<(), String> {
-    let spec = get(master, &["get", "node", name])?["spec"].take();
-    ((spec["unschedulable"] == true) == expected)
-        .then_some(())
-        .ok_or_else(|| format!("unschedulable is not {expected}: {spec}"))
+    let spec = get(master, &format!("node {name}"))?["spec"].take();
+    ensure(
+        (spec["unschedulable"] == true) == expected,
+        format!("unschedulable is not {expected}: {spec}"),
+    )
 }
 
 /// Stops the second node, which must cordon it, and starts it again.
@@ -71,7 +62,7 @@ fn restart(cluster: &mut Cluster) -> Result<(), String> {
     let cordoned = expect_cordoned(cluster.master(), cluster.nodes[1].name(), true);
     cluster.nodes[1].start();
     wait_for_state(&cluster.nodes[1], "ready");
-    status.success().then_some(()).ok_or(status.to_string())?;
+    ensure(status.success(), status)?;
     cordoned
 }
 
@@ -83,10 +74,8 @@ fn keeps_cordon(cluster: &mut Cluster) -> Result<String, String> {
     run_cli(&cluster.nodes[1], &["drain"])?;
     let output = run_cli(&cluster.nodes[1], &["uncordon"])?;
     expect_cordoned(cluster.master(), &name, true)?;
-    match output.contains("stays cordoned") {
-        true => Ok("still cordoned, and uncordon reports why".into()),
-        false => Err(output),
-    }
+    ensure(output.contains("stays cordoned"), output)?;
+    Ok("still cordoned, and uncordon reports why".into())
 }
 
 fn two_budgets(master: &Node, node: &Node) -> Result<String, String> {

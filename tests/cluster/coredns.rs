@@ -3,9 +3,10 @@
 use hepto_tests::Node;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, K3S_IMAGES_ENV, json as get, retry};
+use crate::check::{retry, wait_for};
+use crate::cluster::{Cluster, K3S_IMAGES_ENV, json as get};
+use crate::objects::elements;
 use crate::report::Report;
-use crate::small::is_kubelab;
 use crate::{TIMEOUT, pods};
 
 const NAMESPACE: &str = "--namespace=kube-system";
@@ -13,11 +14,11 @@ const DEPLOYMENT: &str = "deployment/coredns";
 
 /// Runs all checks.
 pub fn check(cluster: &Cluster, report: &mut Report) {
-    if is_kubelab() || std::env::var_os(K3S_IMAGES_ENV).is_none() {
-        return report.record("requires a real k3s and its images", "CoreDNS placement");
+    if std::env::var_os(K3S_IMAGES_ENV).is_none() {
+        return report.skip("CoreDNS placement", &format!("{K3S_IMAGES_ENV} is not set"));
     }
     report.check("each node has one CoreDNS pod", || {
-        retry(TIMEOUT, || check_one_per_node(cluster)).map(|(nodes, _)| nodes)
+        wait_for(|| check_one_per_node(cluster))
     });
     report.check("the same after a rollout that skips a node", || {
         let master = cluster.master();
@@ -67,13 +68,12 @@ fn check_one_per_node(cluster: &Cluster) -> Result<String, String> {
 /// Returns the node of each ready CoreDNS pod that is not terminating, sorted.
 fn ready_pods(master: &Node) -> Result<Vec<String>, String> {
     let selector = "--selector=k8s-app=kube-dns,app!=decoy";
-    let pods = get(master, &["get", NAMESPACE, "pods", selector])?;
+    let pods = get(master, &format!("{NAMESPACE} pods {selector}"))?;
     let is_ready = |pod: &&Value| {
         pod["metadata"]["deletionTimestamp"].is_null()
             && pod["status"]["containerStatuses"][0]["ready"] == true
     };
-    let ready = pods["items"].as_array().into_iter().flatten();
-    let nodes = ready
+    let nodes = elements(&pods["items"])
         .filter(is_ready)
         .filter_map(|pod| pod["spec"]["nodeName"].as_str());
     let mut nodes: Vec<String> = nodes.map(str::to_owned).collect();

@@ -4,9 +4,9 @@ use std::fs;
 
 use hepto_tests::{Node, isolated_for};
 
-use crate::cluster::{Cluster, data_dir, wait_for_state};
+use crate::cluster::Cluster;
+use crate::node::{data_dir, wait_for_state};
 use crate::report::Report;
-use crate::small::is_kubelab;
 use crate::{TEST_TIMEOUT, TIMEOUT};
 
 /// These must come back unchanged from the datastore.
@@ -26,20 +26,14 @@ const REISSUED: [&str; 5] = [
 #[test]
 fn master_recovers_from_zero_filled_credentials() {
     isolated_for(TEST_TIMEOUT, || {
-        let mut report = Report::new("A master after a power failure");
-        if is_kubelab() {
-            report.record("requires a real k3s", "the repair of its files");
-        } else {
-            let mut cluster = Cluster::with_layout(&[(1, "mars")], |_, spec| spec);
-            cluster.start(&mut report);
+        Report::new("A master after a power failure").run(|report| {
+            let mut cluster = Cluster::new(&["mars"]);
+            cluster.start(report);
             damage_and_restart(&mut cluster.nodes[0]);
-            report.record(
-                "zero-filled certificates and keys",
-                "recreated, with the same CAs",
-            );
-            cluster.stop(&mut report);
-        }
-        report.finish();
+            let what = "zero-filled certificates and keys";
+            report.record(what, "recreated, with the same CAs");
+            cluster.stop(report);
+        });
     });
 }
 

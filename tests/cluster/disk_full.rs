@@ -3,23 +3,20 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use hepto_tests::Node;
-use serde_json::json;
+use hepto_tests::{Node, ensure};
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, data_dir, json as get, retry, set_config, wait_for_state};
+use crate::check::{retry, wait_for};
+use crate::cluster::{Cluster, json as get};
 use crate::lifecycle::assert_undisturbed;
-use crate::pods;
+use crate::node::{data_dir, replace_config_line, set_config, stop, wait_for_state};
 use crate::report::Report;
+use crate::{TIMEOUT, pods};
 
 /// The disk limit, in bytes.
 const LIMIT: u64 = 2 << 30;
 /// Name of the pod that fills the disk.
 const FILLER: &str = "greedy";
-/// The kubelet checks every ten seconds, and first collects unused images and containers.
-const EVICTION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
@@ -57,10 +54,7 @@ fn image(node: &Node) -> PathBuf {
 
 fn restart(cluster: &mut Cluster) -> Result<(), String> {
     let node = &mut cluster.nodes[0];
-    let status = node.stop(TIMEOUT);
-    if !status.success() {
-        return Err(format!("{status}\n{}", node.log()));
-    }
+    stop(node)?;
     node.start();
     wait_for_state(&cluster.nodes[0], "ready");
     let poll = || {
@@ -71,11 +65,9 @@ fn restart(cluster: &mut Cluster) -> Result<(), String> {
         let are_running = pod_states
             .iter()
             .all(|pod_state| pod_state.addresses.len() == 2 && pod_state.restarts > 0);
-        are_running
-            .then_some(())
-            .ok_or_else(|| format!("{pod_states:?}"))
+        ensure(are_running, format!("{pod_states:?}"))
     };
-    retry(TIMEOUT, poll).map(drop)
+    wait_for(poll)
 }
 
 fn enable_limit(cluster: &mut Cluster) -> Result<String, String> {
@@ -98,7 +90,7 @@ fn check_volume(node: &Node) -> Result<String, String> {
 }
 
 fn check_capacity(node: &Node) -> Result<String, String> {
-    let capacity = get(node, &["get", "node", node.name()])?["status"]["capacity"].clone();
+    let capacity = get(node, &format!("node {}", node.name()))?["status"]["capacity"].clone();
     let storage = capacity["ephemeral-storage"].as_str().unwrap_or_default();
     let kib: u64 = storage.trim_end_matches("Ki").parse().unwrap_or(u64::MAX);
     (kib <= LIMIT / 1024)
@@ -109,16 +101,12 @@ fn check_capacity(node: &Node) -> Result<String, String> {
 fn fill_disk(cluster: &Cluster) -> Result<String, String> {
     let master = cluster.master();
     let pod_states = pods::list(master)?;
-    let mut pod = pods::pod(master.name(), None);
-    pod["metadata"] = json!({ "name": FILLER });
-    pod["spec"]["restartPolicy"] = "Never".into();
-    pod["spec"]["containers"][0]["args"] = json!(["fill", "/all"]);
-    pods::apply(master, &[pod])?;
+    pods::apply(master, &[pods::one_shot(master, FILLER, &["fill", "/all"])])?;
     let mut peak = 0;
-    let ((), took) = retry(EVICTION_TIMEOUT, || {
+    let ((), took) = retry(TIMEOUT, || {
         let usage = fs::metadata(image(master)).map_err(|error| error.to_string())?;
         peak = peak.max(usage.blocks() * 512);
-        let status = get(master, &["get", "pod", FILLER])?["status"].clone();
+        let status = get(master, &format!("pod {FILLER}"))?["status"].clone();
         (status["reason"] == "Evicted")
             .then_some(())
             .ok_or_else(|| format!("{status}\n{:?}", master.kubectl(&["get", "events"])))
@@ -135,7 +123,7 @@ fn fill_disk(cluster: &Cluster) -> Result<String, String> {
 }
 
 fn check_space_released(node: &Node) -> Result<String, String> {
-    let (usage, took) = retry(EVICTION_TIMEOUT, || {
+    let (usage, took) = retry(TIMEOUT, || {
         let usage = fs::metadata(image(node)).map_err(|error| error.to_string())?;
         let mebibytes = usage.blocks() / 2048;
         (mebibytes < 512)
@@ -146,14 +134,12 @@ fn check_space_released(node: &Node) -> Result<String, String> {
 }
 
 fn remove_limit(cluster: &mut Cluster) -> Result<String, String> {
-    let master = cluster.master();
-    let text = fs::read_to_string(&master.config).map_err(|error| error.to_string())?;
-    fs::write(&master.config, text.replace("disk = \"2G\"\n", ""))
-        .map_err(|error| error.to_string())?;
+    replace_config_line(cluster.master(), "disk = ", "");
     restart(cluster)?;
     let master = cluster.master();
-    match image(master).exists() {
-        true => Err("the disk image still exists".into()),
-        false => check_volume(master),
+    if image(master).exists() {
+        Err("the disk image still exists".into())
+    } else {
+        check_volume(master)
     }
 }

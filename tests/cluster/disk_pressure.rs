@@ -5,17 +5,20 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure};
 use nix::sys::statvfs::statvfs;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use crate::cluster::{Cluster, json as get, k3s_pid, reload, retry, set_config, wait_for_state};
+use crate::TIMEOUT;
+use crate::check::{retry, wait_for};
+use crate::cluster::{Cluster, json as get};
+use crate::node::{k3s_pid, reload, set_config, wait_for_state};
+use crate::objects::elements;
 use crate::pods::{self, PodState};
 use crate::report::Report;
 
 /// Three runs of kubelet's eviction manager.
 const OBSERVATION: Duration = Duration::from_secs(30);
-const EVICTION_TIMEOUT: Duration = Duration::from_secs(180);
 /// What k3s itself may write on the full disk while it is observed.
 const K3S_WRITES_MIB: u64 = 32;
 
@@ -75,23 +78,20 @@ fn observe(mut probe: impl FnMut() -> Result<(), String>) -> Result<(), String> 
 
 fn expect_same_pod(node: &Node, before: &PodState) -> Result<(), String> {
     let current = running_pod(node)?;
-    (current == *before)
-        .then_some(())
-        .ok_or_else(|| format!("{before:?} became {current:?}"))
+    ensure(current == *before, format!("{before:?} became {current:?}"))
 }
 
 fn expect_no_pressure(node: &Node) -> Result<(), String> {
     let status = r#"jsonpath={.status.conditions[?(@.type=="DiskPressure")].status}"#;
     let pressure = node.kubectl(&["get", "node", node.name(), "-o", status])?;
     let problems = node.status()?["problems"].to_string();
-    (pressure == "False" && !problems.contains("LIMITS-DISK"))
-        .then_some(())
-        .ok_or_else(|| {
-            format!(
-                "DiskPressure is {pressure}, {}; {problems}",
-                free_space(node)
-            )
-        })
+    ensure(
+        pressure == "False" && !problems.contains("LIMITS-DISK"),
+        format!(
+            "DiskPressure is {pressure}, {}; {problems}",
+            free_space(node)
+        ),
+    )
 }
 
 /// The free MiB of the node's file system: for pods, and including the reserve.
@@ -111,7 +111,7 @@ fn free_space(node: &Node) -> String {
 
 fn stays_healthy(node: &Node) -> Result<String, String> {
     observe(|| expect_no_pressure(node))?;
-    retry(EVICTION_TIMEOUT, || running_pod(node))?;
+    wait_for(|| running_pod(node))?;
     Ok(free_space(node))
 }
 
@@ -120,9 +120,9 @@ fn lower_limit(node: &Node) -> Result<String, String> {
     set_config(node, "limits", "disk", "\"5G\"")?;
     reload(node)?;
     wait_for_state(node, "ready");
-    retry(EVICTION_TIMEOUT, || {
+    wait_for(|| {
         let (free, _) = free_mib(node)?;
-        (free < 5 << 10).then_some(()).ok_or(free_space(node))
+        ensure(free < 5 << 10, free_space(node))
     })?;
     observe(|| expect_no_pressure(node))?;
     expect_same_pod(node, &before)?;
@@ -131,22 +131,19 @@ fn lower_limit(node: &Node) -> Result<String, String> {
 
 /// A pod that writes to its root file system, and retries on errors.
 fn writer(node: &Node, name: &str) -> Value {
-    let mut pod = pods::pod(node.name(), None);
-    pod["metadata"] = json!({ "name": name });
-    pod["spec"]["restartPolicy"] = "Never".into();
-    pod["spec"]["containers"][0]["args"] = json!(["fill", "/all"]);
-    pod
+    pods::one_shot(node, name, &["fill", "/all"])
 }
 
 fn await_eviction(node: &Node, pod: &str) -> Result<Duration, String> {
-    let evicted = retry(EVICTION_TIMEOUT, || {
-        let status = get(node, &["get", "pod", pod])?["status"].clone();
+    let evicted = retry(TIMEOUT, || {
+        let status = get(node, &format!("pod {pod}"))?["status"].clone();
         // The reason "Evicted" is set only if the container exits with an error.
-        let mut conditions = status["conditions"].as_array().into_iter().flatten();
-        let is_evicted = conditions.any(|it| it["reason"] == "TerminationByKubelet");
-        (is_evicted && (status["phase"] == "Failed" || status["phase"] == "Succeeded"))
-            .then_some(())
-            .ok_or_else(|| status.to_string())
+        let is_evicted = elements(&status["conditions"])
+            .any(|condition| condition["reason"] == "TerminationByKubelet");
+        ensure(
+            is_evicted && (status["phase"] == "Failed" || status["phase"] == "Succeeded"),
+            status,
+        )
     });
     evicted.map(|((), waited)| waited)
 }
@@ -171,16 +168,17 @@ fn keeps_reserve(node: &Node) -> Result<String, String> {
     let mut pod = writer(node, "critical-writer");
     pod["spec"]["priorityClassName"] = "system-node-critical".into();
     pods::apply(node, &[pod])?;
-    retry(EVICTION_TIMEOUT, || match free_mib(node)? {
+    wait_for(|| match free_mib(node)? {
         (0, _) => Ok(()),
         _ => Err(free_space(node)),
     })?;
     let mut reserve = 0;
     observe(|| {
         (_, reserve) = free_mib(node)?;
-        (total >= 512 && reserve + K3S_WRITES_MIB >= total)
-            .then_some(())
-            .ok_or_else(|| format!("{reserve} of {total} reserved MiB are left"))
+        ensure(
+            total >= 512 && reserve + K3S_WRITES_MIB >= total,
+            format!("{reserve} of {total} reserved MiB are left"),
+        )
     })?;
     let log = node.kubectl(&["logs", "--tail=1", "critical-writer"])?;
     let problems = node.status()?["problems"].to_string();

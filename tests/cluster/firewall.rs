@@ -2,15 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Namespaces, Node};
-use ipnet::IpNet;
+use hepto_tests::{Namespaces, Node, ensure, shell};
 
-use crate::cluster::{Cluster, json};
+use crate::cluster::Cluster;
 use crate::network::cluster_ips;
+use crate::objects::get;
 use crate::pods::{self, PORT, SERVICE};
 use crate::report::Report;
 
@@ -62,7 +61,7 @@ fn neighbour_routes(cluster: &Cluster) -> Result<String, String> {
             targets.push(SocketAddr::new(address, PORT));
         }
     }
-    for address in cluster_ips(&json(master, &["get", "service", SERVICE])?) {
+    for address in cluster_ips(&get(master, &format!("service {SERVICE}"))?) {
         targets.push(SocketAddr::new(address, 80));
     }
     let hosts: BTreeSet<IpAddr> = targets.iter().map(SocketAddr::ip).collect();
@@ -70,7 +69,7 @@ fn neighbour_routes(cluster: &Cluster) -> Result<String, String> {
     for gateway in &cluster.nodes {
         for host in &hosts {
             let via = gateway.spec.uplink[usize::from(host.is_ipv6())];
-            route(space, *host, via)?;
+            shell(space, &format!("ip route replace {host} via {via}"));
         }
         expect_unreachable(space, &targets)
             .map_err(|error| format!("through {}: {error}", gateway.name()))?;
@@ -79,22 +78,6 @@ fn neighbour_routes(cluster: &Cluster) -> Result<String, String> {
         "{} addresses and ports, through each of three nodes",
         targets.len()
     ))
-}
-
-/// Adds a host route to a cluster address through a node.
-fn route(space: &Namespaces, to: IpAddr, via: IpAddr) -> Result<(), String> {
-    let mut command = Command::new("ip");
-    let to = IpNet::from(to).to_string();
-    command.args(["route", "replace", &to, "via", &via.to_string()]);
-    let status = space
-        .spawn(&mut command)
-        .map_err(|error| error.to_string())?
-        .wait()
-        .map_err(|error| error.to_string())?;
-    status
-        .success()
-        .then_some(())
-        .ok_or_else(|| format!("ip route replace {to} via {via}: {status}"))
 }
 
 /// Connects to all servers in parallel, and fails if any accepts.
@@ -146,7 +129,5 @@ fn from_pod(cluster: &Cluster, node: &Node) -> Result<(), String> {
         let connect = || TcpStream::connect_timeout(&gossip, CONNECT_TIMEOUT).is_ok();
         inside.run(connect).unwrap_or(false)
     });
-    listens
-        .then_some(())
-        .ok_or_else(|| format!("no gossip listens on {}", node.name()))
+    ensure(listens, format!("no gossip listens on {}", node.name()))
 }

@@ -10,7 +10,10 @@ use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Node, directory, stdout};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, data_dir, eventually};
+use crate::check::eventually;
+use crate::cluster::Cluster;
+use crate::node::data_dir;
+use crate::objects::{elements, get, has_condition, kubectl};
 use crate::pods::write_file;
 use crate::replication::homes;
 
@@ -95,9 +98,8 @@ impl Gitea {
 
     /// Runs `kubectl` in the namespace, with space-separated arguments.
     pub fn kubectl(&self, arguments: &str) -> Result<String> {
-        let mut all = vec!["--namespace", self.namespace];
-        all.extend(arguments.split(' '));
-        self.master().kubectl(&all).map_err(Error::msg)
+        let arguments = format!("--namespace {} {arguments}", self.namespace);
+        kubectl(self.master(), &arguments).map_err(Error::msg)
     }
 
     pub fn get(&self, object: &str) -> Result<Value> {
@@ -130,6 +132,12 @@ impl Gitea {
 
     fn locate(&self, claim: &str) -> Result<(String, PathBuf)> {
         homes::locate(&self.cluster, self.namespace, claim).map_err(Error::msg)
+    }
+
+    /// Returns a claim's entry in `volume list`.
+    pub fn volume_status(&self, claim: &str) -> Result<Value> {
+        let name = format!("{}/{claim}", self.namespace);
+        self.master().volume_status(&name).map_err(Error::msg)
     }
 
     /// Waits until each claim is `protected`, with a backup on every other node.
@@ -174,13 +182,10 @@ impl Gitea {
     pub fn ready_pods(&self) -> Result<[String; 2]> {
         let pods = self.get("pods")?;
         let find = |name: &str| {
-            let ready = pods["items"].as_array().into_iter().flatten().find(|pod| {
-                let mut conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
+            let ready = elements(&pods["items"]).find(|pod| {
                 pod["metadata"]["labels"]["app.kubernetes.io/name"] == name
                     && pod["metadata"]["deletionTimestamp"].is_null()
-                    && conditions.any(|condition| {
-                        condition["type"] == "Ready" && condition["status"] == "True"
-                    })
+                    && has_condition(pod, "Ready")
             });
             let uid = ready.map(|pod| pod["metadata"]["uid"].to_string());
             uid.with_context(|| format!("{name} is not Ready\n{}", self.describe()))
@@ -225,8 +230,8 @@ impl Gitea {
     /// Returns the user's URL. It bypasses the Service, whose rules lag behind a pod's readiness.
     fn url(&self) -> Result<String> {
         let pods = self.get("pods --selector=app.kubernetes.io/name=gitea")?;
-        let mut pods = pods["items"].as_array().into_iter().flatten();
-        let pod = pods.find(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        let pod =
+            elements(&pods["items"]).find(|pod| pod["metadata"]["deletionTimestamp"].is_null());
         let address = pod.and_then(|pod| pod["status"]["podIP"].as_str());
         let address = std::net::SocketAddr::new(address.context("no pod IP")?.parse()?, 3000);
         Ok(format!("http://tester:test-password@{address}/tester"))

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use hepto_tests::{Node, find_exposed};
+use hepto_tests::{Node, ensure, find_exposed};
 
-use crate::cluster::{Cluster, data_dir};
+use crate::cluster::Cluster;
+use crate::node::{data_dir, k3s_log};
 
 /// Counters and samples that change on their own.
 const VOLATILE: [&str; 12] = [
@@ -24,7 +25,7 @@ const VOLATILE: [&str; 12] = [
     "net/netfilter/nf_conntrack_count",
 ];
 
-/// A snapshot of all values in `/proc/sys`.
+/// A copy of all values in `/proc/sys`.
 pub struct Sysctls(BTreeMap<String, String>);
 
 impl Sysctls {
@@ -35,7 +36,7 @@ impl Sysctls {
         Sysctls(settings)
     }
 
-    /// Checks that no value has changed since the snapshot.
+    /// Checks that no value has changed since they were read.
     pub fn unchanged(&self) -> Result<String, String> {
         let now = Sysctls::now().0;
         let changed: Vec<String> = self
@@ -44,9 +45,7 @@ impl Sysctls {
             .filter(|(name, value)| now.get(*name).is_some_and(|now| now != *value))
             .map(|(name, value)| format!("{name} was {value} and is {}", now[name]))
             .collect();
-        if !changed.is_empty() {
-            return Err(changed.join("; "));
-        }
+        ensure(changed.is_empty(), changed.join("; "))?;
         let kubelet_sysctls = [
             "vm/overcommit_memory",
             "kernel/panic",
@@ -102,8 +101,7 @@ pub fn secrets(cluster: &Cluster) -> Result<String, String> {
     let mut leaks = find_exposed(&secrets, &[&storages[..], &[Path::new("/run")]].concat());
     for node in &cluster.nodes {
         // Only root can read the logs, but they get shared.
-        let log = fs::read_to_string(data_dir(node).with_file_name("log").join("k3s.log"));
-        let texts = [node.log(), log.unwrap_or_default()];
+        let texts = [node.log(), k3s_log(node)];
         if secrets
             .iter()
             .any(|secret| texts.iter().any(|text| text.contains(secret.as_str())))

@@ -14,12 +14,12 @@ use hepto_tests::{Node, NodeSpec};
 use nix::sys::stat::{major, minor};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, wait_for_state};
+use crate::check::verdict;
+use crate::cluster::Cluster;
 use crate::etcd::EtcdMetrics;
 use crate::masters::observation_period;
 use crate::pods;
 use crate::report::Report;
-use crate::small::is_kubelab;
 use crate::traffic::{Meter, Source, Usage};
 
 /// Time for the startup activity to end. The datastore's first checkpoint is after five minutes.
@@ -52,9 +52,6 @@ const NO_ADD_ONS: &str =
 
 /// Measures three nodes, of which the first `masters` are masters, against their limits.
 pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "idle writes and traffic");
-    }
     let layout = [(1, "mars"), (2, "venus"), (3, "pluto")];
     let names: Vec<String> = layout[..masters]
         .iter()
@@ -69,17 +66,15 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
             masters: names.clone(),
             ..spec
         };
-        match names.contains(&spec.name) {
-            true => spec.with("k3s", NO_ADD_ONS),
-            false => spec,
+        if names.contains(&spec.name) {
+            spec.with("k3s", NO_ADD_ONS)
+        } else {
+            spec
         }
     });
     cluster.nodes.iter_mut().for_each(Node::start);
     let meter = Meter::start(&cluster.nodes);
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| wait_for_state(node, "ready"));
+    cluster.wait_for_ready_status();
     pods::start(&cluster, report);
     thread::sleep(SETTLE_TIME - LEASE_OBSERVATION);
     report.check("Lease writes per minute", || lease_writes(cluster.master()));
@@ -88,9 +83,10 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
         (written, meter.sample(&cluster.nodes), Instant::now())
     };
     let (written_before, usage_before, start) = sample();
-    let min_observation = match masters < layout.len() {
-        true => MIN_AGENT_OBSERVATION,
-        false => MIN_OBSERVATION,
+    let min_observation = if masters < layout.len() {
+        MIN_AGENT_OBSERVATION
+    } else {
+        MIN_OBSERVATION
     };
     thread::sleep(min_observation.max(observation_period()));
     let (written, usage, end) = sample();
@@ -98,23 +94,24 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
     let seconds = (end - start).as_secs();
     for (index, node) in cluster.nodes.iter().enumerate() {
         let is_agent = index >= masters;
-        let role = match is_agent {
-            true => "agent",
-            false if masters == 1 => "master",
-            false if EtcdMetrics::read(node).is_ok_and(|etcd| etcd.is_leader) => "etcd leader",
-            false => "etcd follower",
+        let role = match masters {
+            _ if is_agent => "agent",
+            1 => "master",
+            _ if EtcdMetrics::read(node).is_ok_and(|etcd| etcd.is_leader) => "etcd leader",
+            _ => "etcd follower",
         };
         let (name, limit) = (node.name(), max_mb_per_day[index]);
         let what = format!("the {role} {name} writes at most {limit} MB a day");
         report.check(&what, || {
             let daily = (written[index] - written_before[index]) * 86_400 / seconds / 1_000_000;
             let seen = format!("{daily} MB, extrapolated from {seconds} s");
-            (daily <= limit).then(|| seen.clone()).ok_or(seen)
+            verdict(daily <= limit, seen)
         });
         let usage = usage[index].since(&usage_before[index]);
         check_traffic(report, name, is_agent, &usage, seconds);
         let memory = node.memory();
-        let [resident, anonymous] = [memory.resident, memory.anonymous].map(|it| it as f64 / MIB);
+        let [resident, anonymous] =
+            [memory.resident, memory.anonymous].map(|bytes| bytes as f64 / MIB);
         report.record(
             &format!("{name}: hepto-node's memory"),
             &format!("{resident:.1} MiB resident, of which {anonymous:.1} MiB anonymous"),
@@ -140,11 +137,7 @@ fn check_traffic(report: &mut Report, name: &str, is_agent: bool, usage: &Usage,
     let seen = format!("{total:.2} GB: hepto-node {own:.2}, {k3s_parts}, the rest {rest:.2}");
     if is_agent {
         let what = format!("{name} sends and receives at most {MAX_AGENT_TRAFFIC} GB a month");
-        report.check(&what, || {
-            (total <= MAX_AGENT_TRAFFIC)
-                .then(|| seen.clone())
-                .ok_or(seen)
-        });
+        report.check(&what, || verdict(total <= MAX_AGENT_TRAFFIC, seen));
     } else {
         report.record(&format!("{name} sends and receives per month"), &seen);
     }
@@ -154,7 +147,7 @@ fn check_traffic(report: &mut Report, name: &str, is_agent: bool, usage: &Usage,
         if is_agent && usage.of(Source::OwnApi) == 0 {
             return Err(format!("its API connections were not recognized; {seen}"));
         }
-        (own <= MAX_OWN_TRAFFIC).then(|| seen.clone()).ok_or(seen)
+        verdict(own <= MAX_OWN_TRAFFIC, seen)
     });
 }
 

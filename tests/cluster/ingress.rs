@@ -9,7 +9,6 @@ mod https;
 pub mod maintenance;
 mod masters;
 mod outages;
-mod process;
 mod removal;
 pub mod services;
 mod site;
@@ -20,14 +19,15 @@ pub mod visitor;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 
-use hepto_tests::{Addressing, Families, Machine, Provider};
+use hepto_tests::{Addressing, Families, Machine, Provider, ensure};
 
 use self::homes::Homes;
 use self::outages::{MARS, PLUTO, VENUS};
 use self::services::Services;
-use self::site::{Site, ensure, ingress, labeled_nodes, start_nodes, wait_for_opt_in};
+use self::site::{Site, ingress, labeled_nodes, start_nodes, wait_for_opt_in};
 use self::streams::Streams;
 use self::visitor::Visitor;
+use crate::check::verdict;
 use crate::cluster::Cluster;
 use crate::report::Report;
 
@@ -62,7 +62,7 @@ pub fn check_three_homes(report: &mut Report) {
         ensure(before == "mars pluto", before)?;
         site.enable()?;
         let after = labeled_nodes(site.master(), APPROVED_LABEL)?;
-        ensure(after == "mars pluto venus", after)
+        verdict(after == "mars pluto venus", after)
     });
 
     let (mut streams, mut is_router_broken) = (None, true);
@@ -113,9 +113,10 @@ fn start_three_homes(mut ingress_nodes: [&str; 2], prepare: fn(&Homes)) -> (Site
     let [mars, venus, pluto] = homes.machines(&cluster.lab);
     let nodes = [(&mars, "mars"), (&venus, "venus"), (&pluto, "pluto")];
     cluster.nodes = start_nodes(&nodes.map(|(machine, name)| {
-        let options: &[&str] = match ingress_nodes.contains(&name) {
-            true => &["--ingress"],
-            false => &[],
+        let options: &[&str] = if ingress_nodes.contains(&name) {
+            &["--ingress"]
+        } else {
+            &[]
         };
         (machine, name, options)
     }));
@@ -143,27 +144,27 @@ fn rows() -> Box<dyn Iterator<Item = String>> {
 fn check_outage(row: &str, site: &Site, homes: &Homes, report: &mut Report) {
     match row {
         "pod-offline" => report.check(
-            "a home with a replica, not in the DNS record, goes offline: no failure after 15 s",
+            "a home with a replica, not in the DNS record, goes offline: the site recovers without a DNS change",
             || outages::other_home_offline(site, homes, PLUTO),
         ),
         "standby-master-offline" => report.check(
-            "the master's home, not in the DNS record, goes offline: no failure after 15 s",
+            "the master's home, not in the DNS record, goes offline: the site recovers without a DNS change",
             || outages::other_home_offline(site, homes, MARS),
         ),
         "master-offline" => report.check(
-            "the home in the DNS record, the master's, goes offline: back within 150 s",
+            "the home in the DNS record, the master's, goes offline: the site recovers",
             || outages::active_home_offline(site, homes, MARS),
         ),
         "agent-offline" => report.check(
-            "the home in the DNS record, an agent's, goes offline: back within 150 s",
+            "the home in the DNS record, an agent's, goes offline: the site recovers",
             || outages::active_home_offline(site, homes, VENUS),
         ),
         "address-change" => report.check(
-            "the public IPv4 address in the DNS record changes: back within 150 s",
+            "the public IPv4 address in the DNS record changes: the site recovers",
             || outages::address_change(site, homes),
         ),
         "prefix-change" => report.check(
-            "the IPv6 prefix in the DNS record changes: back within 150 s",
+            "the IPv6 prefix in the DNS record changes: the site recovers",
             || outages::prefix_change(site, homes),
         ),
         "partition" => report.check("the homes are partitioned: the name does not flap", || {
@@ -199,7 +200,7 @@ pub fn check_one_address_server(report: &mut Report) {
     report.check("the record has the server's addresses", || {
         site.wait_until_healthy(1)?;
         let published = site.published();
-        ensure(published == server.addresses, format!("{published:?}"))
+        verdict(published == server.addresses, format!("{published:?}"))
     });
     report.check("`ingress disable` undoes the setup", || {
         removal::disable(&site)

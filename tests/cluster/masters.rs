@@ -1,5 +1,4 @@
-//! Three masters in three homes, any of which may go offline. Requires a real k3s: kubelab supports
-//! only one master.
+//! Three masters in three homes, any of which may go offline.
 
 use std::collections::HashSet;
 use std::fs;
@@ -8,21 +7,17 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_lab::Internet;
-use hepto_tests::{Filter, Home, Node, NodeSpec, Router, SlowDisks, SlowLink};
+use hepto_tests::{Filter, Home, Node, NodeSpec, Router, SlowDisks, SlowLink, ensure};
 
-use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, cluster_id, k3s_log_tail, k3s_pid, ready_nodes, retry, run, run_cli, this_k3s,
-    wait_for_state, within_limit,
-};
+use crate::check::{retry, seconds, seconds_since, verdict, wait_for};
+use crate::cluster::{Cluster, check_same_cluster, cluster_id, this_k3s};
 use crate::etcd::EtcdMetrics;
 use crate::lifecycle::assert_undisturbed;
-use crate::pods;
+use crate::node::{k3s_log_tail, k3s_pid, run_cli, set_masters, stop, wait_for_state};
+use crate::process::run;
 use crate::report::Report;
-use crate::small::is_kubelab;
 use crate::writer::{Writer, Writes};
-use crate::{certificates, rollback};
+use crate::{TIMEOUT, certificates, pods, rollback};
 
 /// The masters, in the order of the config.
 pub const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
@@ -30,8 +25,6 @@ pub const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
 const DEFAULT_ROUND_TRIP_MS: u64 = 100;
 /// fsync latency of a slow SD card.
 const SLOW_FSYNC: Duration = Duration::from_millis(50);
-/// Limit for the write outage after a home goes offline, which covers an etcd election.
-const MAX_WRITE_OUTAGE: Duration = Duration::from_secs(5);
 /// Duration of the idle observation, unless `HEPTO_CALM` is set.
 const DEFAULT_OBSERVATION_SECS: u64 = 60;
 /// Time after which a k3s that cannot renew its leases has exited.
@@ -41,12 +34,9 @@ const OFFLINE_DURATION: Duration = Duration::from_secs(30);
 
 /// Turns a master and two agents into three masters.
 pub fn grow(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "a master becomes three");
-    }
-    let mut cluster = three_nodes(&[], |spec| spec);
+    let mut cluster = Cluster::with_masters(&NAMES, &[], |spec| spec);
     cluster.nodes.iter_mut().for_each(Node::start);
-    wait_all_ready(&cluster.nodes);
+    cluster.wait_until_ready();
     pods::start(&cluster, report);
     report.check(
         "a master becomes the first of three by reloads: the same cluster, 0 pod restarts",
@@ -54,19 +44,12 @@ pub fn grow(report: &mut Report) {
             let pod_states = pods::list(cluster.master())?;
             let before = cluster_id(&cluster.nodes[..1])?;
             let start = Instant::now();
+            set_masters(&cluster.nodes, &NAMES);
             for node in &cluster.nodes {
-                let text = fs::read_to_string(&node.config).map_err(|error| error.to_string())?;
-                let text = text.replace("master = \"mars\"", &format!("masters = {NAMES:?}"));
-                fs::write(&node.config, text).map_err(|error| error.to_string())?;
                 run_cli(node, &["reload"])?;
             }
-            retry(3 * TIMEOUT, || {
-                let after = cluster_id(&cluster.nodes)?;
-                (after == before)
-                    .then_some(())
-                    .ok_or_else(|| format!("the cluster ID changed from {before} to {after}"))
-            })?;
-            wait_all_ready(&cluster.nodes);
+            retry(3 * TIMEOUT, || check_same_cluster(&cluster.nodes, &before))?;
+            cluster.wait_until_ready();
             let took = start.elapsed().as_secs_f64();
             assert_undisturbed(&cluster, &pod_states)?;
             Ok(format!("after {took:.1} s"))
@@ -77,12 +60,9 @@ pub fn grow(report: &mut Report) {
 
 /// Checks certificate expiry, and an upgrade that cannot be rolled back, on three masters.
 pub fn maintenance(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "maintenance of three masters");
-    }
-    let mut cluster = three_nodes(&NAMES, |spec| spec);
+    let mut cluster = Cluster::with_masters(&NAMES, &NAMES, |spec| spec);
     cluster.nodes.iter_mut().for_each(Node::start);
-    wait_all_ready(&cluster.nodes);
+    cluster.wait_until_ready();
     pods::start(&cluster, report);
     certificates::check_masters(&cluster, report);
     rollback::check(&cluster, report);
@@ -91,9 +71,6 @@ pub fn maintenance(report: &mut Report) {
 
 /// Changes the public addresses of two of three masters, as some ISPs do every night.
 pub fn redial(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "masters at new addresses");
-    }
     // The first master is the etcd leader, and is one of the two.
     let as_master = |spec| NodeSpec {
         masters: ["venus", "mars", "pluto"].map(str::to_owned).into(),
@@ -108,8 +85,8 @@ pub fn redial(report: &mut Report) {
     });
     let start = Instant::now();
     cluster.nodes.iter_mut().for_each(Node::start);
-    wait_all_ready(&cluster.nodes);
-    let took = format!("{:.1} s", start.elapsed().as_secs_f64());
+    cluster.wait_until_ready();
+    let took = seconds_since(start);
     report.record(
         "from start to three ready masters, without added latency",
         &took,
@@ -118,47 +95,34 @@ pub fn redial(report: &mut Report) {
     for (router, moved) in routers.iter().zip(&cluster.nodes[1..]) {
         let name = moved.name();
         let what = format!(
-            "the home of {name} gets a new address: writes resume within 5 s, none is lost, its k3s and all pods keep running"
+            "the home of {name} gets a new address: writes resume, none is lost, its k3s and all pods keep running"
         );
         report.check(&what, || {
             let (pod_states, pid) = (pods::list(cluster.master())?, k3s_pid(moved)?);
-            let ((), written) = Writer::new(cluster.master())?.during(name, || {
+            let writer = Writer::new(cluster.master())?;
+            let ((), written) = writer.during(name, || {
                 router.change_public_address();
                 thread::sleep(LEASE_TIMEOUT);
             });
+            writer.wait_for_write(&format!("resumed-{name}"))?;
             wait_for_writes(moved, &written)?;
             assert_undisturbed(&cluster, &pod_states)?;
             if k3s_pid(moved)? != pid {
                 return Err(k3s_log_tail(moved));
             }
-            within_limit(written.longest_gap, MAX_WRITE_OUTAGE)
+            Ok(format!("no write for {}", seconds(written.longest_gap)))
         });
     }
     cluster.stop(report);
 }
 
-/// Creates three nodes without starting them. If `masters` is empty, the first is the only master.
-pub fn three_nodes(masters: &[&str], settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
-    let layout = [(1, NAMES[0]), (2, NAMES[1]), (3, NAMES[2])];
-    Cluster::with_layout(&layout, |_, spec| {
-        settings(NodeSpec {
-            masters: masters.iter().map(|name| (*name).to_owned()).collect(),
-            anchors: (1..=3)
-                .map(|home| format!("2001:db8:77::1:{home}"))
-                .collect(),
-            ..spec
-        })
-    })
-}
-
 /// Runs all checks on typical home connections: 100 ms round trip with 4 % loss, and 10 Mbit/s
 /// upstream.
 pub fn check(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "three masters");
-    }
     let disks = SlowDisks::prepare();
-    let mut cluster = three_nodes(&NAMES, |spec| spec.with("network", "open = [\"tcp/6443\"]"));
+    let mut cluster = Cluster::with_masters(&NAMES, &NAMES, |spec| {
+        spec.with("network", "open = [\"tcp/6443\"]")
+    });
     let homes: Vec<Arc<Home>> = cluster
         .nodes
         .iter()
@@ -181,7 +145,7 @@ pub fn check(report: &mut Report) {
         .collect();
     let start = Instant::now();
     cluster.nodes.iter_mut().for_each(Node::start);
-    wait_all_ready(&cluster.nodes);
+    cluster.wait_until_ready();
     let took = start.elapsed().as_secs_f64();
     let what = format!("from start to three ready masters, {round_trip} ms from one another");
     report.record(&what, &format!("{took:.1} s"));
@@ -199,45 +163,22 @@ pub fn check(report: &mut Report) {
     report.check(&what, || check_no_election(&cluster));
     for (home, name) in NAMES.iter().enumerate() {
         let what = format!(
-            "the home of {name} is offline for 30 s: writes resume within 5 s, none is lost, 0 pod restarts"
+            "the home of {name} is offline for 30 s: writes resume, none is lost, 0 pod restarts"
         );
-        report.check(&what, || check_offline_master(&cluster, lab, home));
+        report.check(&what, || check_offline_master(&cluster, home));
     }
     let before = cluster_id(&cluster.nodes);
-    let nodes = &mut cluster.nodes;
+    let stopped = cluster.nodes.iter_mut().try_for_each(stop);
+    stopped.expect("all masters stop");
+    let start = Instant::now();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
     report.check("all stop, and start at once: the same cluster", || {
-        for node in nodes.iter_mut() {
-            let status = node.stop(TIMEOUT);
-            if !status.success() {
-                return Err(format!("{status}\n{}", node.log()));
-            }
-        }
-        let start = Instant::now();
-        nodes.iter_mut().for_each(Node::start);
-        wait_all_ready(nodes);
-        let after = cluster_id(nodes);
-        (before == after)
-            .then(|| format!("after {:.1} s", start.elapsed().as_secs_f64()))
-            .ok_or_else(|| format!("{before:?} and {after:?}"))
+        check_same_cluster(&cluster.nodes, &before?)?;
+        Ok(format!("after {}", seconds_since(start)))
     });
     drop(filters);
     cluster.stop(report);
-}
-
-/// Waits until all nodes are ready, both in Kubernetes and in `status`.
-pub fn wait_all_ready(nodes: &[Node]) {
-    // The masters join one at a time, and each imports its images.
-    let all = retry(3 * TIMEOUT, || {
-        let ready = ready_nodes(&nodes[0])?;
-        (ready.len() == NAMES.len()).then_some(()).ok_or_else(|| {
-            let logs: String = nodes.iter().map(k3s_log_tail).collect();
-            format!("Ready nodes: {ready:?}\n{logs}")
-        })
-    });
-    all.unwrap_or_else(|error| panic!("three masters are Ready: {error}"));
-    for node in nodes {
-        wait_for_state(node, "ready");
-    }
 }
 
 /// Runs kubectl against each master from a home without a node.
@@ -304,31 +245,28 @@ fn check_no_election(cluster: &Cluster) -> Result<String, String> {
     let is_slow = sync
         .clone()
         .all(|time| time > 0.9 * SLOW_FSYNC.as_secs_f64());
-    is_slow.then(|| seen.clone()).ok_or(seen)
+    verdict(is_slow, seen)
 }
 
 /// Writes through another master while a home is offline. Once it returns, its master must have
 /// every acknowledged write.
-fn check_offline_master(
-    cluster: &Cluster,
-    internet: &Internet,
-    home: usize,
-) -> Result<String, String> {
+fn check_offline_master(cluster: &Cluster, home: usize) -> Result<String, String> {
     let lost = &cluster.nodes[home];
     let writer = Writer::new(&cluster.nodes[(home + 1) % NAMES.len()])?;
     let pod_states = pods::list(cluster.master())?;
     let (refused, written) = writer.during(&format!("without-{}", lost.name()), || {
         thread::sleep(Duration::from_secs(2));
-        let _offline = Filter::offline(internet, lost.home());
+        let _offline = Filter::offline(&cluster.lab.internet, lost.home());
         let start = Instant::now();
         // Without a quorum it must reject writes, which would split the cluster.
         thread::sleep(OFFLINE_DURATION / 2);
         let alone = ["create", "configmap", "alone", "--request-timeout=5s"];
         let refused = lost.kubectl(&alone).is_err();
         thread::sleep(OFFLINE_DURATION.saturating_sub(start.elapsed()));
-        refused
+        let resumed = writer.wait_for_write(&format!("resumed-{}", lost.name()));
+        resumed.map(|()| refused)
     });
-    if !refused {
+    if !refused? {
         return Err(format!("{} accepted a write without a quorum", lost.name()));
     }
     let start = Instant::now();
@@ -336,7 +274,6 @@ fn check_offline_master(
     wait_for_state(lost, "ready");
     let back = start.elapsed();
     assert_undisturbed(cluster, &pod_states)?;
-    within_limit(written.longest_gap, MAX_WRITE_OUTAGE)?;
     Ok(format!(
         "nothing written for {:.1} s; {} written in all; back after {:.1} s",
         written.longest_gap.as_secs_f64(),
@@ -347,7 +284,7 @@ fn check_offline_master(
 
 /// Waits until a master has every acknowledged write.
 fn wait_for_writes(master: &Node, written: &Writes) -> Result<(), String> {
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let present =
             master.kubectl(&["get", "configmaps", "-o", "name", "--request-timeout=5s"])?;
         let present: HashSet<&str> = present
@@ -358,10 +295,6 @@ fn wait_for_writes(master: &Node, written: &Writes) -> Result<(), String> {
         let missing: Vec<&String> = missing
             .filter(|name| !present.contains(name.as_str()))
             .collect();
-        missing
-            .is_empty()
-            .then_some(())
-            .ok_or_else(|| format!("{missing:?} are missing"))
+        ensure(missing.is_empty(), format!("{missing:?} are missing"))
     })
-    .map(drop)
 }

@@ -1,29 +1,25 @@
-//! Changes to the set of masters and a rolling k3s upgrade, while pods keep running. Requires a
-//! real k3s: kubelab supports only one master.
+//! Changes to the set of masters and a rolling k3s upgrade, while pods keep running.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Filter, Home, Node, NodeSpec};
+use hepto_tests::{Filter, Home, Node, NodeSpec, ensure};
 use serde_json::Value;
 
 use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, cluster_id, data_dir, install_images, k3s_pid, next_k3s, ready_nodes, retry, run_cli,
-    set_config, wait_for_state, with_k3s,
-};
+use crate::check::{retry, wait_for};
+use crate::cluster::{Cluster, check_same_cluster, cluster_id, install_images, next_k3s};
 use crate::lifecycle::{assert_undisturbed, wait_for_response};
-use crate::masters_reset::configure_operator_key;
-use crate::moved::run_with_config;
+use crate::masters_reset::three_masters_and_an_agent;
+use crate::node::{
+    agent_token, data_dir, is_ready, k3s_pids, restore_master, run_cli, run_confirmed, set_config,
+    set_masters, stop, take_master_snapshot, wait_for_state,
+};
+use crate::objects::{elements, get, has_condition};
 use crate::pods::{self, PodState};
 use crate::report::Report;
-use crate::revocation::{agent_token, is_ready, run_confirmed};
-use crate::small::is_kubelab;
 use crate::upgrade::{version, versions};
 
-const NAMES: [&str; 4] = ["mars", "venus", "pluto", "ceres"];
 /// The node that is added later.
 const FIFTH: &str = "juno";
 /// Longer than the Lease, which expires after a minute without renewal.
@@ -31,31 +27,10 @@ const OFFLINE_DURATION: Duration = Duration::from_secs(75);
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "the masters change");
-    }
-    let layout = [(1, NAMES[0]), (2, NAMES[1]), (3, NAMES[2]), (4, NAMES[3])];
-    let mut cluster = Cluster::with_layout(&layout, |_, spec| NodeSpec {
-        masters: NAMES[..3].iter().map(|name| (*name).to_owned()).collect(),
-        anchors: (1..=3)
-            .map(|home| format!("2001:db8:77::1:{home}"))
-            .collect(),
-        ..spec
-    });
+    let mut cluster = three_masters_and_an_agent();
     let home = cluster.home(5);
-    let key = configure_operator_key(&cluster).expect("a snapshot key");
     cluster.nodes.iter_mut().for_each(Node::start);
-    let all = retry(3 * TIMEOUT, || {
-        let ready = ready_nodes(cluster.master())?;
-        (ready.len() == NAMES.len())
-            .then_some(())
-            .ok_or_else(|| format!("Ready nodes: {ready:?}\n{}", cluster.logs()))
-    });
-    all.unwrap_or_else(|last_error| panic!("four nodes are Ready: {last_error}"));
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| wait_for_state(node, "ready"));
+    cluster.wait_until_ready();
     pods::start(&cluster, report);
     let mut pod_states = match pods::list(cluster.master()) {
         Ok(pod_states) => pod_states,
@@ -84,7 +59,7 @@ pub fn check(report: &mut Report) {
     report.check(
         "mars is restored: the cluster matches the snapshot, and the agents reconnect",
         || {
-            let seen = restore_single_master(&mut cluster, &key)?;
+            let seen = restore_single_master(&mut cluster)?;
             // The master's own pod was stopped with it.
             wait_for_response(&cluster, cluster.master())?;
             pod_states = pods::list(cluster.master())?;
@@ -134,29 +109,15 @@ fn rotate_keys(
 }
 
 /// Restores a snapshot on the only master.
-fn restore_single_master(cluster: &mut Cluster, key: &Path) -> Result<String, String> {
-    let (before, _) = retry(TIMEOUT, || cluster_id(&cluster.nodes[..1]))?;
-    let snapshot_path = cluster.lab.directory.join("alone.age");
-    let snapshot_path = snapshot_path.display().to_string();
+fn restore_single_master(cluster: &mut Cluster) -> Result<String, String> {
+    let before = wait_for(|| cluster_id(&cluster.nodes[..1]))?;
+    let path = cluster.lab.directory.join("alone.age");
     let mars = &mut cluster.nodes[0];
     mars.kubectl(&["create", "configmap", "earlier"])?;
-    run_with_config(mars, &["snapshot", "now", "--out", &snapshot_path])?;
+    take_master_snapshot(mars, &path)?;
     mars.kubectl(&["create", "configmap", "later"])?;
-    let status = mars.stop(TIMEOUT);
-    if !status.success() {
-        return Err(format!("{status}\n{}", mars.log()));
-    }
-    let key = key.display().to_string();
-    let args = [
-        "restore",
-        "--from",
-        &snapshot_path,
-        "--identity",
-        &key,
-        "--force",
-    ];
-    run_with_config(mars, &args)?;
-    install_images(mars);
+    stop(mars)?;
+    restore_master(mars, &path, &["--force"])?;
     let start = Instant::now();
     mars.start();
     wait_for_state(mars, "ready");
@@ -165,16 +126,9 @@ fn restore_single_master(cluster: &mut Cluster, key: &Path) -> Result<String, St
     if !configmaps.contains("/earlier") || configmaps.contains("/later") {
         return Err(format!("it has {configmaps}"));
     }
-    retry(TIMEOUT, || {
-        let ready = ready_nodes(cluster.master())?;
-        (ready.len() == NAMES.len())
-            .then_some(())
-            .ok_or_else(|| format!("Ready nodes: {ready:?}\n{}", cluster.logs()))
-    })?;
-    let after = cluster_id(&cluster.nodes[..1])?;
-    (before == after)
-        .then(|| format!("after {took:.1} s"))
-        .ok_or_else(|| format!("the cluster ID changed from {before} to {after}"))
+    wait_for(|| cluster.check_nodes_ready())?;
+    check_same_cluster(&cluster.nodes[..1], &before)?;
+    Ok(format!("after {took:.1} s"))
 }
 
 /// Starts an agent in another home.
@@ -203,17 +157,8 @@ fn change_masters(
     reload_order: &[usize],
     pod_states: &[PodState],
 ) -> Result<String, String> {
-    let (before, _) = retry(TIMEOUT, || cluster_id(&cluster.nodes[..1]))?;
-    for node in &cluster.nodes {
-        let text = fs::read_to_string(&node.config).map_err(|error| error.to_string())?;
-        let mut lines = text.lines();
-        let line = lines.find(|line| line.starts_with("master"));
-        let text = text.replace(
-            line.ok_or("no masters in the config")?,
-            &format!("masters = {masters:?}"),
-        );
-        fs::write(&node.config, text).map_err(|error| error.to_string())?;
-    }
+    let before = wait_for(|| cluster_id(&cluster.nodes[..1]))?;
+    set_masters(&cluster.nodes, masters);
     let start = Instant::now();
     for node in reload_order {
         run_cli(&cluster.nodes[*node], &["reload"])?;
@@ -248,28 +193,20 @@ fn change_masters(
             })
     })?;
     let took = start.elapsed().as_secs_f64();
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| wait_for_state(node, "ready"));
+    cluster.wait_for_ready_status();
     assert_undisturbed(cluster, pod_states)?;
-    let (after, _) = retry(TIMEOUT, || cluster_id(&cluster.nodes[..1]))?;
-    (before == after)
-        .then(|| format!("after {took:.1} s"))
-        .ok_or_else(|| format!("the cluster ID changed from {before} to {after}"))
+    check_same_cluster(&cluster.nodes[..1], &before)?;
+    Ok(format!("after {took:.1} s"))
 }
 
 /// Returns the sorted names of the voting etcd members.
 fn voters(cluster: &Cluster) -> Result<Vec<String>, String> {
-    let nodes = crate::cluster::json(cluster.master(), &["get", "nodes"])?;
-    let nodes = nodes["items"].as_array().cloned().unwrap_or_default();
+    let nodes = get(cluster.master(), "nodes")?;
     let is_voter = |node: &&Value| {
-        let conditions = node["status"]["conditions"].as_array();
-        let mut conditions = conditions.into_iter().flatten();
         let is_labelled = !node["metadata"]["labels"]["node-role.kubernetes.io/etcd"].is_null();
-        is_labelled && conditions.any(|it| it["type"] == "EtcdIsVoter" && it["status"] == "True")
+        is_labelled && has_condition(node, "EtcdIsVoter")
     };
-    let names = nodes.iter().filter(is_voter);
+    let names = elements(&nodes["items"]).filter(is_voter);
     let names = names.filter_map(|node| node["metadata"]["name"].as_str());
     let mut names: Vec<String> = names.map(str::to_owned).collect();
     names.sort_unstable();
@@ -294,10 +231,7 @@ fn upgrade(
         .iter()
         .map(|position| &cluster.nodes[*position])
         .collect();
-    let before: Vec<i32> = masters
-        .iter()
-        .map(|node| k3s_pid(node))
-        .collect::<Result<_, _>>()?;
+    let before = k3s_pids(masters.iter().copied())?;
     for node in &masters {
         set_config(node, "k3s", "binary", &format!("{next:?}"))?;
     }
@@ -310,7 +244,7 @@ fn upgrade(
     let mut outage: Option<Filter<'_>> = None;
     // The master that went offline, and since when.
     let mut first: Option<(usize, Instant)> = None;
-    let check_status = retry(2 * TIMEOUT, || {
+    let outcome = retry(2 * TIMEOUT, || {
         let states: Vec<Value> = masters
             .iter()
             .map(|node| node.status().map(|status| status["k3s"].clone()))
@@ -329,7 +263,7 @@ fn upgrade(
             Some((index, since)) if since.elapsed() > OFFLINE_DURATION => {
                 outage = None;
                 // Once its Lease had expired, the others waited only for its API.
-                down.retain(|it| *it != index || !serves(masters[index]));
+                down.retain(|other| *other != index || !serves(masters[index]));
             }
             Some(_) => {}
         }
@@ -342,20 +276,19 @@ fn upgrade(
         let all = states.iter().zip(&before).all(is_new) && down == 0;
         all.then_some(Ok(())).ok_or_else(|| format!("{states:?}"))
     })?;
-    check_status.0?;
+    outcome.0?;
     let took = start.elapsed().as_secs_f64();
-    if !waited {
-        return Err("no master reported waiting for its turn".into());
-    }
+    ensure(waited, "no master reported waiting for its turn")?;
     assert_undisturbed(cluster, pod_states)?;
     let expected = version(&next)?;
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let current = versions(cluster.master())?;
         let mut names = masters.iter().map(|node| node.name());
         let is_new = names.all(|name| current.get(name) == Some(&expected));
-        is_new
-            .then_some(())
-            .ok_or_else(|| format!("the versions are {current:?}, not {expected}"))
+        ensure(
+            is_new,
+            format!("the versions are {current:?}, not {expected}"),
+        )
     })?;
     Ok(format!("{expected}, after {took:.1} s"))
 }

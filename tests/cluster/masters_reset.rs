@@ -1,52 +1,37 @@
-//! Three masters restore a snapshot, and one recovers while the other two are offline. Requires a
-//! real k3s: kubelab supports only one master.
+//! Three masters restore a snapshot, and one recovers while the other two are offline.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Instant;
 
-use hepto_tests::{Node, NodeSpec};
+use hepto_tests::Node;
 
-use crate::cluster::{
-    Cluster, cluster_id, data_dir, install_images, ready_nodes, retry, set_config, wait_for_state,
+use crate::check::{retry, seconds_since, wait_for};
+use crate::cluster::{Cluster, check_same_cluster, cluster_id, ready_nodes};
+use crate::node::{
+    data_dir, generate_operator_key, restore_master, run_with_config, stop, take_master_snapshot,
+    wait_for_master_snapshot_copies, wait_for_state,
 };
-use crate::moved::{check_status, run_with_config};
-use crate::pods;
 use crate::report::Report;
-use crate::small::is_kubelab;
-use crate::{PROGRAM, TIMEOUT};
+use crate::{TIMEOUT, pods};
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 const AGENT: &str = "ceres";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "cluster reset");
-    }
-    let layout: Vec<(u8, &str)> = (1..).zip(MASTERS.into_iter().chain([AGENT])).collect();
-    let mut cluster = Cluster::with_layout(&layout, |_, spec| NodeSpec {
-        masters: MASTERS.map(str::to_owned).to_vec(),
-        anchors: (1..=3)
-            .map(|home| format!("2001:db8:77::1:{home}"))
-            .collect(),
-        ..spec
-    });
-    let key = configure_operator_key(&cluster).expect("a snapshot key");
+    let mut cluster = three_masters_and_an_agent();
     cluster.nodes.iter_mut().for_each(Node::start);
     report.check("three masters and an agent are ready", || {
         wait_all_ready(&cluster)
     });
     pods::start(&cluster, report);
-    let mut snapshot_path = PathBuf::new();
     report.check(
         "each master takes a snapshot, which two other nodes store",
-        || take_snapshots(&cluster, &mut snapshot_path),
+        || take_master_snapshots(&cluster),
     );
     report.check(
         "all masters stop and one is restored: the cluster matches the snapshot, and the others archive their datastores",
-        || restore_snapshot(&mut cluster, &snapshot_path, &key),
+        || restore_first_master(&mut cluster),
     );
     report.check(
         "an agent's kubelet sees a deletion after the restore",
@@ -59,25 +44,17 @@ pub fn check(report: &mut Report) {
     cluster.stop(report);
 }
 
-/// Generates the snapshot key and configures its public key on each master.
-pub fn configure_operator_key(cluster: &Cluster) -> Result<PathBuf, String> {
-    let path = cluster.lab.directory.join("operator.key");
-    let output = Command::new(PROGRAM)
-        .args(["keys", "generate", "operator", "--out"])
-        .arg(&path)
-        .output();
-    let output = output.map_err(|error| error.to_string())?;
-    check_status(&output)?;
-    let line = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (key, public) = line
-        .trim()
-        .split_once(" = ")
-        .ok_or("no recipient line in the output")?;
-    for master in &cluster.nodes[..3] {
-        set_config(master, "snapshot", key, public)?;
-        set_config(master, "snapshot", "every", "\"never\"")?;
-    }
-    Ok(path)
+/// Creates the nodes without starting them. The masters take snapshots only on request.
+pub fn three_masters_and_an_agent() -> Cluster {
+    let recipient = generate_operator_key();
+    let names = [&MASTERS[..], &[AGENT]].concat();
+    Cluster::with_masters(&names, &MASTERS, |spec| {
+        if spec.name == AGENT {
+            return spec;
+        }
+        spec.with("snapshot", &recipient)
+            .with("snapshot", "every = \"never\"")
+    })
 }
 
 /// Waits until all nodes are ready, according to each master and to `status`.
@@ -95,30 +72,19 @@ fn wait_all_ready(cluster: &Cluster) -> Result<String, String> {
             })
         })?;
     }
-    for node in &cluster.nodes {
-        wait_for_state(node, "ready");
-    }
-    Ok(format!("after {:.1} s", start.elapsed().as_secs_f64()))
+    cluster.wait_for_ready_status();
+    Ok(format!("after {}", seconds_since(start)))
 }
 
-fn take_snapshots(cluster: &Cluster, snapshot_path: &mut PathBuf) -> Result<String, String> {
+fn take_master_snapshots(cluster: &Cluster) -> Result<String, String> {
     let mars = cluster.master();
     mars.kubectl(&["create", "configmap", "earlier"])?;
     let mut sizes = Vec::new();
     for master in &cluster.nodes[..3] {
         let out = cluster.lab.directory.join(format!("{}.age", master.name()));
-        run_with_config(
-            master,
-            &["snapshot", "now", "--out", &out.display().to_string()],
-        )?;
-        let (snapshot, _) = retry(TIMEOUT, || {
-            let snapshot = master.status()?["snapshot"].clone();
-            let copies = snapshot["on"].as_array().map_or(0, Vec::len);
-            (copies == 2)
-                .then_some(snapshot.clone())
-                .ok_or_else(|| format!("{snapshot}"))
-        })?;
-        sizes.push(format!("{} of {}", snapshot["size"], master.name()));
+        take_master_snapshot(master, &out)?;
+        let status = wait_for_master_snapshot_copies(master)?;
+        sizes.push(format!("{} of {}", status["size"], master.name()));
         let dir = data_dir(master).join("server/db/snapshots");
         let left = fs::read_dir(&dir)
             .map_err(|error| error.to_string())?
@@ -127,37 +93,15 @@ fn take_snapshots(cluster: &Cluster, snapshot_path: &mut PathBuf) -> Result<Stri
             return Err(format!("{left} files are left in k3s's snapshot directory"));
         }
     }
-    *snapshot_path = cluster.lab.directory.join("mars.age");
     mars.kubectl(&["create", "configmap", "later"])?;
     Ok(format!("bytes: {}", sizes.join(", ")))
 }
 
-fn restore_snapshot(
-    cluster: &mut Cluster,
-    snapshot_path: &Path,
-    key: &Path,
-) -> Result<String, String> {
+fn restore_first_master(cluster: &mut Cluster) -> Result<String, String> {
     let before = cluster_id(&cluster.nodes[..3])?;
-    for master in &mut cluster.nodes[..3] {
-        let status = master.stop(TIMEOUT);
-        if !status.success() {
-            return Err(format!("{status}\n{}", master.log()));
-        }
-    }
-    let (snapshot_path, key) = (
-        snapshot_path.display().to_string(),
-        key.display().to_string(),
-    );
-    let args = [
-        "restore",
-        "--from",
-        &snapshot_path,
-        "--identity",
-        &key,
-        "--force",
-    ];
-    run_with_config(cluster.master(), &args)?;
-    install_images(cluster.master());
+    cluster.nodes[..3].iter_mut().try_for_each(stop)?;
+    let path = cluster.lab.directory.join("mars.age");
+    restore_master(cluster.master(), &path, &["--force"])?;
     let start = Instant::now();
     cluster.nodes[..3].iter_mut().for_each(Node::start);
     retry(2 * TIMEOUT, || {
@@ -173,9 +117,7 @@ fn restore_snapshot(
     })?;
     wait_all_ready(cluster)?;
     let took = start.elapsed().as_secs_f64();
-    if cluster_id(&cluster.nodes[..3])? != before {
-        return Err("the cluster ID changed".into());
-    }
+    check_same_cluster(&cluster.nodes[..3], &before)?;
     for master in &cluster.nodes[..3] {
         let configmaps = master.kubectl(&["get", "configmaps", "-o", "name"])?;
         if !configmaps.contains("/earlier") || configmaps.contains("/later") {
@@ -202,27 +144,23 @@ fn delete_agent_pod(cluster: &Cluster) -> Result<String, String> {
     let (pod, start) = (pods::name(AGENT), Instant::now());
     let args = ["delete", "pod", &pod, "--wait", "--timeout=60s"];
     cluster.master().kubectl(&args)?;
-    Ok(format!("gone after {:.1} s", start.elapsed().as_secs_f64()))
+    Ok(format!("gone after {}", seconds_since(start)))
 }
 
 fn recover_alone(cluster: &Cluster) -> Result<String, String> {
-    let stringify =
-        |result: Result<(), hepto_lab::Error>| result.map_err(|error| error.to_string());
     let (mars, others) = (cluster.master(), &cluster.nodes[1..3]);
     for other in others {
-        stringify(cluster.lab.internet.cut(other.home()))?;
+        cluster.disconnect(other);
     }
     let start = Instant::now();
     // `recover` is refused while the outage may still be transient.
-    retry(TIMEOUT, || run_with_config(mars, &["recover", "--yes"]))?;
+    wait_for(|| run_with_config(mars, &["recover", "--yes"]))?;
     let recovered = start.elapsed();
-    retry(TIMEOUT, || {
-        mars.kubectl(&["create", "configmap", "alone", "--request-timeout=5s"])
-    })?;
+    wait_for(|| mars.kubectl(&["create", "configmap", "alone", "--request-timeout=5s"]))?;
     let written = start.elapsed();
     wait_for_state(mars, "ready");
     for other in others {
-        stringify(cluster.lab.internet.heal(other.home()))?;
+        cluster.reconnect(other);
     }
     let back = Instant::now();
     retry(2 * TIMEOUT, || {

@@ -3,21 +3,25 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Instant;
 
-use hepto_tests::{Home, Node};
-use serde_json::{Value, json as value};
+use hepto_tests::{Home, Node, ensure};
+use serde_json::{Value, json};
 
-use crate::cluster::{
-    Cluster, data_dir, install_images, json, k3s_pid, ready_nodes, reload, retry, set_config,
-    wait_for_state,
+use crate::TIMEOUT;
+use crate::check::{seconds_since, wait_for};
+use crate::cluster::{Cluster, json, ready_nodes};
+use crate::lifecycle::{assert_undisturbed, restart, wait_for_response};
+use crate::node::{
+    data_dir, generate_operator_key, k3s_pids, reload, restore_master, set_config, stop,
+    take_master_snapshot, wait_for_master_snapshot_copies, wait_for_state,
 };
-use crate::lifecycle::{all_ready, assert_undisturbed, restart, wait_for_response};
+use crate::objects::{elements, get};
 use crate::pods::{self, DATA, PodState};
+use crate::process::run;
 use crate::report::Report;
-use crate::{PROGRAM, TIMEOUT};
 
 /// The CAs that existing clients need in order to trust the new master.
 const CA_FILES: [&str; 2] = ["server-ca.crt", "client-ca.crt"];
@@ -40,23 +44,22 @@ struct Baseline {
 
 /// Moves the master to another home, which must be empty.
 pub fn check(cluster: &mut Cluster, home: &Arc<Home>, report: &mut Report) {
-    let mut key = None;
     report.check(
         "after a reload with the snapshot key, the master takes a snapshot and its agents store it",
         || {
-            key = Some(configure_operator_key(cluster)?);
-            wait_for_copies(cluster)
+            configure_operator_key(cluster.master())?;
+            let status = wait_for_master_snapshot_copies(cluster.master())?;
+            Ok(format!("on {}", status["on"]).replace('"', ""))
         },
     );
-    let (Some(key), Ok(before)) = (key, Baseline::capture(cluster)) else {
-        return report.check("the master can be moved", || {
-            Err("an earlier step failed".into())
-        });
+    let before = match Baseline::capture(cluster) {
+        Ok(before) => before,
+        Err(error) => return report.check("the master can be moved", || Err(error)),
     };
     let mut old = None;
     report.check(
         "the master moves to another home and other addresses: stop, snapshot, restore, start",
-        || move_master(cluster, home, &key, &mut old),
+        || move_master(cluster, home, &mut old),
     );
     report.check(
         "its agents reconnect on their own: k3s keeps running, 0 pod restarts",
@@ -69,7 +72,7 @@ pub fn check(cluster: &mut Cluster, home: &Arc<Home>, report: &mut Report) {
     report.check("its own pod comes back in the new home", || {
         let start = Instant::now();
         wait_for_response(cluster, cluster.master())?;
-        Ok(format!("after {:.1} s more", start.elapsed().as_secs_f64()))
+        Ok(format!("after {} more", seconds_since(start)))
     });
     report.check("the master is schedulable again", || schedulable(cluster));
     let node = &cluster.nodes[1];
@@ -90,51 +93,12 @@ pub fn check(cluster: &mut Cluster, home: &Arc<Home>, report: &mut Report) {
     );
 }
 
-/// Runs `hepto-node` in the node's home, with its config.
-pub fn run_with_config(node: &Node, args: &[&str]) -> Result<(), String> {
-    let mut command = node.command(args);
-    command.arg("--config").arg(&node.config);
-    command.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = node.home().space().spawn(&mut command);
-    let output = child.map_err(|error| error.to_string())?.wait_with_output();
-    check_status(&output.map_err(|error| error.to_string())?)
-}
-
-/// Returns the command's stderr as an error if it failed.
-pub fn check_status(output: &Output) -> Result<(), String> {
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    output.status.success().then_some(()).ok_or(stderr)
-}
-
 /// Generates the snapshot key and configures its public key on the master.
-fn configure_operator_key(cluster: &Cluster) -> Result<PathBuf, String> {
-    let path = cluster.lab.directory.join("operator.key");
-    let output = Command::new(PROGRAM)
-        .args(["keys", "generate", "operator", "--out"])
-        .arg(&path)
-        .output();
-    let output = output.map_err(|error| error.to_string())?;
-    check_status(&output)?;
-    let line = String::from_utf8_lossy(&output.stdout).into_owned();
-    let (key, public) = line
-        .trim()
-        .split_once(" = ")
-        .ok_or("no recipient line in the output")?;
-    set_config(cluster.master(), "snapshot", key, public)?;
-    reload(cluster.master())?;
-    Ok(path)
-}
-
-fn wait_for_copies(cluster: &Cluster) -> Result<String, String> {
-    let (snapshot, took) = retry(TIMEOUT, || {
-        let snapshot = cluster.master().status()?["snapshot"].clone();
-        let holders = snapshot["on"].as_array().map_or(0, Vec::len);
-        (holders == 2)
-            .then_some(snapshot.clone())
-            .ok_or_else(|| format!("{snapshot}"))
-    })?;
-    let holders = &snapshot["on"];
-    Ok(format!("on {holders} after {:.1} s", took.as_secs_f64()).replace('"', ""))
+fn configure_operator_key(master: &Node) -> Result<String, String> {
+    let line = generate_operator_key();
+    let (key, public) = line.split_once(" = ").ok_or("no recipient line")?;
+    set_config(master, "snapshot", key, public)?;
+    reload(master)
 }
 
 impl Baseline {
@@ -144,10 +108,9 @@ impl Baseline {
         let text = |name: &str| read(name).map(|read| String::from_utf8_lossy(&read).into_owned());
         let mut pod_states = pods::list(master)?;
         pod_states.retain(|pod_state| pod_state.node != master.name());
-        let agents = cluster.nodes[1..].iter();
         Ok(Baseline {
             pod_states,
-            processes: agents.map(k3s_pid).collect::<Result<_, _>>()?,
+            processes: k3s_pids(&cluster.nodes[1..])?,
             overlay: master.try_overlay()?,
             objects: objects(master)?,
             cas: CA_FILES
@@ -205,7 +168,7 @@ impl Baseline {
     }
 
     fn old_token(&self, master: &Node) -> Result<(), String> {
-        let review = value!({
+        let review = json!({
             "apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview",
             "spec": { "token": self.token },
         });
@@ -215,9 +178,7 @@ impl Baseline {
         fs::remove_file(data_dir(master).join("review.json")).map_err(|error| error.to_string())?;
         let output = output?;
         let review: Value = serde_json::from_str(&output).map_err(|error| error.to_string())?;
-        (review["status"]["authenticated"] == true)
-            .then_some(())
-            .ok_or(output)
+        ensure(review["status"]["authenticated"] == true, output)
     }
 }
 
@@ -227,11 +188,11 @@ fn tls(master: &Node, name: &str) -> PathBuf {
 
 /// Lists objects that only an operator changes.
 fn objects(master: &Node) -> Result<Vec<Value>, String> {
-    let list = json(master, &["get", "configmaps,services,serviceaccounts,pods"])?;
-    let items = list["items"].as_array().into_iter().flatten();
+    let list = get(master, "configmaps,services,serviceaccounts,pods")?;
+    let items = elements(&list["items"]);
     let object = |item: &Value| {
         let metadata = &item["metadata"];
-        value!([item["kind"], metadata["name"], metadata["uid"]])
+        json!([item["kind"], metadata["name"], metadata["uid"]])
     };
     Ok(items.map(object).collect())
 }
@@ -239,36 +200,21 @@ fn objects(master: &Node) -> Result<Vec<Value>, String> {
 fn move_master(
     cluster: &mut Cluster,
     home: &Arc<Home>,
-    key: &Path,
     old: &mut Option<Node>,
 ) -> Result<String, String> {
-    let snapshot_path = cluster.lab.directory.join("move.age");
-    let (snapshot_path, key) = (
-        snapshot_path.display().to_string(),
-        key.display().to_string(),
-    );
+    let path = cluster.lab.directory.join("move.age");
     let next = successor(cluster, home)?;
     let start = Instant::now();
-    let status = cluster.nodes[0].stop(TIMEOUT);
-    if !status.success() {
-        return Err(format!("{status}\n{}", cluster.nodes[0].log()));
-    }
-    run_with_config(
-        cluster.master(),
-        &["snapshot", "now", "--out", &snapshot_path],
-    )?;
-    run_with_config(
-        &next,
-        &["restore", "--from", &snapshot_path, "--identity", &key],
-    )?;
+    stop(&mut cluster.nodes[0])?;
+    take_master_snapshot(cluster.master(), &path)?;
+    restore_master(&next, &path, &[])?;
     let restored = start.elapsed().as_secs_f64();
-    install_images(&next);
     // The old node is left untouched in its home.
     *old = Some(std::mem::replace(&mut cluster.nodes[0], next));
     cluster.nodes[0].start();
     wait_for_state(cluster.master(), "ready");
     let took = start.elapsed().as_secs_f64();
-    retry(TIMEOUT, || ready_nodes(cluster.master()))?;
+    wait_for(|| ready_nodes(cluster.master()))?;
     Ok(format!(
         "restored {restored:.1} s after the stop began, ready after {took:.1} s"
     ))
@@ -289,9 +235,7 @@ fn successor(cluster: &Cluster, home: &Arc<Home>) -> Result<Node, String> {
         |spec: &hepto_tests::NodeSpec| spec.uplink.map(|address| format!("\"{address}/"));
     let pairs = addresses(&old.spec).into_iter().zip(addresses(&spec));
     for (from, to) in pairs.chain([storages.into()]) {
-        if !text.contains(&from) {
-            return Err(format!("{from} is not in {text}"));
-        }
+        ensure(text.contains(&from), format!("{from} is not in {text}"))?;
         text = text.replace(&from, &to);
     }
     let config = cluster.lab.directory.join("moved.toml");
@@ -302,24 +246,16 @@ fn successor(cluster: &Cluster, home: &Arc<Home>) -> Result<Node, String> {
 
 fn check_agents_reconnect(cluster: &Cluster, before: &Baseline) -> Result<String, String> {
     let start = Instant::now();
-    all_ready(cluster)?;
+    wait_for(|| cluster.check_nodes_ready())?;
     let took = start.elapsed().as_secs_f64();
-    let agents = cluster.nodes[1..].iter();
-    let processes: Vec<i32> = agents.map(k3s_pid).collect::<Result<_, _>>()?;
+    let processes = k3s_pids(&cluster.nodes[1..])?;
     if processes != before.processes {
         return Err(format!(
             "k3s was {:?} and is {processes:?}",
             before.processes
         ));
     }
-    let current = pods::list(cluster.master())?;
-    if let Some(lost) = before
-        .pod_states
-        .iter()
-        .find(|pod_state| !current.contains(pod_state))
-    {
-        return Err(format!("{lost:?} is missing from {current:?}"));
-    }
+    pods::check_unchanged(&before.pod_states, &pods::list(cluster.master())?)?;
     for pod_state in &before.pod_states {
         let output = pods::exec(cluster.master(), &pod_state.node, &["echo", "127.0.0.1"])?;
         if output.is_empty() {
@@ -334,9 +270,8 @@ fn check_agents_reconnect(cluster: &Cluster, before: &Baseline) -> Result<String
 
 /// Checks that no node is cordoned. The stop before the move had cordoned the master.
 fn schedulable(cluster: &Cluster) -> Result<String, String> {
-    let nodes = json(cluster.master(), &["get", "nodes"])?;
-    let items = nodes["items"].as_array().into_iter().flatten();
-    let cordoned: Vec<&Value> = items
+    let nodes = get(cluster.master(), "nodes")?;
+    let cordoned: Vec<&Value> = elements(&nodes["items"])
         .filter(|node| node["spec"]["unschedulable"] == true)
         .map(|node| &node["metadata"]["name"])
         .collect();
@@ -349,14 +284,7 @@ fn schedulable(cluster: &Cluster) -> Result<String, String> {
 /// Starts the old master, which has the same identity, keys and datastore as the new one.
 fn start_old_master(cluster: &Cluster, old: &mut Node) -> Result<String, String> {
     let pod_states = pods::list(cluster.master())?;
-    let processes = || {
-        cluster
-            .nodes
-            .iter()
-            .map(k3s_pid)
-            .collect::<Result<Vec<_>, _>>()
-    };
-    let before = processes()?;
+    let before = k3s_pids(&cluster.nodes)?;
     let cgroup = format!("hepto-{}.old", cluster.lab.cluster);
     let home = old.home().clone();
     cgroups(&home, ENTER, &cgroup)?;
@@ -369,7 +297,7 @@ fn start_old_master(cluster: &Cluster, old: &mut Node) -> Result<String, String>
         return Err(format!("{status}\n{}", old.log()));
     }
     assert_undisturbed(cluster, &pod_states)?;
-    let current = processes()?;
+    let current = k3s_pids(&cluster.nodes)?;
     (current == before)
         .then(|| format!("`E-MESH-MOVED`, exited after {took:.1} s"))
         .ok_or_else(|| format!("k3s was {before:?} and is {current:?}"))
@@ -396,8 +324,5 @@ fn cgroups(home: &Home, script: &str, name: &str) -> Result<(), String> {
     let roots = "roots=/sys/fs/cgroup; [ -e $roots/cgroup.procs ] || roots=$(echo $roots/*)";
     let mut command = Command::new("sh");
     command.args(["-c", &format!("name={name}; {roots}; {script}")]);
-    command.stderr(Stdio::piped());
-    let child = home.space().spawn(&mut command);
-    let output = child.map_err(|error| error.to_string())?.wait_with_output();
-    check_status(&output.map_err(|error| error.to_string())?)
+    run(home, &mut command).map(drop)
 }

@@ -6,14 +6,18 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Namespaces, Node};
+use hepto_tests::{Namespaces, Node, ensure};
 use ipnet::IpNet;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, json, retry};
+use crate::check::{retry, verdict};
+use crate::cluster::Cluster;
+use crate::objects::{elements, get};
 use crate::pods::{self, HOST_PORT, NODE_PORT, PORT, SERVICE};
+use crate::process::output;
 use crate::report::Report;
 
+const LOOPBACK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 /// Timeout for the data plane to reflect an API change.
 pub const SHORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connecting and for reading the response.
@@ -47,7 +51,7 @@ pub fn check_pod_to_pod(cluster: &Cluster, report: &mut Report) {
                 ring(cluster, |from, to| {
                     let address = pods::addresses(master, to)?[family];
                     let own = pods::addresses(master, from)?[family];
-                    let response = pods::exec(master, from, &["ask", &socket(address, PORT)])?;
+                    let response = pods::request(master, from, address, PORT)?;
                     expect(response, &format!("{} {own}", pods::name(to)))
                 })
             },
@@ -99,7 +103,7 @@ fn check_services(cluster: &Cluster, report: &mut Report) {
     report.check(
         "a Service responds on both ClusterIPs, from every node",
         || {
-            let service = json(master, &["get", "service", SERVICE])?;
+            let service = get(master, &format!("service {SERVICE}"))?;
             let addresses = cluster_ips(&service);
             if addresses.len() != 2 {
                 return Err(format!("its addresses: {addresses:?}"));
@@ -107,9 +111,8 @@ fn check_services(cluster: &Cluster, report: &mut Report) {
             for node in &cluster.nodes {
                 for address in &addresses {
                     let request = || {
-                        let response =
-                            pods::exec(master, node.name(), &["ask", &socket(*address, 80)])?;
-                        response.starts_with("on-").then_some(()).ok_or(response)
+                        let response = pods::request(master, node.name(), *address, 80)?;
+                        ensure(response.starts_with("on-"), response)
                     };
                     retry(SHORT_TIMEOUT, request)
                         .map_err(|error| format!("{address} on {}: {error}", node.name()))?;
@@ -122,11 +125,7 @@ fn check_services(cluster: &Cluster, report: &mut Report) {
 
 /// Returns the ClusterIPs of a Service.
 pub fn cluster_ips(service: &Value) -> Vec<IpAddr> {
-    let addresses = service["spec"]["clusterIPs"]
-        .as_array()
-        .into_iter()
-        .flatten();
-    addresses
+    elements(&service["spec"]["clusterIPs"])
         .filter_map(|address| address.as_str()?.parse().ok())
         .collect()
 }
@@ -176,10 +175,7 @@ pub fn wait_for_response(
         let response = from
             .run(|| read_response(SocketAddr::new(address, port)))
             .map_err(|error| error.to_string())??;
-        response
-            .starts_with(prefix)
-            .then_some(response.clone())
-            .ok_or(response)
+        verdict(response.starts_with(prefix), response)
     };
     retry(SHORT_TIMEOUT, request)
         .map(|(response, _)| response)
@@ -239,11 +235,12 @@ fn check_routes(cluster: &Cluster, report: &mut Report) {
     report.check(
         "every node has routes to the other nodes' pods, by their overlay addresses",
         || {
-            let nodes = json(cluster.master(), &["get", "nodes"])?;
+            let nodes = get(cluster.master(), "nodes")?;
             let mut seen = 0;
             for node in &cluster.nodes {
-                let routes = ip(node, &["route", "show", "dev", "hepto0"])?
-                    + &ip(node, &["-6", "route", "show", "dev", "hepto0"])?;
+                let routes = ip(node, "route show dev hepto0")?
+                    + "\n"
+                    + &ip(node, "-6 route show dev hepto0")?;
                 for other in cluster
                     .nodes
                     .iter()
@@ -283,7 +280,7 @@ fn check_routes(cluster: &Cluster, report: &mut Report) {
 
 /// Checks that each peer's allowed IPs are exactly its overlay addresses and its pod CIDRs.
 fn check_allowed_ips(cluster: &Cluster) -> Result<String, String> {
-    let nodes = json(cluster.master(), &["get", "nodes"])?;
+    let nodes = get(cluster.master(), "nodes")?;
     for node in &cluster.nodes {
         let allowed_ips = node.exec_net(&["wg", "show", "hepto0", "allowed-ips"])?;
         for peer in node.peers()? {
@@ -315,8 +312,7 @@ fn check_allowed_ips(cluster: &Cluster) -> Result<String, String> {
 
 /// Returns the `podCIDRs` of a node.
 fn pod_prefixes(nodes: &Value, name: &str) -> Vec<String> {
-    let items = nodes["items"].as_array().into_iter().flatten();
-    let mut of_name = items.filter(|node| node["metadata"]["name"] == name);
+    let mut of_name = elements(&nodes["items"]).filter(|node| node["metadata"]["name"] == name);
     let prefixes = of_name.next().map(|node| node["spec"]["podCIDRs"].clone());
     serde_json::from_value(prefixes.unwrap_or_default()).unwrap_or_default()
 }
@@ -336,54 +332,29 @@ fn check_route(
             address.parse().expect("valid address"),
         ))
     };
-    ip(
-        to,
-        &["address", "add", &format!("{address}/32"), "dev", "lo"],
-    )?;
+    ip(to, &format!("address add {address}/32 dev lo"))?;
     ip(
         from,
-        &["route", "add", prefix, "via", &gateway, "dev", "hepto0"],
+        &format!("route add {prefix} via {gateway} dev hepto0"),
     )?;
-    let with_route = match expected {
-        true => retry(SHORT_TIMEOUT, echo).map(|_| ()),
+    let with_route = if expected {
+        retry(SHORT_TIMEOUT, echo).map(drop)
+    } else {
         // Wait many times longer than the tunnel took to pick up the other route.
-        false => match retry(Duration::from_secs(5), echo) {
-            Ok(_) => Err("it was carried".to_owned()),
-            Err(_) => Ok(()),
-        },
+        let reply = retry(Duration::from_secs(5), echo);
+        ensure(reply.is_err(), "it was carried")
     };
-    ip(from, &["route", "del", prefix])?;
-    let after = match echo() {
-        Ok(_) => Err("it is carried without the route".to_owned()),
-        Err(_) => Ok(()),
-    };
-    ip(
-        to,
-        &["address", "del", &format!("{address}/32"), "dev", "lo"],
-    )?;
+    ip(from, &format!("route del {prefix}"))?;
+    let after = ensure(echo().is_err(), "it is carried without the route");
+    ip(to, &format!("address del {address}/32 dev lo"))?;
     with_route.and(after)?;
     Ok(format!("{prefix} via {gateway}"))
 }
 
 /// Runs `ip` in the node's network namespace.
-pub fn ip(node: &Node, args: &[&str]) -> Result<String, String> {
+fn ip(node: &Node, args: &str) -> Result<String, String> {
     let mut command = Command::new("ip");
-    command
-        .args(args)
-        .stdout(std::process::Stdio::piped())
-        .stderr(std::process::Stdio::piped());
-    let child = node
-        .netns()?
-        .spawn(&mut command)
-        .map_err(|error| error.to_string())?;
-    let output = child
-        .wait_with_output()
-        .map_err(|error| error.to_string())?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    if !output.status.success() {
-        return Err(format!("ip {}: {errors}", args.join(" ")));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    output(&node.netns()?, command.args(args.split(' ')), "")
 }
 
 /// Checks `kubectl exec` and `kubectl logs` from the master, for the pod on every node.
@@ -392,11 +363,7 @@ fn check_exec_and_logs(cluster: &Cluster, report: &mut Report) {
         "kubectl exec and logs reach pods of every node from the master",
         || {
             for node in &cluster.nodes {
-                let response = pods::exec(
-                    cluster.master(),
-                    node.name(),
-                    &["ask", &socket(loopback(), PORT)],
-                )?;
+                let response = pods::request(cluster.master(), node.name(), LOOPBACK, PORT)?;
                 expect(response, &format!("{} 127.0.0.1", pods::name(node.name())))?;
                 let log = cluster
                     .master()
@@ -408,14 +375,6 @@ fn check_exec_and_logs(cluster: &Cluster, report: &mut Report) {
             Ok("across nodes, by each kubelet's overlay address".to_owned())
         },
     );
-}
-
-fn loopback() -> IpAddr {
-    std::net::Ipv4Addr::LOCALHOST.into()
-}
-
-fn socket(address: IpAddr, port: u16) -> String {
-    SocketAddr::new(address, port).to_string()
 }
 
 /// Checks that a response equals the expected text.

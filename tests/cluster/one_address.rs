@@ -1,14 +1,11 @@
 //! A cluster whose only reachable node is a one-address server, with two homes behind CGNAT, set
 //! up by `create`, `invite` and `join` alone.
 
-use std::io::Read;
-use std::net::{SocketAddr, TcpStream};
-
 use hepto_tests::{Addressing, Families, Inventory, Lan, Machine, Provider};
 
-use crate::cluster::{
-    Cluster, install_images, ready_nodes, reload, retry, retry_or_panic, set_config, this_k3s,
-};
+use crate::check::retry_or_panic;
+use crate::cluster::{Cluster, install_images, this_k3s};
+use crate::node::{reload, set_config};
 use crate::report::Report;
 use crate::{network, pods};
 
@@ -36,16 +33,12 @@ pub fn check(report: &mut Report) {
         nodes.push(machine.start(name));
     }
     cluster.nodes = nodes;
-    retry_or_panic("three nodes are Ready", || {
-        let ready = ready_nodes(cluster.master())?;
-        let failure = || format!("Ready: {ready:?}\n{}", cluster.logs());
-        (ready.len() == 3).then_some(()).ok_or_else(failure)
-    });
+    retry_or_panic("three nodes are Ready", || cluster.check_nodes_ready());
     pods::start(&cluster, report);
     network::check_pod_to_pod(&cluster, report);
     report.check("the server relays between the homes", || {
         let peers = cluster.nodes[1].peers()?;
-        let is_relayed = peers.iter().any(|it| it["relay"] == "mars");
+        let is_relayed = peers.iter().any(|peer| peer["relay"] == "mars");
         is_relayed
             .then(|| "yes".to_owned())
             .ok_or(format!("{peers:?}"))
@@ -56,22 +49,8 @@ pub fn check(report: &mut Report) {
             let open = format!("[\"tcp/{}\"]", pods::NODE_PORT);
             set_config(cluster.master(), "network", "open", &open)?;
             reload(cluster.master())?;
-            let address = SocketAddr::new(server.addresses[0], pods::NODE_PORT);
-            let request = || {
-                let mut response = String::new();
-                TcpStream::connect_timeout(&address, network::SHORT_TIMEOUT)?
-                    .read_to_string(&mut response)?;
-                Ok::<_, std::io::Error>(response.trim().to_owned())
-            };
-            let from_a_home = || {
-                let response = lans[0].router().run(request).map_err(|it| it.to_string())?;
-                let response = response.map_err(|error| error.to_string())?;
-                response
-                    .starts_with("on-")
-                    .then(|| response.clone())
-                    .ok_or(response)
-            };
-            retry(network::SHORT_TIMEOUT, from_a_home).map(|(response, _)| response)
+            let (home, address) = (lans[0].router(), server.addresses[0]);
+            network::wait_for_response(home, address, pods::NODE_PORT, "on-")
         },
     );
     cluster.stop(report);

@@ -2,14 +2,16 @@
 //! and resume.
 
 use std::fs;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use hepto_tests::{Echo, Node, stored_path};
 use serde_json::{Value, json};
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, json as get, next_k3s, retry, run_cli, wait_for_state};
+use crate::check::wait_for;
+use crate::cluster::{Cluster, json as get, next_k3s};
 use crate::lifecycle::{assert_undisturbed, wait_for_response};
+use crate::node::{run_cli, wait_for_state};
+use crate::objects::deployment_of;
 use crate::pods::{self, DATA, PodState};
 use crate::report::Report;
 
@@ -40,23 +42,12 @@ fn check_drain(cluster: &Cluster, report: &mut Report) {
 
 /// Builds the Deployment. With a maximum skew of 1, each of three nodes gets one replica.
 fn deployment() -> Value {
-    let mut pod = pods::pod("", None);
-    let spec = pod["spec"].as_object_mut().expect("pod spec is an object");
-    spec.remove("nodeName");
-    spec.insert(
-        "topologySpreadConstraints".into(),
-        json!([{
-            "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
-            "nodeTaintsPolicy": "Honor", "labelSelector": { "matchLabels": { "app": DEPLOYMENT } },
-        }]),
-    );
-    json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": DEPLOYMENT },
-        "spec": {
-            "replicas": 3, "selector": { "matchLabels": { "app": DEPLOYMENT } },
-            "template": { "metadata": { "labels": { "app": DEPLOYMENT } }, "spec": spec },
-        },
-    })
+    let mut spec = pods::spec();
+    spec["topologySpreadConstraints"] = json!([{
+        "maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "DoNotSchedule",
+        "nodeTaintsPolicy": "Honor", "labelSelector": { "matchLabels": { "app": DEPLOYMENT } }
+    }]);
+    deployment_of(DEPLOYMENT, 3, &spec)
 }
 
 /// Waits until `total` pods of the Deployment are running, with the expected number on `node`.
@@ -66,24 +57,22 @@ fn wait_for_pods(
     node: &Node,
     expected_on_node: usize,
 ) -> Result<Vec<PodState>, String> {
-    let pods = retry(TIMEOUT, || {
+    wait_for(|| {
         let pods = pods::of_app(master, DEPLOYMENT)?;
         let on_node = pods.iter().filter(|pod| pod.node == node.name()).count();
         let are_running = pods.iter().all(|pod| pod.addresses.len() == 2);
-        (pods.len() == total && are_running && on_node == expected_on_node)
-            .then_some(pods.clone())
-            .ok_or_else(|| {
-                format!(
-                    "not {total}, {expected_on_node} of them on {}: {pods:?}",
-                    node.name()
-                )
-            })
-    });
-    pods.map(|(pods, _)| pods)
+        if pods.len() == total && are_running && on_node == expected_on_node {
+            return Ok(pods);
+        }
+        Err(format!(
+            "not {total}, {expected_on_node} of them on {}: {pods:?}",
+            node.name()
+        ))
+    })
 }
 
 fn is_cordoned(master: &Node, name: &str) -> Result<bool, String> {
-    let node = get(master, &["get", "node", name])?;
+    let node = get(master, &format!("node {name}"))?;
     Ok(node["spec"]["unschedulable"] == true)
 }
 
@@ -227,16 +216,9 @@ fn pause(cluster: &Cluster, node: &Node, pod_states: &[PodState]) -> Result<Stri
         ));
     }
     for address in addresses {
-        let request = Echo {
-            timeout: Duration::from_secs(3),
-            ..Echo::new(address)
-        };
-        cluster.master().echo(request)?;
+        wait_for(|| cluster.master().echo(Echo::new(address)))?;
     }
-    let now = pods::list(cluster.master())?;
-    if let Some(lost) = pod_states.iter().find(|pod_state| !now.contains(pod_state)) {
-        return Err(format!("{lost:?} is missing from {now:?}"));
-    }
+    pods::check_unchanged(pod_states, &pods::list(cluster.master())?)?;
     Ok(format!("after {took:.1} s"))
 }
 

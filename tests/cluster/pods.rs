@@ -1,13 +1,16 @@
 //! The test workload: one pod per node, and a Service that selects all of them.
 
 use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::PermissionsExt;
 
 use hepto_tests::Node;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, data_dir, retry_or_panic};
+use crate::check::retry_or_panic;
+use crate::cluster::Cluster;
+use crate::node::data_dir;
+use crate::objects::{elements, get};
 use crate::report::Report;
 
 /// The port on which every pod listens.
@@ -96,20 +99,45 @@ pub fn pod(node: &str, host_port: Option<u16>) -> Value {
     if let Some(host_port) = host_port {
         port["hostPort"] = host_port.into();
     }
+    let mut spec = spec();
+    spec["nodeName"] = node.into();
+    spec["containers"][0]["ports"] = json!([port]);
     json!({
         "apiVersion": "v1", "kind": "Pod",
         "metadata": { "name": name(node), "labels": { "app": SERVICE } },
-        "spec": {
-            "nodeName": node,
-            "automountServiceAccountToken": false,
-            "enableServiceLinks": false,
-            "terminationGracePeriodSeconds": 5,
-            "containers": [{
-                "name": "pod", "image": "hepto.test/pod:1", "imagePullPolicy": "Never",
-                "args": ["serve", PORT.to_string()], "ports": [port],
-            }],
-        },
+        "spec": spec,
     })
+}
+
+/// Builds the spec of a test pod that can run on any node.
+pub fn spec() -> Value {
+    json!({
+        "automountServiceAccountToken": false,
+        "enableServiceLinks": false,
+        "terminationGracePeriodSeconds": 5,
+        "containers": [{
+            "name": "pod", "image": "hepto.test/pod:1", "imagePullPolicy": "Never",
+            "args": ["serve", PORT.to_string()],
+        }],
+    })
+}
+
+/// Like [`spec`], for a pod that prefers a node.
+pub fn spec_preferring(node: &str) -> Value {
+    let hostname = json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node] });
+    let mut spec = spec();
+    spec["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+        json!([{ "weight": 100, "preference": { "matchExpressions": [hostname] } }]);
+    spec
+}
+
+/// Builds a pod that runs `/pod` once with these arguments.
+pub fn one_shot(node: &Node, name: &str, args: &[&str]) -> Value {
+    let mut pod = pod(node.name(), None);
+    pod["metadata"] = json!({ "name": name });
+    pod["spec"]["restartPolicy"] = "Never".into();
+    pod["spec"]["containers"][0]["args"] = json!(args);
+    pod
 }
 
 fn service() -> Value {
@@ -134,8 +162,7 @@ pub fn list(master: &Node) -> Result<Vec<PodState>, String> {
 
 /// Returns the state of the pods with this `app` label.
 pub fn of_app(master: &Node, app: &str) -> Result<Vec<PodState>, String> {
-    let selector = format!("app={app}");
-    let pods = crate::cluster::json(master, &["get", "pods", "--selector", &selector])?;
+    let pods = get(master, &format!("pods --selector=app={app}"))?;
     let items = pods["items"].as_array().ok_or("no list of pods")?;
     Ok(items.iter().map(parse_state).collect())
 }
@@ -143,7 +170,7 @@ pub fn of_app(master: &Node, app: &str) -> Result<Vec<PodState>, String> {
 fn parse_state(pod: &Value) -> PodState {
     let container = &pod["status"]["containerStatuses"][0];
     let running = container["state"]["running"].is_object();
-    let addresses = pod["status"]["podIPs"].as_array().into_iter().flatten();
+    let addresses = elements(&pod["status"]["podIPs"]);
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut addresses: Vec<IpAddr> = addresses
         .filter(|_| running)
@@ -175,6 +202,12 @@ pub fn exec(master: &Node, node: &str, args: &[&str]) -> Result<String, String> 
     Ok(output.trim().to_owned())
 }
 
+/// Connects to a server from a node's pod, and returns the response.
+pub fn request(master: &Node, node: &str, address: IpAddr, port: u16) -> Result<String, String> {
+    let server = SocketAddr::new(address, port).to_string();
+    exec(master, node, &["ask", &server])
+}
+
 /// Like [`exec`], but without the API, which a disconnected home cannot reach.
 pub fn exec_locally(node: &Node, args: &str) -> Result<String, String> {
     let find = "for process in /proc/[0-9]*; do tr '\\0' ' ' <$process/cmdline | grep -q '^/pod serve' && echo ${process#/proc/}; done";
@@ -187,4 +220,12 @@ pub fn count_serving(node: &Node) -> Result<usize, String> {
     let script = "cat /proc/[0-9]*/cmdline | tr '\\0' '\\n' | grep -c '^serve$'";
     let seen = node.exec(&["sh", "-c", script])?;
     seen.trim().parse().map_err(|_| format!("it sees {seen:?}"))
+}
+
+/// Checks that every pod of `before` is in `current`, with the same container and addresses.
+pub fn check_unchanged(before: &[PodState], current: &[PodState]) -> Result<(), String> {
+    match before.iter().find(|pod| !current.contains(pod)) {
+        Some(lost) => Err(format!("{lost:?} is missing from {current:?}")),
+        None => Ok(()),
+    }
 }

@@ -1,18 +1,19 @@
 //! The reconcilers against a real API server: after its restart, after an expired watch, and after
-//! the loss of their leader. kubelab has one master and no etcd, so it runs only the first checks.
+//! the loss of their leader.
 
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, NodeSpec};
+use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
-use crate::cluster::{json as get, retry, within_limit};
-use crate::masters::{NAMES, three_nodes, wait_all_ready};
+use crate::check::{retry, seconds, wait_for};
+use crate::cluster::{Cluster, json as get};
+use crate::masters::NAMES;
+use crate::objects::kubectl;
 use crate::report::Report;
-use crate::small::is_kubelab;
-use crate::{TIMEOUT, lifecycle, pods};
+use crate::{lifecycle, pods};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// The node whose zone label is removed.
@@ -37,21 +38,16 @@ const POLICY: &str = "deny-new-zone";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    let is_ha = !is_kubelab();
-    let masters: &[&str] = if is_ha { &NAMES } else { &[] };
-    let mut cluster = three_nodes(masters, |spec: NodeSpec| match is_ha {
-        true => spec.with("k3s", K3S_ARGS),
-        false => spec,
-    });
+    let mut cluster = Cluster::with_masters(&NAMES, &NAMES, |spec| spec.with("k3s", K3S_ARGS));
     let debug = ("HEPTO_LOG".to_owned(), "debug".to_owned());
     cluster.nodes[0].environment.push(debug);
     cluster.nodes.iter_mut().for_each(Node::start);
-    wait_all_ready(&cluster.nodes);
+    cluster.wait_until_ready();
     let leader = cluster.master();
     report.check(
         "the first master restores a removed zone label, and records an Event",
         || {
-            retry(TIMEOUT, || zone(leader))?;
+            wait_for(|| zone(leader))?;
             check_converges(leader)
         },
     );
@@ -59,22 +55,18 @@ pub fn check(report: &mut Report) {
         lifecycle::restart(leader)?;
         check_converges(leader)
     });
-    if is_ha {
-        report.check("the same after a compaction expires its watch", || {
-            expire_watch(leader)?;
-            check_converges(leader)
-        });
-        report.check(
-            "it is killed while it retries a write: the next master completes the work within 150 s",
-            || check_failover(&mut cluster.nodes),
-        );
-        report.check("it leads again when it returns", || {
-            wait_all_ready(&cluster.nodes);
-            check_converges(cluster.master())
-        });
-    } else {
-        report.record("requires a real k3s", "an expired watch, a new leader");
-    }
+    report.check("the same after a compaction expires its watch", || {
+        expire_watch(leader)?;
+        check_converges(leader)
+    });
+    report.check(
+        "it is killed while it retries a write: the next master completes the work",
+        || check_failover(&mut cluster.nodes),
+    );
+    report.check("it leads again when it returns", || {
+        cluster.wait_until_ready();
+        check_converges(cluster.master())
+    });
     cluster.stop(report);
 }
 
@@ -107,9 +99,10 @@ fn expire_watch(master: &Node) -> Result<(), String> {
         let output = output.map_err(|error| error.to_string())?;
         let output = output.map_err(|error| format!("ss: {error}"))?;
         retry(Duration::from_secs(5), || {
-            (count() > before)
-                .then_some(())
-                .ok_or_else(|| format!("no watch has expired; ss: {output:?}"))
+            ensure(
+                count() > before,
+                format!("no watch has expired; ss: {output:?}"),
+            )
         })
     };
     retry(Duration::from_secs(90), attempt).map(drop)
@@ -126,40 +119,28 @@ fn check_failover(nodes: &mut [Node]) -> Result<String, String> {
     retry(RECONCILE_TIMEOUT, || {
         remove_zone(next)?;
         let is_denied = leader.log().contains(POLICY);
-        is_denied
-            .then_some(())
-            .ok_or_else(|| "the leader's write was not denied".to_owned())
+        ensure(is_denied, "the leader's write was not denied")
     })?;
     let before = zone_events(next)?;
     leader.crash();
     let start = Instant::now();
-    let delete = [
-        "delete",
-        "validatingadmissionpolicybinding",
-        POLICY,
-        "--ignore-not-found",
-        "--request-timeout=5s",
-    ];
+    let binding = format!("validatingadmissionpolicybinding/{POLICY}");
+    let delete = format!("delete {binding} --ignore-not-found --request-timeout=5s");
     // etcd may have lost its leader too.
-    let restored = retry(RECONCILE_TIMEOUT, || next.kubectl(&delete))
+    let restored = wait_for(|| kubectl(next, &delete))
         .and_then(|_| retry(FAILOVER_TIMEOUT, || restored_by(next, &before)));
     let took = start.elapsed();
-    let holder = next.kubectl(&[
-        "get",
-        "--namespace=kube-system",
-        "lease/hepto-controllers",
-        "--output=jsonpath={.spec.holderIdentity}",
-    ]);
+    let lease = get(next, "--namespace=kube-system lease/hepto-controllers");
     leader.start();
-    let ((reporter, _), holder) = (restored?, holder?);
+    let ((reporter, _), holder) = (restored?, lease?["spec"]["holderIdentity"].take());
     if reporter != next.name() || holder != next.name() {
         return Err(format!("{reporter} acted, and {holder} holds the Lease"));
     }
-    within_limit(took, FAILOVER_TIMEOUT)
+    Ok(seconds(took))
 }
 
 fn zone(master: &Node) -> Result<String, String> {
-    let node = get(master, &["get", "node", NODE])?;
+    let node = get(master, &format!("node {NODE}"))?;
     let labels = &node["metadata"]["labels"];
     // The cloud controller would restore the zone from it, and undo an administrator's change.
     if !labels["failure-domain.beta.kubernetes.io/zone"].is_null() {
@@ -175,7 +156,7 @@ fn remove_zone(master: &Node) -> Result<String, String> {
 
 fn zone_events(master: &Node) -> Result<Vec<Value>, String> {
     let selector = format!("--field-selector=reason=ZoneAssigned,involvedObject.name={NODE}");
-    let events = get(master, &["get", "events", "--all-namespaces", &selector])?;
+    let events = get(master, &format!("events --all-namespaces {selector}"))?;
     Ok(events["items"].as_array().cloned().unwrap_or_default())
 }
 

@@ -3,13 +3,13 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, Router};
+use hepto_tests::{Node, Router, ensure};
 use serde_json::{Value, json};
 
 use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, json as get, ready_nodes, retry, retry_or_panic, wait_for_state, within_limit,
-};
+use crate::check::{retry, seconds, verdict, wait_for};
+use crate::cluster::{Cluster, json as get};
+use crate::objects::deployment_of;
 use crate::pods::{self, PodState};
 use crate::report::Report;
 
@@ -19,8 +19,6 @@ const GUIDE: &str = include_str!("../../docs/guide/applications.md");
 const APP: &str = "blog";
 /// Applications with two replicas and no scheduling constraints.
 const PLAIN: [&str; 5] = ["a", "b", "c", "d", "e"];
-/// Two minutes until a node counts as lost, and one more until its pods are evicted.
-const RESCHEDULE_TIMEOUT: Duration = Duration::from_secs(210);
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
@@ -36,7 +34,7 @@ pub fn check(report: &mut Report) {
         cluster.add(home, spec);
     }
     cluster.nodes.iter_mut().for_each(Node::start);
-    all_ready(&cluster);
+    cluster.wait_until_ready();
     let master = cluster.master();
     report.check(
         "each home is a zone, and two nodes of one home share it",
@@ -49,9 +47,9 @@ pub fn check(report: &mut Report) {
                     "mars {}, venus {}, ceres {}, pluto {}",
                     zones[0], zones[1], zones[2], zones[3]
                 );
-                if is_correct { Ok(text) } else { Err(text) }
+                verdict(is_correct, text)
             };
-            retry(TIMEOUT, shared).map(|(text, _)| text)
+            wait_for(shared)
         },
     );
     report.check(
@@ -82,11 +80,11 @@ pub fn check(report: &mut Report) {
         "clients are routed to the replica in their own home",
         || {
             pods::apply(master, &[service()])?;
-            retry(TIMEOUT, || check_zone_hints(master)).map(|(homes, _)| homes)
+            wait_for(|| check_zone_hints(master))
         },
     );
     report.check("the guide's example schedules pods near a node", || {
-        retry(TIMEOUT, || check_latency_labels(master))?;
+        wait_for(|| check_latency_labels(master))?;
         let before = wait_for_replicas(master, APP, &[])?;
         patch(master, "round-trip-ms")?;
         check_spread(master, APP, &before)
@@ -95,42 +93,29 @@ pub fn check(report: &mut Report) {
         "the home of one replica goes offline: the other keeps running, and a third home gets a new one",
         || {
             let before = wait_for_replicas(master, APP, &[])?;
-            let (router, lost) = match before.iter().any(|pod| pod.node == "pluto") {
-                true => (&far, &["pluto"][..]),
-                false => (&near, &["venus", "ceres"][..]),
+            let (router, lost) = if before.iter().any(|pod| pod.node == "pluto") {
+                (&far, &["pluto"][..])
+            } else {
+                (&near, &["venus", "ceres"][..])
             };
             router.drop_family("inet");
             let start = Instant::now();
             let is_lost = |pod: &PodState| lost.contains(&pod.node.as_str());
             let (gone, kept): (Vec<PodState>, Vec<PodState>) = before.into_iter().partition(is_lost);
-            let output = retry(RESCHEDULE_TIMEOUT, || check_replaced(master, &gone, &kept));
+            // It takes two minutes until the node counts as lost, and one more until the eviction.
+            let output = retry(TIMEOUT, || check_replaced(master, &gone, &kept));
             let took = start.elapsed();
             router.restore_family("inet");
             let (output, _) = output?;
-            Ok(format!("{output}, after {}", within_limit(took, RESCHEDULE_TIMEOUT)?))
+            Ok(format!("{output}, after {}", seconds(took)))
         },
     );
-    all_ready(&cluster);
+    cluster.wait_until_ready();
     report.check(
         "the master's home is offline for four minutes: no pod elsewhere is evicted, then or later",
         || disconnect_master(&cluster),
     );
     cluster.stop(report);
-}
-
-/// Waits until all nodes are ready, both in Kubernetes and in `status`.
-fn all_ready(cluster: &Cluster) {
-    retry_or_panic("all are Ready", || {
-        let ready = ready_nodes(cluster.master())?;
-        let are_all = ready.len() == cluster.nodes.len();
-        are_all
-            .then_some(())
-            .ok_or_else(|| format!("Ready nodes: {ready:?}\n{}", cluster.logs()))
-    });
-    cluster
-        .nodes
-        .iter()
-        .for_each(|node| wait_for_state(node, "ready"));
 }
 
 /// Returns the zones of mars, venus, ceres and pluto.
@@ -140,24 +125,14 @@ fn zones(master: &Node) -> Result<Vec<String>, String> {
 }
 
 fn zone(master: &Node, name: &str) -> Result<String, String> {
-    let node = get(master, &["get", "node", name])?;
+    let node = get(master, &format!("node {name}"))?;
     let zone = node["metadata"]["labels"]["topology.kubernetes.io/zone"].as_str();
     Ok(zone.ok_or(format!("{name} has no zone"))?.to_owned())
 }
 
 /// Builds a Deployment with two replicas that can run anywhere.
 fn application(name: &str) -> Value {
-    let mut pod = pods::pod("", None);
-    let spec = pod["spec"].as_object_mut().expect("pod spec is an object");
-    spec.remove("nodeName");
-    let labels = json!({ "app": name });
-    json!({
-        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": { "name": name },
-        "spec": {
-            "replicas": 2, "selector": { "matchLabels": labels },
-            "template": { "metadata": { "labels": labels }, "spec": spec },
-        },
-    })
+    deployment_of(name, 2, &pods::spec())
 }
 
 /// Builds a Service that prefers the pod in the client's home.
@@ -173,7 +148,7 @@ fn service() -> Value {
 /// Checks that each of the two endpoints is hinted for its own zone. Returns the zones.
 fn check_zone_hints(master: &Node) -> Result<String, String> {
     let selector = format!("kubernetes.io/service-name={APP}");
-    let slices = get(master, &["get", "endpointslices", "--selector", &selector])?;
+    let slices = get(master, &format!("endpointslices --selector {selector}"))?;
     let endpoints = slices["items"][0]["endpoints"].as_array();
     let endpoints = endpoints.ok_or_else(|| slices.to_string())?;
     let home = |endpoint: &Value| {
@@ -206,16 +181,13 @@ fn wait_for_replicas(
     app: &str,
     before: &[PodState],
 ) -> Result<Vec<PodState>, String> {
-    let pods = retry(TIMEOUT, || {
+    wait_for(|| {
         let pods = pods::of_app(master, app)?;
         let are_running = pods
             .iter()
             .all(|pod| !pod.addresses.is_empty() && !before.contains(pod));
-        (pods.len() == 2 && are_running)
-            .then_some(pods.clone())
-            .ok_or_else(|| format!("{pods:?}"))
-    });
-    pods.map(|(pods, _)| pods)
+        ensure(pods.len() == 2 && are_running, format!("{pods:?}")).map(|()| pods)
+    })
 }
 
 /// Checks that the two pods of an application are in different homes.
@@ -223,17 +195,13 @@ fn check_spread(master: &Node, app: &str, before: &[PodState]) -> Result<String,
     let pods = wait_for_replicas(master, app, before)?;
     let zones = [zone(master, &pods[0].node)?, zone(master, &pods[1].node)?];
     let text = format!("{app} in {} and {}", zones[0], zones[1]);
-    if zones[0] == zones[1] {
-        Err(text)
-    } else {
-        Ok(text)
-    }
+    verdict(zones[0] != zones[1], text)
 }
 
 /// Checks that every node has a label with its round-trip time to the master.
 fn check_latency_labels(master: &Node) -> Result<(), String> {
     for name in ["mars", "venus", "ceres", "pluto"] {
-        let node = get(master, &["get", "node", name])?;
+        let node = get(master, &format!("node {name}"))?;
         let labels = &node["metadata"]["labels"];
         let label = format!("round-trip-ms.hepto-node/{}", master.name());
         if labels[&label].is_null() {
@@ -251,17 +219,9 @@ fn check_replaced(master: &Node, gone: &[PodState], kept: &[PodState]) -> Result
             "expected one of two replicas offline: {gone:?}, {kept:?}"
         ));
     };
-    if !pods.contains(kept) {
-        return Err(format!("{kept:?} is not in {pods:?}"));
-    }
-    master.kubectl(&[
-        "exec",
-        &kept.name,
-        "--",
-        "/pod",
-        "ask",
-        &format!("127.0.0.1:{}", pods::PORT),
-    ])?;
+    ensure(pods.contains(kept), format!("{kept:?} is not in {pods:?}"))?;
+    let server = format!("127.0.0.1:{}", pods::PORT);
+    master.kubectl(&["exec", &kept.name, "--", "/pod", "ask", &server])?;
     let is_new = |pod: &&PodState| {
         pod.name != gone.name && pod.name != kept.name && !pod.addresses.is_empty()
     };
@@ -273,11 +233,7 @@ fn check_replaced(master: &Node, gone: &[PodState], kept: &[PodState]) -> Result
     let [offline, kept, new] = zones;
     let (offline, kept, new) = (offline?, kept?, new?);
     let text = format!("{offline} is offline, {kept} stays, {new} is new");
-    if new == kept || new == offline {
-        Err(text)
-    } else {
-        Ok(text)
-    }
+    verdict(new != kept && new != offline, text)
 }
 
 /// Returns all pods outside the master's home.
@@ -297,28 +253,17 @@ fn disconnect_master(cluster: &Cluster) -> Result<String, String> {
         wait_for_replicas(master, app, &[])?;
     }
     let before = remote_pods(master)?;
-    let internet = &cluster.lab.internet;
-    internet
-        .cut(master.home())
-        .map_err(|error| error.to_string())?;
+    cluster.disconnect(master);
     let start = Instant::now();
-    let check_unchanged = || {
-        let current = remote_pods(master)?;
-        let lost = before.iter().find(|pod| !current.contains(pod));
-        lost.map_or(Ok(()), |lost| {
-            Err(format!("{lost:?} is not in {current:?}"))
-        })
-    };
+    let check_unchanged = || pods::check_unchanged(&before, &remote_pods(master)?);
     let mut result = Ok(());
     while result.is_ok() && start.elapsed() < Duration::from_secs(240) {
         std::thread::sleep(Duration::from_secs(5));
         result = check_unchanged();
     }
-    internet
-        .heal(master.home())
-        .map_err(|error| error.to_string())?;
+    cluster.reconnect(master);
     result?;
-    all_ready(cluster);
+    cluster.wait_until_ready();
     let start = Instant::now();
     // A pending eviction would happen within a minute.
     while start.elapsed() < Duration::from_secs(90) {

@@ -5,6 +5,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
+use crate::check::seconds_since;
+
 /// Directory for the rows of the report in `target/cluster-test*.md`. If it is unset, no rows are
 /// written.
 const RESULT_DIR_ENV: &str = "HEPTO_CLUSTER_RESULT";
@@ -45,7 +47,7 @@ impl Report {
         let start = Instant::now();
         self.check(what, || {
             run().map_err(|error| format!("{error:#}"))?;
-            Ok(format!("{:.1} s", start.elapsed().as_secs_f64()))
+            Ok(seconds_since(start))
         });
     }
 
@@ -57,11 +59,19 @@ impl Report {
         self.rows.push((what.to_owned(), observed));
     }
 
-    /// Writes the rows.
+    /// Records a check that cannot run. `scripts/cluster.sh` counts these rows.
+    pub fn skip(&mut self, what: &str, reason: &str) {
+        println!("SKIPPED {what}: {reason}");
+        let result = format!("SKIPPED: {reason}");
+        self.rows.push((what.to_owned(), result));
+    }
+
+    /// Runs the checks of a test, and writes their rows.
     ///
     /// # Panics
-    /// If any check failed.
-    pub fn finish(self) {
+    /// If any check failed, or if there was none.
+    pub fn run(mut self, checks: impl FnOnce(&mut Report)) {
+        checks(&mut self);
         assert!(
             self.failed.is_empty(),
             "{} of {} checks failed:\n{}",
@@ -69,6 +79,7 @@ impl Report {
             self.failed.len() + self.rows.len(),
             self.failed.join("\n")
         );
+        assert!(!self.rows.is_empty(), "the test has checked nothing");
         let Some(dir) = std::env::var_os(RESULT_DIR_ENV) else {
             return;
         };

@@ -1,25 +1,18 @@
 //! A node is revoked, and a machine with a new disk takes over its name.
 
 use std::fs;
-use std::time::Duration;
+use std::time::Instant;
 
-use hepto_tests::Node;
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use hepto_tests::ensure;
 use serde_json::{Value, json};
 
-use crate::cluster::{
-    Cluster, data_dir, install_images, json as kubectl, k3s_pid, ready_nodes, retry,
-    retry_or_panic, run, wait_for_state,
-};
-use crate::pods;
+use crate::check::{retry, retry_or_panic, seconds_since, time_until, wait_for};
+use crate::cluster::{Cluster, install_images, json as kubectl};
+use crate::node::{agent_token, is_ready, k3s_pid, run_confirmed, run_with_config, wait_for_state};
+use crate::objects::{elements, get};
 use crate::report::Report;
-use crate::small::is_kubelab;
+use crate::{TIMEOUT, pods};
 
-/// Limit for the time from the revocation until the node is deleted.
-const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pod garbage collector finds pods without a node, waits 40 s, and checks again.
-const RESCHEDULE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The Secret in which k3s stores the agent's node password.
 const PASSWORD_SECRET: &str = "venus.node-password.k3s";
 
@@ -31,33 +24,31 @@ pub fn check(report: &mut Report) {
     retry_or_panic("its pod runs on venus", || runs_on(&cluster, "venus"));
     report.check("a revoked node is removed from Kubernetes", || {
         run_confirmed(cluster.master(), &["node", "revoke", "venus"])?;
-        let (_, took) = retry(REMOVAL_TIMEOUT, || {
-            let nodes = kubectl(cluster.master(), &["get", "nodes"])?;
-            let names = nodes["items"].as_array().into_iter().flatten();
-            let names: Vec<&Value> = names.map(|node| &node["metadata"]["name"]).collect();
-            (names == ["mars"])
-                .then_some(())
-                .ok_or(format!("{names:?}"))
-        })?;
-        Ok(format!("after {:.1} s", took.as_secs_f64()))
+        time_until(|| {
+            let nodes = get(cluster.master(), "nodes")?;
+            let names: Vec<&Value> = elements(&nodes["items"])
+                .map(|node| &node["metadata"]["name"])
+                .collect();
+            ensure(names == ["mars"], format!("{names:?}"))
+        })
     });
     report.check("its node password is deleted", || {
-        let (_, took) = retry(REMOVAL_TIMEOUT, || match password(&cluster) {
-            Ok(secret) => Err(secret),
-            Err(_) => Ok(()),
-        })?;
-        Ok(format!("{:.1} s later", took.as_secs_f64()))
+        let query = format!("get -n kube-system secret {PASSWORD_SECRET} -o name");
+        time_until(|| match kubectl(cluster.master(), &query) {
+            Err(error) if error.contains("NotFound") => Ok(()),
+            Ok(text) | Err(text) => Err(text),
+        })
     });
     report.check(
         "a StatefulSet's pod that ran there starts elsewhere",
         || {
-            let (_, took) = retry(RESCHEDULE_TIMEOUT, || runs_on(&cluster, "mars"))?;
-            Ok(format!("{:.0} s later", took.as_secs_f64()))
+            // The pod garbage collector finds pods without a node, waits 40 s, and checks again.
+            time_until(|| runs_on(&cluster, "mars"))
         },
     );
     report.check("a machine with a new disk is accepted and joins", || {
         let venus = &mut cluster.nodes[1];
-        venus.stop(RESCHEDULE_TIMEOUT);
+        venus.stop(TIMEOUT);
         let mut marker = venus.config.clone().into_os_string();
         marker.push(".identity");
         fs::remove_dir_all(venus.spec.storage.join("venus"))
@@ -66,29 +57,12 @@ pub fn check(report: &mut Report) {
         install_images(venus);
         venus.start();
         // Wait for the new identity: the old one has also requested to join.
-        retry(RESCHEDULE_TIMEOUT, || is_pending(&cluster))?;
+        wait_for(|| is_pending(&cluster))?;
         run_confirmed(cluster.master(), &["node", "accept", "venus"])?;
-        let (_, took) = retry(RESCHEDULE_TIMEOUT, || {
-            let ready = ready_nodes(cluster.master())?;
-            (ready.len() == 2).then_some(()).ok_or(format!("{ready:?}"))
-        })?;
-        Ok(format!("Ready {:.0} s later", took.as_secs_f64()))
+        time_until(|| cluster.check_nodes_ready())
     });
-    if is_kubelab() {
-        let skipped = "rotation of the agent token with the overlay key";
-        report.record("requires a real k3s", skipped);
-    } else {
-        check_key_rotation(&cluster, report);
-    }
+    check_key_rotation(&cluster, report);
     cluster.stop(report);
-}
-
-/// Returns the agent token that a master's k3s accepts.
-pub fn agent_token(master: &Node) -> Result<String, String> {
-    let table = data_dir(master).join("server/cred/passwd");
-    let table = fs::read_to_string(table).map_err(|error| error.to_string())?;
-    let mut tokens = table.lines().filter(|line| line.contains("k3s:agent"));
-    tokens.next().map(str::to_owned).ok_or(table)
 }
 
 /// Rotates the overlay key, which also changes the agent token.
@@ -100,11 +74,9 @@ fn check_key_rotation(cluster: &Cluster, report: &mut Report) {
         || {
             let before = (agent_token(master)?, k3s_pid(agent)?);
             run_confirmed(master, &["keys", "rotate"])?;
-            let (_, took) = retry(RESCHEDULE_TIMEOUT, || {
+            let (_, took) = retry(TIMEOUT, || {
                 let is_new = agent_token(master)? != before.0;
-                (is_new && is_ready(master)?)
-                    .then_some(())
-                    .ok_or_else(|| String::from("not ready with a new token"))
+                ensure(is_new && is_ready(master)?, "not ready with a new token")
             })?;
             let is_unchanged = k3s_pid(agent)? == before.1;
             is_unchanged
@@ -115,86 +87,39 @@ fn check_key_rotation(cluster: &Cluster, report: &mut Report) {
     report.check(
         "after a crash, the agent's k3s joins with the new token",
         || {
-            let before = k3s_pid(agent)?;
-            kill(Pid::from_raw(before), Signal::SIGKILL).map_err(|error| error.to_string())?;
-            let (_, took) = retry(RESCHEDULE_TIMEOUT, || {
-                (k3s_pid(agent)? != before && is_ready(agent)?)
-                    .then_some(())
-                    .ok_or_else(|| String::from("it is not ready again"))
-            })?;
-            Ok(format!("ready {:.0} s later", took.as_secs_f64()))
+            let start = Instant::now();
+            crate::lifecycle::restart(agent)?;
+            Ok(format!("ready {} later", seconds_since(start)))
         },
     );
-}
-
-/// Whether `status` reports k3s as ready.
-pub fn is_ready(node: &Node) -> Result<bool, String> {
-    Ok(node.status()?["k3s"]["ready"] == true)
-}
-
-/// Runs an administrator's command with `--yes`.
-pub fn run_confirmed(node: &Node, args: &[&str]) -> Result<String, String> {
-    let mut command = node.command(args);
-    command.args(["--yes", "--config"]).arg(&node.config);
-    run(node.home(), &mut command)
 }
 
 /// Checks that the master lists the current identity of venus as an applicant.
 fn is_pending(cluster: &Cluster) -> Result<(), String> {
     let identity = cluster.nodes[1].status()?["mesh"]["identity"].clone();
-    let master = cluster.master();
-    let mut command = master.command(&["node", "list", "--json", "--config"]);
-    let list = run(master.home(), command.arg(&master.config))?;
+    let list = run_with_config(cluster.master(), &["node", "list", "--json"])?;
     let list: Value = serde_json::from_str(&list).map_err(|error| error.to_string())?;
-    let mut applicants = list["applicants"].as_array().into_iter().flatten();
-    applicants
-        .any(|applicant| applicant["identity"] == identity)
-        .then_some(())
-        .ok_or(format!("{identity} is not in {list}"))
-}
-
-fn password(cluster: &Cluster) -> Result<String, String> {
-    let secret = [
-        "-n",
-        "kube-system",
-        "get",
-        "secret",
-        PASSWORD_SECRET,
-        "-o",
-        "name",
-    ];
-    cluster.master().kubectl(&secret)
+    let mut applicants = elements(&list["applicants"]);
+    ensure(
+        applicants.any(|applicant| applicant["identity"] == identity),
+        format!("{identity} is not in {list}"),
+    )
 }
 
 fn runs_on(cluster: &Cluster, node: &str) -> Result<(), String> {
-    let pod = kubectl(cluster.master(), &["get", "pod", "moves-0"])?;
+    let pod = get(cluster.master(), "pod moves-0")?;
     let (on, phase) = (&pod["spec"]["nodeName"], &pod["status"]["phase"]);
-    (on == node && phase == "Running")
-        .then_some(())
-        .ok_or(format!("{phase} on {on}"))
+    ensure(on == node && phase == "Running", format!("{phase} on {on}"))
 }
 
 /// Builds a StatefulSet with one pod that prefers venus.
 fn stateful_set() -> Value {
-    let preference = json!({ "matchExpressions": [
-        { "key": "kubernetes.io/hostname", "operator": "In", "values": ["venus"] },
-    ]});
     let labels = json!({ "app": "moves" });
     json!({
         "apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": { "name": "moves" },
         "spec": {
             "serviceName": "moves", "selector": { "matchLabels": labels },
-            "template": { "metadata": { "labels": labels }, "spec": {
-                "affinity": { "nodeAffinity": {
-                    "preferredDuringSchedulingIgnoredDuringExecution": [{ "weight": 100, "preference": preference }],
-                }},
-                "automountServiceAccountToken": false,
-                "terminationGracePeriodSeconds": 1,
-                "containers": [{
-                    "name": "pod", "image": "hepto.test/pod:1", "imagePullPolicy": "Never",
-                    "args": ["serve", pods::PORT.to_string()],
-                }],
-            }},
+            "template": { "metadata": { "labels": labels }, "spec": pods::spec_preferring("venus") },
         },
     })
 }

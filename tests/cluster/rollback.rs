@@ -2,14 +2,11 @@
 //! a script takes the place of the new k3s, raises the cluster version in the real database, and
 //! exits.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
-
 use hepto_k3s::etcd_version::EtcdVersion;
-use hepto_tests::Node;
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, data_dir, retry, retry_or_panic, run_cli, set_config, this_k3s};
+use crate::check::retry_or_panic;
+use crate::cluster::{Cluster, this_k3s};
+use crate::node::{k3s_log, run_cli, set_config, wait_for_diagnostic};
 use crate::report::Report;
 
 const NEW_K3S: &str = r#"#!/bin/sh
@@ -29,18 +26,17 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
         "the cluster version in the database is the one that etcd logs",
         || {
             let logged = format!("\"cluster-version\":\"{version}\"");
-            (log(pluto).contains(&logged))
+            (k3s_log(pluto).contains(&logged))
                 .then(|| version.to_string())
                 .ok_or_else(|| format!("etcd has not logged {logged}"))
         },
     );
     let script = cluster.lab.directory.join("new-k3s");
-    fs::write(&script, NEW_K3S).expect("the script");
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("its mode");
+    hepto_tests::replace_file(&script, NEW_K3S.as_bytes());
     report.check(
         "the previous k3s is not started on the upgraded data",
         || {
-            let starts = || log(pluto).matches("Starting k3s").count();
+            let starts = || k3s_log(pluto).matches("Starting k3s").count();
             let before = starts();
             set_config(pluto, "k3s", "binary", &format!("{script:?}"))?;
             run_cli(pluto, &["reload"])?;
@@ -61,21 +57,4 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
                 .ok_or_else(|| format!("{what}\n{}", cluster.logs()))
         },
     );
-}
-
-fn log(node: &Node) -> String {
-    let file = data_dir(node).with_file_name("log").join("k3s.log");
-    String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
-}
-
-/// Waits until `status` reports this code, and returns the diagnostic's text.
-fn wait_for_diagnostic(node: &Node, code: &str) -> Result<String, String> {
-    let reported = retry(TIMEOUT, || {
-        let status = node.status()?;
-        let mut problems = status["problems"].as_array().into_iter().flatten();
-        let found = problems.find(|item| item["code"] == code);
-        let what = found.map(|item| item["what"].to_string());
-        what.ok_or_else(|| format!("{} {}", status["k3s"], status["problems"]))
-    });
-    reported.map(|(what, _)| what)
 }

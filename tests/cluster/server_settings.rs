@@ -1,17 +1,15 @@
-//! A master with Traefik becomes the first of three, and Traefik stays. With a real k3s only:
-//! kubelab supports one master.
+//! A master with Traefik becomes the first of three, and Traefik stays.
 
-use std::fs;
 use std::time::Instant;
 
-use hepto_tests::{Node, NodeSpec};
+use hepto_tests::{Node, ensure};
 
-use crate::cluster::{
-    Cluster, cluster_id, json, k3s_pid, retry, retry_or_panic, run_cli, set_config, wait_for_state,
-};
+use crate::check::{retry, retry_or_panic, wait_for};
+use crate::cluster::{Cluster, cluster_id};
 use crate::lifecycle::assert_undisturbed;
+use crate::node::{k3s_pid, run_cli, set_config, set_masters, wait_for_state};
+use crate::objects::{elements, get};
 use crate::report::Report;
-use crate::small::is_kubelab;
 use crate::{TIMEOUT, pods};
 
 const NAMES: [&str; 3] = ["mars", "venus", "pluto"];
@@ -19,25 +17,16 @@ const WITH_TRAEFIK: &str = r#"["--disable="]"#;
 
 /// Follows the guides for a website and for three masters.
 pub fn check(report: &mut Report) {
-    if is_kubelab() {
-        return report.record("requires a real k3s", "server settings");
-    }
-    let layout = [(1, NAMES[0]), (2, NAMES[1]), (3, NAMES[2])];
-    let mut cluster = Cluster::with_layout(&layout, |_, spec| NodeSpec {
-        anchors: (1..=3)
-            .map(|home| format!("2001:db8:77::1:{home}"))
-            .collect(),
-        ..spec
-    });
+    let mut cluster = Cluster::with_masters(&NAMES, &[], |spec| spec);
     set_config(cluster.master(), "k3s", "args", WITH_TRAEFIK).expect("the master's config");
     cluster.nodes.iter_mut().for_each(Node::start);
     let (chart, _) = retry_or_panic("k3s deploys Traefik", || traefik(cluster.master()));
-    retry_or_panic("all nodes are ready", || all_ready(&cluster));
+    cluster.wait_until_ready();
     pods::start(&cluster, report);
     // The first master's API is down for a moment when its k3s moves from SQLite to etcd.
-    let keeps_traefik = || match retry(TIMEOUT, || traefik(cluster.master()))?.0 == chart {
-        true => Ok(()),
-        false => Err("Traefik was deleted and deployed again".to_owned()),
+    let keeps_traefik = || {
+        let current = wait_for(|| traefik(cluster.master()))?;
+        ensure(current == chart, "Traefik was deleted and deployed again")
     };
     report.check(
         "agents without the master's --disable= are refused as masters, and their k3s keeps running",
@@ -65,38 +54,15 @@ pub fn check(report: &mut Report) {
 
 /// The UID of Traefik's HelmChart, unless it is missing or being deleted.
 fn traefik(master: &Node) -> Result<String, String> {
-    let chart = json(
-        master,
-        &["-n", "kube-system", "get", "helmchart", "traefik"],
-    )?;
+    let chart = get(master, "-n kube-system helmchart traefik")?;
     let metadata = &chart["metadata"];
     (metadata["deletionTimestamp"].is_null())
         .then(|| metadata["uid"].to_string())
         .ok_or_else(|| "Traefik is being deleted".to_owned())
 }
 
-fn all_ready(cluster: &Cluster) -> Result<(), String> {
-    cluster.nodes.iter().try_for_each(|node| {
-        let status = node.status()?;
-        (status["k3s"]["ready"] == true)
-            .then_some(())
-            .ok_or_else(|| {
-                format!(
-                    "{} {}\n{}",
-                    status["k3s"],
-                    status["problems"],
-                    cluster.logs()
-                )
-            })
-    })
-}
-
 fn check_promotion_refused(cluster: &Cluster) -> Result<String, String> {
-    for node in &cluster.nodes {
-        let text = fs::read_to_string(&node.config).map_err(|error| error.to_string())?;
-        let text = text.replace("master = \"mars\"", &format!("masters = {NAMES:?}"));
-        fs::write(&node.config, text).map_err(|error| error.to_string())?;
-    }
+    set_masters(&cluster.nodes, &NAMES);
     run_cli(cluster.master(), &["reload"])?;
     for node in &cluster.nodes[1..] {
         let before = k3s_pid(node)?;
@@ -111,16 +77,14 @@ fn check_promotion_refused(cluster: &Cluster) -> Result<String, String> {
 }
 
 fn grow(cluster: &Cluster) -> Result<String, String> {
-    let (pod_states, _) = retry(TIMEOUT, || pods::list(cluster.master()))?;
+    let pod_states = wait_for(|| pods::list(cluster.master()))?;
     let start = Instant::now();
     for node in &cluster.nodes[1..] {
         set_config(node, "k3s", "args", WITH_TRAEFIK)?;
         run_cli(node, &["reload"])?;
     }
-    retry(3 * TIMEOUT, || {
-        cluster_id(&cluster.nodes)?;
-        all_ready(cluster)
-    })?;
+    retry(3 * TIMEOUT, || cluster_id(&cluster.nodes))?;
+    cluster.wait_until_ready();
     let took = start.elapsed().as_secs_f64();
     assert_undisturbed(cluster, &pod_states)?;
     Ok(format!("after {took:.0} s"))
@@ -133,12 +97,12 @@ fn check_setting_held(master: &Node) -> Result<String, String> {
     run_cli(master, &["reload"])?;
     let (warning, _) = retry(2 * TIMEOUT, || {
         let status = master.status()?;
-        let mut problems = status["problems"].as_array().into_iter().flatten();
-        let warning = problems.find(|it| it["code"] == "W-K3S-SERVER-SETTINGS");
+        let warning = elements(&status["problems"])
+            .find(|problem| problem["code"] == "W-K3S-SERVER-SETTINGS");
         let has_restarted = status["k3s"]["pid"] != before && status["k3s"]["ready"] == true;
         let warning = warning.filter(|_| has_restarted);
         warning
-            .map(|it| it["what"].to_string())
+            .map(|problem| problem["what"].to_string())
             .ok_or_else(|| format!("{} {}", status["k3s"], status["problems"]))
     })?;
     set_config(

@@ -1,13 +1,11 @@
 //! Two clusters on one host, with the same node name and the same pod network.
 
-use std::net::SocketAddr;
-
-use hepto_tests::{Inventory, Node, NodeSpec};
+use hepto_tests::{Inventory, Node, NodeSpec, ensure};
 
 use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, install_images, k3s_log_tail, ready_nodes, retry, retry_or_panic, with_k3s,
-};
+use crate::check::{retry_or_panic, wait_for};
+use crate::cluster::{Cluster, install_images, ready_nodes, with_k3s};
+use crate::node::{k3s_log_tail, stop};
 use crate::pods::{self, PORT};
 use crate::report::Report;
 
@@ -45,8 +43,7 @@ pub fn check(report: &mut Report) {
         || {
             for node in &cluster.nodes {
                 for address in pods::addresses(node, "mars")? {
-                    let server = SocketAddr::new(address, PORT).to_string();
-                    pods::exec(node, "mars", &["ask", &server])?;
+                    pods::request(node, "mars", address, PORT)?;
                 }
             }
             Ok(format!(
@@ -68,15 +65,10 @@ pub fn check(report: &mut Report) {
     report.check(
         "stopping one does not affect the other: 0 pod restarts",
         || {
-            let status = cluster.nodes[0].stop(TIMEOUT);
-            if !status.success() {
-                return Err(cluster.nodes[0].log());
-            }
-            retry(TIMEOUT, || {
+            stop(&mut cluster.nodes[0])?;
+            wait_for(|| {
                 let now = pods::list(&survivor)?;
-                (now == pod_states[1])
-                    .then_some(())
-                    .ok_or_else(|| format!("{now:?}"))
+                ensure(now == pod_states[1], format!("{now:?}"))
             })?;
             pods::exec(&survivor, "mars", &["echo", "127.0.0.1"])
         },

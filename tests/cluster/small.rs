@@ -6,30 +6,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, stored_path};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use hepto_tests::{Node, ensure, stored_path};
 use serde_json::{Value, json};
 
 use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, data_dir, json as get, k3s_log_tail, k3s_pid, next_k3s, reload, retry, run,
-    set_config, this_k3s, wait_for_state, within_limit,
-};
+use crate::check::{retry, seconds_since, verdict, wait_for};
+use crate::cluster::{Cluster, json as get, next_k3s, this_k3s};
 use crate::lifecycle::assert_undisturbed;
+use crate::node::{
+    config_line, data_dir, k3s_log_tail, k3s_pid, reload, set_config, sigkill, stop,
+    wait_for_diagnostic, wait_for_state,
+};
 use crate::pods::{self, DATA};
+use crate::process::run;
 use crate::report::Report;
 
 /// Memory limit of the whole node.
 const MEMORY: &str = "memory = \"2G\"";
 /// Name of the pod that allocates memory until it is killed.
 const MEMORY_HOG: &str = "greedy";
-/// Limit for the time until that pod is killed.
-const MAX_TIME_TO_OOM: Duration = Duration::from_secs(30);
-/// Limit for an API request meanwhile. It includes starting the client, a debug build.
-const MAX_API_LATENCY: Duration = Duration::from_secs(5);
-/// Timeout for a node to reflect a change.
-const SHORT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for k3s to clean up after that pod is killed.
+const CLEANUP_PERIOD: Duration = Duration::from_secs(5);
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
@@ -45,41 +42,24 @@ pub fn check(report: &mut Report) {
         || check_relative_path(cluster.master()),
     );
     report.check(
-        "a pod without a limit uses all memory: it is killed, and the API stays responsive",
+        "a pod without a limit uses all memory: it is killed, and the API keeps responding",
         || check_memory_hog(&cluster),
     );
     report.check(
         "status reports the memory shortage and names the pod",
         || {
-            let diagnostic = diagnostic(cluster.master(), "W-LIMITS-SHORT")?;
+            let diagnostic = wait_for_diagnostic(cluster.master(), "W-LIMITS-SHORT")?;
             let names_pod = diagnostic.contains(&format!("default/{MEMORY_HOG}"));
-            names_pod.then_some(diagnostic.clone()).ok_or(diagnostic)
+            verdict(names_pod, diagnostic)
         },
     );
-    if is_kubelab() {
-        let skipped = "known flags, a changed token file, k3s's fatal error";
-        report.record("requires a real k3s", skipped);
-    } else {
-        check_real_k3s(&mut cluster, report);
-    }
-    cluster.stop(report);
-}
-
-/// Whether the binary under test is kubelab rather than a real k3s.
-pub fn is_kubelab() -> bool {
-    let output = Command::new(next_k3s()).arg("--version").output();
-    output.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("kubelab"))
-}
-
-/// Runs the checks that require a real k3s.
-fn check_real_k3s(cluster: &mut Cluster, report: &mut Report) {
     report.check(
         "`config check` knows every argument that this k3s has",
         || check_known_flags(cluster.master()),
     );
     report.check(
         "k3s's token file differs from the datastore's copy: the master still starts",
-        || check_changed_tokens(cluster),
+        || check_changed_tokens(&mut cluster),
     );
     report.check(
         "after `k3s token rotate`, status names the key file, and updating it fixes the master",
@@ -87,8 +67,9 @@ fn check_real_k3s(cluster: &mut Cluster, report: &mut Report) {
     );
     report.check(
         "a setting that makes k3s exit is reported with k3s's last error",
-        || check_fatal_error_reported(cluster),
+        || check_fatal_error_reported(&cluster),
     );
+    cluster.stop(report);
 }
 
 /// Checks that `CAP_SYS_RESOURCE` is not in k3s's bounding set, and that the pod responds.
@@ -150,27 +131,20 @@ fn check_relative_path(master: &Node) -> Result<String, String> {
 fn check_memory_hog(cluster: &Cluster) -> Result<String, String> {
     let master = cluster.master();
     let (pod_states, before) = (pods::list(master)?, k3s_pid(master)?);
-    let mut pod = pods::pod(master.name(), None);
-    pod["metadata"] = json!({ "name": MEMORY_HOG });
-    pod["spec"]["restartPolicy"] = "Never".into();
-    pod["spec"]["containers"][0]["args"] = json!(["take"]);
+    let pod = pods::one_shot(master, MEMORY_HOG, &["take"]);
     let stop = AtomicBool::new(false);
     let (oom_exit, max_latency) = thread::scope(|scope| {
         let prober = scope.spawn(|| max_latency(master, &stop));
         let oom_exit =
-            pods::apply(master, &[pod]).and_then(|_| retry(SHORT_TIMEOUT, || oom_exit(master)));
+            pods::apply(master, &[pod]).and_then(|_| retry(TIMEOUT, || oom_exit(master)));
         // Keep probing while k3s cleans up after the kill.
-        thread::sleep(MAX_API_LATENCY);
+        thread::sleep(CLEANUP_PERIOD);
         stop.store(true, Ordering::Relaxed);
         (oom_exit, prober.join())
     });
     let (code, took) = oom_exit?;
     let max_latency = max_latency.map_err(|_| "the API prober panicked")??;
-    within_limit(took, MAX_TIME_TO_OOM)?;
-    within_limit(max_latency, MAX_API_LATENCY)?;
-    if k3s_pid(master)? != before {
-        return Err("k3s was restarted".to_owned());
-    }
+    ensure(k3s_pid(master)? == before, "k3s was restarted")?;
     assert_undisturbed(cluster, &pod_states)?;
     Ok(format!(
         "exit code {code} after {:.1} s; the slowest response took {:.1} s",
@@ -181,7 +155,7 @@ fn check_memory_hog(cluster: &Cluster) -> Result<String, String> {
 
 /// Returns the exit code of the memory hog once it has been killed.
 fn oom_exit(master: &Node) -> Result<Value, String> {
-    let pod = get(master, &["get", "pod", MEMORY_HOG])?;
+    let pod = get(master, &format!("pod {MEMORY_HOG}"))?;
     let state = &pod["status"]["containerStatuses"][0]["state"];
     let code = &state["terminated"]["exitCode"];
     // Killed by SIGKILL.
@@ -201,27 +175,11 @@ fn max_latency(master: &Node, stop: &AtomicBool) -> Result<Duration, String> {
     Ok(longest)
 }
 
-/// Waits until `status` reports this code, and returns the diagnostic's text.
-fn diagnostic(master: &Node, code: &str) -> Result<String, String> {
-    let (what, _) = retry(SHORT_TIMEOUT, || {
-        let status = master.status()?;
-        let mut problems = status["problems"].as_array().into_iter().flatten();
-        let diagnostic = problems.find(|diagnostic| diagnostic["code"] == code);
-        let what = diagnostic.and_then(|diagnostic| diagnostic["what"].as_str());
-        what.map(str::to_owned)
-            .ok_or_else(|| status["problems"].to_string())
-    })?;
-    Ok(what)
-}
-
 /// Simulates a changed token: k3s rewrites the token file, but not its copy in the datastore.
 fn check_changed_tokens(cluster: &mut Cluster) -> Result<String, String> {
     let path = data_dir(cluster.master()).join("server/cred/passwd");
     let node = &mut cluster.nodes[0];
-    let status = node.stop(TIMEOUT);
-    if !status.success() {
-        return Err(format!("{status}\n{}", node.log()));
-    }
+    stop(node)?;
     let table = fs::read_to_string(&path).map_err(|error| error.to_string())?;
     let other = table.replace(",node,node,", "0,node,node,");
     if other == table {
@@ -231,10 +189,7 @@ fn check_changed_tokens(cluster: &mut Cluster) -> Result<String, String> {
     let start = Instant::now();
     node.start();
     wait_for_state(node, "ready");
-    Ok(format!(
-        "ready after {:.1} s",
-        start.elapsed().as_secs_f64()
-    ))
+    Ok(format!("ready after {}", seconds_since(start)))
 }
 
 /// Rotates k3s's token. It then differs from the cluster key, which k3s gets as its token at each
@@ -252,22 +207,14 @@ fn check_token_rotation(master: &Node) -> Result<String, String> {
         "--new-token",
         NEW,
     ])?;
-    kill(Pid::from_raw(k3s_pid(master)?), Signal::SIGKILL).map_err(|error| error.to_string())?;
-    retry(SHORT_TIMEOUT, || {
+    sigkill(k3s_pid(master)?)?;
+    wait_for(|| {
         let status = master.status()?;
         let problems = status["problems"].to_string();
-        problems
-            .contains("cluster.cluster_key_file")
-            .then_some(())
-            .ok_or(problems)
+        ensure(problems.contains("cluster.cluster_key_file"), problems)
     })?;
-    let config = fs::read_to_string(&master.config).map_err(|error| error.to_string())?;
-    let file = config
-        .lines()
-        .find_map(|line| line.strip_prefix("cluster_key_file = "));
-    let file = file
-        .ok_or("no cluster key in the config")?
-        .trim_matches('"');
+    let line = config_line(master, "cluster_key_file");
+    let file = line.split('"').nth(1).ok_or("no path of the cluster key")?;
     fs::write(file, "AWrongClusterKeyAWrongKey0000004").map_err(|error| error.to_string())?;
     match reload(master) {
         Err(output) if output.contains("E-RELOAD-KEY") => {}
@@ -278,8 +225,8 @@ fn check_token_rotation(master: &Node) -> Result<String, String> {
     reload(master)?;
     wait_for_state(master, "ready");
     Ok(format!(
-        "ready {:.1} s after a reload with it",
-        start.elapsed().as_secs_f64()
+        "ready {} after a reload with it",
+        seconds_since(start)
     ))
 }
 

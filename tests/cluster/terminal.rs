@@ -9,7 +9,9 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Node, directory, scale_timeout};
 
-use crate::cluster::{eventually, program_under_test};
+use crate::check::eventually;
+use crate::cluster::program_under_test;
+use crate::objects::elements;
 
 pub const PROMPT: &str = "[y/N] ";
 /// Longer than an operation's default wait for its pods.
@@ -106,11 +108,7 @@ pub fn run_when_accepted(node: &Node, command: &str) -> Result<Transcript> {
 pub fn wait_for_problem(node: &Node, phrases: &[&str]) -> Result<()> {
     eventually(|| {
         let problems = node.status().map_err(Error::msg)?["problems"].take();
-        let mut texts = problems
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(ToString::to_string);
+        let mut texts = elements(&problems).map(ToString::to_string);
         let is_reported = texts.any(|text| phrases.iter().all(|phrase| text.contains(phrase)));
         ensure!(is_reported, "no {phrases:?} in {problems}");
         Ok(())

@@ -213,9 +213,10 @@ impl Counter {
             }
             let ends = [packet.from, packet.to];
             let is_own = ends.iter().any(|end| self.own_clients.contains(end));
-            return Some(match is_own {
-                true => Source::OwnApi,
-                false => Source::K3sApi,
+            return Some(if is_own {
+                Source::OwnApi
+            } else {
+                Source::K3sApi
             });
         }
         let ports = [

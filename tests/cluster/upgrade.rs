@@ -7,22 +7,21 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, replace_file, sha256, stored_path};
+use hepto_tests::{Node, ensure, replace_file, sha256, stored_path};
 use serde_json::json;
 
-use crate::TIMEOUT;
-use crate::cluster::{
-    Cluster, data_dir, json, k3s_log_tail, k3s_pid, next_k3s, parent, reload, retry, set_config,
-    wait_for_state,
-};
+use crate::check::wait_for;
+use crate::cluster::{Cluster, json, next_k3s};
 use crate::lifecycle::assert_undisturbed;
+use crate::node::{
+    data_dir, k3s_log_tail, k3s_pid, parent, reload, set_config, wait_for_new_k3s, wait_for_state,
+};
+use crate::objects::{elements, get, kubectl};
 use crate::pods::{self, PodState};
 use crate::report::Report;
 
 /// Long enough for the API server of the k3s that never reports ready to serve requests.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a node to reflect a change.
-const SHORT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Number of objects created during the failed upgrade, which the rollback discards.
 const LOST_OBJECTS: usize = 300;
 
@@ -69,9 +68,9 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
 
 /// Returns the kubelet version of each node.
 pub fn versions(master: &Node) -> Result<BTreeMap<String, String>, String> {
-    let nodes = json(master, &["get", "nodes"])?;
+    let nodes = get(master, "nodes")?;
     let text = |value: &serde_json::Value| value.as_str().unwrap_or_default().to_owned();
-    let items = nodes["items"].as_array().into_iter().flatten();
+    let items = elements(&nodes["items"]);
     let version = |node: &serde_json::Value| {
         (
             text(&node["metadata"]["name"]),
@@ -83,9 +82,7 @@ pub fn versions(master: &Node) -> Result<BTreeMap<String, String>, String> {
 
 /// Parses the version from `--version` output such as `k3s version v1.33.4+k3s1 (…)`.
 pub fn version(program: &Path) -> Result<String, String> {
-    let output = Command::new(program).arg("--version").output();
-    let output = output.map_err(|error| format!("{}: {error}", program.display()))?;
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    let text = hepto_tests::stdout(Command::new(program).arg("--version"))?;
     let word = text.split_whitespace().nth(2).map(str::to_owned);
     word.ok_or_else(|| {
         format!(
@@ -117,11 +114,12 @@ fn check_upgrade(
     }
     let mut expected = before.clone();
     expected.insert(node.name().to_owned(), target.clone());
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let now = versions(cluster.master())?;
-        (now == expected)
-            .then_some(())
-            .ok_or_else(|| format!("the versions are {now:?}, not {expected:?}"))
+        ensure(
+            now == expected,
+            format!("the versions are {now:?}, not {expected:?}"),
+        )
     })?;
     assert_undisturbed(cluster, pod_states)?;
     let old = &before[node.name()];
@@ -141,9 +139,10 @@ fn check_rollback_target(node: &Node, program: &Path) -> Result<(), String> {
     let history = fs::read_to_string(data_dir(node).with_file_name("k3s.toml"));
     let history = history.map_err(|error| error.to_string())?;
     let good = history.split("[good]").nth(1).unwrap_or_default();
-    (good.contains(&digest) && stored_path(&node.spec.storage, program).is_file())
-        .then_some(())
-        .ok_or_else(|| format!("{digest} is not kept in {history}"))
+    ensure(
+        good.contains(&digest) && stored_path(&node.spec.storage, program).is_file(),
+        format!("{digest} is not kept in {history}"),
+    )
 }
 
 /// Upgrades the server to a k3s that works and writes to the datastore, but never reports ready.
@@ -200,14 +199,11 @@ fn config_map(name: String) -> serde_json::Value {
 /// Creates objects through the new k3s, then a pod on another node, and waits until it runs.
 fn write_during_upgrade(cluster: &Cluster, before: i32) -> Result<(), String> {
     let node = cluster.master();
-    retry(TIMEOUT, || match k3s_pid(node)? {
-        pid if pid == before => Err("the old k3s is still running".to_owned()),
-        _ => Ok(()),
-    })?;
+    wait_for_new_k3s(node, before)?;
     let lost: Vec<_> = (0..LOST_OBJECTS)
         .map(|index| config_map(format!("lost-{index}")))
         .collect();
-    retry(TIMEOUT, || pods::apply(node, &lost))?;
+    wait_for(|| pods::apply(node, &lost))?;
     let venus = cluster.nodes[1].name();
     let mut pod = pods::pod(venus, None);
     pod["metadata"]["name"] = "lost".into();
@@ -218,7 +214,7 @@ fn write_during_upgrade(cluster: &Cluster, before: i32) -> Result<(), String> {
 
 /// Waits until the application's single pod is running.
 fn wait_for_pod(master: &Node, app: &str) -> Result<(), String> {
-    retry(SHORT_TIMEOUT, || {
+    wait_for(|| {
         let pods = pods::of_app(master, app)?;
         (pods.len() == 1 && pods[0].addresses.len() == 2)
             .then_some(())
@@ -229,12 +225,8 @@ fn wait_for_pod(master: &Node, app: &str) -> Result<(), String> {
 
 fn check_datastore_restored(master: &Node) -> Result<String, String> {
     master.kubectl(&["get", "configmap", "before"])?;
-    let leftovers = json(master, &["get", "configmaps"])?;
-    let leftovers = leftovers["items"].as_array().map_or(0, |items| {
-        let name = |item: &serde_json::Value| item["metadata"]["name"].as_str().map(str::to_owned);
-        let names = items.iter().filter_map(name);
-        names.filter(|name| name.starts_with("lost-")).count()
-    });
+    let names = kubectl(master, "get configmaps -o name")?;
+    let leftovers = names.matches("configmap/lost-").count();
     if leftovers > 0 || !pods::of_app(master, "lost")?.is_empty() {
         return Err(format!(
             "{leftovers} objects from the failed upgrade remain"
@@ -249,7 +241,7 @@ fn check_datastore_restored(master: &Node) -> Result<String, String> {
 fn check_agents_resynced(cluster: &Cluster) -> Result<String, String> {
     let (master, node) = (cluster.master(), &cluster.nodes[1]);
     let start = Instant::now();
-    retry(SHORT_TIMEOUT, || match pods::count_serving(node)? {
+    wait_for(|| match pods::count_serving(node)? {
         1 => Ok(()),
         pods => Err(format!("{pods} pods run on {}", node.name())),
     })?;

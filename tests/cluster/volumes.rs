@@ -3,13 +3,16 @@
 
 use std::process::Command;
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, retry, run, run_cli, wait_for_state};
+use crate::check::time_until;
+use crate::cluster::Cluster;
 use crate::cordon::{await_running, deployment};
+use crate::node::{run_cli, wait_for_state};
+use crate::objects::{elements, local_volume};
 use crate::pods::{self, DATA};
+use crate::process::run;
 use crate::report::Report;
 
 /// Runs all checks on the second node, which is drained afterwards.
@@ -87,39 +90,11 @@ fn await_pause_hint(master: &Node, node: &Node, expected: bool) -> Result<String
     let is_hint = |problem: &Value| {
         problem["code"] == "W-NODE-PEER-PAUSED" && problem["what"].to_string().contains(node.name())
     };
-    let ((), waited) = retry(TIMEOUT / 5, || {
+    time_until(|| {
         let problems = master.status()?["problems"].take();
-        let has_hint = problems.as_array().into_iter().flatten().any(is_hint);
-        (has_hint == expected)
-            .then_some(())
-            .ok_or_else(|| problems.to_string())
-    })?;
-    Ok(format!("after {:.1} s", waited.as_secs_f64()))
-}
-
-/// Builds a local volume and its claim, as the local-path provisioner creates them.
-fn claim(name: &str, node: &Node, path: &str) -> [Value; 2] {
-    let size = json!({ "storage": "1Mi" });
-    let hostname =
-        json!({ "key": "kubernetes.io/hostname", "operator": "In", "values": [node.name()] });
-    let volume = format!("pvc-{name}");
-    [
-        json!({
-            "apiVersion": "v1", "kind": "PersistentVolume", "metadata": { "name": volume },
-            "spec": {
-                "capacity": size, "accessModes": ["ReadWriteOnce"], "storageClassName": "manual",
-                "local": { "path": path },
-                "nodeAffinity": { "required": { "nodeSelectorTerms": [{ "matchExpressions": [hostname] }] } },
-            },
-        }),
-        json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": { "name": name },
-            "spec": {
-                "accessModes": ["ReadWriteOnce"], "storageClassName": "manual", "volumeName": volume,
-                "resources": { "requests": size },
-            },
-        }),
-    ]
+        let has_hint = elements(&problems).any(is_hint);
+        ensure(has_hint == expected, problems)
+    })
 }
 
 /// Starts a pod with one claim inside the node's directory and one outside. Returns the pod's name.
@@ -138,7 +113,11 @@ fn start_database(master: &Node, node: &Node) -> Result<String, String> {
     spec["containers"][0]["volumeMounts"] = names
         .map(|name| json!({ "name": name, "mountPath": format!("/{name}") }))
         .into();
-    let mut objects = [claim("data", node, &data), claim("media", node, media)].concat();
+    let mut objects = [
+        local_volume("data", node, &data),
+        local_volume("media", node, media),
+    ]
+    .concat();
     objects.push(database);
     pods::apply(master, &objects)?;
     await_running(master, "db")

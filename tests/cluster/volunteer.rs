@@ -3,10 +3,13 @@
 use std::fs;
 use std::process::Command;
 
-use crate::cluster::{Cluster, reload, retry, run, set_config, this_k3s};
+use crate::check::wait_for;
+use crate::cluster::{Cluster, this_k3s};
 use crate::lifecycle::assert_undisturbed;
-use crate::network::SHORT_TIMEOUT;
+use crate::node::{reload, set_config};
+use crate::objects::kubectl;
 use crate::pods;
+use crate::process::run;
 use crate::report::Report;
 
 /// The guide's `hepto-node kubectl` commands on the master.
@@ -39,25 +42,15 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
 fn check_access(cluster: &Cluster) -> Result<String, String> {
     let master = cluster.master();
     for step in STEPS {
-        master.kubectl(&step.split(' ').collect::<Vec<_>>())?;
+        kubectl(master, step)?;
     }
-    let token = master.kubectl(&[
-        "-n",
-        "blog",
-        "create",
-        "token",
-        "editor",
-        "--duration=8760h",
-    ])?;
-    let jsonpath = "-o=jsonpath={.data.ca\\.crt}";
-    let ca = retry(SHORT_TIMEOUT, || {
-        let get = ["-n", "blog", "get", "configmap", "kube-root-ca.crt"];
-        master.kubectl(&[&get[..], &[jsonpath]].concat())
-    })?;
+    let token = kubectl(master, "-n blog create token editor --duration=8760h")?;
+    let query = r"-n blog get configmap kube-root-ca.crt -o=jsonpath={.data.ca\.crt}";
+    let ca = wait_for(|| kubectl(master, query))?;
     let file = master.config.with_file_name("ca.crt");
-    fs::write(&file, ca.0).map_err(|error| error.to_string())?;
+    fs::write(&file, ca).map_err(|error| error.to_string())?;
     let home = cluster.lab.home(7);
-    let kubectl = |args: &[&str]| {
+    let as_editor = |args: &[&str]| {
         let mut command = Command::new(this_k3s());
         let server = std::net::SocketAddr::new(master.spec.uplink[0], 6443);
         command
@@ -70,9 +63,9 @@ fn check_access(cluster: &Cluster) -> Result<String, String> {
             .args(args);
         run(&home, &mut command)
     };
-    kubectl(&["-n", "blog", "create", "configmap", "page"])?;
+    as_editor(&["-n", "blog", "create", "configmap", "page"])?;
     let elsewhere = ["-n", "default", "get", "pods"];
-    match kubectl(&elsewhere) {
+    match as_editor(&elsewhere) {
         Err(message) if message.contains("forbidden") => Ok("elsewhere it is forbidden".to_owned()),
         other => Err(format!("not refused: {other:?}")),
     }

@@ -10,11 +10,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure};
 use serde_json::json;
 
-use crate::TIMEOUT;
-use crate::cluster::retry;
+use crate::check::wait_for;
 
 /// Interval between writes.
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -48,9 +47,18 @@ impl Writer {
         let proxy = node.home().space().spawn(&mut command);
         let proxy = proxy.map_err(|error| error.to_string())?;
         let writer = Writer { proxy, socket };
-        let name = format!("first-by-{}-{}", node.name(), writer.proxy.id());
-        retry(TIMEOUT, || writer.write(&name))?;
+        writer.wait_for_write(&format!("first-by-{}-{}", node.name(), writer.proxy.id()))?;
         Ok(writer)
+    }
+
+    /// Waits until the API acknowledges a write.
+    pub fn wait_for_write(&self, prefix: &str) -> Result<(), String> {
+        let mut attempt = 0;
+        wait_for(|| {
+            // A write that timed out may still have created its object.
+            attempt += 1;
+            self.write(&format!("{prefix}-{attempt}"))
+        })
     }
 
     /// Keeps writing while `action` runs. The object names start with `prefix`.
@@ -101,10 +109,7 @@ impl Writer {
             Ok(String::from_utf8_lossy(&response[..length]).into_owned())
         };
         let response = request().map_err(|error| error.to_string())?;
-        response
-            .starts_with("HTTP/1.1 201")
-            .then_some(())
-            .ok_or(response)
+        ensure(response.starts_with("HTTP/1.1 201"), response)
     }
 }
 

@@ -8,6 +8,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::cluster::K3S_IMAGES_ENV;
+use crate::objects::elements;
 
 /// Repository and source of each required image.
 const REQUIRED: [(&str, &str); 8] = [
@@ -104,11 +105,10 @@ fn describe(images: &[(&str, &str)]) -> String {
 /// Reads the image names from an archive in `docker save` format or OCI layout.
 fn names(archive: &Path) -> Vec<String> {
     let docker = read_json(archive, "manifest.json");
-    let tags = docker.as_array().into_iter().flatten();
-    let tags = tags.flat_map(|image| image["RepoTags"].as_array().into_iter().flatten().cloned());
+    let tags = elements(&docker).flat_map(|image| elements(&image["RepoTags"]).cloned());
     let layout = read_json(archive, "index.json");
-    let images = layout["manifests"].as_array().into_iter().flatten();
-    let names = images.map(|image| image["annotations"]["io.containerd.image.name"].clone());
+    let names = elements(&layout["manifests"])
+        .map(|image| image["annotations"]["io.containerd.image.name"].clone());
     let names: Vec<String> = tags
         .chain(names)
         .filter_map(|name| {

@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 
 use super::images::Images;
 use super::{apply_manifest, wait_for_available};
-use crate::cluster::{Cluster, retry};
-use crate::{TIMEOUT, pods};
+use crate::check::wait_for;
+use crate::cluster::Cluster;
+use crate::pods;
 
 const NAMESPACE: &str = "metallb-system";
 
@@ -32,9 +33,7 @@ pub fn install(cluster: &Cluster, images: &Images) -> Result<String, String> {
     pods::apply(master, &items)?;
     // The API serves a new kind only a moment after its CRD is created.
     let manifest = images.fill(include_str!("metallb.yaml"));
-    retry(TIMEOUT, || {
-        apply_manifest(master, "metallb.yaml", &manifest)
-    })?;
+    wait_for(|| apply_manifest(master, "metallb.yaml", &manifest))?;
     wait_for_available(cluster, NAMESPACE, "deployment/controller")?;
     wait_for_available(cluster, NAMESPACE, "daemonset/speaker")
 }

@@ -1,36 +1,34 @@
 //! Runs Debian's Prometheus next to the nodes of a home, with the shipped rules, as in the guide.
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::sync::Arc;
 
 use hepto_tests::Home;
 use serde_json::Value;
 
 use super::web;
+use crate::process::Daemon;
 
+const RULES: &str = include_str!("../../../dist/prometheus/hepto.rules.yaml");
 const PORT: u16 = 9090;
 
 /// A running Prometheus. Dropping this kills it.
 pub struct Prometheus {
     home: Arc<Home>,
-    process: Child,
+    _daemon: Daemon,
 }
 
 impl Prometheus {
     /// Starts Prometheus in a home, with its files in `dir`. `targets` are node names and their
     /// metrics ports.
-    pub fn start(
-        home: &Arc<Home>,
-        dir: &Path,
-        targets: &[(&str, u16)],
-    ) -> Result<Prometheus, String> {
-        let rules = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../dist/prometheus/hepto.rules.yaml"
-        );
+    pub fn start(home: &Arc<Home>, dir: &Path, targets: &[(&str, u16)]) -> Prometheus {
+        // Prometheus ignores a missing rule file, so the rules are embedded at compile time.
+        let rules = dir.join("rules.yaml");
+        fs::create_dir_all(dir).expect("create the directory");
+        fs::write(&rules, RULES).expect("write the rules");
         let mut config = format!(
             "global: {{scrape_interval: 1s, evaluation_interval: 1s}}\nrule_files: [{rules:?}]\nscrape_configs:\n  \
              - job_name: hepto\n    static_configs:\n"
@@ -41,28 +39,13 @@ impl Prometheus {
             );
         }
         let path = dir.join("prometheus.yml");
-        let log = fs::create_dir_all(dir)
-            .and_then(|()| fs::write(&path, config))
-            .and_then(|()| File::create(dir.join("log")))
-            .map_err(|error| format!("{}: {error}", dir.display()))?;
         let mut command = Command::new("prometheus");
-        command
-            .arg(format!("--config.file={}", path.display()))
-            .arg(format!(
-                "--storage.tsdb.path={}",
-                dir.join("data").display()
-            ))
-            .arg(format!("--web.listen-address={}", address()))
-            .stdout(log.try_clone().map_err(|error| error.to_string())?)
-            .stderr(log);
-        let process = home
-            .space()
-            .spawn(&mut command)
-            .map_err(|error| error.to_string())?;
-        Ok(Prometheus {
+        command.arg("--storage.tsdb.path").arg(dir.join("data"));
+        command.arg(format!("--web.listen-address={}", address()));
+        Prometheus {
             home: home.clone(),
-            process,
-        })
+            _daemon: Daemon::start(home.space(), command.arg("--config.file"), &path, &config),
+        }
     }
 
     /// Runs an instant query. Returns the labels and the value of each series.
@@ -86,12 +69,4 @@ impl Prometheus {
 
 fn address() -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, PORT))
-}
-
-impl Drop for Prometheus {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }

@@ -1,16 +1,13 @@
 //! `ingress status` names the reason why a node is unreachable.
 
-use std::io::Write;
 use std::net::TcpListener;
-use std::thread;
 
-use hepto_tests::Namespaces;
+use hepto_tests::{ensure, enter, serve_http, write_response};
 
 use super::homes::Homes;
-use super::https::read_head;
 use super::outages::VENUS;
-use super::process::nft;
-use super::site::{Site, ensure, ingress, wait_for_states};
+use super::site::{Site, ingress, wait_for_states};
+use crate::process::nft;
 use crate::report::Report;
 
 /// The router serves its own page on IPv4, ahead of any port mapping, and blocks IPv6.
@@ -29,7 +26,10 @@ table inet faulty {
 /// Breaks the router of the second ingress node. Call it before that node opts in.
 pub fn break_router(homes: &Homes) {
     let router = homes.lans[VENUS].router();
-    serve_router_page(router);
+    let listener = enter(router, || TcpListener::bind("0.0.0.0:8080"));
+    serve_http(listener, None, |_, _, stream| {
+        write_response(stream, 200, "", "Router login")
+    });
     nft(router, FAULTY_ROUTER);
 }
 
@@ -57,20 +57,5 @@ pub fn check(site: &Site, report: &mut Report) {
         let codes = ["W-INGRESS-DEVICE", "W-INGRESS-CLOSED", "W-INGRESS-CGNAT"];
         ensure(codes.iter().all(|code| status.contains(code)), status)?;
         Ok(codes.join(", "))
-    });
-}
-
-fn serve_router_page(router: &Namespaces) {
-    let listener = router.run(|| TcpListener::bind("0.0.0.0:8080"));
-    let listener = listener.expect("enter the namespace").expect("a socket");
-    thread::spawn(move || {
-        for mut stream in listener.incoming().flatten() {
-            // Ignore client disconnects.
-            thread::spawn(move || {
-                read_head(&mut std::io::BufReader::new(&stream)).ok();
-                let response = "HTTP/1.1 200 OK\r\nContent-Length: 12\r\n\r\nRouter login";
-                stream.write_all(response.as_bytes()).ok();
-            });
-        }
     });
 }

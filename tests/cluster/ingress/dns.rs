@@ -11,11 +11,11 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_tests::{DNS_ROOTS, DesecLimits, Namespaces};
+use hepto_tests::{DNS_ROOTS, DesecLimits, Namespaces, ensure};
 
 use super::https::Request;
-use super::process::{Daemon, output};
-use crate::cluster::retry_or_panic;
+use crate::check::retry_or_panic;
+use crate::process::{Daemon, output};
 
 /// The only token that the provider accepts.
 pub const DNS_TOKEN: &str = "LabDnsToken0123456789abcdefg";
@@ -59,7 +59,7 @@ impl Dns {
         let query = |server: &str| {
             let mut kdig = Command::new("kdig");
             let response = output(&space, kdig.args(["+short", server, "ns.test"]), "")?;
-            (!response.is_empty()).then_some(()).ok_or(knot.log())
+            ensure(!response.is_empty(), knot.log())
         };
         retry_or_panic("Knot responds", || query(&format!("@{server}")));
         let [ipv4, ipv6] = DNS_ROOTS;

@@ -5,10 +5,13 @@ use std::cell::Cell;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use hepto_tests::{Families, LAN, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix};
+use hepto_tests::{
+    Families, LAN, Lab, Lan, Machine, Miniupnpd, Node, advertise_prefix, ensure, shell,
+};
 
-use super::process::{nft, shell};
-use crate::cluster::{retry, run_cli, set_config};
+use crate::check::retry;
+use crate::node::{run_cli, set_config};
+use crate::process::nft;
 
 /// The carrier's NAT of the third home, which has a random source port per connection.
 const CGNAT_RULES: &str = "
@@ -91,7 +94,7 @@ impl Homes {
     /// Makes the running node of the second home take its IPv6 address from advertisements.
     pub fn use_slaac(&self, node: &Node) -> Result<(), String> {
         let text = std::fs::read_to_string(&node.config).expect("read the config");
-        let is_own_ipv4 = |it: &&str| it.starts_with("192.") && it.ends_with("/24");
+        let is_own_ipv4 = |text: &&str| text.starts_with("192.") && text.ends_with("/24");
         let ipv4 = text.split('"').find(is_own_ipv4).expect("an address");
         set_config(
             node,
@@ -136,7 +139,7 @@ impl Homes {
             advertise_prefix(self.lans[1].router(), prefix, PREFIX_LIFETIME);
             let addresses = node.status()?["network"]["addresses"].to_string();
             let is_found = addresses.contains(prefix.trim_end_matches(':'));
-            is_found.then_some(()).ok_or(addresses)
+            ensure(is_found, addresses)
         };
         retry(ADVERTISEMENT_TIMEOUT, has_address).map(drop)
     }

@@ -5,15 +5,16 @@
 
 use std::time::Instant;
 
-use hepto_tests::{DNS_ROOTS, Families};
+use hepto_tests::{DNS_ROOTS, Families, ensure};
 use serde_json::{Value, json};
 
 use super::homes::Homes;
-use super::process::nft;
 use super::services::Services;
-use super::site::{NAME, Site, URL, ensure, ingress, seconds_since, start_nodes, wait_for_opt_in};
+use super::site::{NAME, Site, URL, ingress, start_nodes, wait_for_opt_in};
 use super::visitor::{Family, Visitor};
-use crate::cluster::{Cluster, retry, retry_or_panic};
+use crate::check::{retry, retry_or_panic, seconds_since, verdict, wait_for};
+use crate::cluster::Cluster;
+use crate::process::nft;
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 
@@ -47,10 +48,7 @@ pub fn check(report: &mut Report) {
     site.deploy();
     let (_, took) = retry_or_panic("the site has a staging certificate", || {
         let status = status(&site)?;
-        ensure(
-            status["sites"][0]["certificate"] == "valid",
-            status.to_string(),
-        )?;
+        ensure(status["sites"][0]["certificate"] == "valid", status)?;
         site.visitor.get_with(Family::Ipv4, &["--insecure", URL])
     });
     report.record(
@@ -92,7 +90,7 @@ fn wait_for_problem(site: &Site, parts: &[&str]) -> Result<String, String> {
         let problem = problems.find(|text| parts.iter().all(|part| text.contains(part)));
         problem.map(|text| text.replace('\n', "")).ok_or(status)
     };
-    retry(TIMEOUT, find).map(|(problem, _)| problem)
+    wait_for(find)
 }
 
 fn switch_server(site: &Site) -> Result<String, String> {
@@ -107,7 +105,7 @@ fn switch_server(site: &Site) -> Result<String, String> {
     )?;
     let start = Instant::now();
     site.enable()?;
-    retry(TIMEOUT, || site.visitor.get(Family::Ipv4, URL))?;
+    wait_for(|| site.visitor.get(Family::Ipv4, URL))?;
     Ok(format!("trusted after {}", seconds_since(start)))
 }
 
@@ -137,13 +135,13 @@ fn fail_upgrade(site: &Site, values: &str, error: &str) -> Result<String, String
     ensure(policy.trim() == "abort", policy)?;
     wait_for_problem(site, &["W-INGRESS-HELM", error])?;
     // The uninstallation would happen in a later run of the job.
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let selector = "-ljob-name=helm-install-hepto-traefik";
         let path = "-ojsonpath={.items[0].status.containerStatuses[0].restartCount}";
         let restarts = site
             .master()
             .kubectl(&["-nkube-system", "get", "pods", selector, path])?;
-        ensure(
+        verdict(
             restarts.trim().parse().unwrap_or(0) >= 2,
             format!("{restarts} restarts"),
         )
@@ -151,13 +149,13 @@ fn fail_upgrade(site: &Site, values: &str, error: &str) -> Result<String, String
     let problem = wait_for_problem(site, &["W-INGRESS-HELM", error])?;
     let summary = watch.observe(watch.start.elapsed());
     let is_intact = summary.failures == 0 && traefik_pod(site, "metadata.uid")? == pod;
-    ensure(is_intact, format!("{summary}; {problem}"))
+    verdict(is_intact, format!("{summary}; {problem}"))
 }
 
 fn correct_config(site: &Site) -> Result<String, String> {
     let start = Instant::now();
     configure(site, "resources: {limits: {memory: 1Gi}}")?;
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let limit = traefik_pod(site, "spec.containers[0].resources.limits.memory")?;
         ensure(limit.trim() == "1Gi", limit)?;
         let problems = status(site)?["problems"].to_string();

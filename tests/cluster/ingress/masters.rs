@@ -1,17 +1,15 @@
 //! The scenarios for three masters: the promotion of two agents, and the loss of a solver pod's home.
 
-use std::fs;
 use std::time::Instant;
-
-use hepto_tests::Node;
 
 use super::homes::{Homes, Outage};
 use super::outages::{MARS, activate};
 use super::services::ACME;
-use super::site::{NAME, Site, URL, ensure, labeled_nodes, seconds_since};
+use super::site::{NAME, Site, URL, labeled_nodes};
 use super::visitor::Family;
 use crate::TIMEOUT;
-use crate::cluster::{retry, run_cli};
+use crate::check::{retry, seconds_since, verdict, wait_for};
+use crate::node::{config_line, replace_config_line, run_cli, set_masters};
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 const SECOND_HOST: &str = "cloud.example.org";
@@ -21,9 +19,7 @@ const SOLVER_LABEL: &str = "acme.cert-manager.io/http01-solver";
 pub fn promote_agents(site: &Site, homes: &Homes) -> Result<String, String> {
     activate(site, homes, MARS)?;
     let cluster_key_line = config_line(site.master(), "cluster_key_file");
-    for node in &site.cluster.nodes {
-        replace_config_line(node, "master", &format!("masters = {MASTERS:?}"));
-    }
+    set_masters(&site.cluster.nodes, &MASTERS);
     for agent in &site.cluster.nodes[1..] {
         replace_config_line(agent, "agent_key_file", &cluster_key_line);
     }
@@ -33,12 +29,12 @@ pub fn promote_agents(site: &Site, homes: &Homes) -> Result<String, String> {
     }
     retry(3 * TIMEOUT, || {
         let members = labeled_nodes(site.master(), "node-role.kubernetes.io/etcd")?;
-        ensure(members == "mars pluto venus", members)
+        verdict(members == "mars pluto venus", members)
     })?;
     site.wait_until_healthy(2)?;
     let took = seconds_since(watch.start);
     let summary = watch.observe(watch.start.elapsed());
-    ensure(
+    verdict(
         summary.failures == 0,
         format!("after {took}; {summary} {}", summary.last_error),
     )
@@ -55,10 +51,10 @@ pub fn lose_solver_home(site: &Site, homes: &Homes) -> Result<String, String> {
     let rule = format!("--rule={SECOND_HOST}/*=site:80,tls=cloud-tls");
     let annotation = "--annotation=kubernetes.io/tls-acme=true";
     master.kubectl(&["create", "ingress", "cloud", &rule, annotation])?;
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let path = "-ojsonpath={.items[*].spec.nodeName}";
         let node = master.kubectl(&["get", "pods", "-l", SOLVER_LABEL, path])?;
-        ensure(node.trim() == "mars", format!("the solver is on {node:?}"))
+        verdict(node.trim() == "mars", format!("the solver is on {node:?}"))
     })?;
     master.kubectl(&["uncordon", "venus", "pluto"])?;
 
@@ -68,16 +64,4 @@ pub fn lose_solver_home(site: &Site, homes: &Homes) -> Result<String, String> {
     let url = format!("https://{SECOND_HOST}/");
     retry(2 * TIMEOUT, || site.visitor.get(Family::Ipv4, &url))?;
     Ok(format!("after {}", seconds_since(start)))
-}
-
-fn config_line(node: &Node, key: &str) -> String {
-    let text = fs::read_to_string(&node.config).expect("read the config");
-    let line = text.lines().find(|it| it.split(' ').next() == Some(key));
-    line.unwrap_or_else(|| panic!("no {key} in {text}")).into()
-}
-
-fn replace_config_line(node: &Node, key: &str, line: &str) {
-    let text = fs::read_to_string(&node.config).expect("read the config");
-    let text = text.replace(&config_line(node, key), line);
-    fs::write(&node.config, text).expect("write the config");
 }

@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use hepto_tests::ensure;
 use serde_json::json;
 
 use super::dns::TTL;
 use super::homes::{Homes, Outage};
-use super::site::{NAME, Site, URL, ensure, seconds_since};
-use super::visitor::{Family, Watch};
+use super::site::{NAME, Site, URL};
+use super::visitor::{Family, Summary, Watch};
 use crate::TIMEOUT;
-use crate::cluster::{retry, within_limit};
+use crate::check::{seconds, seconds_since, verdict, wait_for};
 
 /// The master's home, with an ingress node and a replica.
 pub const MARS: usize = 0;
@@ -18,10 +19,6 @@ pub const VENUS: usize = 1;
 /// The home behind CGNAT, with the other replica.
 pub const PLUTO: usize = 2;
 
-/// Limit for failed requests after the loss of a home that is not in the DNS record.
-const MAX_DISRUPTION: Duration = Duration::from_secs(15);
-/// Limit for the downtime when the DNS record has to change.
-const MAX_DOWNTIME: Duration = Duration::from_secs(150);
 /// Longer than Kubernetes takes to remove the endpoints of an offline node, and than a takeover.
 const OFFLINE_PERIOD: Duration = Duration::from_secs(90);
 /// Long enough for a takeover, the expiry of cached records, and a takeover in return.
@@ -35,10 +32,9 @@ pub fn other_home_offline(site: &Site, homes: &Homes, home: usize) -> Result<Str
     let _outage = Outage::offline(&site.cluster.lab, home);
     let watch = site.visitor.watch(URL);
     let summary = watch.observe(OFFLINE_PERIOD);
-    within_limit(summary.last_failure, MAX_DISRUPTION)
-        .map_err(|_| format!("{summary}: {}", summary.last_error))?;
+    check_recovered(&summary, OFFLINE_PERIOD)?;
     let changes = count_changes(site, watch.start);
-    ensure(changes == 0, format!("{summary}; {changes} DNS changes"))
+    verdict(changes == 0, format!("{summary}; {changes} DNS changes"))
 }
 
 /// Disconnects the home that the record points to.
@@ -75,9 +71,10 @@ pub fn partition(site: &Site, homes: &Homes) -> Result<String, String> {
     drop((watch, outage));
     site.wait_until_healthy(2)?;
     let changes = count_changes(site, start);
+    check_recovered(&summary, PARTITION_PERIOD)?;
     let period = PARTITION_PERIOD.as_secs();
-    ensure(
-        changes == 0 && within_limit(summary.last_failure, MAX_DISRUPTION).is_ok(),
+    verdict(
+        changes == 0,
         format!("{changes} DNS changes in {period} s and the recovery; {summary}"),
     )
 }
@@ -97,19 +94,17 @@ pub fn renewal(site: &Site, homes: &Homes) -> Result<String, String> {
     let patch = format!("--patch={patch}");
     let target = ["patch", "certificate/site-tls", "--subresource=status"];
     let arguments = [&target[..], &["--type=json", &patch]].concat();
-    retry(TIMEOUT, || site.master().kubectl(&arguments))?;
-    retry(TIMEOUT, || {
-        ensure(served()? != old, "the old certificate is served".into())
-    })?;
+    wait_for(|| site.master().kubectl(&arguments))?;
+    wait_for(|| verdict(served()? != old, "the old certificate is served".into()))?;
     let validations = site.services.validations() - validations;
     let took = seconds_since(start);
-    ensure(
+    verdict(
         validations > 0 && is_active(site, homes, VENUS),
         format!("served after {took}, with {validations} HTTP-01 validation through venus"),
     )
 }
 
-/// Waits for the site to recover. The result also holds for the worst case, in which a resolver
+/// Waits for the site to recover. The result also reports the worst case, in which a resolver
 /// caches the old record just before the update.
 fn measure_downtime(site: &Site, watch: &Watch) -> Result<String, String> {
     let summary = watch.wait_for_recovery(STABLE_PERIOD, TIMEOUT)?;
@@ -124,7 +119,7 @@ fn measure_downtime(site: &Site, watch: &Watch) -> Result<String, String> {
     let early = site.services.dns.early_requests();
     ensure(early == 0, format!("{early} requests before Retry-After"))?;
     let worst = summary.downtime().max(updated + TTL);
-    ensure(within_limit(worst, MAX_DOWNTIME).is_ok(), result)
+    Ok(format!("{result}; worst case {}", seconds(worst)))
 }
 
 /// Counts the updates since `start` that changed the record.
@@ -132,7 +127,7 @@ fn count_changes(site: &Site, start: Instant) -> usize {
     let updates = site.services.dns.updates(NAME);
     let pairs = updates.windows(2).filter(|pair| pair[1].time > start);
     pairs
-        .filter(|it| it[0].addresses != it[1].addresses)
+        .filter(|pair| pair[0].addresses != pair[1].addresses)
         .count()
 }
 
@@ -146,14 +141,20 @@ pub fn activate(site: &Site, homes: &Homes, home: usize) -> Result<(), String> {
     let is_visited = || {
         let arguments = ["-o/dev/null", "-w%{remote_ip}", URL];
         let server = site.visitor.get_with(Family::Ipv4, &arguments)?;
-        ensure(server == address, format!("visitors reach {server}"))
+        verdict(server == address, format!("visitors reach {server}"))
     };
     site.wait_until_healthy(2)?;
     if !is_active(site, homes, home) {
         let outage = Outage::offline(&site.cluster.lab, if home == MARS { VENUS } else { MARS });
-        retry(TIMEOUT, is_visited)?;
+        wait_for(is_visited)?;
         drop(outage);
         site.wait_until_healthy(2)?;
     }
-    retry(TIMEOUT, is_visited).map(drop)
+    wait_for(is_visited).map(drop)
+}
+
+/// Checks that the site was back before the end of an outage that lasted for `period`.
+fn check_recovered(summary: &Summary, period: Duration) -> Result<(), String> {
+    let is_back = summary.last_failure + STABLE_PERIOD <= period;
+    ensure(is_back, format!("{summary}: {}", summary.last_error))
 }

@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use super::site::{NAME, Site, URL, ensure, ingress, seconds_since, wait_for_states};
+use hepto_tests::ensure;
+
+use super::site::{NAME, Site, URL, ingress, wait_for_states};
 use super::visitor::Family;
-use crate::TIMEOUT;
 use crate::apps::{apply_manifest, wait_for_available};
-use crate::cluster::retry;
+use crate::check::{seconds_since, verdict, wait_for};
 
 /// Disables ingress, and checks that its workloads and the nodes' copies of the token are gone.
 pub fn disable(site: &Site) -> Result<String, String> {
@@ -17,7 +18,7 @@ pub fn disable(site: &Site) -> Result<String, String> {
     ensure(cache.exists(), format!("{} is missing", cache.display()))?;
     ingress(master, &["disable"])?;
     let took = seconds_since(start);
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let kinds = "helmcharts,ingressclasses,ingresses,services,pods,secrets";
         let objects = master.kubectl(&["get", kinds, "--all-namespaces", "-oname"])?;
         let parts = ["traefik", "hepto-ingress", "cert-manager"];
@@ -26,7 +27,7 @@ pub fn disable(site: &Site) -> Result<String, String> {
         let mut left = objects.lines().filter(|name| !is_kept(name));
         let left = left.find(|name| parts.iter().any(|part| name.contains(part)));
         left.map_or(Ok(()), |name| Err(format!("{name} is left")))?;
-        ensure(!cache.exists(), format!("{} is left", cache.display()))
+        verdict(!cache.exists(), format!("{} is left", cache.display()))
     })?;
     master.kubectl(&["get", "secret/site-tls", "ingress/site"])?;
     let page = site.visitor.get(Family::Ipv4, URL);
@@ -53,11 +54,11 @@ pub fn own_controller(site: &Site, addresses: &[IpAddr]) -> Result<String, Strin
 
     site.enable()?;
     wait_for_states(master, ["reachable"; 2])?;
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let is_updated = dns.updates(NAME).len() > updates && site.published() == addresses;
-        ensure(is_updated, format!("{:?}", dns.updates(NAME)))
+        verdict(is_updated, format!("{:?}", dns.updates(NAME)))
     })?;
-    retry(TIMEOUT, || site.visitor.get(Family::Ipv4, URL))?;
+    wait_for(|| site.visitor.get(Family::Ipv4, URL))?;
     let after = installed()?;
     ensure(after == before, format!("before: {before}after: {after}"))?;
     site.wait_for_status_row(master.name(), &["reachable", "active"])

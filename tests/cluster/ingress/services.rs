@@ -10,19 +10,17 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Arc;
 
-use hepto_tests::{DNS_ROOTS, Lab, Namespaces, Node};
+use hepto_tests::{DNS_ROOTS, Lab, Namespaces, Node, ensure, shell};
 use nix::mount::{MsFlags, mount};
 use serde_json::json;
 
-pub use super::dns::DNS_TOKEN;
+use super::charts;
 use super::dns::Dns;
-use super::https::{Identity, Request};
-use super::process::{Daemon, output, shell};
-use super::{charts, https};
-use crate::TIMEOUT;
+use super::https::{self, Identity, Request};
 use crate::apps::apply_manifest;
 use crate::apps::images::{Images, K3S};
-use crate::cluster::{retry, retry_or_panic};
+use crate::check::{retry_or_panic, wait_for};
+use crate::process::{Daemon, output};
 
 /// The system's CA bundle. The lab mounts its own over it.
 pub const CA_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
@@ -147,9 +145,9 @@ impl Services {
         let is_enforced = || {
             apply_manifest(master, "chart-ca.yaml", &policy)?;
             let chart = master.kubectl(&["create", "--dry-run=server", "-oyaml", "-f", &probe])?;
-            chart.contains("repoCA").then_some(()).ok_or(chart)
+            ensure(chart.contains("repoCA"), chart)
         };
-        retry(TIMEOUT, is_enforced).map(drop)
+        wait_for(is_enforced)
     }
 
     /// The options of `ingress enable` that select Pebble.

@@ -3,15 +3,16 @@
 use std::net::IpAddr;
 use std::time::Instant;
 
-use hepto_tests::{Machine, Node};
+use hepto_tests::{Machine, Node, ensure};
 use serde_json::Value;
 
-use super::process::output;
-use super::services::{DNS_TOKEN, Services};
+use super::dns::DNS_TOKEN;
+use super::services::Services;
 use super::visitor::{Family, Visitor};
-use crate::TIMEOUT;
 use crate::apps::{apply_manifest, wait_for_available};
-use crate::cluster::{Cluster, install_images, ready_nodes, retry, retry_or_panic, this_k3s};
+use crate::check::{retry_or_panic, seconds_since, verdict, wait_for};
+use crate::cluster::{Cluster, install_images, this_k3s};
+use crate::node::run_with_config;
 use crate::report::Report;
 
 /// The name that the nodes update.
@@ -48,8 +49,7 @@ pub fn start_nodes(machines: &[(&Machine<'_>, &str, &[&str])]) -> Vec<Node> {
 
 /// Runs `hepto-node ingress` on a node's machine.
 pub fn ingress(node: &Node, arguments: &[&str]) -> Result<String, String> {
-    let mut command = node.command(&[&["ingress"], arguments, &["--config"]].concat());
-    output(node.home().space(), command.arg(&node.config), "")
+    run_with_config(node, &[&["ingress"], arguments].concat())
 }
 
 /// Returns the names of the Nodes with this label, sorted and separated by spaces.
@@ -63,7 +63,7 @@ pub fn labeled_nodes(master: &Node, label: &str) -> Result<String, String> {
 pub fn wait_for_opt_in(master: &Node, expected: &str) {
     retry_or_panic("the nodes have opted in", || {
         let names = labeled_nodes(master, "hepto-node/ingress")?;
-        ensure(names == expected, names)
+        verdict(names == expected, names)
     });
 }
 
@@ -100,14 +100,14 @@ impl Site {
             let url = format!("http://{HOST}/");
             let arguments = ["-o/dev/null", "-w%{http_code} %{redirect_url}", &url];
             let response = self.visitor.get_with(Family::Ipv4, &arguments)?;
-            ensure(response.ends_with(URL), response)
+            verdict(response.ends_with(URL), response)
         });
     }
 
     /// Makes the cluster ready for `ingress enable`.
     pub fn prepare(&self) {
         let (master, dns) = (self.master(), &self.services.dns);
-        retry_or_panic("all nodes are Ready", || self.are_nodes_ready());
+        retry_or_panic("all nodes are Ready", || self.cluster.check_nodes_ready());
         let prepared = self.services.prepare_cluster(master);
         prepared.expect("the admission policy is enforced");
         dns.set(HOST, "CNAME", &[&format!("{NAME}.")]);
@@ -150,30 +150,23 @@ impl Site {
             let names = (self.master()).kubectl(&["get", "pods", "-A", "-l", label, path])?;
             nodes.extend(names.split_whitespace().map(str::to_owned));
         }
-        let is_on_master = nodes.iter().all(|it| it == self.master().name());
-        ensure(nodes.len() >= 5 && is_on_master, nodes.join(" "))
+        let is_on_master = nodes.iter().all(|node| node == self.master().name());
+        verdict(nodes.len() >= 5 && is_on_master, nodes.join(" "))
     }
 
     fn check_client_addresses(&self) -> Result<String, String> {
         for family in Family::BOTH {
             for replica in self.replicas {
-                let page = retry(TIMEOUT, || {
+                let page = wait_for(|| {
                     let page = self.visitor.get(family, URL)?;
-                    ensure(page.starts_with(replica), page)
-                });
-                let (page, _) = page?;
+                    verdict(page.starts_with(replica), page)
+                })?;
                 ensure(page.ends_with(family.visitor_address()), page)?;
             }
         }
         let [ipv4, ipv6] = Family::BOTH.map(Family::visitor_address);
         let replicas = self.replicas.join(" and ");
         Ok(format!("{ipv4} and {ipv6}, on {replicas}"))
-    }
-
-    fn are_nodes_ready(&self) -> Result<String, String> {
-        let ready = ready_nodes(self.master())?;
-        let is_complete = ready.len() == self.cluster.nodes.len();
-        ensure(is_complete, format!("Ready: {ready:?}"))
     }
 
     fn is_served(&self) -> Result<(), String> {
@@ -183,14 +176,14 @@ impl Site {
 
     /// Waits until the first `ingress_nodes` are reachable, and the cluster and the site are healthy.
     pub fn wait_until_healthy(&self, ingress_nodes: usize) -> Result<(), String> {
-        retry(TIMEOUT, || self.are_nodes_ready())?;
+        wait_for(|| self.cluster.check_nodes_ready())?;
         for node in self.replicas {
             wait_for_available(&self.cluster, "default", &format!("deployment/site-{node}"))?;
         }
         for node in &self.cluster.nodes[..ingress_nodes] {
             wait_for_states(node, ["reachable"; 2])?;
         }
-        retry(TIMEOUT, || self.is_served()).map(drop)
+        wait_for(|| self.is_served())
     }
 
     /// Returns the addresses of the last update of [`NAME`].
@@ -205,12 +198,12 @@ impl Site {
             let status = ingress(self.master(), &["status"])?;
             let mut rows = status.lines().map(str::trim);
             let is_match = |row: &&str| {
-                row.split(' ').next() == Some(node) && parts.iter().all(|it| row.contains(it))
+                row.split(' ').next() == Some(node) && parts.iter().all(|part| row.contains(part))
             };
             let row = rows.find(is_match).map(str::to_owned);
             row.ok_or(status)
         };
-        retry(TIMEOUT, find_row).map(|(row, _)| row)
+        wait_for(find_row)
     }
 }
 
@@ -220,19 +213,7 @@ pub fn wait_for_states(node: &Node, expected: [&str; 2]) -> Result<(), String> {
         let status: Value = node.status()?["ingress"].take();
         let states = ["ipv4", "ipv6"].map(|family| status[family]["state"].as_str());
         let description = format!("{}: {status}", node.name());
-        ensure(states == expected.map(Some), description)
+        verdict(states == expected.map(Some), description)
     };
-    retry(TIMEOUT, has_states).map(drop)
-}
-
-/// Returns an observation, as an error unless it is as expected.
-pub fn ensure(is_expected: bool, observation: String) -> Result<String, String> {
-    match is_expected {
-        true => Ok(observation),
-        false => Err(observation),
-    }
-}
-
-pub fn seconds_since(start: Instant) -> String {
-    format!("{:.0} s", start.elapsed().as_secs_f64())
+    wait_for(has_states).map(drop)
 }

@@ -1,6 +1,6 @@
 //! A slow upload and a WebSocket, which run in the background.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
@@ -10,11 +10,11 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-use super::https::read_head;
-use super::process::{spawn_piped, wait};
 use super::services::CA_BUNDLE;
-use super::site::{HOST, URL, ensure, seconds_since};
+use super::site::{HOST, URL};
 use super::visitor::Visitor;
+use crate::check::{seconds_since, verdict};
+use crate::process::{spawn_piped, wait};
 use crate::report::Report;
 
 static UPLOAD_CHUNK: [u8; 64 * 1024] = [b'x'; _];
@@ -69,7 +69,7 @@ fn upload(visitor: &Visitor, address: IpAddr) -> Result<String, String> {
     }
     drop(body);
     let size = wait(child).map_err(|error| format!("after {}: {error}", seconds_since(start)))?;
-    ensure(
+    verdict(
         size.parse() == Ok(UPLOAD_CHUNKS * UPLOAD_CHUNK.len()),
         format!("{size} bytes arrived in {}", seconds_since(start)),
     )
@@ -119,4 +119,10 @@ fn connect(address: IpAddr) -> io::Result<StreamOwned<ClientConnection, TcpStrea
     let socket = TcpStream::connect_timeout(&(address, 443).into(), IO_TIMEOUT)?;
     socket.set_read_timeout(Some(IO_TIMEOUT))?;
     Ok(StreamOwned::new(connection, socket))
+}
+
+/// Reads the start line and the headers of an HTTP message.
+fn read_head(reader: &mut impl BufRead) -> io::Result<Vec<String>> {
+    let is_end = |line: &io::Result<String>| line.as_ref().is_ok_and(String::is_empty);
+    reader.lines().take_while(|line| !is_end(line)).collect()
 }

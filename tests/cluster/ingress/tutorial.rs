@@ -12,14 +12,17 @@ use std::time::{Duration, Instant};
 
 use hepto_tests::{Lab, Machine, Namespaces, Node};
 
+use super::dns::DNS_TOKEN;
 use super::homes::Homes;
-use super::process::{on_terminal, output};
-use super::services::{DNS_TOKEN, Services};
-use super::site::{ensure, seconds_since, wait_for_opt_in};
+use super::services::Services;
+use super::site::wait_for_opt_in;
 use super::visitor::{Family, Visitor};
 use crate::TIMEOUT;
 use crate::apps::images::{Images, K3S};
-use crate::cluster::{Cluster, install_images, program_under_test, retry, run_cli, this_k3s};
+use crate::check::{retry, seconds_since, verdict, wait_for};
+use crate::cluster::{Cluster, install_images, program_under_test, this_k3s};
+use crate::node::{run_cli, run_with_config};
+use crate::process::{on_terminal, output, run};
 use crate::report::Report;
 
 const PAGE: &str = include_str!("../../../docs/guide/first-website.md");
@@ -94,7 +97,7 @@ pub fn check(report: &mut Report) {
     let challenge = retry(SITE_TIMEOUT, || {
         let arguments = ["-L", "--no-fail", "-o/dev/null", "-w%{http_code}", URL];
         let status = visitor.get_with(Family::Ipv4, &arguments)?;
-        ensure(status == "401", format!("status {status}"))
+        verdict(status == "401", format!("status {status}"))
     });
     challenge.unwrap_or_else(|error| panic!("{URL}: {error}\n{}", describe(&nodes[0])));
     report.record(
@@ -113,7 +116,7 @@ fn check_site(cluster: &Cluster, visitor: &Visitor, password: &str, report: &mut
     let master = cluster.master();
     report.check("the installer rejects a wrong password", || {
         match install(visitor, "wrong") {
-            Err(error) => ensure(error.contains("401"), error),
+            Err(error) => verdict(error.contains("401"), error),
             Ok(page) => Err(page),
         }
     });
@@ -125,13 +128,12 @@ fn check_site(cluster: &Cluster, visitor: &Visitor, password: &str, report: &mut
     report.check("both volumes are backed up to the two other homes", || {
         let others = backup_nodes(master)?;
         for volume in VOLUMES {
-            retry(TIMEOUT, || master.check_backups(volume, &others))?;
+            wait_for(|| master.check_backups(volume, &others))?;
         }
         Ok(others.join(" and "))
     });
     report.check("the master takes a snapshot for the operator key", || {
-        let mut command = master.command(&["snapshot", "now", "--config"]);
-        output(master.home().space(), command.arg(&master.config), "")?;
+        run_with_config(master, &["snapshot", "now"])?;
         Ok("exit code 0".to_owned())
     });
     report.check("the site moves to another home with its data", || {
@@ -139,7 +141,7 @@ fn check_site(cluster: &Cluster, visitor: &Visitor, password: &str, report: &mut
         master.volume(&format!("move site {target} --yes"))?;
         wait_for_home_page(visitor)?;
         let has_moved = !backup_nodes(master)?.contains(&target);
-        ensure(has_moved, format!("to {target}"))
+        verdict(has_moved, format!("to {target}"))
     });
 }
 
@@ -160,16 +162,9 @@ fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
 fn upload(cluster: &Cluster, visitor: &Visitor) -> Result<String, String> {
     const SIZE: usize = 20 << 20;
     let script = r#"echo '<?php echo $_FILES["file"]["size"];' >/var/www/html/size.php"#;
-    let exec = [
-        "-nsite",
-        "exec",
-        "deployment/wordpress",
-        "-cwordpress",
-        "--",
-    ];
-    cluster
-        .master()
-        .kubectl(&[&exec[..], &["sh", "-c", script]].concat())?;
+    let exec = "-nsite exec deployment/wordpress -cwordpress -- sh -c";
+    let exec = Vec::from_iter(exec.split(' ').chain([script]));
+    cluster.master().kubectl(&exec)?;
     let mut curl = Visitor::curl();
     curl.args(["--ipv4", "--max-time", &TIMEOUT.as_secs().to_string()]);
     curl.args([
@@ -178,17 +173,17 @@ fn upload(cluster: &Cluster, visitor: &Visitor) -> Result<String, String> {
         &format!("{URL}size.php"),
     ]);
     let size = output(visitor.space(), &mut curl, &"x".repeat(SIZE))?;
-    ensure(size == SIZE.to_string(), format!("{size} bytes"))
+    verdict(size == SIZE.to_string(), format!("{size} bytes"))
 }
 
 /// Waits until both address families serve the title, which comes from the database.
 fn wait_for_home_page(visitor: &Visitor) -> Result<String, String> {
     for family in Family::BOTH {
-        retry(TIMEOUT, || {
+        wait_for(|| {
             let page = visitor.get(family, URL)?;
             let has_title = page.contains(&format!("<title>{TITLE}"));
             // Links show whether WordPress knows that it is behind an HTTPS proxy.
-            ensure(has_title && page.contains(URL), page)
+            verdict(has_title && page.contains(URL), page)
         })?;
     }
     Ok("IPv4 and IPv6".to_owned())
@@ -200,9 +195,9 @@ fn backup_nodes(master: &Node) -> Result<Vec<&'static str>, String> {
     let primary = master.kubectl(&["-n", "site", "get", "pods", "-lapp=wordpress", path])?;
     let others: Vec<_> = NODES
         .into_iter()
-        .filter(|it| *it != primary.trim())
+        .filter(|node| *node != primary.trim())
         .collect();
-    ensure(others.len() == 2, format!("the site runs on {primary:?}")).map(|_| others)
+    verdict(others.len() == 2, format!("the site runs on {primary:?}")).map(|_| others)
 }
 
 /// Returns the state of the pods and of ingress, for a failure message.

@@ -5,11 +5,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Families, Home, Lab, Lan, Namespaces};
+use hepto_tests::{Families, Home, Lab, Lan, Namespaces, ensure};
 
-use super::process::output;
 use super::services::CA_BUNDLE;
-use crate::cluster::retry;
+use crate::check::retry;
+use crate::objects::get;
+use crate::process::output;
 
 /// A request that takes longer has failed.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -182,24 +183,30 @@ impl Watch {
         let has_recovered = || {
             let summary = self.summary();
             let end = summary.last_failure + stable + REQUEST_TIMEOUT;
-            match summary.failures > 0 && self.start.elapsed() > end {
-                true => Ok(summary),
-                false => Err(format!("{summary}: {}", summary.last_error)),
-            }
+            ensure(
+                summary.failures > 0 && self.start.elapsed() > end,
+                format!("{summary}: {}", summary.last_error),
+            )?;
+            Ok(summary)
         };
         retry(timeout, has_recovered).map(|(summary, _)| summary)
     }
 
     fn summary(&self) -> Summary {
         let samples = self.samples.lock().expect("no thread panicked");
-        let (failed, served): (Vec<_>, Vec<_>) = samples.iter().partition(|it| it.error.is_some());
-        let last = failed.iter().max_by_key(|it| it.start);
-        let slowest = served.iter().map(|it| it.duration).max();
+        let (failed, served): (Vec<_>, Vec<_>) =
+            samples.iter().partition(|sample| sample.error.is_some());
+        let last = failed.iter().max_by_key(|sample| sample.start);
+        let slowest = served.iter().map(|sample| sample.duration).max();
         Summary {
             requests: samples.len(),
             failures: failed.len(),
-            last_failure: last.map(|it| it.start - self.start).unwrap_or_default(),
-            last_error: last.and_then(|it| it.error.clone()).unwrap_or_default(),
+            last_failure: last
+                .map(|sample| sample.start - self.start)
+                .unwrap_or_default(),
+            last_error: last
+                .and_then(|sample| sample.error.clone())
+                .unwrap_or_default(),
             slowest: slowest.unwrap_or_default(),
         }
     }

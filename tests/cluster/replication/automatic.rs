@@ -3,13 +3,14 @@
 use std::process::Command;
 use std::time::SystemTime;
 
-use hepto_tests::{Filter, stdout};
+use hepto_tests::{Filter, ensure, stdout};
 use serde_json::json;
 
 use super::database::{DATABASES, Database};
-use super::shop::{Shop, Size, for_each_database, seconds};
+use super::shop::{Shop, Size, for_each_database};
 use crate::TIMEOUT;
-use crate::cluster::{retry, wait_for_state};
+use crate::check::{retry, seconds, wait_for};
+use crate::node::wait_for_state;
 use crate::report::Report;
 
 /// Runs all checks.
@@ -24,9 +25,9 @@ pub fn check(report: &mut Report) {
     report.check(
         "the primary's home goes offline: another home takes over, with a delay of 60 s",
         || {
-            let (first, _) = retry(TIMEOUT, || {
+            let first = wait_for(|| {
                 let acknowledged = shop.acknowledged(DATABASES[0]).0;
-                let first = acknowledged.into_iter().find(|it| it.node != "venus");
+                let first = acknowledged.into_iter().find(|write| write.node != "venus");
                 first.ok_or("only venus has written".to_owned())
             })?;
             successor = first.node;
@@ -63,9 +64,7 @@ pub fn check(report: &mut Report) {
             shop.master().volume(&format!("discard {name} --yes"))?;
             let (_, took) = retry(TIMEOUT, || {
                 let status = shop.master().volume_status(&name)?;
-                (status["diverged"] == json!([]))
-                    .then_some(())
-                    .ok_or(status.to_string())
+                ensure(status["diverged"] == json!([]), status)
             })?;
             Ok(seconds(took))
         })
@@ -75,23 +74,23 @@ pub fn check(report: &mut Report) {
 
 fn recover_diverged_copy(shop: &Shop, database: Database) -> Result<String, String> {
     let (master, name) = (shop.master(), database.volume());
-    let (snapshot, _) = retry(TIMEOUT, || {
+    let snapshot = wait_for(|| {
         let history = master.volume_history(&name)?;
-        let diverged = history.iter().find(|it| it["kind"] == "diverged");
-        let id = diverged.and_then(|it| it["snapshot"].as_str());
+        let diverged = history.iter().find(|entry| entry["kind"] == "diverged");
+        let id = diverged.and_then(|entry| entry["snapshot"].as_str());
         id.map(str::to_owned)
             .ok_or(format!("none has diverged: {history:?}"))
     })?;
-    retry(TIMEOUT, || {
+    wait_for(|| {
         let problems = master.problems_about(&name)?;
-        let has_warning = problems.iter().any(|it| it["code"] == "W-VOLUME-DIVERGED");
-        has_warning
-            .then_some(())
-            .ok_or(format!("no warning: {problems:?}"))
+        let has_warning = problems
+            .iter()
+            .any(|problem| problem["code"] == "W-VOLUME-DIVERGED");
+        ensure(has_warning, format!("no warning: {problems:?}"))
     })?;
     let claim = format!("{}-rescued", database.name);
     let restore = format!("restore {name} --snapshot {snapshot} --into {claim}");
-    retry(TIMEOUT, || master.volume(&restore))?;
+    wait_for(|| master.volume(&restore))?;
     // The check does not run as root, and so cannot enter the node's directory.
     let copy = hepto_tests::directory().join(&claim);
     stdout(
@@ -101,9 +100,12 @@ fn recover_diverged_copy(shop: &Shop, database: Database) -> Result<String, Stri
             .arg(&copy),
     )?;
     let mut on_venus = shop.acknowledged(database);
-    on_venus.0.retain(|it| it.node == "venus");
+    on_venus.0.retain(|write| write.node == "venus");
     database.check(&copy)?.check_contains(&on_venus)?;
-    let backed_up = shop.stored(database)?.last_on("venus").map(|it| it.number);
+    let backed_up = shop
+        .stored(database)?
+        .last_on("venus")
+        .map(|write| write.number);
     let recovered = on_venus.0.len().saturating_sub(backed_up.unwrap_or(0));
     Ok(format!("{recovered} transactions that no backup had"))
 }

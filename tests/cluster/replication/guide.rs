@@ -12,8 +12,9 @@ use anyhow::{Context, Error, Result, bail, ensure};
 use hepto_tests::directory;
 
 use super::homes::{self, Provisioner};
-use crate::cluster::{eventually, set_config, wait_for_state};
+use crate::check::eventually;
 use crate::gitea::{DATABASE, FILES, Gitea, REPOSITORIES};
+use crate::node::{operator_key, set_config, wait_for_state};
 use crate::report::Report;
 use crate::terminal::{self, PROMPT};
 
@@ -27,9 +28,6 @@ const UNSAVED: &str = "unsaved";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    if !homes::require_images(report) {
-        return;
-    }
     let usb_disk = homes::mount_disk(&directory().join("usb"));
     fs::create_dir(usb_disk.join("hepto")).expect("create a directory");
     // The test's directory has the keys, so a node refuses it as data.
@@ -96,10 +94,7 @@ fn run_step(gitea: &mut Gitea, step: &str, photos: &Path) -> Result<()> {
         ["volume", "discard", _] => {
             run(gitea, step, &[PROMPT])?;
             eventually(|| {
-                let status = gitea
-                    .master()
-                    .volume_status("blog/data")
-                    .map_err(Error::msg)?;
+                let status = gitea.volume_status(FILES)?;
                 ensure!(status["diverged"] == serde_json::json!([]), "{status}");
                 Ok(())
             })
@@ -280,10 +275,7 @@ fn diverged_snapshot(gitea: &Gitea) -> Result<String> {
 }
 
 fn volume_id(gitea: &Gitea) -> Result<String> {
-    let status = gitea
-        .master()
-        .volume_status("blog/data")
-        .map_err(Error::msg)?;
+    let status = gitea.volume_status(FILES)?;
     Ok(status["id"].as_str().context("no ID")?.to_owned())
 }
 
@@ -294,7 +286,7 @@ fn on_backup_node(gitea: &Gitea, block: &str) -> Result<String> {
         .replace("/media/disk/backups", &backups)
         .replace("/srv/happy/backups", &backups)
         .replace("/media/offline", "$HOME/offline")
-        .replace("operator.key", &homes::snapshot_key().to_string_lossy())
+        .replace("operator.key", &operator_key().to_string_lossy())
         .replace("VOLUME_ID", &volume_id(gitea)?);
     terminal::run(node, &script)
 }

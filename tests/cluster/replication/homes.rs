@@ -5,10 +5,9 @@ use std::process::Command;
 
 use hepto_tests::{Node, NodeSpec, stdout};
 
-use crate::cluster::{
-    Cluster, K3S_IMAGES_ENV, json as get, program_under_test, retry_or_panic, wait_for_state,
-};
-use crate::report::Report;
+use crate::check::retry_or_panic;
+use crate::cluster::{Cluster, K3S_IMAGES_ENV, json as get};
+use crate::node::{generate_operator_key, wait_for_state};
 
 const LAYOUT: [(u8, &str); 3] = [(1, "mars"), (2, "venus"), (3, "pluto")];
 const UNUSED_ADD_ONS: &str = "traefik,servicelb,coredns,metrics-server";
@@ -20,16 +19,6 @@ pub enum Provisioner {
     Disabled,
 }
 
-/// Returns whether the provisioner's images are available. If not, reports the test as not run.
-pub fn require_images(report: &mut Report) -> bool {
-    let has_images = std::env::var_os(K3S_IMAGES_ENV).is_some();
-    if !has_images {
-        let reason = format!("{K3S_IMAGES_ENV} is not set");
-        report.record("NOT RUN: requires the images of k3s", &reason);
-    }
-    has_images
-}
-
 /// Starts the nodes, and returns before they are ready.
 pub fn start(provisioner: Provisioner) -> Cluster {
     start_with(provisioner, |spec| spec.with("backup", "space = \"8G\""))
@@ -37,9 +26,11 @@ pub fn start(provisioner: Provisioner) -> Cluster {
 
 /// Like [`start`], but the nodes offer space only if `settings` adds it.
 pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
-    let mut generate = Command::new(program_under_test());
-    generate.args(["keys", "generate", "operator", "--out"]);
-    let recipient = stdout(generate.arg(snapshot_key())).expect("generate a key");
+    assert!(
+        matches!(provisioner, Provisioner::Disabled) || std::env::var_os(K3S_IMAGES_ENV).is_some(),
+        "the local-path provisioner needs the images of k3s: set {K3S_IMAGES_ENV}"
+    );
+    let recipient = generate_operator_key();
     let disabled = match provisioner {
         Provisioner::Enabled => UNUSED_ADD_ONS.to_owned(),
         Provisioner::Disabled => format!("{UNUSED_ADD_ONS},local-storage"),
@@ -50,7 +41,7 @@ pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeS
     let mut cluster = Cluster::with_layout(&LAYOUT, |number, spec| {
         let storage = disks[usize::from(number) - 1].clone();
         let spec = settings(NodeSpec { storage, ..spec });
-        let spec = spec.with("snapshot", recipient.trim());
+        let spec = spec.with("snapshot", &recipient);
         let spec = spec.with("snapshot", "every = \"never\"");
         match number {
             1 => spec.with("k3s", &format!(r#"args = ["--disable={disabled}"]"#)),
@@ -72,11 +63,6 @@ pub fn wait_until_ready(cluster: &Cluster) {
     }
 }
 
-/// Returns the path of the snapshot recipient's private key.
-pub fn snapshot_key() -> PathBuf {
-    hepto_tests::directory().join("snapshot.key")
-}
-
 /// Returns the node and the host path of a claim's directory.
 pub fn locate(
     cluster: &Cluster,
@@ -84,9 +70,9 @@ pub fn locate(
     claim: &str,
 ) -> Result<(String, PathBuf), String> {
     let master = cluster.master();
-    let claim = get(master, &["get", "--namespace", namespace, "pvc", claim])?;
+    let claim = get(master, &format!("--namespace {namespace} pvc {claim}"))?;
     let volume = claim["spec"]["volumeName"].as_str().ok_or("not bound")?;
-    let volume = get(master, &["get", "pv", volume])?;
+    let volume = get(master, &format!("pv {volume}"))?;
     let term = &volume["spec"]["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
     let name = &term["matchExpressions"][0]["values"][0];
     let node = cluster.nodes.iter().find(|node| name == node.name());

@@ -4,12 +4,13 @@ use std::fs;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Error, Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
 use super::homes::{self, Provisioner};
-use crate::cluster::{eventually, wait_for_state};
+use crate::check::eventually;
 use crate::gitea::{DATABASE, FILES, Gitea, REPOSITORIES};
+use crate::node::wait_for_state;
 use crate::report::Report;
 use crate::terminal::{self, PROMPT, Transcript};
 
@@ -78,9 +79,6 @@ pub fn check(report: &mut Report) {
             names.contains(name),
             "{INCIDENTS_ENV}: {name:?} is not one of {names:?}"
         );
-    }
-    if !homes::require_images(report) {
-        return;
     }
     let mut cluster = homes::start(Provisioner::Enabled);
     homes::wait_until_ready(&cluster);
@@ -244,10 +242,7 @@ fn not_ready_on_target(gitea: &mut Gitea) -> Result<()> {
 
 fn wait_for_volume_state(gitea: &Gitea, claim: &str, state: &str) -> Result<()> {
     eventually(|| {
-        let status = gitea
-            .master()
-            .volume_status(&format!("blog/{claim}"))
-            .map_err(Error::msg)?;
+        let status = gitea.volume_status(claim)?;
         ensure!(status["state"] == state, "{status}");
         Ok(())
     })

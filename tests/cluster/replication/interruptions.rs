@@ -6,9 +6,10 @@ use std::time::Instant;
 use hepto_tests::poll_fast;
 use serde_json::json;
 
-use super::shop::{Shop, Size, VOLUMES, seconds};
+use super::shop::{Shop, Size, VOLUMES};
 use crate::TIMEOUT;
-use crate::cluster::{retry, wait_for_state};
+use crate::check::{retry, seconds, seconds_since};
+use crate::node::wait_for_state;
 use crate::report::Report;
 
 /// Runs all checks.
@@ -59,13 +60,10 @@ fn move_with_crashes(shop: &mut Shop) -> Result<String, String> {
         }
         Err(format!("at step {step}"))
     })?;
-    match steps.is_empty() {
-        true => Err("no step was observed".into()),
-        false => Ok(format!(
-            "{}: {}",
-            steps.join(", "),
-            seconds(start.elapsed())
-        )),
+    if steps.is_empty() {
+        Err("no step was observed".into())
+    } else {
+        Ok(format!("{}: {}", steps.join(", "), seconds_since(start)))
     }
 }
 

@@ -4,13 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use hepto_tests::{ensure, shell};
 use serde_json::{Value, json};
 
 use super::homes::{self, Provisioner};
-use super::shop::seconds;
-use crate::cluster::{Cluster, retry};
+use crate::check::{seconds, seconds_since, wait_for};
+use crate::cluster::Cluster;
+use crate::objects::kubectl;
+use crate::pods;
 use crate::report::Report;
-use crate::{TIMEOUT, pods};
 
 const NAMESPACE: &str = "notes";
 /// The claim that the provisioner creates. Each claim has a Deployment of the same name.
@@ -22,9 +24,6 @@ const HELPER_POD: &str = r"jsonpath={.data.helperPod\.yaml}";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    if !homes::require_images(report) {
-        return;
-    }
     let mut cluster = homes::start(Provisioner::Enabled);
     homes::wait_until_ready(&cluster);
     let notes = Notes(&cluster);
@@ -72,7 +71,7 @@ impl Notes<'_> {
         self.shell(ORIGINAL, "echo first >/data/note")?;
         let (primary, _) = self.locate(ORIGINAL)?;
         self.wait_for_backups(ORIGINAL, &primary)?;
-        Ok(format!("on {primary}, after {}", seconds(start.elapsed())))
+        Ok(format!("on {primary}, after {}", seconds_since(start)))
     }
 
     fn restore_in_place(&self) -> Result<String, String> {
@@ -81,14 +80,14 @@ impl Notes<'_> {
         let start = Instant::now();
         self.volume(&format!("restore {NAMESPACE}/{ORIGINAL} --yes"))?;
         self.check_contents(ORIGINAL, "first")?;
-        Ok(format!("running after {}", seconds(start.elapsed())))
+        Ok(format!("running after {}", seconds_since(start)))
     }
 
     fn restore_into_claim(&self) -> Result<String, String> {
         let name = format!("{NAMESPACE}/{ORIGINAL}");
         let history = self.0.master().volume_history(&name)?;
-        let safety = history.iter().find(|it| it["kind"] == "safety");
-        let id = safety.and_then(|it| it["snapshot"].as_str());
+        let safety = history.iter().find(|entry| entry["kind"] == "safety");
+        let id = safety.and_then(|entry| entry["snapshot"].as_str());
         let id = id.ok_or(format!("no safety backup in {history:?}"))?;
         self.volume(&format!("restore {name} --snapshot {id} --into {COPY}"))?;
         self.deploy(COPY)?;
@@ -109,9 +108,7 @@ impl Notes<'_> {
         let took = start.elapsed();
         for claim in [ORIGINAL, COPY] {
             let (node, _) = self.locate(claim)?;
-            if node != to {
-                return Err(format!("{claim} is on {node}"));
-            }
+            ensure(node == to, format!("{claim} is on {node}"))?;
             self.wait_for_backups(claim, to)?;
         }
         wait_until_no_volume_beside(&old)?;
@@ -126,19 +123,19 @@ impl Notes<'_> {
         let start = Instant::now();
         self.kubectl(&["delete", "deployments,pvc", "--all", "--wait=false"])?;
         wait_until_no_volume_beside(&directory)?;
-        retry(TIMEOUT, || {
+        wait_for(|| {
             let left = self.kubectl(&["get", "pv", "--output=name"])?;
-            left.trim().is_empty().then_some(()).ok_or(left)
+            ensure(left.trim().is_empty(), left)
         })?;
-        Ok(format!("on {node}, after {}", seconds(start.elapsed())))
+        Ok(format!("on {node}, after {}", seconds_since(start)))
     }
 
     fn restore_deleted_claim(&self) -> Result<String, String> {
         let name = format!("{NAMESPACE}/{ORIGINAL}");
-        retry(TIMEOUT, || {
+        wait_for(|| {
             let status = self.0.master().volume_status(&name)?;
             let is_deleted = status["state"] == "deleted";
-            is_deleted.then_some(()).ok_or(status.to_string())
+            ensure(is_deleted, status)
         })?;
         self.volume(&format!("restore {name} --into {ORIGINAL}"))?;
         self.deploy(ORIGINAL)?;
@@ -147,13 +144,8 @@ impl Notes<'_> {
     }
 
     fn deploy(&self, claim: &str) -> Result<(), String> {
-        let query = [
-            "get",
-            "--namespace=kube-system",
-            "configmap/local-path-config",
-        ];
-        let query = [&query[..], &["--output", HELPER_POD]].concat();
-        let (helper, _) = retry(TIMEOUT, || self.0.master().kubectl(&query))?;
+        let query = format!("get -n kube-system configmap/local-path-config -o {HELPER_POD}");
+        let helper = wait_for(|| kubectl(self.0.master(), &query))?;
         let mut lines = helper.lines();
         let image = lines.find_map(|line| line.trim().strip_prefix("image: "));
         let image = image.ok_or(format!("no image in {helper}"))?;
@@ -168,23 +160,23 @@ impl Notes<'_> {
         let nodes = self.0.nodes.iter().map(|node| node.name());
         let others: Vec<&str> = nodes.filter(|name| *name != primary).collect();
         let name = format!("{NAMESPACE}/{claim}");
-        retry(TIMEOUT, || self.0.master().check_backups(&name, &others)).map(drop)
+        wait_for(|| self.0.master().check_backups(&name, &others)).map(drop)
     }
 
     /// Compares the words in all files of a claim, as its pod reads them.
     fn check_contents(&self, claim: &str, expected: &str) -> Result<(), String> {
         let text = self.shell(claim, "cat /data/*")?;
-        match text.split_whitespace().eq(expected.split(' ')) {
-            true => Ok(()),
-            false => Err(format!("{claim} contains {text:?}, not {expected:?}")),
-        }
+        ensure(
+            text.split_whitespace().eq(expected.split(' ')),
+            format!("{claim} contains {text:?}, not {expected:?}"),
+        )
     }
 
     /// Runs a script in a claim's pod, once that is running.
     fn shell(&self, claim: &str, script: &str) -> Result<String, String> {
         let deployment = format!("deployment/{claim}");
         let exec = ["exec", &deployment, "--", "sh", "-ec", script];
-        let output = retry(TIMEOUT, || self.kubectl(&exec)).map(|(text, _)| text);
+        let output = wait_for(|| self.kubectl(&exec));
         output.map_err(|error| error + &self.kubectl(&["events"]).unwrap_or_default())
     }
 
@@ -205,16 +197,15 @@ impl Notes<'_> {
 /// Waits until the parent of `directory` holds no volume, under any name.
 fn wait_until_no_volume_beside(directory: &Path) -> Result<(), String> {
     let parent = directory.parent().ok_or("no parent")?;
-    let waited = retry(TIMEOUT, || {
+    wait_for(|| {
         let entries = fs::read_dir(parent).map_err(|error| error.to_string())?;
         let mut names: Vec<_> = entries.flatten().map(|entry| entry.file_name()).collect();
         names.retain(|name| name != ".hepto");
-        match names.is_empty() {
-            true => Ok(()),
-            false => Err(format!("{} still has {names:?}", parent.display())),
-        }
-    });
-    waited.map(drop)
+        ensure(
+            names.is_empty(),
+            format!("{} still has {names:?}", parent.display()),
+        )
+    })
 }
 
 /// Builds a Deployment with the default update strategy, which mounts a claim.

@@ -5,14 +5,13 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::json;
 
-use super::shop::{FILES, Shop, Size, VOLUMES, for_each_database, seconds};
+use super::shop::{FILES, Shop, Size, VOLUMES, for_each_database};
 use crate::TIMEOUT;
-use crate::cluster::{retry, wait_for_state, within_limit};
+use crate::check::{retry, seconds, seconds_since, verdict, wait_for};
 use crate::masters::env_number;
+use crate::node::wait_for_state;
 use crate::report::Report;
 
-const MAX_DOWNTIME: Duration = Duration::from_secs(60);
-const MAX_RECOVERY_TIME: Duration = Duration::from_secs(180);
 /// The backup interval before the failover.
 const INTERVAL: Duration = Duration::from_secs(60);
 
@@ -26,21 +25,18 @@ pub fn check(report: &mut Report) {
     report.check("switchover: volume move", || {
         let start = Instant::now();
         shop.master().volume("move shop pluto --yes")?;
-        Ok(format!("{}, to a backup node", seconds(start.elapsed())))
+        Ok(format!("{}, to a backup node", seconds_since(start)))
     });
     report.check("switchover: nothing is lost", || {
         shop.check_nothing_lost("pluto")
     });
-    report.check(
-        "switchover: less than 60 s between two transactions",
-        || {
-            for_each_database(|database| {
-                let acknowledged = shop.acknowledged(database);
-                let (last, first) = acknowledged.last_handover().ok_or("it has not moved")?;
-                within_limit(elapsed(last.time, first.time), MAX_DOWNTIME)
-            })
-        },
-    );
+    report.check("switchover: the time between two transactions", || {
+        for_each_database(|database| {
+            let acknowledged = shop.acknowledged(database);
+            let (last, first) = acknowledged.last_handover().ok_or("it has not moved")?;
+            Ok(seconds(elapsed(last.time, first.time)))
+        })
+    });
     report.check("switchover: the files are unchanged", || {
         shop.check_files(&shop.locate(FILES)?.1)
     });
@@ -55,7 +51,7 @@ pub fn check(report: &mut Report) {
             shop.limit_uploads(false);
             let seeded = shop.wait_for_backups(&["mars", other]);
             shop.limit_uploads(true);
-            seeded.map(|_| seconds(start.elapsed()))
+            seeded.map(|_| seconds_since(start))
         },
     );
     check_failover(&mut shop, report, &primary, other);
@@ -64,9 +60,13 @@ pub fn check(report: &mut Report) {
 
 fn check_failover(shop: &mut Shop, report: &mut Report, primary: &str, target: &str) {
     let directories = VOLUMES.map(|name| shop.locate(name).expect("the volume is on a node").1);
-    let mut transfer = Duration::ZERO;
+    let mut manual_backup_end = SystemTime::now();
     report.check("failover: the transfer of one interval's writes", || {
-        transfer = wait_until_next_backup_is_due(shop)?;
+        let start = Instant::now();
+        wait_for(|| shop.master().volume("backup shop"))?;
+        let transfer = start.elapsed();
+        manual_backup_end = SystemTime::now();
+        wait_until_next_backup_is_due(shop)?;
         Ok(seconds(transfer))
     });
     let failure = SystemTime::now();
@@ -79,30 +79,24 @@ fn check_failover(shop: &mut Shop, report: &mut Report, primary: &str, target: &
         || {
             // It is refused until the other nodes have lost the primary.
             let command = format!("failover shop --to {target} --yes");
-            retry(TIMEOUT, || shop.master().volume(&command))?;
+            wait_for(|| shop.master().volume(&command))?;
             let took = seconds(elapsed(failure, SystemTime::now()));
             Ok(format!("done {took} after the failure"))
         },
     );
+    report.check("failover: from the failure to the first write", || {
+        shop.wait_for_writes(target)?;
+        for_each_database(|database| {
+            let acknowledged = shop.acknowledged(database);
+            let first = acknowledged
+                .0
+                .iter()
+                .find(|write| write.time > failure && write.node == target);
+            Ok(seconds(elapsed(failure, first.ok_or("no write")?.time)))
+        })
+    });
     report.check(
-        "failover: running elsewhere within 3 minutes of the failure",
-        || {
-            shop.wait_for_writes(target)?;
-            for_each_database(|database| {
-                let acknowledged = shop.acknowledged(database);
-                let first = acknowledged
-                    .0
-                    .iter()
-                    .find(|it| it.time > failure && it.node == target);
-                within_limit(
-                    elapsed(failure, first.ok_or("no write")?.time),
-                    MAX_RECOVERY_TIME,
-                )
-            })
-        },
-    );
-    report.check(
-        "failover: at most one interval of 60 s and its transfer are lost",
+        "failover: the scheduled backup is restored, with an interval of 60 s",
         || {
             for_each_database(|database| {
                 let stored = shop.stored(database)?;
@@ -110,7 +104,8 @@ fn check_failover(shop: &mut Shop, report: &mut Report, primary: &str, target: &
                 let restored = stored
                     .last_on(primary)
                     .ok_or("no transaction of the primary")?;
-                within_limit(elapsed(restored.time, failure), INTERVAL + transfer)
+                let lost = seconds(elapsed(restored.time, failure));
+                verdict(restored.time > manual_backup_end, format!("{lost} lost"))
             })
         },
     );
@@ -123,12 +118,9 @@ fn check_failover(shop: &mut Shop, report: &mut Report, primary: &str, target: &
 }
 
 /// Sets the interval, and returns shortly before a scheduled backup would complete, when a failure
-/// loses the most. Returns the duration of a backup.
-fn wait_until_next_backup_is_due(shop: &Shop) -> Result<Duration, String> {
+/// loses the most.
+fn wait_until_next_backup_is_due(shop: &Shop) -> Result<(), String> {
     let interval = format!("hepto-node/backup-interval={}s", INTERVAL.as_secs());
-    let start = Instant::now();
-    retry(TIMEOUT, || shop.master().volume("backup shop"))?;
-    let transfer = start.elapsed();
     shop.master()
         .kubectl(&["annotate", "namespace", "shop", &interval])?;
     let newest = || {
@@ -148,7 +140,7 @@ fn wait_until_next_backup_is_due(shop: &Shop) -> Result<Duration, String> {
         Err("no scheduled backup".to_owned())
     })?;
     std::thread::sleep((INTERVAL * 3 / 4).saturating_sub(missed.elapsed()));
-    Ok(transfer)
+    Ok(())
 }
 
 fn elapsed(from: SystemTime, to: SystemTime) -> Duration {

@@ -6,17 +6,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-use hepto_tests::{Node, RepositoryCopy, SlowLink, Transactions, files_under, local_path_volume};
+use hepto_tests::{
+    Node, RepositoryCopy, SlowLink, Transactions, ensure, files_under, local_path_volume,
+};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::database::{ACKNOWLEDGED, DATABASES, Database, USER};
 use super::homes::{self, Provisioner};
-use crate::TIMEOUT;
-use crate::cluster::{Cluster, data_dir, retry};
+use crate::check::{retry, seconds_since, verdict};
+use crate::cluster::Cluster;
 use crate::masters::env_number;
-use crate::pods;
+use crate::node::{data_dir, operator_key};
+use crate::objects::kubectl;
 use crate::report::Report;
+use crate::{TIMEOUT, pods};
 
 pub const FILES: &str = "shop/files";
 pub const VOLUMES: [&str; 3] = ["shop/postgres", "shop/sqlite", FILES];
@@ -84,7 +88,7 @@ impl Shop {
             &format!(
                 "{} MB on ext4 (two databases of {database_mb} MB, {files} files) in {}",
                 bytes / 1_000_000,
-                seconds(start.elapsed()),
+                seconds_since(start),
             ),
         );
         for node in &shop.cluster.nodes {
@@ -185,17 +189,18 @@ impl Shop {
 
     pub fn check_files(&self, directory: &Path) -> Result<String, String> {
         let count = files_under(directory).len();
-        match digest(directory) == self.files_digest {
-            true => Ok(format!("{count} files")),
-            false => Err(format!("the {count} files differ from the originals")),
-        }
+        ensure(
+            digest(directory) == self.files_digest,
+            format!("the {count} files differ from the originals"),
+        )?;
+        Ok(format!("{count} files"))
     }
 
     /// Copies the repository of the volume with this ID from a backup node.
     pub fn copy_repository(&self, id: &str, node: &str) -> RepositoryCopy {
         let node = self.node(node);
         let repository = node.backup_directory().join(id);
-        RepositoryCopy::new(&repository, &node.spec.storage, &homes::snapshot_key())
+        RepositoryCopy::new(&repository, &node.spec.storage, &operator_key())
     }
 
     pub fn volume_id(&self, name: &str) -> Result<String, String> {
@@ -212,8 +217,7 @@ impl Shop {
             "logs deployment/sqlite --tail=20",
         ];
         let run = |line: &str| {
-            let arguments: Vec<&str> = line.split(' ').chain(["--namespace=shop"]).collect();
-            let output = self.master().kubectl(&arguments);
+            let output = kubectl(self.master(), &format!("{line} --namespace=shop"));
             format!("\n{}", output.unwrap_or_else(|error| error))
         };
         format!(
@@ -234,14 +238,7 @@ pub fn for_each_database(
         format!("{}: {text}", database.name)
     };
     let parts: Vec<String> = DATABASES.into_iter().zip(&results).map(describe).collect();
-    match results.iter().all(Result::is_ok) {
-        true => Ok(parts.join("; ")),
-        false => Err(parts.join("; ")),
-    }
-}
-
-pub fn seconds(duration: Duration) -> String {
-    format!("{:.1} s", duration.as_secs_f64())
+    verdict(results.iter().all(Result::is_ok), parts.join("; "))
 }
 
 /// Fills the volumes on venus. Returns their objects and the digest of the files.

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use hepto_tests::Namespaces;
+use hepto_tests::{Home, Namespaces, Outcome};
 
 /// Runs a command with `input` on stdin. Returns its stdout, or all its output as an error.
 pub fn output(space: &Namespaces, command: &mut Command, input: &str) -> Result<String, String> {
@@ -51,21 +51,8 @@ pub fn spawn_piped(space: &Namespaces, command: &mut Command) -> Result<Child, S
 /// Waits for a child of [`spawn_piped`]. Returns its stdout, or all its output as an error.
 pub fn wait(child: Child) -> Result<String, String> {
     let output = child.wait_with_output();
-    let output = output.map_err(|error| error.to_string())?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-    match output.status.success() {
-        true => Ok(text(&output.stdout)),
-        false => Err(text(&[output.stdout, output.stderr].concat())),
-    }
-}
-
-/// Runs a shell script that configures the lab.
-///
-/// # Panics
-/// If a command fails.
-pub fn shell(space: &Namespaces, script: &str) {
-    let result = output(space, Command::new("sh").args(["-ec", script]), "");
-    result.unwrap_or_else(|error| panic!("{script}: {error}"));
+    let outcome = Outcome::from(output.map_err(|error| error.to_string())?);
+    Ok(outcome.into_result()?.trim().to_owned())
 }
 
 /// Runs an nftables script.
@@ -93,7 +80,7 @@ impl Daemon {
         command.arg(config).stdin(Stdio::null());
         command.stdout(file.try_clone().expect("duplicate the descriptor"));
         let child = space.spawn(command.stderr(file));
-        let child = child.unwrap_or_else(|error| panic!("{error}; run `make test-ingress`"));
+        let child = child.unwrap_or_else(|error| panic!("{error}; scripts/cluster.sh installs it"));
         Daemon { child, log }
     }
 
@@ -109,4 +96,9 @@ impl Drop for Daemon {
         self.child.kill().ok();
         self.child.wait().ok();
     }
+}
+
+/// Runs a command on the host of a home. Returns its stdout, or all its output as an error.
+pub fn run(home: &Home, command: &mut Command) -> Result<String, String> {
+    output(home.space(), command, "")
 }

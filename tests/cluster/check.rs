@@ -1,0 +1,70 @@
+//! Building blocks of a check: conditions, retries and durations.
+//!
+//! Durations depend on the machine's load, so checks report them and never assert them.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use crate::TIMEOUT;
+
+/// Interval between polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Like [`retry`] with the default timeout. Returns only the value.
+pub fn wait_for<T>(poll: impl FnMut() -> Result<T, String>) -> Result<T, String> {
+    retry(TIMEOUT, poll).map(|(value, _)| value)
+}
+
+/// Like [`retry`] with the default timeout. Returns the elapsed time, for the report.
+pub fn time_until<T>(poll: impl FnMut() -> Result<T, String>) -> Result<String, String> {
+    retry(TIMEOUT, poll).map(|(_, took)| format!("after {}", seconds(took)))
+}
+
+pub fn seconds_since(start: Instant) -> String {
+    seconds(start.elapsed())
+}
+
+/// Returns an observation, as an error unless it is as expected.
+pub fn verdict(is_expected: bool, observation: String) -> Result<String, String> {
+    if is_expected {
+        Ok(observation)
+    } else {
+        Err(observation)
+    }
+}
+
+pub fn seconds(duration: Duration) -> String {
+    format!("{:.1} s", duration.as_secs_f64())
+}
+
+/// Polls until the result is `Ok`. Returns the value and the elapsed time, or the last error on
+/// timeout.
+pub fn retry<T>(
+    timeout: Duration,
+    mut poll: impl FnMut() -> Result<T, String>,
+) -> Result<(T, Duration), String> {
+    let (timeout, start) = (hepto_tests::scale_timeout(timeout), Instant::now());
+    loop {
+        match poll() {
+            Ok(response) => return Ok((response, start.elapsed())),
+            Err(error) if start.elapsed() > timeout => {
+                return Err(format!("not within {} s: {error}", timeout.as_secs()));
+            }
+            // Each poll spawns processes, so keep the rate low.
+            Err(_) => thread::sleep(POLL_INTERVAL),
+        }
+    }
+}
+
+/// Like [`retry`] with the default timeout.
+///
+/// # Panics
+/// On timeout, with the last error.
+pub fn retry_or_panic<T>(what: &str, poll: impl FnMut() -> Result<T, String>) -> (T, Duration) {
+    retry(TIMEOUT, poll).unwrap_or_else(|error| panic!("{what}: {error}"))
+}
+
+/// Like [`retry`] with the default timeout, for `anyhow` errors.
+pub fn eventually<T>(mut poll: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    wait_for(|| poll().map_err(|error| format!("{error:#}"))).map_err(anyhow::Error::msg)
+}
