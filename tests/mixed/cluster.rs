@@ -4,7 +4,7 @@ use hepto_tests::{NodeSpec, replace_file};
 
 use crate::fixture::{Cluster, NODES};
 use crate::{
-    current_binary, install_path, install_stand_in, released_binary, reload, running_binary_size,
+    current_binary, install_path, install_stand_in, released_binary, running_binary_size,
     start_with,
 };
 
@@ -53,7 +53,7 @@ impl Cluster {
 
     /// Upgrades a running node, or rolls it back.
     pub fn reload_as(&self, name: &str, version: Version) {
-        self.with_installed(name, version, || reload(self.node(name)));
+        self.with_installed(name, version, || self.node(name).reload());
         self.assert_runs(name, version);
         self.wait_until_ready();
     }

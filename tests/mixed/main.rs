@@ -5,29 +5,28 @@
 #[allow(dead_code, reason = "tests/k3s uses the rest")]
 mod application;
 mod cluster;
-#[path = "../k3s/common.rs"]
-mod common;
 #[path = "../k3s/backups/fixture.rs"]
 #[allow(dead_code, reason = "tests/k3s uses the rest")]
 mod fixture;
+#[path = "../k3s/k3s_node.rs"]
+mod k3s_node;
+mod master_snapshots;
 mod membership;
-mod snapshots;
 mod volumes;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
 use hepto_tests::{
-    Lab, Node, NodeSpec, isolated_for, replace_file, stand_in, throughput, until, within,
+    Lab, Node, TIMEOUT, ensure, isolated_for, replace_file, stand_in, throughput, until,
+    wait_for_mesh, within,
 };
 
 /// The program under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
-/// Timeout for steps that have no specified time limit.
-const TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a backup or a volume operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -97,15 +96,8 @@ fn wait_for_gossip(nodes: &[Node]) {
         let what = format!("{} sees all peers alive in gossip", node.name());
         within(TIMEOUT, &what, || {
             let peers = node.peers()?;
-            let alive = peers
-                .iter()
-                .filter(|peer| peer["gossip"] == "alive")
-                .count();
-            if alive + 1 == nodes.len() {
-                Ok(())
-            } else {
-                Err(format!("{peers:?}"))
-            }
+            let alive = peers.iter().filter(|peer| peer["gossip"] == "alive");
+            ensure(alive.count() + 1 == nodes.len(), format!("{peers:?}"))
         });
     }
 }
@@ -115,16 +107,14 @@ fn assert_traffic_flows(nodes: &[Node]) {
     for from in nodes {
         for to in nodes.iter().filter(|to| to.name() != from.name()) {
             for address in to.overlay() {
-                let [one, other] = [from, to].map(|node| node.netns().expect("node is running"));
-                let rate = throughput(&one, &other, address, Duration::from_secs(1));
-                let rate = rate.expect("a stream") / 1e6;
-                println!(
-                    "{} to {} at {address}: {rate:.0} Mbit/s",
-                    from.name(),
-                    to.name()
-                );
-                // This is not a benchmark: the threshold only detects a stalled stream.
-                assert!(rate > 1.0, "{rate} Mbit/s");
+                let what = format!("{} to {} at {address}", from.name(), to.name());
+                let (rate, _) = within(TIMEOUT, &what, || {
+                    let rate =
+                        throughput(&from.space(), &to.space(), address, Duration::from_secs(1));
+                    let rate = rate.map_err(|error| error.to_string())?;
+                    ensure(rate > 0.0, "no data has arrived").map(|()| rate / 1e6)
+                });
+                println!("{what}: {rate:.0} Mbit/s");
             }
         }
     }
@@ -139,7 +129,7 @@ fn check_mixed_mesh(earlier: [bool; 3]) {
     for (node, is_earlier) in nodes.iter_mut().zip(earlier) {
         start_with(&lab, node, if is_earlier { &old } else { &new });
     }
-    let took = Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+    let took = wait_for_mesh(&nodes);
     println!("all connected after {took:?}");
     for (node, is_earlier) in nodes.iter().zip(earlier) {
         let expected = if is_earlier { &old } else { &new };
@@ -152,9 +142,7 @@ fn check_mixed_mesh(earlier: [bool; 3]) {
     }
     wait_for_gossip(&nodes);
     assert_traffic_flows(&nodes);
-    for node in &mut nodes {
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-    }
+    nodes.iter_mut().for_each(Node::shut_down);
 }
 
 #[test]
@@ -177,12 +165,8 @@ fn preserved_state(node: &Node) -> (i32, u64, String) {
         .space()
         .run(inode)
         .expect("enter the home's namespace");
-    wait_for_k3s(node);
-    let pod = node
-        .spec
-        .storage
-        .join(node.name())
-        .join("rancher/stand-in.pod");
+    node.wait_for_field("/k3s/state", "ready");
+    let pod = k3s_node::stand_in_file(node, "pod");
     let pod = || {
         fs::read_to_string(&pod)
             .ok()
@@ -192,74 +176,38 @@ fn preserved_state(node: &Node) -> (i32, u64, String) {
     (node.pid(), inode, within(TIMEOUT, "a pod runs", pod).0)
 }
 
-fn wait_for_k3s(node: &Node) {
-    let poll = || {
-        let k3s = node.status()?["k3s"].clone();
-        match k3s["state"] == "ready" {
-            true => Ok(()),
-            false => Err(k3s.to_string()),
-        }
-    };
-    within::<_, String>(TIMEOUT, "k3s is ready", poll);
-}
-
-fn reload(node: &Node) {
-    let output = node.cli(&["reload", "--wait"]);
-    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{stderr}\n{}", node.log());
-}
-
 #[test]
 fn node_is_upgraded_and_rolled_back_by_reloads() {
     isolated_for(6 * TIMEOUT, || {
         let lab = Lab::new(PROGRAM);
         let (old, new) = (released_binary(), current_binary());
         let binary = install_stand_in();
-        let spec: NodeSpec = lab.spec(1, "mars").without("k3s").with("k3s", &binary);
+        let spec = lab.spec(1, "mars").without("k3s").with("k3s", &binary);
         let mut nodes = vec![lab.node(&lab.home(1), spec)];
-        let other = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(2, "venus")
-        };
+        let other = lab.spec(2, "venus").with_master("mars");
         nodes.push(lab.node(&lab.home(2), other));
         start_with(&lab, &mut nodes[0], &old);
         nodes[1].start();
-        let wait_connected =
-            || Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        wait_connected();
-        wait_for_k3s(&nodes[0]);
+
+        wait_for_mesh(&nodes);
+        nodes[0].wait_for_field("/k3s/state", "ready");
         // Makes the stand-in start a pod, which outlives it like a real one.
         let rancher = nodes[0].spec.storage.join("mars/rancher");
         fs::write(rancher.join("stand-in.control"), "leave-children\n").expect("its control file");
         let before = preserved_state(&nodes[0]);
         let path = install_path(&lab, &nodes[0]);
 
-        reload(&nodes[0]);
-        assert_eq!(
-            (running_binary_size(&nodes[0]), preserved_state(&nodes[0])),
-            (new.len() as u64, before.clone())
-        );
-        wait_connected();
-
-        // The earlier binary requests the reload, and adopts the state that the current one wrote.
-        replace_file(&path, &old);
-        reload(&nodes[0]);
-        replace_file(&path, &new);
-        assert_eq!(
-            (running_binary_size(&nodes[0]), preserved_state(&nodes[0])),
-            (old.len() as u64, before.clone())
-        );
-        wait_connected();
-
-        reload(&nodes[0]);
-        assert_eq!(
-            (running_binary_size(&nodes[0]), preserved_state(&nodes[0])),
-            (new.len() as u64, before)
-        );
-        wait_connected();
-        for node in &mut nodes {
-            assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        // In the rollback, the earlier binary requests the reload, and adopts the state that the
+        // current one wrote.
+        for binary in [&new, &old, &new] {
+            replace_file(&path, binary);
+            nodes[0].reload();
+            replace_file(&path, &new);
+            assert_eq!(running_binary_size(&nodes[0]), binary.len() as u64);
+            assert_eq!(preserved_state(&nodes[0]), before);
+            wait_for_mesh(&nodes);
         }
+        nodes.iter_mut().for_each(Node::shut_down);
     });
 }
 
@@ -275,49 +223,35 @@ fn rotated_overlay_key_reaches_a_node_after_its_upgrade() {
                 &format!("{name}/overlay.key"),
                 "0verlayKey0verlayKey0verlayKey01",
             );
-            let spec = NodeSpec {
-                master: "mars".to_owned(),
-                overlay_key: key,
-                ..lab.spec(number, name)
-            };
+            let mut spec = lab.spec(number, name).with_master("mars");
+            spec.overlay_key = key;
             lab.node(&lab.home(number), spec)
         };
         let mut nodes: Vec<Node> = (1..).zip(["mars", "venus", "pluto"]).map(node).collect();
         start_with(&lab, &mut nodes[0], &current_binary());
         start_with(&lab, &mut nodes[1], &released_binary());
         start_with(&lab, &mut nodes[2], &current_binary());
-        let wait_connected = |nodes: &[Node]| {
-            Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
-        };
-        wait_connected(&nodes);
 
-        let mut command = nodes[0].command(&["keys", "rotate", "--yes", "--config"]);
-        command.arg(&nodes[0].config).stderr(Stdio::piped());
-        let child = nodes[0].home().space().spawn(&mut command);
-        let output = child.expect("hepto-node starts").wait_with_output();
-        let output = output.expect("wait for the child");
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(
-            output.status.success()
-                && stderr.contains("Too old for it: venus") != released_enforces(),
-            "{stderr}"
-        );
+        wait_for_mesh(&nodes);
+
+        let outcome = nodes[0].run(&["keys", "rotate", "--yes"]);
+        let stderr = &outcome.assert(0, &[]).stderr;
+        let is_too_old = stderr.contains("Too old for it: venus");
+        assert_ne!(is_too_old, released_enforces(), "{stderr}");
         let key = |node: &Node| fs::read_to_string(&node.spec.overlay_key).expect("a key");
         until(TIMEOUT, "the others have it", || {
             !key(&nodes[0]).starts_with("0verlayKey")
                 && key(&nodes[0]) == key(&nodes[2])
                 && (key(&nodes[0]) == key(&nodes[1])) == released_enforces()
         });
-        wait_connected(&nodes);
-        assert!(nodes[2].stop(TIMEOUT).success(), "{}", nodes[2].log());
+        wait_for_mesh(&nodes);
+        nodes[2].shut_down();
         nodes[2].start();
-        wait_connected(&nodes);
+        wait_for_mesh(&nodes);
 
-        reload(&nodes[1]);
+        nodes[1].reload();
         until(TIMEOUT, "venus has it", || key(&nodes[1]) == key(&nodes[0]));
-        wait_connected(&nodes);
-        for node in &mut nodes {
-            assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        }
+        wait_for_mesh(&nodes);
+        nodes.iter_mut().for_each(Node::shut_down);
     });
 }

@@ -1,30 +1,17 @@
 //! Revocations in a mesh of both versions.
 
-use std::process::Stdio;
-use std::time::Instant;
-
-use hepto_tests::{Lab, Node, isolated_for, replace_file, until};
+use hepto_tests::{Lab, Node, ensure, isolated_for, replace_file, until, wait_for_mesh};
 
 use crate::{
     PROGRAM, TIMEOUT, current_binary, install_path, released_binary, released_enforces,
-    released_has_command, reload, start_with,
+    released_has_command, start_with,
 };
 
 /// Runs an administrator's command with the node's installed program; returns its standard error.
 fn run(node: &Node, args: &[&str]) -> Result<String, String> {
-    let mut command = node.command(args);
-    command.args(["--yes", "--config"]).arg(&node.config);
-    let child = node.home().space().spawn(command.stderr(Stdio::piped()));
-    let output = child
-        .expect("spawn")
-        .wait_with_output()
-        .expect("wait for the child");
-    let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(text)
-    }
+    let outcome = node.run(&[args, &["--yes"]].concat());
+    ensure(outcome.code == 0, &outcome.stderr)?;
+    Ok(outcome.stderr)
 }
 
 /// Whether the earlier release makes and confirms decisions as this one does.
@@ -41,18 +28,11 @@ fn has_peer(node: &Node, name: &str) -> bool {
 /// the master.
 fn start(lab: &Lab, earlier: usize) -> Vec<Node> {
     let mut nodes = lab.nodes(&["grumpy", "sleepy", "happy", "doc"]);
+    let (old, new) = (released_binary(), current_binary());
     for (index, node) in nodes.iter_mut().enumerate() {
-        start_with(
-            lab,
-            node,
-            &if index == earlier {
-                released_binary()
-            } else {
-                current_binary()
-            },
-        );
+        start_with(lab, node, if index == earlier { &old } else { &new });
     }
-    Node::wait_for_mesh(&Vec::from_iter(&nodes), Instant::now(), TIMEOUT);
+    wait_for_mesh(&nodes);
     nodes
 }
 
@@ -78,12 +58,12 @@ fn revoke_reports_whether_an_earlier_release_enforces_it() {
         } else {
             assert!(output.contains("NOT enforced on: sleepy."), "{output}");
             assert!(has_peer(&nodes[1], "doc"));
-            reload(&nodes[1]);
+            nodes[1].reload();
         }
         until(TIMEOUT, "sleepy enforces it", || {
             !has_peer(&nodes[1], "doc")
         });
-        Node::wait_for_mesh(&Vec::from_iter(&nodes[..3]), Instant::now(), TIMEOUT);
+        wait_for_mesh(&nodes[..3]);
     });
 }
 
@@ -108,10 +88,10 @@ fn decisions_hold_across_an_upgrade_and_a_rollback_of_the_master() {
                 run(master, &["node", "accept", "doc"]).is_ok()
             });
             replace_file(&path, &current_binary());
-            Node::wait_for_mesh(&Vec::from_iter(&nodes), Instant::now(), TIMEOUT);
+            wait_for_mesh(&nodes);
         }
-        reload(master);
-        Node::wait_for_mesh(&Vec::from_iter(&nodes), Instant::now(), TIMEOUT);
+        master.reload();
+        wait_for_mesh(&nodes);
         run(master, &["node", "revoke", "happy"]).expect("this release revokes");
 
         for (program, enforces) in [
@@ -119,10 +99,10 @@ fn decisions_hold_across_an_upgrade_and_a_rollback_of_the_master() {
             (current_binary(), true),
         ] {
             replace_file(&path, &program);
-            reload(master);
+            master.reload();
             // Output is validated against the current schema, so query with the current binary.
             replace_file(&path, &current_binary());
-            Node::wait_for_mesh(&[master, &nodes[1], &nodes[3]], Instant::now(), TIMEOUT);
+            wait_for_mesh([master, &nodes[1], &nodes[3]]);
             if enforces {
                 until(TIMEOUT, "happy is revoked", || !has_peer(master, "happy"));
             }

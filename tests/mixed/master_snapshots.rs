@@ -2,41 +2,25 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 
-use hepto_tests::{Node, isolated_for, sha256, within};
+use hepto_tests::{ensure, isolated_for, sha256, within};
 use serde_json::json;
 
 use crate::OPERATION_TIMEOUT;
 use crate::cluster::Version::{self, Current, Released};
-use crate::common::node_path;
 use crate::fixture::Cluster;
-
-/// Runs a command that must succeed. Returns its standard output.
-fn run(node: &Node, arguments: &[&str]) -> String {
-    let mut command = node.command(arguments);
-    command.arg("--config").arg(&node.config);
-    let child = node.home().space().spawn(command.stdout(Stdio::piped()));
-    let output = child
-        .expect("spawn")
-        .wait_with_output()
-        .expect("wait for the child");
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("UTF-8")
-}
+use crate::k3s_node::node_path;
 
 fn check_copy_and_restore(master: Version, agents: Version) {
     let mut cluster = Cluster::start_mixed([master, agents, agents], |spec| spec);
     cluster.create_namespace("kept", &json!({}));
     let original = cluster.with_installed("mars", master, || {
-        run(cluster.master(), &["snapshot", "now"])
+        cluster.master().run(&["snapshot", "now"]).success()
     });
     let original = Path::new(original.trim());
     within(OPERATION_TIMEOUT, "both agents have the snapshot", || {
         let status = cluster.master().status()?["snapshot"].take();
-        (status["on"] == json!(["pluto", "venus"]))
-            .then_some(())
-            .ok_or(status.to_string())
+        ensure(status["on"] == json!(["pluto", "venus"]), &status)
     });
     let name = original.file_name().expect("a file name");
     let on_agent = node_path(cluster.node("venus"), "snapshots").join(name);
@@ -48,10 +32,10 @@ fn check_copy_and_restore(master: Version, agents: Version) {
     assert!(cluster.node_mut("mars").stop(OPERATION_TIMEOUT).success());
     fs::remove_dir_all(node_path(cluster.master(), "")).expect("remove the master's storage");
     let [copy, key] = [&copy, &cluster.key].map(|path| path.to_str().expect("UTF-8"));
-    run(
-        cluster.master(),
-        &["restore", "--from", copy, "--identity", key],
-    );
+    cluster
+        .master()
+        .run(&["restore", "--from", copy, "--identity", key])
+        .success();
     cluster.restart_as("mars", Current);
     cluster
         .get("/api/v1/namespaces/kept")
