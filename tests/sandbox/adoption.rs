@@ -184,7 +184,7 @@ async fn output_goes_to_a_file_and_notifications_to_the_supervisor() -> Result<(
 }
 
 async fn spawn_failure_is_reported() -> Result<()> {
-    let (node, mut sandbox) = Node::running().await?;
+    let (_node, mut sandbox) = Node::running().await?;
     let mut program = script("k3s", "");
     program.argv = vec!["/nowhere/k3s".into()];
     sandbox.spawn(&program).await?;
@@ -202,7 +202,7 @@ async fn spawn_failure_is_reported() -> Result<()> {
 }
 
 async fn pids_are_translated_to_host_pids() -> Result<()> {
-    let (node, mut sandbox) = Node::running().await?;
+    let (_node, mut sandbox) = Node::running().await?;
     let pid = spawn(&mut sandbox, script("k3s", "exec sleep 1234567")).await?;
     let host = sandbox.host_pid(pid).context("no host PID")?;
     host::wait_until("it sleeps", || {
