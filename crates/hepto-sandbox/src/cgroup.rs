@@ -298,12 +298,15 @@ pub fn pod_processes(directories: &[PathBuf]) -> Vec<i32> {
 
 /// Visits a cgroup and its descendants, children first. Ignores cgroups that vanish meanwhile.
 fn walk(directory: &Path, visit: &mut dyn FnMut(&Path)) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            walk(&entry.path(), visit);
-        }
-    }
+    children(directory).for_each(|child| walk(&child, visit));
     visit(directory);
+}
+
+/// Returns the direct children of a cgroup.
+pub fn children(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let children = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    children.map(|entry| entry.path())
 }
 
 /// Kills the processes in a cgroup and its descendants once, and returns how many there were.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hepto_base::StateFile;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Hierarchy;
@@ -27,8 +28,7 @@ pub struct CleanupRecord {
 impl CleanupRecord {
     /// Returns `None` if the record is missing or invalid.
     pub fn read(run_directory: &Path) -> Option<CleanupRecord> {
-        let text = fs::read(run_directory.join(FILE_NAME)).ok()?;
-        serde_json::from_slice(&text).ok()
+        StateFile::new(run_directory.join(FILE_NAME)).read().ok()?
     }
 
     /// Returns the time since the sandbox was created, or `None` if there is none.
@@ -39,13 +39,10 @@ impl CleanupRecord {
 
     /// Writes the record atomically.
     pub fn write(&self, run_directory: &Path) -> Result<(), Error> {
-        let (path, temp) = (
-            run_directory.join(FILE_NAME),
-            run_directory.join("sandbox.json.new"),
-        );
-        let text = serde_json::to_vec(self).map_err(|error| Error::file("write", &path, error))?;
-        fs::write(&temp, text)
-            .and_then(|()| fs::rename(&temp, &path))
+        let path = run_directory.join(FILE_NAME);
+        StateFile::new(&path)
+            .with_mode(0o644)
+            .save(self)
             .map_err(|error| Error::file("write", &path, error))
     }
 

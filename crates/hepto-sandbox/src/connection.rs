@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use hepto_base::process::Process;
@@ -76,9 +76,14 @@ impl InitConnection {
         }
     }
 
-    /// Whether init has not exited yet.
-    pub(super) fn is_running(&self) -> io::Result<bool> {
-        Ok(!self.process.has_exited()?)
+    /// Opens one of init's namespaces by its name in `/proc/PID/ns`.
+    pub(super) fn namespace(&self, name: &str) -> io::Result<File> {
+        let file = File::open(format!("/proc/{}/ns/{name}", self.pid))?;
+        // If init is still running, its PID was not reused and the file is its own.
+        if self.process.has_exited()? {
+            return Err(Errno::ESRCH.into());
+        }
+        Ok(file)
     }
 
     /// Returns the connection if both sides use the same protocol version.
@@ -120,16 +125,11 @@ fn join(connection: &InitConnection) -> io::Result<()> {
         ("mnt", CloneFlags::CLONE_NEWNS),
     ];
     // Open all files first, while the host's /proc is still visible.
-    let directory = PathBuf::from(format!("/proc/{}/ns", connection.pid));
-    let open = |(name, kind)| File::open(directory.join(name)).map(|file| (file, kind));
+    let open = |(name, kind)| connection.namespace(name).map(|file| (file, kind));
     let files = KINDS
         .into_iter()
         .map(open)
         .collect::<io::Result<Vec<_>>>()?;
-    // If init is still running, its PID was not reused and the files are its own.
-    if !connection.is_running()? {
-        return Err(Errno::ESRCH.into());
-    }
     for (file, kind) in files {
         setns(file, kind)?;
     }

@@ -261,6 +261,14 @@ impl Error {
     /// The `verb` of [`Error::File`] for a failure to create a mount point.
     pub(super) const MOUNT_POINT: &'static str = "create the mount point";
 
+    /// A helper process that did not start.
+    pub(super) fn start(what: &str, why: impl ToString) -> Self {
+        Error::Start {
+            what: what.into(),
+            why: why.to_string(),
+        }
+    }
+
     /// A failed operation on a file.
     pub(super) fn file(verb: &str, path: &Path, why: impl ToString) -> Self {
         Error::File {

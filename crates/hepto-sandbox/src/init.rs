@@ -7,14 +7,14 @@
 //! policy: restarts are up to the supervisor.
 
 use std::collections::BTreeMap;
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use hepto_base::helper_process::Channel;
 use hepto_diagnostic::text;
 use nix::sys::signal::{SigSet, Signal, kill};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -42,10 +42,9 @@ const LOG_PATH: &str = "/var/log/init.log";
 /// # Errors
 /// Fails if the exchange with the parent or the poll fails.
 pub fn init() -> io::Result<()> {
-    let parent = io::stdin().as_fd().try_clone_to_owned()?;
-    let init_settings: launch::InitSettings = messages::recv_message(&parent)?;
-    let result = Init::new(&init_settings);
-    messages::send_message(&parent, &result.as_ref().map(|_| ()).map_err(Clone::clone))?;
+    let mut parent = Channel::to_parent()?;
+    let result = Init::new(&parent.receive(None)?);
+    parent.send(&result.as_ref().map(|_| ()))?;
     drop(parent);
     match result {
         Ok(mut init) => init.run(),
@@ -91,6 +90,7 @@ struct Init {
 
 impl Init {
     fn new(init_settings: &launch::InitSettings) -> Result<Self, Error> {
+        let (settings, host) = (&init_settings.settings, &init_settings.host);
         // Terminal signals are meant for the supervisor, and pods must not inherit the service's
         // OOM score.
         rustix::process::setsid().map_err(|error| Error::namespace("leave the terminal", error))?;
@@ -109,22 +109,15 @@ impl Init {
                 .map_err(|error| Error::namespace("wait for signals", error))?;
 
         // Bind the socket in the host's /run, before /run becomes private.
-        let socket = init_settings.settings.run_directory.join(super::SOCKET);
+        let socket = settings.run_directory.join(super::SOCKET);
         let listener = messages::listener(&socket)
             .map_err(|error| Error::file("listen on", &socket, error))?;
         std::fs::set_permissions(&socket, std::fs::Permissions::from_mode(0o600))
             .map_err(|error| Error::file("protect", &socket, error))?;
 
-        let claim = mountpoint::claim(&mount::mount_points(
-            &init_settings.settings,
-            &init_settings.host,
-        ))?;
-        mount::apply(&mount::plan(
-            &init_settings.settings,
-            &init_settings.host,
-            &init_settings.hierarchies,
-        )?)?;
-        rustix::system::sethostname(init_settings.settings.node.as_bytes())
+        let claim = mountpoint::claim(&mount::mount_points(settings, host))?;
+        mount::apply(&mount::plan(settings, host, &init_settings.hierarchies)?)?;
+        rustix::system::sethostname(settings.node.as_bytes())
             .map_err(|error| Error::namespace("set the hostname", error))?;
         let unified = cgroup::unified(&init_settings.hierarchies);
         if unified {
@@ -353,14 +346,15 @@ impl Init {
                 error: Error::Program { program: id, why },
             });
         }
-        match self.start(program) {
+        let path = program.argv.first().cloned().unwrap_or_default();
+        match self.start(&path, program) {
             Ok(entry) => {
                 self.log_line(&format!("{id} started, pid {}", entry.pid));
                 let pid = entry.pid;
                 self.programs.insert(id.clone(), entry);
                 self.broadcast(&Event::Spawned { id, pid });
             }
-            Err((path, why)) => {
+            Err(why) => {
                 self.log_line(&format!("{id}: {path} was not started: {why}"));
                 let error = Error::Program {
                     program: path,
@@ -373,45 +367,38 @@ impl Init {
         self.reap();
     }
 
-    fn start(&mut self, program: Program) -> Result<Entry, (String, io::Error)> {
-        let path = program.argv.first().cloned().unwrap_or_default();
-        let mut start = || -> io::Result<(u32, Option<UnixDatagram>)> {
-            let (pipe, writer) = io::pipe()?;
-            rustix::io::ioctl_fionbio(&pipe, true)?;
-            let mut command = Command::new(&path);
-            command
-                .args(program.argv.iter().skip(1))
-                .env_clear()
-                .envs(program.env.iter().map(|(k, v)| (k, v)));
-            command
-                .stdin(Stdio::null())
-                .stdout(writer.try_clone()?)
-                .stderr(writer)
-                .process_group(0);
-            let notify = program
-                .notify
-                .then(|| notify_socket(&program.id))
-                .transpose()?;
-            if notify.is_some() {
-                command.env("NOTIFY_SOCKET", notify_path(&program.id));
-            }
-            let pid = self.spawn_in_cgroup(&mut command)?;
-            self.outputs.push(Output {
-                pipe,
-                log: program.log.clone(),
-            });
-            Ok((pid, notify))
-        };
-        match start() {
-            Ok((pid, notify)) => Ok(Entry {
-                pid: pid.cast_signed(),
-                program,
-                exit_status: None,
-                notify,
-                notified: BTreeMap::new(),
-            }),
-            Err(error) => Err((path, error)),
+    fn start(&mut self, path: &str, program: Program) -> io::Result<Entry> {
+        let (pipe, writer) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&pipe, true)?;
+        let mut command = Command::new(path);
+        command
+            .args(program.argv.iter().skip(1))
+            .env_clear()
+            .envs(program.env.iter().map(|(k, v)| (k, v)));
+        command
+            .stdin(Stdio::null())
+            .stdout(writer.try_clone()?)
+            .stderr(writer)
+            .process_group(0);
+        let notify = program
+            .notify
+            .then(|| notify_socket(&program.id))
+            .transpose()?;
+        if notify.is_some() {
+            command.env("NOTIFY_SOCKET", notify_path(&program.id));
         }
+        let pid = self.spawn_in_cgroup(&mut command)?;
+        self.outputs.push(Output {
+            pipe,
+            log: program.log.clone(),
+        });
+        Ok(Entry {
+            pid: pid.cast_signed(),
+            program,
+            exit_status: None,
+            notify,
+            notified: BTreeMap::new(),
+        })
     }
 
     /// The child inherits init's current signal mask, cgroup and OOM score, so all three are
@@ -454,14 +441,12 @@ impl Init {
     }
 
     fn log_line(&mut self, line: &str) {
-        let mut text = Vec::new();
         let now = std::time::SystemTime::now()
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap_or_default();
         // Unix time, in the format of `dmesg` and `journalctl -o short-unix`.
-        if writeln!(text, "{}.{:03} {line}", now.as_secs(), now.subsec_millis()).is_ok() {
-            self.init_log.write(&text);
-        }
+        let text = format!("{}.{:03} {line}\n", now.as_secs(), now.subsec_millis());
+        self.init_log.write(text.as_bytes());
     }
 }
 

@@ -3,24 +3,21 @@
 
 use std::fs::{self, OpenOptions};
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command};
 use std::time::Duration;
 
+use hepto_base::helper_process::{self, Channel, SELF_EXE, isolated_command};
 use hepto_diagnostic::text;
 use nix::sched::{CloneFlags, unshare};
 use serde::{Deserialize, Serialize};
-use tokio::io::Interest;
-use tokio::time::timeout;
+use tokio::task::spawn_blocking;
 
-use super::async_fd::watch;
 use super::cgroup::{self, Hierarchy};
 use super::cleanup_record::CleanupRecord;
 use super::mount::{self, Host};
-use super::{Error, Settings, disk, etc_files, inherited_fds, messages, network};
+use super::{Error, Settings, disk, etc_files, inherited_fds, network};
 
 /// Sent by the supervisor to `sandbox`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,81 +46,60 @@ pub(super) async fn start(settings: &Settings) -> Result<(), Error> {
     }
     etc_files::prepare(settings)?;
     let scope = Path::new("/run/systemd/system").is_dir();
-    let failed = |why: io::Error| Error::Start {
-        what: "the sandbox".into(),
-        why: why.to_string(),
-    };
-    let (ours, theirs) = messages::pair().map_err(failed)?;
     let mut command = if scope {
         in_scope(settings)
     } else {
-        reexec(&settings.executable, "sandbox")
+        isolated_command(&settings.executable)
     };
-    command
-        .stdin(theirs)
-        .stdout(Stdio::null())
-        .stderr(open_stderr_log(settings)?);
-    let mut child = tokio::process::Command::from(command)
-        .spawn()
-        .map_err(failed)?;
-    messages::send_message(
-        &ours,
-        &LaunchRequest {
-            settings: settings.clone(),
-            scope,
-        },
-    )
-    .map_err(failed)?;
-    let Ok(response) = timeout(START_TIMEOUT, recv_response(ours)).await else {
+    let log = settings.directory.join(STDERR_LOG);
+    command.arg("sandbox").stderr(open_stderr_log(&log)?);
+    let request = LaunchRequest {
+        settings: settings.clone(),
+        scope,
+    };
+    let response = async {
+        let (child, channel) = helper_process::spawn(command, &request)?;
+        spawn_blocking(move || wait_for_response(child, channel, &log)).await?
+    };
+    response
+        .await
+        .map_err(|error| Error::start("the sandbox", error))?
+}
+
+/// Receives the result of `sandbox`, and reaps it.
+fn wait_for_response(
+    mut child: Child,
+    mut channel: Channel,
+    log: &Path,
+) -> io::Result<Result<(), Error>> {
+    let response = channel.receive(Some(START_TIMEOUT));
+    if matches!(&response, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
         // The caller removes whatever was created so far.
-        child.kill().await.map_err(failed)?;
-        return Err(failed(io::Error::other(format!(
-            "no response within {START_TIMEOUT:?}"
-        ))));
-    };
-    let status = child.wait().await.map_err(failed)?;
-    match response {
-        Ok(result) => result,
-        Err(_) => {
-            let log = settings.directory.join(STDERR_LOG);
-            let last = fs::read_to_string(&log)
-                .unwrap_or_default()
-                .lines()
-                .last()
-                .unwrap_or_default()
-                .to_owned();
-            Err(Error::Start {
-                what: "the sandbox".into(),
-                why: format!("{status}: {last} (see {})", log.display()),
-            })
-        }
+        child.kill()?;
+        child.wait()?;
+        let why = format!("no response within {START_TIMEOUT:?}");
+        return Err(io::Error::other(why));
     }
+    let status = child.wait()?;
+    response.map_err(|_| {
+        let output = fs::read_to_string(log).unwrap_or_default();
+        let last = output.lines().last().unwrap_or_default();
+        io::Error::other(format!("{status}: {last} (see {})", log.display()))
+    })
 }
 
 /// Receives panics of `sandbox` and init, and errors of systemd-run.
 const STDERR_LOG: &str = "log/init.stderr";
 
-fn open_stderr_log(settings: &Settings) -> Result<fs::File, Error> {
-    let path = settings.directory.join(STDERR_LOG);
+fn open_stderr_log(path: &Path) -> Result<fs::File, Error> {
     let mut options = OpenOptions::new();
     options.create(true).write(true).truncate(true).mode(0o600);
     options
-        .open(&path)
-        .map_err(|error| Error::file("create", &path, error))
+        .open(path)
+        .map_err(|error| Error::file("create", path, error))
 }
 
-/// Builds a command that runs a hidden subcommand of this program with an empty environment.
-fn reexec(executable: &Path, command: &str) -> Command {
-    let mut child = Command::new(executable);
-    child
-        .arg0("hepto-node")
-        .arg(command)
-        .env_clear()
-        .current_dir("/");
-    child
-}
-
-/// Builds the command that runs `sandbox` in a transient scope. In the service's own cgroup, the
+/// Builds the command that runs this program in a transient scope. In the service's own cgroup, the
 /// node would be killed when the supervisor crashes or, with Delegate, would block the service's
 /// restart.
 fn in_scope(settings: &Settings) -> Command {
@@ -154,7 +130,7 @@ fn in_scope(settings: &Settings) -> Command {
         Ok(rest) => PathBuf::from(format!("/proc/{}", std::process::id())).join(rest),
         Err(_) => settings.executable.clone(),
     };
-    command.arg("--").arg(executable).arg("sandbox");
+    command.arg("--").arg(executable);
     command
 }
 
@@ -167,14 +143,6 @@ fn service(own: &str) -> Option<&str> {
         .find(|part| part.ends_with(".service"))
 }
 
-async fn recv_response(socket: OwnedFd) -> io::Result<Result<(), Error>> {
-    rustix::io::ioctl_fionbio(&socket, true)?;
-    let socket = watch(socket, Interest::READABLE)?;
-    socket
-        .async_io(Interest::READABLE, |socket| messages::recv_message(socket))
-        .await
-}
-
 /// Runs `hepto-node sandbox`. Standard input is the socket to the supervisor. The process must be
 /// single-threaded, as the kernel requires.
 ///
@@ -182,9 +150,9 @@ async fn recv_response(socket: OwnedFd) -> io::Result<Result<(), Error>> {
 /// Fails only if the exchange with the supervisor fails; other errors are sent in the response.
 pub fn sandbox() -> io::Result<()> {
     inherited_fds::close_inherited_fds();
-    let supervisor = io::stdin().as_fd().try_clone_to_owned()?;
-    let request: LaunchRequest = messages::recv_message(&supervisor)?;
-    messages::send_message(&supervisor, &create(request))
+    let mut supervisor = Channel::to_parent()?;
+    let request = supervisor.receive(None)?;
+    supervisor.send(&create(request))
 }
 
 fn create(request: LaunchRequest) -> Result<(), Error> {
@@ -238,28 +206,15 @@ fn canonicalize_paths(mut settings: Settings) -> Settings {
 
 /// Starts init and waits for the result of its setup.
 fn start_init(init_settings: InitSettings) -> Result<(), Error> {
-    let failed = |why: io::Error| Error::Start {
-        what: "init".into(),
-        why: why.to_string(),
-    };
-    let (ours, theirs) = messages::pair().map_err(failed)?;
     // Not `settings.executable`, which may be hidden by now; /proc is still the host's here.
-    let mut init = reexec(Path::new("/proc/self/exe"), "init");
+    let mut init = isolated_command(SELF_EXE);
+    init.arg("init");
     // Never waited for: it outlives this process and is reparented to the host's init.
-    let child = init
-        .stdin(theirs)
-        .stdout(Stdio::null())
-        .spawn()
-        .map_err(failed)?;
-    // The command holds the other end, which must be closed to detect init's exit.
-    drop(init);
-    messages::send_message(&ours, &init_settings).map_err(failed)?;
-    messages::recv_message(&ours).unwrap_or_else(|error| {
+    let (child, mut channel) =
+        helper_process::spawn(init, &init_settings).map_err(|error| Error::start("init", error))?;
+    channel.receive(None).unwrap_or_else(|error| {
         let why = format!("pid {} exited before it was ready ({error})", child.id());
-        Err(Error::Start {
-            what: "init".into(),
-            why,
-        })
+        Err(Error::start("init", why))
     })
 }
 

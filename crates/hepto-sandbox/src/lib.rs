@@ -37,6 +37,7 @@ pub mod wg_folder;
 
 use std::path::{Path, PathBuf};
 
+use rustix::thread::{CapabilitySet, capabilities};
 use serde::{Deserialize, Serialize};
 
 pub use connection::{check_protocol_version, enter, is_running, programs};
@@ -192,10 +193,5 @@ pub fn can_lower_oom_score() -> bool {
 }
 
 fn has_cap_sys_resource() -> bool {
-    const CAP_SYS_RESOURCE: u32 = 24; // capability.h
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    effective
-        .and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
-        .is_some_and(|set| set >> CAP_SYS_RESOURCE & 1 == 1)
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }

@@ -16,7 +16,7 @@ use hepto_diagnostic::text;
 use serde::{Deserialize, Serialize};
 
 use super::Error;
-use super::cgroup::Hierarchy;
+use super::cgroup::{Hierarchy, children};
 use super::cleanup_record::CleanupRecord;
 pub use oom_kill::{OomKill, OomKills, OomScope};
 pub use pod_memory::{PodMemory, limit_of_pods, pod_memory};
@@ -151,7 +151,7 @@ fn plan(hierarchies: &[Hierarchy], limits: &Limits) -> Result<Vec<Write>, Error>
         let value = limits
             .pids
             .map_or("max".to_owned(), |pids| pids.to_string());
-        writes.push(required(pids.file("pids.max"), value));
+        writes.push(pids.required("pids.max", value));
     }
     Ok(writes)
 }
@@ -167,21 +167,18 @@ fn plan_memory(
     if !controller.version1 {
         let value = limit.map_or("max".to_owned(), |limit| limit.to_string());
         let swap = if limit.is_some() { "0" } else { "max" };
-        writes.push(required(controller.file("memory.max"), value));
-        writes.push(optional(controller.file("memory.swap.max"), swap));
+        writes.push(controller.required("memory.max", value));
+        writes.push(controller.optional("memory.swap.max", swap));
         return Ok(());
     }
     let value = limit.map_or("-1".to_owned(), |limit| limit.to_string());
-    let memsw = controller.file("memory.memsw.limit_in_bytes");
+    let memsw = "memory.memsw.limit_in_bytes";
     // Before Linux 5.11, hierarchical accounting has to be enabled explicitly.
-    writes.push(optional(controller.file("memory.use_hierarchy"), "1"));
+    writes.push(controller.optional("memory.use_hierarchy", "1"));
     // The memory+swap limit must never be below the memory limit.
-    writes.push(optional(memsw.clone(), "-1"));
-    writes.push(required(
-        controller.file("memory.limit_in_bytes"),
-        value.clone(),
-    ));
-    writes.push(optional(memsw, &value));
+    writes.push(controller.optional(memsw, "-1"));
+    writes.push(controller.required("memory.limit_in_bytes", &value));
+    writes.push(controller.optional(memsw, value));
     Ok(())
 }
 
@@ -196,35 +193,13 @@ fn plan_cpu(
     let quota = limit.map(|millicores| u64::from(millicores) * CPU_PERIOD_US / 1000);
     if controller.version1 {
         let quota = quota.map_or("-1".to_owned(), |quota| quota.to_string());
-        writes.push(required(
-            controller.file("cpu.cfs_period_us"),
-            CPU_PERIOD_US.to_string(),
-        ));
-        writes.push(required(controller.file("cpu.cfs_quota_us"), quota));
+        writes.push(controller.required("cpu.cfs_period_us", CPU_PERIOD_US));
+        writes.push(controller.required("cpu.cfs_quota_us", quota));
     } else {
         let quota = quota.map_or("max".to_owned(), |quota| quota.to_string());
-        writes.push(required(
-            controller.file("cpu.max"),
-            format!("{quota} {CPU_PERIOD_US}"),
-        ));
+        writes.push(controller.required("cpu.max", format!("{quota} {CPU_PERIOD_US}")));
     }
     Ok(())
-}
-
-fn required(path: PathBuf, value: String) -> Write {
-    Write {
-        path,
-        value,
-        optional: false,
-    }
-}
-
-fn optional(path: PathBuf, value: &str) -> Write {
-    Write {
-        path,
-        value: value.to_owned(),
-        optional: true,
-    }
 }
 
 /// The node's cgroup for one controller.
@@ -236,6 +211,21 @@ struct Controller {
 impl Controller {
     fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
+    }
+
+    fn required(&self, name: &str, value: impl ToString) -> Write {
+        Write {
+            path: self.file(name),
+            value: value.to_string(),
+            optional: false,
+        }
+    }
+
+    fn optional(&self, name: &str, value: impl ToString) -> Write {
+        Write {
+            optional: true,
+            ..self.required(name, value)
+        }
     }
 }
 
@@ -325,13 +315,9 @@ fn refused_forks(directory: &Path) -> Option<u64> {
 }
 
 fn refused_forks_below(directory: &Path) -> u64 {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries
-        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
-        .map(|entry| {
-            let own = read_counter(&entry.path().join("pids.events"), "max");
-            own.unwrap_or(0) + refused_forks_below(&entry.path())
-        })
+    let own = |child: &Path| read_counter(&child.join("pids.events"), "max").unwrap_or(0);
+    children(directory)
+        .map(|child| own(&child) + refused_forks_below(&child))
         .sum()
 }
 

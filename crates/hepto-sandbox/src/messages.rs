@@ -1,13 +1,13 @@
-//! The protocol between the supervisor, `sandbox` and init: one JSON value per message, over
-//! SEQPACKET sockets.
+//! The protocol between init and its clients: one JSON value per message, over SEQPACKET sockets.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
+use hepto_base::atomic_file;
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketAddrUnix, SocketFlags, SocketType, bind, connect,
-    listen, recv, send, socket_with, socketpair,
+    listen, recv, send, socket_with,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -56,22 +56,9 @@ pub struct ProgramInfo {
     pub pid: Option<i32>,
 }
 
-/// Creates a socket pair for a parent and its child.
-pub fn pair() -> io::Result<(OwnedFd, OwnedFd)> {
-    Ok(socketpair(
-        AddressFamily::UNIX,
-        SocketType::SEQPACKET,
-        SocketFlags::CLOEXEC,
-        None,
-    )?)
-}
-
 /// Creates init's listening socket, replacing a stale one.
 pub fn listener(path: &Path) -> io::Result<OwnedFd> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    atomic_file::remove(path)?;
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::UNIX, SocketType::SEQPACKET, flags, None)?;
     bind(&socket, &SocketAddrUnix::new(path)?)?;

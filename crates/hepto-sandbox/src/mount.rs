@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::cgroup::Hierarchy;
+use super::cgroup::{Hierarchy, unified};
 use super::{BINDS, Error, Settings, disk, etc_files, wg_folder};
 pub(super) use apply::apply;
 pub use apply::{enter_kubectl_view, enter_network};
@@ -312,20 +312,19 @@ fn file_mounts(settings: &Settings, host: &Host) -> Vec<Step> {
 fn cgroups(hierarchies: &[Hierarchy]) -> Vec<Step> {
     let root = Path::new("/sys/fs/cgroup");
     let mut steps = Vec::new();
-    if hierarchies
-        .iter()
-        .any(|hierarchy| hierarchy.version1.is_some())
-    {
+    if !unified(hierarchies) {
         steps.push(mount_fs("tmpfs", root, "mode=755,size=1m"));
     }
     for hierarchy in hierarchies {
         let target = root.join(&hierarchy.name);
+        if !hierarchy.name.is_empty() {
+            steps.push(Step::Dir {
+                path: target.clone(),
+                mode: 0o755,
+            });
+        }
         match &hierarchy.version1 {
             Some(options) => {
-                steps.push(Step::Dir {
-                    path: target.clone(),
-                    mode: 0o755,
-                });
                 steps.push(mount_fs("cgroup", target, options));
                 // Co-mounted controllers need a symlink for each name: cpu, cpuacct -> cpu,cpuacct.
                 let names = hierarchy
@@ -337,15 +336,7 @@ fn cgroups(hierarchies: &[Hierarchy]) -> Vec<Step> {
                     target: hierarchy.name.clone(),
                 }));
             }
-            None => {
-                if !hierarchy.name.is_empty() {
-                    steps.push(Step::Dir {
-                        path: target.clone(),
-                        mode: 0o755,
-                    });
-                }
-                steps.push(mount_fs("cgroup2", target, ""));
-            }
+            None => steps.push(mount_fs("cgroup2", target, "")),
         }
     }
     steps

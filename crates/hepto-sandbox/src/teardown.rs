@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use hepto_base::atomic_file;
 use hepto_base::process::Process;
 use hepto_diagnostic::text;
 use rustix::process::{Pid, Signal};
@@ -70,11 +71,8 @@ pub async fn tear_down(
     // Keep hosts and resolv.conf: `exec --net` needs them even without a sandbox.
     for name in [SOCKET, etc_files::HOSTNAME] {
         let path = run_directory.join(name);
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                errors.push(Error::file("remove", &path, error))
-            }
-            _ => {}
+        if let Err(error) = atomic_file::remove(&path) {
+            errors.push(Error::file("remove", &path, error));
         }
     }
     if errors.is_empty() {
@@ -88,7 +86,7 @@ pub async fn tear_down(
 async fn init_exits(init: &Process, cgroups: &[PathBuf]) -> bool {
     let deadline = Instant::now() + KILL_TIMEOUT;
     while Instant::now() < deadline {
-        cgroups.iter().for_each(|it| cgroup::kill_frozen(it));
+        cgroups.iter().for_each(|dir| cgroup::kill_frozen(dir));
         if exits_before(init, Instant::now() + FROZEN_POLL_INTERVAL).await {
             return true;
         }
@@ -98,7 +96,7 @@ async fn init_exits(init: &Process, cgroups: &[PathBuf]) -> bool {
 
 /// Sends SIGTERM to every pod process, including those that start meanwhile; nothing else would.
 async fn terminate_pods(cgroups: &[PathBuf], deadline: Instant) {
-    cgroups.iter().for_each(|it| cgroup::kill_frozen(it));
+    cgroups.iter().for_each(|dir| cgroup::kill_frozen(dir));
     let mut signalled = HashSet::new();
     loop {
         let pids = cgroup::pod_processes(cgroups);

@@ -5,9 +5,7 @@ use std::collections::HashMap;
 use std::ffi::CStr;
 use std::fs::{self, File, Metadata, OpenOptions};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{
-    FileTypeExt, MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink,
-};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -137,12 +135,7 @@ impl<'a> Copier<'a> {
         } else if kind.is_symlink() {
             symlink(fs::read_link(from)?, to)?;
         } else {
-            let kind = match () {
-                () if kind.is_char_device() => FileType::CharacterDevice,
-                () if kind.is_block_device() => FileType::BlockDevice,
-                () if kind.is_fifo() => FileType::Fifo,
-                () => FileType::Socket,
-            };
+            let kind = FileType::from_raw_mode(metadata.mode());
             mknodat(CWD, to, kind, Mode::from_raw_mode(0o600), metadata.rdev())?;
         }
         self.progress.advance(bytes_per_link(&metadata))?;
@@ -227,7 +220,7 @@ fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use rustix::fs::XattrFlags;
+    use std::os::unix::fs::FileTypeExt;
 
     use super::*;
 

@@ -5,6 +5,8 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
+use hepto_base::atomic_file;
+
 use super::super::program_log::LogFile;
 use super::super::{Event, Program, Status};
 use super::NOTIFY_DIR;
@@ -89,10 +91,7 @@ pub fn notify_path(id: &str) -> PathBuf {
 /// Binds a program's NOTIFY_SOCKET, replacing a stale one.
 pub fn notify_socket(id: &str) -> io::Result<UnixDatagram> {
     let path = notify_path(id);
-    match std::fs::remove_file(&path) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    atomic_file::remove(&path)?;
     let socket = UnixDatagram::bind(&path)?;
     socket.set_nonblocking(true)?;
     Ok(socket)

@@ -1,12 +1,11 @@
 //! Measures the pods' unreclaimable memory, which reveals a shortage long before the OOM killer
 //! acts.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::super::cgroup::Hierarchy;
+use super::super::cgroup::{Hierarchy, children};
 use super::super::cleanup_record::CleanupRecord;
-use super::{find_controller, read_number};
+use super::{find_controller, read_counter, read_number};
 
 /// A memory limit that is nearly exhausted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -75,13 +74,8 @@ impl MemoryCgroups {
             true => ["total_rss", "total_shmem"],
             false => ["anon", "shmem"],
         };
-        let text = fs::read_to_string(group.join("memory.stat")).unwrap_or_default();
-        let value = |name: &str| {
-            let mut lines = text.lines().filter_map(|line| line.split_once(' '));
-            let (_, value) = lines.find(|(key, _)| *key == name)?;
-            value.parse::<u64>().ok()
-        };
-        names.iter().filter_map(|name| value(name)).sum()
+        let value = |name| read_counter(&group.join("memory.stat"), name);
+        names.into_iter().filter_map(value).sum()
     }
 
     fn pressure(&self, percent: u64) -> Option<PodMemory> {
@@ -99,14 +93,7 @@ impl MemoryCgroups {
 
     /// Pod cgroups are one level below `kubepods` (Guaranteed QoS) or two.
     fn largest_pod(&self) -> Option<(String, u64)> {
-        let dirs = |group: &Path| {
-            let entries = fs::read_dir(group).into_iter().flatten().flatten();
-            let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-            dirs.map(|entry| entry.path()).collect::<Vec<_>>()
-        };
-        let classes = dirs(&self.pods());
-        let pods = classes.iter().flat_map(|class| dirs(class));
-        let pods = pods.chain(classes.iter().cloned());
+        let pods = children(&self.pods()).flat_map(|class| children(&class).chain([class]));
         pods.filter_map(|group| {
             let name = group.file_name()?.to_str()?.strip_prefix("pod")?.to_owned();
             Some((name, self.unreclaimable(&group)))
@@ -117,6 +104,8 @@ impl MemoryCgroups {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

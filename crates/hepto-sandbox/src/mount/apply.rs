@@ -23,10 +23,7 @@ use super::{EMPTY_FILE, Step, resolve_symlinks};
 /// The root is first made a slave mount, so that nothing propagates to the host, and finally a
 /// shared mount, so that later mounts propagate to pods: kubelet requires a shared root.
 pub fn apply(steps: &[Step]) -> Result<(), Error> {
-    let root =
-        |error: rustix::io::Errno| mount_error("the propagation", Path::new("/"), error.into());
-    let recursive = MountPropagationFlags::REC;
-    mount_change("/", MountPropagationFlags::DOWNSTREAM | recursive).map_err(root)?;
+    set_propagation(MountPropagationFlags::DOWNSTREAM)?;
     let mut sources = steps
         .iter()
         .map(open_source)
@@ -34,7 +31,12 @@ pub fn apply(steps: &[Step]) -> Result<(), Error> {
     for (step, source) in steps.iter().zip(&mut sources) {
         apply_step(step, source.take())?;
     }
-    mount_change("/", MountPropagationFlags::SHARED | recursive).map_err(root)
+    set_propagation(MountPropagationFlags::SHARED)
+}
+
+fn set_propagation(kind: MountPropagationFlags) -> Result<(), Error> {
+    mount_change("/", kind | MountPropagationFlags::REC)
+        .map_err(|error| mount_error("the propagation", Path::new("/"), error.into()))
 }
 
 fn open_source(step: &Step) -> Result<Option<OwnedFd>, Error> {
@@ -60,7 +62,7 @@ fn apply_step(step: &Step, source: Option<OwnedFd>) -> Result<(), Error> {
             data,
             required,
         } => {
-            let result = ensure_dir(target).and_then(|()| mount_new_fs(kind, target, data));
+            let result = fs::create_dir_all(target).and_then(|()| mount_new_fs(kind, target, data));
             if *required {
                 result.map_err(|error| mount_error(kind, target, error))
             } else {
@@ -79,7 +81,7 @@ fn apply_step(step: &Step, source: Option<OwnedFd>) -> Result<(), Error> {
         Step::Disk { image } => {
             let file = source.map_or_else(|| disk::open_locked(image), Ok)?;
             let bind = |dir: &Path, target: &Path| {
-                ensure_dir(target)?;
+                fs::create_dir_all(target)?;
                 Ok(mount_bind(dir, target)?)
             };
             disk::mount_inside(&file, bind).map_err(|error| Error::disk("mount", image, error))
@@ -114,16 +116,10 @@ fn mount_new_fs(kind: &str, target: &Path, data: &str) -> io::Result<()> {
 /// # Errors
 /// Fails if the namespace cannot be entered or a mount fails.
 pub fn enter_network(pin: &Path, run_directory: &Path) -> Result<(), Error> {
-    let propagation =
-        |error: rustix::io::Errno| mount_error("the propagation", Path::new("/"), error.into());
     network::enter(pin)?;
     unshare(CloneFlags::CLONE_NEWNS)
         .map_err(|error| Error::namespace("create a mount namespace", error))?;
-    mount_change(
-        "/",
-        MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC,
-    )
-    .map_err(propagation)?;
+    set_propagation(MountPropagationFlags::DOWNSTREAM)?;
     let resolv_conf = resolve_symlinks(Path::new("/etc/resolv.conf"));
     let files = [
         (etc_files::HOSTS, PathBuf::from("/etc/hosts")),
@@ -189,7 +185,7 @@ pub fn enter_kubectl_view(pin: &Path, run_directory: &Path) -> Result<(), Error>
 fn bind_over(source: &OwnedFd, target: &Path, read_only: bool) -> io::Result<()> {
     let path = format!("/proc/self/fd/{}", source.as_raw_fd());
     if fs::metadata(&path)?.is_dir() {
-        ensure_dir(target)?;
+        fs::create_dir_all(target)?;
         mount_bind_recursive(&path, target)?;
     } else {
         ensure_file(target)?;
@@ -217,18 +213,10 @@ pub(super) fn mask(target: &Path) -> io::Result<()> {
 fn shadow(copy: &Path, target: &Path) -> io::Result<()> {
     let value = fs::read(target)?;
     if let Some(dir) = copy.parent() {
-        ensure_dir(dir)?;
+        fs::create_dir_all(dir)?;
     }
     fs::write(copy, value)?;
     Ok(mount_bind(copy, target)?)
-}
-
-fn ensure_dir(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        Ok(())
-    } else {
-        fs::create_dir_all(path)
-    }
 }
 
 pub(super) fn ensure_file(path: &Path) -> io::Result<()> {
@@ -236,7 +224,7 @@ pub(super) fn ensure_file(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     if let Some(dir) = path.parent() {
-        ensure_dir(dir)?;
+        fs::create_dir_all(dir)?;
     }
     OpenOptions::new()
         .create_new(true)

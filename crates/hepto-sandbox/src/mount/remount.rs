@@ -2,7 +2,7 @@
 //! replaces the file under it with rename(2), as editors and DHCP clients do. The node would then
 //! see the host's names and resolvers, or a key.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -185,17 +185,5 @@ fn remask(path: &Path) -> io::Result<()> {
     match own == parent {
         true => mask(path),
         false => Ok(()),
-    }
-}
-
-impl InitConnection {
-    /// Opens one of init's namespaces by its name in `/proc/PID/ns`.
-    fn namespace(&self, name: &str) -> io::Result<File> {
-        let file = File::open(format!("/proc/{}/ns/{name}", self.pid))?;
-        // If init is still running, its PID was not reused and the file is its own.
-        match self.is_running()? {
-            true => Ok(file),
-            false => Err(io::ErrorKind::NotFound.into()),
-        }
     }
 }
