@@ -48,23 +48,22 @@ impl HomeNode {
         }
     }
 
+    /// Returns a `hepto-node` command for this node.
+    fn command(&self, program: &Path, arguments: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        command.args(arguments).arg("--config").arg(&self.config);
+        // Keep Ctrl-C from reaching the nodes: the demo stops them itself, after it has stopped
+        // polling.
+        command.stdin(Stdio::null()).process_group(0);
+        command
+    }
+
     /// Starts `hepto-node run`.
     pub fn start(&mut self, program: &Path) -> anyhow::Result<()> {
         let log = File::create(&self.log)
             .with_context(|| format!("cannot write {}", self.log.display()))?;
-        let mut command = Command::new(program);
-        command
-            .arg("run")
-            .arg("--config")
-            .arg(&self.config)
-            .args(["--log-format", "text"]);
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        // Keep Ctrl-C from reaching the nodes: the demo stops them itself, after it has stopped
-        // polling.
-        command.process_group(0);
+        let mut command = self.command(program, &["run", "--log-format", "text"]);
+        command.stdout(log.try_clone()?).stderr(log);
         self.process = Some(self.home.space().spawn(&mut command)?);
         Ok(())
     }
@@ -90,15 +89,8 @@ impl HomeNode {
                 self.name
             ));
         }
-        let mut command = Command::new(program);
-        command
-            .args(["status", "--json", "--config"])
-            .arg(&self.config);
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .process_group(0);
+        let mut command = self.command(program, &["status", "--json"]);
+        command.stdout(Stdio::piped()).stderr(Stdio::null());
         let output = self.home.space().spawn(&mut command)?.wait_with_output()?;
         if !output.status.success() {
             return Ok(None);
@@ -197,11 +189,7 @@ impl HomeNode {
         }
         process.kill()?;
         process.wait()?;
-        let mut command = Command::new(program);
-        command
-            .args(["stop", "--config"])
-            .arg(&self.config)
-            .process_group(0);
+        let mut command = self.command(program, &["stop"]);
         let cleanup_status = self.home.space().spawn(&mut command)?.wait()?;
         Err(anyhow!(
             "the node {} did not stop within {} s; killed, and cleaned up ({cleanup_status})",

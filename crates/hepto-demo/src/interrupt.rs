@@ -1,10 +1,11 @@
 //! Turns SIGINT, SIGTERM and SIGHUP into a flag that every wait in the demo checks.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use hepto_base::sync::lock;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// A shared flag that is set when the demo should exit.
@@ -17,26 +18,20 @@ impl Interrupt {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_io()
             .build()?;
-        let mut signals = {
+        let watch = |kind| {
             let _guard = runtime.enter();
-            let kinds = [
-                SignalKind::interrupt(),
-                SignalKind::terminate(),
-                SignalKind::hangup(),
-            ];
-            let registered: Result<Vec<_>, _> = kinds.into_iter().map(signal).collect();
-            registered.context("cannot install the signal handlers")?
+            signal(kind).context("cannot install the signal handlers")
         };
+        let mut ctrl_c = watch(SignalKind::interrupt())?;
+        let mut terminate = watch(SignalKind::terminate())?;
+        let mut hangup = watch(SignalKind::hangup())?;
         let interrupt = Interrupt(Arc::default());
         let handle = interrupt.clone();
         let listen = move || {
-            let [interrupt, terminate, hangup] = signals.as_mut_slice() else {
-                return;
-            };
             runtime.block_on(async {
                 loop {
                     tokio::select! {
-                        _ = interrupt.recv() => {}
+                        _ = ctrl_c.recv() => {}
                         _ = terminate.recv() => {}
                         _ = hangup.recv() => {}
                     }
@@ -53,13 +48,13 @@ impl Interrupt {
 
     fn set(&self) {
         let (flag, changed) = &*self.0;
-        *flag.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *lock(flag) = true;
         changed.notify_all();
     }
 
     /// Returns whether a signal has arrived.
     pub fn is_set(&self) -> bool {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.0.0)
     }
 
     /// Fails if a signal has arrived, for use with `?`.
@@ -71,16 +66,14 @@ impl Interrupt {
     /// Blocks until a signal arrives.
     pub fn wait(&self) {
         let (flag, changed) = &*self.0;
-        let guard = flag.lock().unwrap_or_else(PoisonError::into_inner);
         // A poisoned lock ends the wait too: the demo is over.
-        drop(changed.wait_while(guard, |flag| !*flag));
+        drop(changed.wait_while(lock(flag), |flag| !*flag));
     }
 
     /// Sleeps for `time`. Fails early if a signal arrives.
     pub fn sleep(&self, time: Duration) -> anyhow::Result<()> {
         let (flag, changed) = &*self.0;
-        let guard = flag.lock().unwrap_or_else(PoisonError::into_inner);
-        drop(changed.wait_timeout_while(guard, time, |flag| !*flag));
+        drop(changed.wait_timeout_while(lock(flag), time, |flag| !*flag));
         self.check()
     }
 }

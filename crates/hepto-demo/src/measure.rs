@@ -73,11 +73,13 @@ fn latency(from: &HomeNode, to: &HomeNode) -> anyhow::Result<String> {
 
 /// Measures the throughput of one TCP stream through the overlay, between the first two nodes.
 pub fn stream(homes: &Homes) -> anyhow::Result<String> {
-    let (from, to, address) = first_two(homes)?;
+    let [from, to, ..] = &homes.homes[..] else {
+        anyhow::bail!("a demo has two homes at least")
+    };
     let bits = throughput(
         &from.namespace()?,
         &to.namespace()?,
-        address,
+        overlay_address(to)?,
         THROUGHPUT_DURATION,
     )?;
     Ok(format!(
@@ -89,15 +91,9 @@ pub fn stream(homes: &Homes) -> anyhow::Result<String> {
     ))
 }
 
-fn first_two(homes: &Homes) -> anyhow::Result<(&HomeNode, &HomeNode, IpAddr)> {
-    let [from, to, ..] = &homes.homes[..] else {
-        anyhow::bail!("a demo has two homes at least")
-    };
-    Ok((
-        from,
-        to,
-        *to.overlay.last().context("a node has overlay addresses")?,
-    ))
+fn overlay_address(node: &HomeNode) -> anyhow::Result<IpAddr> {
+    let address = node.overlay.last().copied();
+    address.context("a node has overlay addresses")
 }
 
 /// Disconnects the last home for a while, and reports the loss and recovery as seen by the first.
@@ -105,10 +101,7 @@ pub fn simulate_outage(homes: &Homes, interrupt: &Interrupt) -> anyhow::Result<(
     let (Some(observer), Some(victim)) = (homes.homes.first(), homes.homes.last()) else {
         return Ok(());
     };
-    let to = *victim
-        .overlay
-        .last()
-        .context("a node has overlay addresses")?;
+    let to = overlay_address(victim)?;
     let timeout = Duration::from_millis(250);
 
     print_stdout(&format!(
