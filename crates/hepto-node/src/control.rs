@@ -50,7 +50,8 @@ pub enum Request {
     /// Starts k3s again after `Pause`.
     Resume,
     /// Creates a snapshot on a master. The response is sent when it is complete.
-    Snapshot,
+    #[serde(rename = "snapshot")]
+    MasterSnapshot,
     /// Starts a cluster reset from this master's data.
     Recover,
     /// Executes the installed binary. The connection stays open until it takes over.
@@ -100,8 +101,9 @@ pub enum Response {
     Paused,
     /// Response to `Resume`.
     Resumed,
-    /// Response to `Snapshot`, once the file is on disk.
-    Snapshot(MasterSnapshot),
+    /// Response to `MasterSnapshot`, once the file is on disk.
+    #[serde(rename = "snapshot")]
+    MasterSnapshot(MasterSnapshot),
     /// Response to `Recover`: the cluster reset has started.
     #[serde(rename = "recovers")]
     Recovering,
@@ -117,16 +119,23 @@ pub enum Response {
         /// The suggested fix.
         fix: String,
     },
-    /// Response to `Reload`, `Pause`, `Resume`, `Snapshot` or `Recover`, with the reason.
+    /// Response to `Reload`, `Pause`, `Resume`, `MasterSnapshot` or `Recover`, with the reason.
     Refused(String),
     /// The request could not be parsed.
     Error(String),
 }
 
+impl Response {
+    /// The error for a response that does not match the request.
+    pub fn unexpected(self) -> anyhow::Error {
+        anyhow::anyhow!("unexpected response from the node: {self:?}")
+    }
+}
+
 impl From<Result<MasterSnapshot, Diagnostic>> for Response {
     fn from(result: Result<MasterSnapshot, Diagnostic>) -> Self {
         match result {
-            Ok(snapshot) => Response::Snapshot(snapshot),
+            Ok(snapshot) => Response::MasterSnapshot(snapshot),
             Err(error) => Response::Refused(error.to_string()),
         }
     }
@@ -170,6 +179,15 @@ pub struct PendingRequest {
     pub responder: oneshot::Sender<Response>,
 }
 
+impl PendingRequest {
+    /// Sends the response, or the reason for a refusal.
+    pub fn respond(self, result: Result<Response, Diagnostic>) {
+        let response = result.unwrap_or_else(|error| Response::Refused(error.to_string()));
+        // The client may have disconnected.
+        let _ = self.responder.send(response);
+    }
+}
+
 /// Serves the control socket in `run_directory` on the current runtime. The receiver yields
 /// requests from both the socket and the returned sender.
 ///
@@ -179,15 +197,8 @@ pub fn serve(
     run_directory: &Path,
 ) -> Result<(RequestSender, mpsc::Receiver<PendingRequest>), Diagnostic> {
     let path = run_directory.join(SOCKET);
-    // This process holds the node's lock, so an existing socket is stale.
-    let _ = std::fs::remove_file(&path);
-    let listen = || {
-        let listener = UnixListener::bind(&path)?;
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
-        Ok::<_, std::io::Error>(listener)
-    };
-    let listener =
-        listen().map_err(|error| diagnostic!(E_CONTROL, path = path.display(), error))?;
+    let listener = bind_private(&path)
+        .map_err(|error| diagnostic!(E_CONTROL, path = path.display(), error))?;
     let (sender, receiver) = mpsc::channel(16);
     let requests = RequestSender(sender);
     let node = requests.clone();
@@ -201,6 +212,15 @@ pub fn serve(
         }
     });
     Ok((requests, receiver))
+}
+
+/// Binds a socket that only root can use.
+pub fn bind_private(path: &Path) -> std::io::Result<UnixListener> {
+    // This process holds the node's lock, so an existing socket is stale.
+    let _ = std::fs::remove_file(path);
+    let listener = UnixListener::bind(path)?;
+    std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
 }
 
 async fn handle_connection(stream: UnixStream, node: RequestSender) {
@@ -274,8 +294,7 @@ pub fn unsupported_request() -> Diagnostic {
 /// Responds to every request with `Stopping` until the process exits.
 pub async fn reject_requests(mut requests: mpsc::Receiver<PendingRequest>) {
     while let Some(pending) = requests.recv().await {
-        // The client may have disconnected.
-        let _ = pending.responder.send(Response::Stopping);
+        pending.respond(Ok(Response::Stopping));
     }
 }
 
@@ -346,10 +365,28 @@ impl Client {
                 Err(unsupported_request().into())
             }
             Response::Error(error) => anyhow::bail!("the node rejected the request: {error}"),
+            // The reason already includes its code.
+            Response::Refused(reason) => anyhow::bail!(reason),
             Response::Stopping if !is_stop => Err(diagnostic!(E_NOT_RUNNING::stopping)
                 .with_exit(Exit::NotReady)
                 .into()),
             response => Ok(Some(response)),
+        }
+    }
+
+    /// Requests the status report.
+    pub fn status(&mut self) -> anyhow::Result<Status> {
+        match self.request(Request::Status)? {
+            Response::Status(status) => Ok(*status),
+            response => Err(response.unexpected()),
+        }
+    }
+
+    /// Requests the list of peers.
+    pub fn peers(&mut self) -> anyhow::Result<Vec<PeerStatus>> {
+        match self.request(Request::Peers)? {
+            Response::Peers(peers) => Ok(peers),
+            response => Err(response.unexpected()),
         }
     }
 
@@ -368,9 +405,7 @@ impl Client {
     pub fn reload(mut self, timeout: Duration) -> anyhow::Result<()> {
         self.stream.get_mut().set_read_timeout(Some(timeout))?;
         match self.exchange(Request::Reload)? {
-            // The reason already includes its code.
-            Some(Response::Refused(reason)) => anyhow::bail!(reason),
-            Some(response) => anyhow::bail!("unexpected response from the node: {response:?}"),
+            Some(response) => Err(response.unexpected()),
             None => Ok(()),
         }
     }
@@ -379,25 +414,16 @@ impl Client {
     ///
     /// # Errors
     /// If the node refuses, disconnects or does not respond within `timeout`.
-    pub fn snapshot(mut self, timeout: Duration) -> anyhow::Result<MasterSnapshot> {
-        match self.request_with_timeout(Request::Snapshot, timeout)? {
-            Response::Snapshot(snapshot) => Ok(snapshot),
-            // The reason already includes its code.
-            Response::Refused(reason) => anyhow::bail!(reason),
-            response => anyhow::bail!("unexpected response from the node: {response:?}"),
+    pub fn master_snapshot(mut self, timeout: Duration) -> anyhow::Result<MasterSnapshot> {
+        match self.request_with_timeout(Request::MasterSnapshot, timeout)? {
+            Response::MasterSnapshot(snapshot) => Ok(snapshot),
+            response => Err(response.unexpected()),
         }
     }
 
     /// Waits up to `timeout` for the node's process to exit. Returns whether it has.
     pub fn wait_for_exit(mut self, timeout: Duration) -> bool {
-        if self
-            .stream
-            .get_mut()
-            .set_read_timeout(Some(timeout))
-            .is_err()
-        {
-            return false;
-        }
-        matches!(self.stream.read_line(&mut String::new()), Ok(0))
+        let timeout_set = self.stream.get_mut().set_read_timeout(Some(timeout));
+        timeout_set.is_ok() && matches!(self.stream.read_line(&mut String::new()), Ok(0))
     }
 }

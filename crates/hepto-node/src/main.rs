@@ -9,7 +9,8 @@
 // from lower ones. `make lint` enforces this.
 
 // Shared utilities.
-mod kernel;
+mod kernel_version;
+mod parallel;
 mod path_probe;
 
 // Logging, stored state and status reports.
@@ -25,8 +26,8 @@ mod target;
 
 // The node runtime.
 mod node;
-mod peers;
-mod rates;
+mod peer_rates;
+mod tunnel_peers;
 mod uapi;
 
 // Implementation of the larger commands.

@@ -11,16 +11,16 @@ mod core;
 mod ddns;
 pub mod egress;
 mod event_loop;
+mod ha_state;
 mod history;
 mod homes;
 mod host;
 mod ingress;
-mod key_file;
 mod limits;
-mod masters;
 mod mesh_view;
 mod missing_on_host;
 pub mod new_masters;
+mod overlay_key_file;
 mod path_metrics;
 mod pause;
 pub mod port_mapping;
@@ -28,10 +28,11 @@ mod reload;
 pub mod reload_guard;
 pub mod resolvers;
 mod server_settings;
-mod service;
+mod service_manager;
 pub mod settings;
 mod shaping;
 mod successor;
+mod traffic_classes;
 mod watchdog;
 mod workload;
 
@@ -62,7 +63,7 @@ use host::Host;
 use missing_on_host::MissingOnHost;
 use port_mapping::PortMapping;
 use resolvers::Resolvers;
-use service::{Process, ServiceManager, Signals};
+use service_manager::{Process, ServiceManager, Signals, setup_error};
 use settings::OVERLAY_LINK;
 pub use successor::{Successor, can_take_over};
 use workload::Workload;
@@ -110,7 +111,9 @@ struct Components {
     mesh: Option<Mesh>,
     port: Option<PortMapping>,
     control: Option<mpsc::Receiver<PendingRequest>>,
-    snapshots: Option<MasterSnapshots>,
+    /// The request service between nodes.
+    requests: Option<Arc<hepto_rpc::Service>>,
+    master_snapshots: Option<MasterSnapshots>,
     /// `None` on a node without k3s or without the firewall.
     volumes: Option<Volumes>,
     workload: Option<Workload>,
@@ -161,16 +164,10 @@ pub async fn run(config: Config, successor: Successor, inherited: Inherited) -> 
     }
     let mut failures = components.tear_down().await;
     // Written only after the teardown, because a start that finds the marker removes nothing.
-    if failures.is_empty()
-        && result
-            .as_ref()
-            .is_err_and(|error| error.code() == Code::E_MESH_MOVED)
-    {
-        failures.extend(
-            state::mark_moved(&config)
-                .err()
-                .map(|error| error.to_string()),
-        );
+    let has_moved = matches!(&result, Err(error) if error.code() == Code::E_MESH_MOVED);
+    if failures.is_empty() && has_moved {
+        let marked = state::mark_moved(&config);
+        failures.extend(marked.err().map(|error| error.to_string()));
     }
     // Leftovers are found through the run directory, so it is removed last.
     if failures.is_empty() {
@@ -256,16 +253,17 @@ impl Components {
         let mesh = self
             .mesh
             .insert(start_mesh(setup, network, tunnel, receiver)?);
-        let (requests, control) = control::serve(directory)?;
+        let (control_sender, control) = control::serve(directory)?;
         let entry = network.netns();
         let port = PortMapping::start(config, &setup.identity, directory, entry.clone());
-        self.volumes = start_volumes(config, entry.clone())?;
+        let requests = &*self.requests.insert(start_requests(config, entry.clone())?);
+        self.volumes = start_volumes(config, entry.clone(), requests)?;
+        let master_snapshots = MasterSnapshots::start(config, entry.clone(), requests)?;
         let parts = Parts {
+            requests,
             volumes: self.volumes.as_ref(),
             control: self.control.insert(control),
-            snapshots: self
-                .snapshots
-                .insert(MasterSnapshots::start(config, entry.clone())?),
+            master_snapshots: self.master_snapshots.insert(master_snapshots),
             workload: self.workload.insert(Workload::new(
                 config,
                 directory,
@@ -278,7 +276,7 @@ impl Components {
             port: self.port.insert(port),
         };
         let host = Host::new(resolvers, missing);
-        EventLoop::new(setup, parts, host, process, &requests, uplink)?
+        EventLoop::new(setup, parts, host, process, &control_sender, uplink)?
             .run()
             .await
     }
@@ -289,8 +287,11 @@ impl Components {
         if let Some(control) = self.control {
             tokio::spawn(control::reject_requests(control));
         }
-        if let Some(snapshots) = self.snapshots {
-            snapshots.stop().await;
+        if let Some(requests) = self.requests {
+            requests.stop();
+        }
+        if let Some(master_snapshots) = self.master_snapshots {
+            master_snapshots.stop().await;
         }
         if let Some(volumes) = self.volumes {
             volumes.stop().await;
@@ -396,13 +397,8 @@ async fn start_tunnel(
     let opened = network.netns().spawn(open).await;
     let (tun, socket) = opened.map_err(|error| diagnostic!(E_NET_ENTER::tunnel, error))??;
     let sink = Box::new(move |datagram: Datagram<'_>| {
-        let Datagram {
-            bytes,
-            from,
-            to,
-            from_peer,
-        } = datagram;
-        inbox.offer(bytes, from, to, from_peer);
+        let (from, to) = (datagram.from, datagram.to);
+        inbox.offer(datagram.bytes, from, to, datagram.from_peer);
     });
     let private_key = setup.identity.wireguard_private();
     let options = settings::tunnel(setup.config, setup.attempt, private_key);
@@ -425,14 +421,25 @@ fn start_mesh(
     Ok(driver::spawn(settings, identity, receiver, send, enter)?)
 }
 
+/// Starts the request service, with which the features then register their handlers.
+fn start_requests(config: &Config, entry: Netns) -> Result<Arc<hepto_rpc::Service>, Diagnostic> {
+    let masters = config.cluster.masters.iter().cloned().collect();
+    hepto_rpc::Service::start(masters, OVERLAY_LINK, move || entry.enter()).map_err(setup_error)
+}
+
 /// Starts the volume service. It trusts source addresses, so it must not run without the firewall,
 /// which keeps pods away from its port.
-fn start_volumes(config: &Config, entry: Netns) -> Result<Option<Volumes>, Diagnostic> {
+fn start_volumes(
+    config: &Config,
+    entry: Netns,
+    requests: &Arc<hepto_rpc::Service>,
+) -> Result<Option<Volumes>, Diagnostic> {
     if config.k3s.is_none() || config.network.firewall == FirewallMode::None {
         return Ok(None);
     }
     let thresholds = limits::hard_thresholds(config);
-    Volumes::start(config, thresholds, Arc::new(move || entry.enter())).map(Some)
+    let enter = Arc::new(move || entry.enter());
+    Volumes::start(config, thresholds, enter, requests).map(Some)
 }
 
 /// Exits like a crash: namespace, k3s and pods keep running for the next start to adopt. A failure

@@ -8,7 +8,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::thread;
 
 use hepto_mesh::core::BootId;
 use hepto_mesh::key::DerivedKeys;
@@ -16,6 +15,7 @@ use hepto_net::Netns;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::parallel;
 use crate::path_probe::{HelloResult, MAX_PROBE_MTU, MIN_MTU, PathMtu, PathProber};
 use crate::status::PeerStatus;
 
@@ -61,14 +61,6 @@ pub struct PathMeasurement {
     pub network_mtu: Option<u16>,
 }
 
-/// A peer to probe, with its current and alternative endpoints.
-#[derive(Debug, Clone)]
-struct Target {
-    name: String,
-    endpoint: Option<SocketAddr>,
-    others: Vec<SocketAddr>,
-}
-
 /// Measures the paths to all `peers`, from the node's network namespace and `port`.
 pub fn measure_all(
     keys: &DerivedKeys,
@@ -77,34 +69,10 @@ pub fn measure_all(
     mtu: u16,
     peers: &[PeerStatus],
 ) -> PathMtuSurvey {
-    let targets: Vec<Target> = peers.iter().map(Target::of).collect();
-    let mut paths = Vec::new();
-    for batch in targets.chunks(MAX_CONCURRENT_PEERS) {
-        thread::scope(|scope| {
-            let spawn_probe =
-                |target: Target| scope.spawn(move || measure_peer(keys, entry, port, target));
-            let threads: Vec<_> = batch.iter().cloned().map(spawn_probe).collect();
-            paths.extend(
-                threads
-                    .into_iter()
-                    .filter_map(|thread| thread.join().ok())
-                    .flatten(),
-            );
-        });
-    }
-    PathMtuSurvey::new(mtu, paths, peers)
-}
-
-impl Target {
-    fn of(peer: &PeerStatus) -> Target {
-        let mut others = peer.endpoints.clone();
-        others.retain(|other| Some(*other) != peer.endpoint);
-        Target {
-            name: peer.name.clone(),
-            endpoint: peer.endpoint,
-            others,
-        }
-    }
+    let measure = |peer: &PeerStatus| measure_peer(keys, entry, port, peer.clone());
+    let batches = peers.chunks(MAX_CONCURRENT_PEERS);
+    let paths = batches.flat_map(|batch| parallel::map(batch, measure).concat());
+    PathMtuSurvey::new(mtu, paths.collect(), peers)
 }
 
 /// Measures from the node, and again from the host where the node's link MTU was the limit.
@@ -112,11 +80,11 @@ fn measure_peer(
     keys: &DerivedKeys,
     entry: &Netns,
     port: u16,
-    target: Target,
+    peer: PeerStatus,
 ) -> Vec<PathMeasurement> {
     let node_keys = keys.clone();
     let mut paths = entry
-        .run(move || measure_from_node(&node_keys, port, &target))
+        .run(move || measure_from_node(&node_keys, port, &peer))
         .unwrap_or_default();
     for path in &mut paths {
         let PathMtu::AtLeast(bytes) = path.mtu else {
@@ -141,14 +109,12 @@ struct ProbeResult {
 
 /// Measures the endpoint in use and, for the other family, the first one that reaches the same
 /// node.
-fn measure_from_node(keys: &DerivedKeys, port: u16, target: &Target) -> Vec<ProbeResult> {
+fn measure_from_node(keys: &DerivedKeys, port: u16, peer: &PeerStatus) -> Vec<ProbeResult> {
     let mut results: Vec<ProbeResult> = Vec::new();
-    for (address, in_use) in target
-        .endpoint
-        .map(|address| (address, true))
-        .into_iter()
-        .chain(target.others.iter().map(|other| (*other, false)))
-    {
+    let is_in_use = |address: &SocketAddr| peer.endpoint == Some(*address);
+    let others = peer.endpoints.iter().filter(|other| !is_in_use(other));
+    for &address in peer.endpoint.iter().chain(others) {
+        let in_use = is_in_use(&address);
         if results
             .iter()
             .any(|known| known.address.is_ipv6() == address.is_ipv6())
@@ -164,7 +130,7 @@ fn measure_from_node(keys: &DerivedKeys, port: u16, target: &Target) -> Vec<Prob
         }
         if mtu != PathMtu::Unknown {
             results.push(ProbeResult {
-                node: target.name.clone(),
+                node: peer.name.clone(),
                 address,
                 in_use,
                 boot,
@@ -259,7 +225,7 @@ impl PathMtuSurvey {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::peer;
+    use crate::status::tests::named_peer;
 
     fn path(node: &str, address: &str, mtu: PathMtu) -> PathMeasurement {
         PathMeasurement::from(ProbeResult {
@@ -271,21 +237,13 @@ mod tests {
         })
     }
 
-    fn named(names: &[&str]) -> Vec<PeerStatus> {
-        let named = |name: &&str| PeerStatus {
-            name: (*name).into(),
-            ..peer()
-        };
-        names.iter().map(named).collect()
-    }
-
     #[test]
     fn narrowest_path_decides_and_ipv4_gains_20_bytes() {
         let paths = vec![
             path("doc", "[2001:db8::1]:1", PathMtu::AtLeast(1500)),
             path("sleepy", "192.0.2.1:1", PathMtu::Exact(1452)),
         ];
-        let survey = PathMtuSurvey::new(1400, paths, &named(&["doc", "sleepy", "dopey"]));
+        let survey = PathMtuSurvey::new(1400, paths, &["doc", "sleepy", "dopey"].map(named_peer));
         assert_eq!(
             (survey.recommended, survey.unresponsive.as_slice()),
             (Some(1472), &["dopey".to_owned()][..])

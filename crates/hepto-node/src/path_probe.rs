@@ -9,6 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use derive_more::Display;
 use hepto_config::secret::SystemRandom;
 use hepto_mesh::core::BootId;
 use hepto_mesh::key::DerivedKeys;
@@ -60,15 +61,18 @@ pub enum DialBack {
 }
 
 /// The largest packet that a path carries, in bytes including the IP header.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Display)]
 pub enum PathMtu {
     /// The measured limit.
     Exact(u16),
     /// A lower bound: the search reached the local link MTU or [`MAX_PROBE_MTU`].
+    #[display("{_0} or more")]
     AtLeast(u16),
     /// Less than [`MIN_MTU`].
+    #[display("less than {MIN_MTU}")]
     Below,
     /// The responder is too old to support the probe, or is rate limiting.
+    #[display("unknown")]
     Unknown,
 }
 
@@ -82,17 +86,6 @@ impl PathMtu {
                 Some((bytes + 20).min(MAX_PROBE_MTU))
             }
             PathMtu::Below | PathMtu::Unknown => None,
-        }
-    }
-}
-
-impl std::fmt::Display for PathMtu {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            PathMtu::Exact(bytes) => write!(f, "{bytes}"),
-            PathMtu::AtLeast(bytes) => write!(f, "{bytes} or more"),
-            PathMtu::Below => write!(f, "less than {MIN_MTU}"),
-            PathMtu::Unknown => write!(f, "unknown"),
         }
     }
 }
@@ -169,8 +162,6 @@ impl PathProber {
         for _ in 0..DIAL_BACK_ATTEMPTS {
             let request = self.query.request(REQUEST_MIN, Some(external_port));
             self.socket.send(&request)?;
-            let is_arrival =
-                |response: &PathResponse| matches!(response, PathResponse::Arrived { .. });
             if let Some(PathResponse::Arrived { dialled: true, .. }) =
                 self.receive_matching(RESPONSE_TIMEOUT, is_arrival)?
             {
@@ -232,9 +223,7 @@ impl PathProber {
             let sent = Instant::now();
             self.socket.send(&request)?;
             if self
-                .receive_matching(RESPONSE_TIMEOUT, |response| {
-                    matches!(response, PathResponse::Arrived { .. })
-                })?
+                .receive_matching(RESPONSE_TIMEOUT, is_arrival)?
                 .is_some()
             {
                 return Ok(Some(
@@ -286,6 +275,10 @@ impl PathProber {
         }
         Ok(None)
     }
+}
+
+fn is_arrival(response: &PathResponse) -> bool {
+    matches!(response, PathResponse::Arrived { .. })
 }
 
 fn is_too_large(error: &io::Error) -> bool {

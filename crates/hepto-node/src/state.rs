@@ -1,6 +1,7 @@
 //! The host resources of a running node: the lock on its storage and its run directory. `owner`
 //! checks to which node a storage belongs.
 
+pub mod compat;
 mod immutable;
 mod lock;
 mod owner;
@@ -11,7 +12,7 @@ use std::io::ErrorKind;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
-use hepto_base::{atomic_file, shared_dir};
+use hepto_base::{StateFile, atomic_file, shared_dir};
 use hepto_config::Config;
 use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_mesh::core::Notice;
@@ -88,7 +89,12 @@ pub struct RunRecord {
 impl RunRecord {
     /// Reads the record from a run directory. Returns `None` if it is missing or unreadable.
     pub fn read(run_directory: &Path) -> Option<RunRecord> {
-        serde_json::from_slice(&fs::read(run_directory.join(RECORD_FILE)).ok()?).ok()
+        RunRecord::file(run_directory).read().ok()?
+    }
+
+    /// Returns the file of the record.
+    pub fn file(run_directory: &Path) -> StateFile<RunRecord> {
+        StateFile::new(run_directory.join(RECORD_FILE)).with_mode(0o644)
     }
 }
 
@@ -272,8 +278,7 @@ fn write_record(run_directory: &Path, config: &Config) -> std::io::Result<()> {
         interface: config.network.interface.clone(),
         immutable: immutable(config),
     };
-    let record = serde_json::to_vec_pretty(&record)?;
-    atomic_file::write(&run_directory.join(RECORD_FILE), 0o644, &record)?;
+    RunRecord::file(run_directory).save(&record)?;
     // If the config was deleted after it was read, there is no copy and a reload is stricter.
     match fs::read(&config.text_path) {
         Ok(text) => atomic_file::write(&config_copy(run_directory), 0o600, &text),

@@ -13,6 +13,8 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
 use crate::control::Client;
 use crate::state::RunRecord;
+use crate::status::Status;
+use crate::status::format::join;
 
 /// Selects the target node of a command, by config file or by the name of a running node.
 #[derive(Debug, Clone, Args)]
@@ -37,6 +39,11 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// other than root.
 pub fn connect(run: &RunDirectory) -> Result<Client, Diagnostic> {
     connect_within(run, STARTUP_TIMEOUT)
+}
+
+/// Connects to the node and requests its status.
+pub fn status(run: &RunDirectory) -> anyhow::Result<Status> {
+    connect(run)?.status()
 }
 
 /// Like [`connect`], with a custom timeout.
@@ -126,8 +133,7 @@ fn named_in(root: &Path, config: &Path) -> Result<RunDirectory, Diagnostic> {
     let name = |section: &str| {
         let name = table
             .get(section)
-            .and_then(|section| section.get("name"))
-            .and_then(toml::Value::as_str);
+            .and_then(|keys| keys.get("name")?.as_str());
         name.ok_or_else(|| {
             diagnostic!(E_TARGET_CONFIG::no_name, path = config.display(), section)
                 .with_exit(Exit::BadConfig)
@@ -144,13 +150,7 @@ fn find_by_name(root: &Path, wanted: Option<&str>) -> Result<RunDirectory, Diagn
         .cloned()
         .collect();
     found.sort_by(|one, other| one.path.cmp(&other.path));
-    let names = |nodes: &[RunDirectory]| {
-        nodes
-            .iter()
-            .map(RunDirectory::name)
-            .collect::<Vec<_>>()
-            .join(", ")
-    };
+    let names = |nodes: &[RunDirectory]| join(nodes.iter().map(RunDirectory::name));
     match (found.len(), wanted) {
         (1, _) => Ok(found.remove(0)),
         (0, None) => Err(diagnostic!(E_TARGET_NONE::no_nodes).with_exit(Exit::NotReady)),
@@ -232,11 +232,7 @@ mod tests {
             directory: storage.path().to_owned(),
             ..RunRecord::default()
         };
-        fs::write(
-            run.path.join("node.json"),
-            serde_json::to_vec(&record).unwrap(),
-        )
-        .unwrap();
+        RunRecord::file(&run.path).save(&record).unwrap();
         let lock = crate::state::lock(storage.path()).unwrap();
         let crashed = connect(&run).unwrap_err();
         let name = run.name();
@@ -266,24 +262,17 @@ mod tests {
     #[test]
     fn one_name_in_two_clusters_needs_both_names() {
         let root = host(&["acides.mars", "bases.mars", "bases.venus"]);
-        let error = find_by_name(root.path(), Some("mars")).unwrap_err();
+        let find = |name| find_by_name(root.path(), Some(name));
+        let error = find("mars").unwrap_err();
         let nodes = "acides.mars, bases.mars";
         assert_eq!(
             error,
             diagnostic!(E_TARGET_AMBIGUOUS, nodes).with_exit(Exit::Usage)
         );
-        assert_eq!(
-            find_by_name(root.path(), Some("bases.mars"))
-                .unwrap()
-                .cluster,
-            "bases"
-        );
-        assert_eq!(
-            find_by_name(root.path(), Some("venus")).unwrap().cluster,
-            "bases"
-        );
+        assert_eq!(find("bases.mars").unwrap().cluster, "bases");
+        assert_eq!(find("venus").unwrap().cluster, "bases");
         assert!(
-            find_by_name(root.path(), Some("pluto"))
+            find("pluto")
                 .unwrap_err()
                 .fix()
                 .unwrap()
@@ -318,8 +307,8 @@ mod tests {
                 config: config.to_owned(),
                 ..RunRecord::default()
             };
-            let text = serde_json::to_string(&record).unwrap();
-            fs::write(root.path().join(node).join("node.json"), text).unwrap();
+            let file = RunRecord::file(&root.path().join(node));
+            file.save(&record).unwrap();
         };
         let found = |text: &str| {
             fs::write(&path, text).unwrap();

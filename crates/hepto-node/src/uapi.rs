@@ -9,8 +9,7 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use hepto_diagnostic::{diagnostic, log};
@@ -18,11 +17,12 @@ use hepto_tunnel::Observer;
 use nix::errno::Errno;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use hepto_sandbox::wg_folder::{self, Hold};
+
+use crate::control::bind_private;
 
 /// wg(8) uses the file name without its extension as the interface name.
 const SOCKET: &str = "hepto0.sock";
@@ -68,35 +68,27 @@ impl Uapi {
 }
 
 fn listen(directory: &Path) -> io::Result<UnixListener> {
-    let path: PathBuf = directory.join(SOCKET);
     match fs::create_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => fs::set_permissions(directory, Permissions::from_mode(0o700))?,
     }
-    // This process holds the node's lock, so an existing socket is stale.
-    let _ = fs::remove_file(&path);
-    let listener = UnixListener::bind(&path)?;
-    fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-    Ok(listener)
+    bind_private(&directory.join(SOCKET))
 }
 
 /// Accepts connections until it is aborted, which also aborts the connections.
 async fn accept(listener: UnixListener, observer: Observer) {
-    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let mut connections = JoinSet::new();
     loop {
-        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
-            return;
-        };
-        // Reap finished connections.
-        while connections.try_join_next().is_some() {}
+        // Finished connections count until they are reaped here.
+        if connections.len() >= MAX_CONNECTIONS {
+            connections.join_next().await;
+        }
         match listener.accept().await {
             Ok((stream, _)) => {
                 let observer = observer.clone();
                 connections.spawn(async move {
                     // After a timeout or a disconnect there is nobody to report to.
                     let _ = timeout(CONNECTION_TIMEOUT, handle_connection(stream, &observer)).await;
-                    drop(permit);
                 });
             }
             // Probably out of file descriptors: back off until some are closed.
@@ -148,17 +140,13 @@ fn errno(number: Errno) -> String {
 mod tests {
     use super::*;
 
-    fn requests(mut text: &[u8]) -> Vec<String> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .unwrap();
-        runtime.block_on(async {
-            let mut found = Vec::new();
-            while let Some(request) = request(&mut text).await.unwrap() {
-                found.push(request);
-            }
-            found
-        })
+    #[tokio::main(flavor = "current_thread")]
+    async fn requests(mut text: &[u8]) -> Vec<String> {
+        let mut found = Vec::new();
+        while let Some(request) = request(&mut text).await.unwrap() {
+            found.push(request);
+        }
+        found
     }
 
     #[test]

@@ -87,13 +87,11 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<ExitCode> {
         ConfigCommand::Check {
             file,
             json,
-            running: None,
-        } => check(file.path(), json),
-        ConfigCommand::Check {
-            file,
-            running: Some(directory),
-            ..
-        } => check_takeover(file.path(), &directory),
+            running,
+        } => match running {
+            None => check(file.path(), json),
+            Some(directory) => check_takeover(file.path(), &directory),
+        },
         ConfigCommand::Show { file, json } => show(file.path(), json),
         ConfigCommand::Renew { file } => renew(file.path()),
         ConfigCommand::Diff { file, other, json } => diff::diff(&file, other.as_deref(), json),
@@ -106,7 +104,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<ExitCode> {
 fn check(file: &Path, json: bool) -> anyhow::Result<ExitCode> {
     if json {
         let report = CheckReport::of(file);
-        print(&(serde_json::to_string_pretty(&report)? + "\n"))?;
+        super::print_json(&report)?;
         return Ok(match report.valid {
             true => ExitCode::SUCCESS,
             false => Exit::BadConfig.into(),

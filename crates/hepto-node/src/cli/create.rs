@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::Args;
 use hepto_age::Recipient;
 use hepto_base::name::{ClusterName, NodeName};
@@ -78,9 +79,7 @@ pub fn run(args: CreateArgs) -> anyhow::Result<ExitCode> {
     let mut new = NewNode::new(request, args.setup)?;
     let cluster = new.files.cluster.as_str();
     if let Some(member) = new.local_nodes.member_of(cluster) {
-        return Err(diagnostic!(E_CREATE_EXISTS, node = member, cluster)
-            .with_exit(Exit::BadConfig)
-            .into());
+        bail!(diagnostic!(E_CREATE_EXISTS, node = member, cluster).with_exit(Exit::BadConfig));
     }
     if new.is_running() {
         new.warn_about_ignored_options();

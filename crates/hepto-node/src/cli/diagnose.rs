@@ -1,15 +1,12 @@
 //! `hepto-node diagnose`.
 
-use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
 use hepto_diagnostic::diagnostic;
 
-use super::{Target, print};
+use super::{Target, create_private_file, print};
 use crate::diagnose;
 
 /// Arguments of `diagnose`.
@@ -29,7 +26,7 @@ pub fn run(args: DiagnoseArgs) -> anyhow::Result<ExitCode> {
     match &args.bundle {
         None => print(report.as_bytes())?,
         Some(path) => {
-            write(path, &report)
+            create_private_file(path, report.as_bytes())
                 .map_err(|error| diagnostic!(E_DIAGNOSE_FILE, path = path.display(), error))?;
             eprintln!(
                 "wrote {}: plain text without keys, but with addresses, names and log lines; read it before you send it",
@@ -38,14 +35,4 @@ pub fn run(args: DiagnoseArgs) -> anyhow::Result<ExitCode> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn write(path: &Path, report: &str) -> io::Result<()> {
-    let mut file = fs::OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(path)?;
-    file.write_all(report.as_bytes())?;
-    file.sync_all()
 }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::bail;
 use clap::Args;
 use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
@@ -14,8 +15,8 @@ use hepto_kube::drain::{Drained, Uncordoned};
 use hepto_sandbox as sandbox;
 
 use super::{Target, accepts_outage};
-use crate::control::{Request, Response};
 use crate::state::RunRecord;
+use crate::status::{FirewallState, Role};
 use crate::target;
 use crate::volumes::{self, Outage};
 
@@ -30,13 +31,6 @@ pub struct DrainArgs {
     /// Do not prompt if this node holds volumes or backups
     #[arg(long)]
     pub yes: bool,
-}
-
-/// Arguments of `uncordon`.
-#[derive(Debug, Args)]
-pub struct UncordonArgs {
-    #[command(flatten)]
-    pub target: Target,
 }
 
 /// Cordons the node and evicts its pods.
@@ -73,8 +67,8 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Makes the node schedulable again.
-pub fn uncordon(args: UncordonArgs) -> anyhow::Result<ExitCode> {
-    let (run, node) = find(&args.target)?;
+pub fn uncordon(target: Target) -> anyhow::Result<ExitCode> {
+    let (run, node) = find(&target)?;
     let name = run.name();
     enter(&run)?;
     match blocking::uncordon(&node).map_err(Diagnostic::from)? {
@@ -96,19 +90,15 @@ fn enter(run: &RunDirectory) -> Result<(), Diagnostic> {
 /// Finds the node and its API server.
 fn find(target: &Target) -> anyhow::Result<(RunDirectory, hepto_kube::Target)> {
     let run = target::resolve(target)?;
-    let Response::Status(status) = target::connect(&run)?.request(Request::Status)? else {
-        anyhow::bail!("unexpected response from the node to a status request");
-    };
+    let status = target::status(&run)?;
     if status.k3s.is_none() {
-        return Err(diagnostic!(E_DRAIN_ABSENT::no_k3s, node = run.name())
-            .with_exit(Exit::NotReady)
-            .into());
+        bail!(diagnostic!(E_DRAIN_ABSENT::no_k3s, node = run.name()).with_exit(Exit::NotReady));
     }
     let record = RunRecord::read(&run.path).ok_or_else(|| {
         diagnostic!(E_DRAIN_ABSENT::no_record, node = run.name()).with_exit(Exit::NotReady)
     })?;
-    let role = match status.role.as_str() {
-        "master" => k3s::Role::Server,
+    let role = match status.role {
+        Role::Master => k3s::Role::Server,
         _ => k3s::Role::Agent,
     };
     let overlay = status
@@ -116,7 +106,7 @@ fn find(target: &Target) -> anyhow::Result<(RunDirectory, hepto_kube::Target)> {
         .addresses
         .iter()
         .find(|address| address.is_ipv4());
-    let bound = overlay.filter(|_| status.network.firewall == "off");
+    let bound = overlay.filter(|_| status.network.firewall == FirewallState::Off);
     let node = api_target::new(role, record.node, &record.directory, bound.copied());
     Ok((run, node))
 }

@@ -11,7 +11,6 @@ use hepto_sandbox as sandbox;
 use nix::sys::signal::{SigHandler, Signal, signal};
 
 use super::Target;
-use crate::control::{Request, Response};
 use crate::target;
 
 /// Arguments of `exec`.
@@ -45,9 +44,7 @@ pub fn run(args: ExecArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns whether the node is running with k3s disabled. It then has only a network namespace.
 fn is_mesh_only(node: &RunDirectory) -> bool {
-    let connection = target::connect(node).map_err(anyhow::Error::from);
-    let response = connection.and_then(|mut client| client.request(Request::Status));
-    matches!(response, Ok(Response::Status(status)) if status.k3s.is_none())
+    target::status(node).is_ok_and(|status| status.k3s.is_none())
 }
 
 /// Replaces this process with the command, in the node's network namespace.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,6 +16,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_inventory::Nodes;
 use zeroize::Zeroizing;
 
+use super::config::print_diagnostics;
 use super::print;
 
 /// The file name that selects stdin.
@@ -67,11 +68,7 @@ pub fn run(args: ImportArgs) -> anyhow::Result<ExitCode> {
         source,
         diagnostics,
     };
-    if !report.diagnostics.is_empty() {
-        let styled = io::stderr().is_terminal()
-            && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        eprintln!("{}\n\n{report}", report.render(styled));
-    }
+    print_diagnostics(&report);
     let Some(nodes) = nodes.filter(|_| report.errors() == 0) else {
         return Ok(Exit::BadConfig.into());
     };

@@ -23,7 +23,7 @@ use hepto_mesh::sealed_keys::Keys;
 
 use super::membership::{print_signing_request, report_enforcement};
 use super::{Target, keys, print};
-use crate::control::{MembershipState, Request, Response};
+use crate::control::MembershipState;
 use crate::join_token::{Format, InheritedSettings, JoinToken};
 use crate::node::cluster_key;
 use crate::operator;
@@ -74,11 +74,10 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
     let signer = operator::signer(&membership, &node, args.key.as_deref())?;
     let (facts, sequence) = (&membership.facts, signer.next_sequence(&membership.facts));
     let Some(name) = args.name else {
-        let name = args
-            .withdraw
-            .as_ref()
-            .filter(|name| is_invited(&membership, name));
-        let name = name.ok_or_else(|| nobody_invited(args.withdraw.as_ref()))?;
+        let name = &args.withdraw.expect("clap requires a name or --withdraw");
+        if !membership.list.is_invited(name) {
+            bail!(diagnostic!(E_INVITE_NONE, name));
+        }
         let withdrawn = decision::withdraw(sequence, name);
         match operator::sign_and_submit(&mut client, &signer, facts, withdrawn)? {
             None => report_enforcement(
@@ -96,9 +95,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         expect_free(&membership, &name)?;
     }
     if config.cluster.masters.contains(&name) {
-        return Err(diagnostic!(E_INVITE_MASTER, name)
-            .with_exit(Exit::Usage)
-            .into());
+        bail!(diagnostic!(E_INVITE_MASTER, name).with_exit(Exit::Usage));
     }
     let until = expiry(Timestamp::now(), args.limit)?;
     let token = JoinToken {
@@ -116,9 +113,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
     let text = token.encode(format);
     let text =
         text.context("the cluster's settings do not fit in a join token: use fewer anchors")?;
-    let Response::Status(status) = client.request(Request::Status)? else {
-        bail!("unexpected response from the node")
-    };
+    let status = client.status()?;
     let order = decision::invite(
         facts,
         sequence,
@@ -172,16 +167,6 @@ fn list(membership: &MembershipState) -> String {
         [node.name.clone(), format!("{left} more")]
     });
     table(&["node", "holds for"], rows)
-}
-
-fn is_invited(membership: &MembershipState, name: &NodeName) -> bool {
-    let mut invited = membership.list.invited.iter();
-    invited.any(|node| node.name == name.as_str())
-}
-
-fn nobody_invited(name: Option<&NodeName>) -> Diagnostic {
-    let name = name.map(ToString::to_string).unwrap_or_default();
-    diagnostic!(E_INVITE_NONE, name)
 }
 
 /// Refuses a name that an invitation cannot give.

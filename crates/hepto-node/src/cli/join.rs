@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
 use clap::Args;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
@@ -16,7 +15,7 @@ use super::new_node::{NewNode, Request, SetupArgs};
 use super::reload::{self, ReloadArgs};
 use super::wait::Goal;
 use super::{expect_root, print, status};
-use crate::control::{self, Response};
+use crate::control::Client;
 use crate::join_token::{JoinToken, TokenError};
 use crate::status::Status;
 
@@ -128,13 +127,8 @@ fn read_token(start: &str, input: impl BufRead) -> anyhow::Result<JoinToken> {
     Ok(JoinToken::parse(&text).map_err(Diagnostic::from)?)
 }
 
-fn request_status(new: &NewNode) -> anyhow::Result<Box<Status>> {
-    let Response::Status(status) =
-        status::request_with_retry(&new.target(), control::Request::Status)?
-    else {
-        bail!("unexpected response from the node")
-    };
-    Ok(status)
+fn request_status(new: &NewNode) -> anyhow::Result<Status> {
+    status::request_with_retry(&new.target(), Client::status)
 }
 
 fn conclusion(new: &NewNode) -> anyhow::Result<String> {

@@ -32,22 +32,17 @@ pub fn run(command: K3sCommand) -> anyhow::Result<ExitCode> {
         return Ok(Exit::BadConfig.into());
     };
     let Some(request) = node::acquire_request(&config) else {
-        print_stderr("k3s is not enabled in this config: there is nothing to fetch");
+        eprintln!("k3s is not enabled in this config: there is nothing to fetch");
         return Ok(ExitCode::SUCCESS);
     };
     // The node may never have run.
     state::create_node_directory(&config)?;
     let acquired = fetch(&request)?;
+    // Standard output is reserved for the binary's path.
     super::print(format!("{}\n", acquired.path.display()).as_bytes())?;
-    print_stderr(&format!(
-        "{} is present, SHA-256 {}",
-        acquired.name, acquired.digest
-    ));
+    eprintln!("{} is present, SHA-256 {}", acquired.name, acquired.digest);
     if let Some(images) = &acquired.images {
-        print_stderr(&format!(
-            "its images are present, SHA-256 {}",
-            images.digest
-        ));
+        eprintln!("its images are present, SHA-256 {}", images.digest);
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -73,11 +68,6 @@ fn wait_before_retry(reporter: &ProgressReporter, error: &Error, failures: u32) 
     let delay = retry_delay(failures - 1, true);
     reporter.println(&format!("{error}; retrying in {} s", delay.as_secs()));
     std::thread::sleep(delay);
-}
-
-/// Prints to stderr, because stdout is reserved for the binary's path.
-fn print_stderr(line: &str) {
-    eprintln!("{line}");
 }
 
 /// Shows a progress bar on a terminal. Otherwise prints a line per stage and per 10% downloaded.
@@ -122,14 +112,14 @@ impl ProgressReporter {
 
     fn print_once(&self, key: String, message: &str) {
         if self.last_key.replace(key.clone()) != key {
-            print_stderr(message);
+            eprintln!("{message}");
         }
     }
 
     fn println(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.println(line),
-            None => print_stderr(line),
+            None => eprintln!("{line}"),
         }
     }
 

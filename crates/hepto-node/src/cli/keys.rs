@@ -66,18 +66,11 @@ pub enum KeyKind {
 /// Runs the subcommand.
 pub fn run(command: KeysCommand) -> anyhow::Result<ExitCode> {
     match command {
-        KeysCommand::Generate {
-            kind: KeyKind::Overlay,
-            out,
-        } => write_key(&OverlayKey::generate(&mut SystemRandom), out),
-        KeysCommand::Generate {
-            kind: KeyKind::Cluster,
-            out,
-        } => write_key(&ClusterKey::generate(&mut SystemRandom), out),
-        KeysCommand::Generate {
-            kind: KeyKind::Operator,
-            out,
-        } => generate_operator_key(out),
+        KeysCommand::Generate { kind, out } => match kind {
+            KeyKind::Overlay => write_key(&OverlayKey::generate(&mut SystemRandom), out),
+            KeyKind::Cluster => write_key(&ClusterKey::generate(&mut SystemRandom), out),
+            KeyKind::Operator => generate_operator_key(out),
+        },
         KeysCommand::Fingerprint { file } => {
             for identity in operator::key::read(&file)? {
                 print(format!("operator = \"{}\"\n", identity.fingerprint()).as_bytes())?;
@@ -121,11 +114,7 @@ fn generate_operator_key(out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
 fn write_key(key: &str, out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
     match out {
         Some(path) => secret::write_new(&path, key).map_err(Diagnostic::from)?,
-        None => {
-            let mut output = io::stdout().lock();
-            output.write_all(key.as_bytes())?;
-            output.write_all(b"\n")?;
-        }
+        None => writeln!(io::stdout(), "{key}")?,
     }
     Ok(ExitCode::SUCCESS)
 }

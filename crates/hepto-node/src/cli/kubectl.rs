@@ -8,13 +8,12 @@ use std::time::Duration;
 
 use clap::Args;
 use hepto_config::paths::RunDirectory;
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_sandbox as sandbox;
 
 use super::{Target, exec};
-use crate::control::{Request, Response};
 use crate::state::RunRecord;
-use crate::status::{K3sStatus, Status};
+use crate::status::{K3sStatus, Role, Status};
 use crate::target;
 
 /// The path of a k3s server's kubeconfig, inside the sandbox.
@@ -91,8 +90,8 @@ fn unavailable_error(node: &RunDirectory) -> Diagnostic {
         Err(error) if !sandbox::is_running(&node.path) => return error,
         Err(_) => return diagnostic!(E_KUBECTL_NO_K3S::not_started, name),
     };
-    match client.request(Request::Status) {
-        Ok(Response::Status(status)) => error_from_status(node, &status),
+    match client.status() {
+        Ok(status) => error_from_status(node, &status),
         _ => diagnostic!(E_KUBECTL_NO_K3S::no_status, name),
     }
 }
@@ -100,11 +99,9 @@ fn unavailable_error(node: &RunDirectory) -> Diagnostic {
 fn error_from_status(node: &RunDirectory, status: &Status) -> Diagnostic {
     let name = node.name();
     match &status.k3s {
-        _ if status.role == "agent" => agent_error(node),
+        _ if status.role == Role::Agent => agent_error(node),
         None => diagnostic!(E_KUBECTL_NO_K3S::disabled, name),
-        Some(k3s) if k3s.state.starts_with("paus") => {
-            diagnostic!(E_KUBECTL_NO_K3S::paused, name)
-        }
+        Some(_) if status.has(Code::W_NODE_PAUSED) => diagnostic!(E_KUBECTL_NO_K3S::paused, name),
         Some(K3sStatus { state, detail, .. }) => {
             let detail = detail.as_ref().map(|detail| format!(" ({detail})"));
             let detail = detail.unwrap_or_default();

@@ -57,12 +57,15 @@ fn write_pages(command: Command, dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if stdout cannot be written.
-pub fn completions(mut command: Command, args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
-    let mut script = Vec::new();
-    let name = command.get_name().to_owned();
-    clap_complete::generate(args.shell, &mut command, name, &mut script);
-    print(&script)?;
+pub fn completions(command: Command, args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
+    print(&script(command, args.shell))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn script(mut command: Command, shell: Shell) -> Vec<u8> {
+    let (name, mut script) = (command.get_name().to_owned(), Vec::new());
+    clap_complete::generate(shell, &mut command, name, &mut script);
+    script
 }
 
 #[cfg(test)]
@@ -85,13 +88,7 @@ mod tests {
     #[test]
     fn completions_list_the_commands_for_every_shell() {
         for shell in Shell::value_variants() {
-            let mut script = Vec::new();
-            clap_complete::generate(
-                *shell,
-                &mut crate::cli::Cli::command(),
-                "hepto-node",
-                &mut script,
-            );
+            let script = script(crate::cli::Cli::command(), *shell);
             let script = String::from_utf8(script).expect("text");
             assert!(script.contains("import-inventory"), "{shell}");
         }

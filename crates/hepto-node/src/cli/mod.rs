@@ -17,6 +17,7 @@ mod keys;
 mod kubeconfig;
 mod kubectl;
 mod manual;
+mod master_snapshot;
 mod membership;
 mod mtu;
 mod new_node;
@@ -34,7 +35,6 @@ mod rotate;
 mod run;
 pub mod schema;
 mod sign;
-mod snapshot;
 mod status;
 mod stop;
 #[cfg(test)]
@@ -44,22 +44,15 @@ mod volume;
 mod wait;
 
 use std::io::{self, BufRead, IsTerminal, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hepto_diagnostic::{Diagnostic, Exit};
+use serde::Serialize;
 
 use crate::target::Target;
-#[cfg(test)]
-pub use config::CheckReport;
-#[cfg(test)]
-pub use ingress::IngressReport;
-#[cfg(test)]
-pub use ping::PingReport;
-#[cfg(test)]
-pub use snapshot::MasterSnapshotEntry;
-#[cfg(test)]
-pub use volume::{HistoryEntry, OperationReport};
 
 /// Run a node of a home-hosted Kubernetes cluster: network namespace, WireGuard mesh, supervised
 /// k3s.
@@ -92,8 +85,8 @@ enum Command {
     /// Generate config files and keys from an Ansible inventory
     ImportInventory(import::ImportArgs),
     /// Create a snapshot of a master, or list the snapshots on this node
-    #[command(subcommand)]
-    Snapshot(snapshot::MasterSnapshotCommand),
+    #[command(subcommand, name = "snapshot")]
+    MasterSnapshot(master_snapshot::MasterSnapshotCommand),
     /// Restore a master on this machine from a snapshot, under the same name
     Restore(restore::RestoreArgs),
     /// Reset the cluster to this master's data after quorum is lost
@@ -109,7 +102,7 @@ enum Command {
     /// Print the URL of the node's status page, and serve the page if necessary
     Page(page::PageArgs),
     /// List the peers, with connection state, latency, loss and traffic
-    Peers(status::PeersArgs),
+    Peers(ReportArgs),
     /// Ping a peer through the mesh
     Ping(ping::PingArgs),
     /// Measure the path MTU to each peer
@@ -139,13 +132,13 @@ enum Command {
     /// Stop k3s and its pods until `resume`, even across restarts; the mesh stays up
     Pause(pause::PauseArgs),
     /// Start k3s again after `pause`
-    Resume(pause::ResumeArgs),
+    Resume(Target),
     /// Move the node's pods to other nodes, and accept no new ones
     Drain(drain::DrainArgs),
     /// Accept pods again after `drain`
-    Uncordon(drain::UncordonArgs),
+    Uncordon(Target),
     /// Stop the node: k3s, pods, mesh and namespace
-    Stop(stop::StopArgs),
+    Stop(Target),
     /// Remove the node from this machine
     Uninstall(uninstall::UninstallArgs),
     /// Simulate three homes on this machine, to try hepto-node out
@@ -168,12 +161,48 @@ enum Command {
     VolumeWorker,
 }
 
+/// Arguments of a command that only prints a report.
+#[derive(Debug, Args)]
+pub struct ReportArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
 /// Writes to stdout. A closed pipe, as with `| head`, is not an error.
 fn print(text: &[u8]) -> io::Result<()> {
     match io::stdout().write_all(text) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         result => result,
     }
+}
+
+/// Prints a report as JSON, or else as `text`.
+fn print_report(
+    json: bool,
+    report: &impl Serialize,
+    text: impl FnOnce() -> String,
+) -> anyhow::Result<()> {
+    if json {
+        return print_json(report);
+    }
+    Ok(print(text().as_bytes())?)
+}
+
+fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
+    let json = serde_json::to_string_pretty(report)? + "\n";
+    Ok(print(json.as_bytes())?)
+}
+
+/// Writes a new file that only its owner may read.
+fn create_private_file(path: &Path, mut contents: impl io::Read) -> io::Result<()> {
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create_new(true).mode(0o600);
+    let mut file = options.open(path)?;
+    io::copy(&mut contents, &mut file)?;
+    file.sync_all()
 }
 
 /// Fails early with `error` unless run as root. Otherwise, unreadable root-only files would be
@@ -233,7 +262,7 @@ pub fn main() -> ExitCode {
         Command::Create(args) => create::run(args),
         Command::Join(args) => join::run(args),
         Command::ImportInventory(args) => import::run(args),
-        Command::Snapshot(command) => snapshot::run(command),
+        Command::MasterSnapshot(command) => master_snapshot::run(command),
         Command::Restore(args) => restore::run(args),
         Command::Recover(args) => recover::run(args),
         Command::Volume(command) => volume::run(command),

@@ -7,8 +7,8 @@ use clap::Args;
 use hepto_base::table;
 use hepto_diagnostic::{Exit, diagnostic};
 
-use super::{Target, ping, print, status};
-use crate::control::{Request, Response};
+use super::{Target, ping, print_report, status};
+use crate::control::Client;
 use crate::path_mtu::{PathMeasurement, PathMtuSurvey, measure_all};
 use crate::state::RunRecord;
 use crate::target;
@@ -32,10 +32,7 @@ pub struct MtuArgs {
 /// `E-PING-NAME`, `E-MTU-ALONE` (exit code 3), `E-MTU-SILENT`, or a config error.
 pub fn run(args: MtuArgs) -> anyhow::Result<ExitCode> {
     let node = target::resolve(&args.target)?;
-    let Response::Peers(mut peers) = status::request_with_retry(&args.target, Request::Peers)?
-    else {
-        bail!("unexpected response from the node")
-    };
+    let mut peers = status::request_with_retry(&args.target, Client::peers)?;
     for name in &args.names {
         if !peers.iter().any(|peer| peer.name == *name) {
             return Err(ping::unknown_peer(name, &node, &peers).into());
@@ -69,11 +66,7 @@ pub fn run(args: MtuArgs) -> anyhow::Result<ExitCode> {
     let keys = config.cluster.overlay_key.derive(&config.cluster.name);
     let entry = ping::network_entry(&node)?;
     let survey = measure_all(&keys, &entry, config.mesh.port, config.network.mtu, &peers);
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&survey)? + "\n",
-        false => render(&survey),
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, &survey, || render(&survey))?;
     if survey.paths.is_empty() {
         return Err(diagnostic!(E_MTU_SILENT).into());
     }

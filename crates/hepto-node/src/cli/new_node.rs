@@ -4,7 +4,7 @@
 //! the starting point, and only keys that a new option or a new token changes are rewritten.
 
 mod start;
-mod trial;
+mod uplink_check;
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal};
@@ -26,7 +26,8 @@ use super::{Target, print};
 use crate::join_token::InheritedSettings;
 use crate::setup::{
     Address, BACKUP_QUESTION, Draft, Files, INGRESS_QUESTION, LocalNodes, Machine, Options, Plan,
-    Progress, Redeemed, Reply, apply_changes, parse_backup_space, prompt, ranges, summary,
+    Progress, Redeemed, Reply, apply_changes, cluster_networks, parse_backup_space, prompt,
+    summary,
 };
 use crate::state;
 use crate::systemd::CONFIG_DIR;
@@ -351,7 +352,7 @@ impl NewNode {
             && let Some(route) = self.with_machine(|it| it.route(&uplink.interface, true))
             && let IpNet::V4(home) = route.network
         {
-            ranges::avoid(&mut settings, &self.files.cluster, home);
+            cluster_networks::avoid(&mut settings, &self.files.cluster, home);
         }
         use_it(Draft {
             settings: &settings,

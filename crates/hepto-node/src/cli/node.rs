@@ -10,11 +10,11 @@ use hepto_mesh::identity::fingerprint;
 
 use super::membership::{Decision, DecisionArgs, report_enforcement, run_decision};
 use super::sign::{argument_or_stdin, confirm_and_sign};
-use super::{Target, keys, print};
+use super::{Target, keys, print_report};
 use crate::control::{self, MembershipState};
 use crate::operator::offline_signing::{SignedStatements, SigningRequest};
 use crate::operator::{self, ANY_MASTER};
-use crate::status::ListedNode;
+use crate::status::{ListedNode, MemberState};
 use crate::{target, volumes};
 
 /// Subcommands of `node`.
@@ -96,8 +96,7 @@ fn with_volume_warning(mut decision: Decision, args: &NodeArgs) -> Decision {
 
 /// A decision about a name overrides its open invitation, whose token the old machine may hold.
 fn invitation_warning(membership: &MembershipState, name: &NodeName) -> Option<String> {
-    let mut invited = membership.list.invited.iter();
-    invited.any(|node| node.name == name.as_str()).then(|| {
+    membership.list.is_invited(name).then(|| {
         format!("\nThis cancels the open invitation for {name}. For a new join token, run afterwards: hepto-node invite {name}")
     })
 }
@@ -105,11 +104,7 @@ fn invitation_warning(membership: &MembershipState, name: &NodeName) -> Option<S
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut client = target::connect(&target::resolve(&args.target)?)?;
     let list = operator::query_membership(&mut client)?.list;
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&list)? + "\n",
-        false => list.text(),
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, &list, || list.text())?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -153,7 +148,7 @@ fn other_node<'a>(
 ) -> Result<&'a ListedNode, Diagnostic> {
     let nodes = &membership.list.nodes;
     match nodes.iter().find(|node| node.name == name.as_str()) {
-        Some(node) if node.state == "self" => {
+        Some(node) if node.state == MemberState::ThisNode => {
             Err(diagnostic!(E_OPERATOR_SELF, name).with_exit(Exit::Usage))
         }
         Some(node) => Ok(node),
@@ -162,12 +157,7 @@ fn other_node<'a>(
 }
 
 fn unknown_node_error(membership: &MembershipState, name: &NodeName) -> Diagnostic {
-    if membership
-        .list
-        .revoked
-        .iter()
-        .any(|node| node.name == name.as_str())
-    {
+    if membership.list.is_revoked(name) {
         return diagnostic!(E_OPERATOR_NAME::revoked, name);
     }
     let known: Vec<&str> = membership
@@ -189,7 +179,7 @@ fn revoke(
     name: &NodeName,
 ) -> Result<Decision, Diagnostic> {
     let (list, facts) = (&membership.list, &membership.facts);
-    let already_revoked = list.revoked.iter().any(|node| node.name == name.as_str());
+    let already_revoked = list.is_revoked(name);
     let is_master = match already_revoked {
         true => facts
             .identity_of(name)

@@ -1,6 +1,6 @@
 //! `hepto-node page`.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use clap::Args;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use nix::ifaddrs::getifaddrs;
 
 use super::{Target, print};
-use crate::control::{self, Request, Response};
+use crate::control;
 use crate::metrics::SOCKET;
 use crate::target;
 
@@ -36,10 +36,7 @@ pub struct PageArgs {
 /// Prints the page's URL. If the node does not serve the page over TCP, proxies it until Ctrl-C.
 pub fn run(args: PageArgs) -> anyhow::Result<ExitCode> {
     let run_directory = target::resolve(&args.target)?;
-    let Response::Status(status) = target::connect(&run_directory)?.request(Request::Status)?
-    else {
-        bail!("unexpected response from the node")
-    };
+    let status = target::status(&run_directory)?;
     if let Some(address) = status.page.filter(|_| !args.share) {
         print(format!("http://{}/\n", local_address(address)).as_bytes())?;
         return Ok(ExitCode::SUCCESS);
@@ -83,15 +80,12 @@ fn local_address(address: SocketAddr) -> SocketAddr {
 /// Fails if the running node is too old to have a status page.
 fn expect_page(socket: &Path) -> anyhow::Result<()> {
     let fetch = || {
-        let mut stream = UnixStream::connect(socket)?;
+        let stream = UnixStream::connect(socket)?;
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        stream.write_all(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")?;
-        let mut response = String::new();
-        stream.read_to_string(&mut response)?;
-        Ok::<_, io::Error>(response)
+        hepto_http::local::request(stream, "/", &[("Host", "localhost")], None)
     };
     let response = fetch().context("the node does not serve its page; see hepto-node status")?;
-    if response.starts_with("HTTP/1.1 404 ") {
+    if response.status == 404 {
         return Err(control::unsupported_request().into());
     }
     Ok(())

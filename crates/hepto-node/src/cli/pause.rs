@@ -25,13 +25,6 @@ pub struct PauseArgs {
     pub yes: bool,
 }
 
-/// Arguments of `resume`.
-#[derive(Debug, Args)]
-pub struct ResumeArgs {
-    #[command(flatten)]
-    pub target: Target,
-}
-
 /// Stops k3s and its pods until `resume`.
 pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
     let node = target::resolve(&args.target)?;
@@ -48,28 +41,20 @@ pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
             "{} is paused, and stays so after a restart; the mesh stays up. To resume: hepto-node resume",
             node.name()
         ),
-        response => return Err(response_error(response)),
+        response => return Err(response.unexpected()),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Lets k3s start again.
-pub fn resume(args: ResumeArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
+pub fn resume(target: Target) -> anyhow::Result<ExitCode> {
+    let node = target::resolve(&target)?;
     match target::connect(&node)?.request(Request::Resume)? {
         Response::Resumed => eprintln!(
             "{} is resuming; hepto-node wait reports when it is ready",
             node.name()
         ),
-        response => return Err(response_error(response)),
+        response => return Err(response.unexpected()),
     }
     Ok(ExitCode::SUCCESS)
-}
-
-fn response_error(response: Response) -> anyhow::Error {
-    match response {
-        // The message already includes its code.
-        Response::Refused(message) => anyhow::anyhow!("{message}"),
-        response => anyhow::anyhow!("unexpected response from the node: {response:?}"),
-    }
 }

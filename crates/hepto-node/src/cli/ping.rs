@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use clap::Args;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, text};
@@ -15,8 +14,8 @@ use hepto_net::{Netns, namespace, stable_address};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Target, print, status};
-use crate::control::{Request, Response};
+use super::{Target, print, print_report, status};
+use crate::control::Client;
 use crate::status::PeerStatus;
 use crate::target;
 
@@ -106,11 +105,7 @@ pub fn run(args: PingArgs) -> anyhow::Result<ExitCode> {
         }
     }
     let report = summarize(&peer, &times);
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&report)? + "\n",
-        false => report.text(),
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, &report, || report.text())?;
     if report.addresses.iter().all(|stats| stats.received == 0) {
         return Err(no_reply_error(&peer).into());
     }
@@ -119,9 +114,7 @@ pub fn run(args: PingArgs) -> anyhow::Result<ExitCode> {
 
 /// Looks up the peer. Fails if there is no session with it.
 fn find_peer(args: &PingArgs, node: &RunDirectory) -> anyhow::Result<PeerStatus> {
-    let Response::Peers(peers) = status::request_with_retry(&args.target, Request::Peers)? else {
-        bail!("unexpected response from the node")
-    };
+    let peers = status::request_with_retry(&args.target, Client::peers)?;
     let Some(peer) = peers.iter().find(|peer| peer.name == args.name) else {
         return Err(unknown_peer(&args.name, node, &peers).into());
     };
@@ -155,8 +148,7 @@ pub(super) fn unknown_peer(name: &str, node: &RunDirectory, peers: &[PeerStatus]
 /// Returns a handle for entering the node's network namespace.
 pub(super) fn network_entry(node: &RunDirectory) -> anyhow::Result<Netns> {
     let marker = stable_address::marker(&node.cluster, &node.node);
-    let name = node.namespace();
-    let name = name.file_name().unwrap_or_default().to_string_lossy();
+    let name = node.namespace_name();
     let entry = namespace::find(&name, &marker).map_err(Diagnostic::from)?;
     entry.ok_or_else(|| diagnostic!(E_EXEC_NO_NETWORK::no_namespace, node = node.name()).into())
 }
@@ -251,15 +243,11 @@ impl PingReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::tests::peer;
+    use crate::status::tests::{named_peer, peer};
 
     #[test]
     fn suggests_similar_names() {
-        let named = |name: &str| PeerStatus {
-            name: name.into(),
-            ..peer()
-        };
-        let peers = ["bashful", "doc", "dopey", "sleepy", "sneezy"].map(named);
+        let peers = ["bashful", "doc", "dopey", "sleepy", "sneezy"].map(named_peer);
         let node = RunDirectory::new("acides", "grumpy");
         let fix = unknown_peer("sleppy", &node, &peers).fix().expect("a fix");
         let position = |name| fix.find(name).unwrap_or(usize::MAX);

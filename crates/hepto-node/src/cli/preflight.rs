@@ -8,7 +8,7 @@ use clap::Args;
 use hepto_config::Config;
 use hepto_diagnostic::{Exit, diagnostic};
 
-use super::{expect_root, print};
+use super::{expect_root, print_report};
 use crate::preflight::{self, Report};
 
 /// Arguments of `preflight`.
@@ -38,11 +38,7 @@ pub fn run(args: PreflightArgs) -> anyhow::Result<ExitCode> {
             (run_checks(&config, &warnings)?, Exit::Failed)
         }
     };
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&report)? + "\n",
-        false => report.text(),
-    };
-    print(text.as_bytes())?;
+    print_report(args.json, &report, || report.text())?;
     Ok(match report.passed {
         true => ExitCode::SUCCESS,
         false if report.interrupted() => Exit::Interrupted.into(),
@@ -51,7 +47,7 @@ pub fn run(args: PreflightArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Runs the checks on a new single-threaded runtime.
-pub(super) fn run_checks(config: &Config, warnings: &hepto_config::Report) -> io::Result<Report> {
+fn run_checks(config: &Config, warnings: &hepto_config::Report) -> io::Result<Report> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -30,13 +30,8 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         node.name()
     );
     let no_terminal = || diagnostic!(E_RECOVER_ASK).with_exit(Exit::Usage);
-    if !args.yes
-        && !confirmed(
-            &node.node,
-            "Type the node's name to continue: ",
-            no_terminal,
-        )?
-    {
+    let prompt = "Type the node's name to continue: ";
+    if !args.yes && !confirmed(&node.node, prompt, no_terminal)? {
         eprintln!("nothing was changed");
         return Ok(Exit::Failed.into());
     }
@@ -45,10 +40,6 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
             eprintln!("it takes a minute; hepto-node wait reports when it is ready");
             Ok(ExitCode::SUCCESS)
         }
-        // The message already includes its code.
-        Response::Refused(message) => Err(anyhow::anyhow!("{message}")),
-        response => Err(anyhow::anyhow!(
-            "unexpected response from the node: {response:?}"
-        )),
+        response => Err(response.unexpected()),
     }
 }

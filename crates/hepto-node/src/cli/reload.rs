@@ -16,7 +16,7 @@ use super::Target;
 use crate::control::{Client, Request, Response};
 use crate::node::new_masters;
 use crate::state::{MASTERS_KEY, RunRecord};
-use crate::status::Status;
+use crate::status::LinkState;
 use crate::target;
 
 /// Longer than the new binary may take to check the config.
@@ -81,7 +81,7 @@ struct NodeState {
     connected: BTreeSet<String>,
     /// Revoked nodes, which will not reconnect. Only [`NodeState::after_reload`] fills this in.
     revoked: BTreeSet<String>,
-    uplink: String,
+    uplink: LinkState,
     k3s_ready: bool,
     /// The k3s version to which an upgrade is in progress.
     upgrade: Option<String>,
@@ -96,10 +96,8 @@ struct NodeState {
 
 impl NodeState {
     fn query(client: &mut Client) -> anyhow::Result<NodeState> {
-        let status = status(client)?;
-        let Response::Peers(peers) = client.request(Request::Peers)? else {
-            anyhow::bail!("unexpected response from the node to a peers request");
-        };
+        let status = client.status()?;
+        let peers = client.peers()?;
         let connected = peers.into_iter().filter(|peer| peer.session);
         let problems = status.problems.iter();
         Ok(NodeState {
@@ -142,7 +140,7 @@ impl NodeState {
             .filter(|name| !now.revoked.contains(*name))
             .map(String::as_str)
             .collect();
-        if self.uplink == "up" && now.uplink != "up" {
+        if self.uplink == LinkState::Up && now.uplink != LinkState::Up {
             return Some(text!(wait_uplink, state = now.uplink));
         }
         if !disconnected.is_empty() {
@@ -176,15 +174,6 @@ fn timeout_error(
     match cause.map(Diagnostic::message) {
         Some(error) => diagnostic!(E_RELOAD_SLOW::k3s_error, seconds, reason, error),
         None => diagnostic!(E_RELOAD_SLOW::pending, seconds, reason),
-    }
-}
-
-fn status(client: &mut Client) -> anyhow::Result<Status> {
-    match client.request(Request::Status)? {
-        Response::Status(status) => Ok(*status),
-        response => {
-            anyhow::bail!("unexpected response from the node to a status request: {response:?}")
-        }
     }
 }
 
@@ -251,13 +240,15 @@ fn reload_failed(rollback: Option<&Diagnostic>) -> Diagnostic {
 
 #[cfg(test)]
 mod tests {
+    use LinkState::{Down, Up, Waiting};
+
     use super::*;
 
-    fn state(connected: &[&str], uplink: &str, k3s_ready: bool) -> NodeState {
+    fn state(connected: &[&str], uplink: LinkState, k3s_ready: bool) -> NodeState {
         NodeState {
             connected: connected.iter().map(ToString::to_string).collect(),
             revoked: BTreeSet::new(),
-            uplink: uplink.into(),
+            uplink,
             k3s_ready,
             upgrade: None,
             k3s_problems: Vec::new(),
@@ -269,42 +260,39 @@ mod tests {
 
     #[test]
     fn waits_only_for_state_from_before_the_reload() {
-        let before = state(&["mars", "venus"], "up", true);
+        let before = state(&["mars", "venus"], Up, true);
         let missing = |now: &NodeState| before.missing(now);
+        assert_eq!(missing(&state(&["mars", "pluto", "venus"], Up, true)), None);
         assert_eq!(
-            missing(&state(&["mars", "pluto", "venus"], "up", true)),
-            None
-        );
-        assert_eq!(
-            missing(&state(&["mars"], "up", true)),
+            missing(&state(&["mars"], Up, true)),
             Some(text!(reload_peers_pending, peers = "venus"))
         );
         assert_eq!(
-            missing(&state(&["mars", "venus"], "down", true)),
+            missing(&state(&["mars", "venus"], Down, true)),
             Some(text!(wait_uplink, state = "down"))
         );
         assert_eq!(
-            missing(&state(&["mars", "venus"], "up", false)),
+            missing(&state(&["mars", "venus"], Up, false)),
             Some(text!(reload_k3s_pending))
         );
         let upgrading = NodeState {
             upgrade: Some("v2".into()),
-            ..state(&["mars", "venus"], "up", true)
+            ..state(&["mars", "venus"], Up, true)
         };
         assert_eq!(
             missing(&upgrading),
             Some(text!(reload_upgrade_pending, version = "v2"))
         );
-        let mesh_only = state(&[], "waiting", false);
-        assert_eq!(mesh_only.missing(&state(&[], "waiting", false)), None);
+        let mesh_only = state(&[], Waiting, false);
+        assert_eq!(mesh_only.missing(&state(&[], Waiting, false)), None);
     }
 
     #[test]
     fn revoked_node_is_not_waited_for() {
-        let before = state(&["mars", "venus"], "up", true);
+        let before = state(&["mars", "venus"], Up, true);
         let now = NodeState {
             revoked: BTreeSet::from(["venus".to_owned()]),
-            ..state(&[], "up", true)
+            ..state(&[], Up, true)
         };
         assert_eq!(
             before.missing(&now),
@@ -317,7 +305,7 @@ mod tests {
         let problem = |message| Diagnostic::received(Code::W_K3S_BACKOFF, message, None);
         let with = |k3s_problems: &[Diagnostic]| NodeState {
             k3s_problems: k3s_problems.to_vec(),
-            ..state(&[], "up", false)
+            ..state(&[], Up, false)
         };
         let (old, new) = (problem("slow"), problem("k3s ended: no such flag"));
         let before = with(std::slice::from_ref(&old));

@@ -13,8 +13,9 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::restore;
 
 use super::expect_root;
-use crate::control::{Client, Request, Response};
+use crate::control::Client;
 use crate::state::{self, RunRecord};
+use crate::status::Gossip;
 use crate::target;
 
 /// Arguments of `restore`.
@@ -53,7 +54,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
         (Some(file), true) => extract_missing_keys(&args.config, file, &keys)?,
         _ => Vec::new(),
     };
-    let restored = restore_snapshot(&args, &keys);
+    let restored = restore_master(&args, &keys);
     if restored.is_err() {
         // Remove the extracted keys, since their snapshot was not restored.
         for path in written {
@@ -63,7 +64,7 @@ pub fn run(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     restored
 }
 
-fn restore_snapshot(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitCode> {
+fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitCode> {
     let Ok((config, _)) = super::config::read(&args.config) else {
         return Ok(Exit::BadConfig.into());
     };
@@ -117,13 +118,10 @@ fn agent_directory(config: &Config, agent: &str) -> PathBuf {
 /// Finds a node of the cluster on this machine that currently sees the master as alive.
 fn find_witness(config: &Config) -> Option<String> {
     let sees_master = |run: &RunDirectory| {
-        let Ok(Response::Peers(peers)) = Client::connect(&run.path).ok()?.request(Request::Peers)
-        else {
-            return None;
-        };
+        let peers = Client::connect(&run.path).ok()?.peers().ok()?;
         // Gossip may report a failed node as alive for minutes, but its session ends in seconds.
         let alive = peers.iter().any(|peer| {
-            peer.name == config.node.name.as_str() && peer.session && peer.gossip == "alive"
+            peer.name == config.node.name.as_str() && peer.session && peer.gossip == Gossip::Alive
         });
         alive.then(|| run.name())
     };

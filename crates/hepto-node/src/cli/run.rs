@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use anyhow::bail;
 use clap::Args;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, log};
 
 use super::expect_root;
-use crate::kernel;
+use crate::kernel_version;
 use crate::log::{self, LogFormat};
 use crate::node::{self, Inherited, Successor, reload_guard};
 
@@ -54,10 +55,8 @@ pub fn run(args: RunArgs) -> anyhow::Result<ExitCode> {
         None => Successor::new(&args.config, log_format),
     };
     expect_root(diagnostic!(E_RUN_ROOT))?;
-    if let Some(release) = kernel::too_old() {
-        return Err(diagnostic!(E_RUN_KERNEL, release)
-            .with_exit(Exit::BadConfig)
-            .into());
+    if let Some(release) = kernel_version::too_old() {
+        bail!(diagnostic!(E_RUN_KERNEL, release).with_exit(Exit::BadConfig));
     }
     let previous = args.previous_config.as_ref().filter(|file| file.is_file());
     let source = previous.unwrap_or(&args.config);

@@ -41,6 +41,11 @@ mod tests {
     use schemars::JsonSchema;
 
     use super::*;
+    use crate::cli::config::CheckReport;
+    use crate::cli::ingress::IngressReport;
+    use crate::cli::master_snapshot::MasterSnapshotEntry;
+    use crate::cli::ping::PingReport;
+    use crate::cli::volume::{HistoryEntry, OperationReport};
 
     fn output<T: JsonSchema>() -> Schema {
         let settings = SchemaSettings::draft2020_12().for_serialize();
@@ -51,23 +56,20 @@ mod tests {
     fn all() -> [(&'static str, Schema); 15] {
         [
             ("config", config()),
-            ("config-check", output::<crate::cli::CheckReport>()),
+            ("config-check", output::<CheckReport>()),
             ("config-diff", output::<hepto_config::Comparison>()),
             ("config-show", output::<hepto_config::EffectiveConfig>()),
-            ("ingress-status", output::<crate::cli::IngressReport>()),
+            ("ingress-status", output::<IngressReport>()),
             ("mtu", output::<crate::path_mtu::PathMtuSurvey>()),
             ("node-list", output::<crate::status::NodeList>()),
             ("peers", output::<Vec<crate::status::PeerStatus>>()),
-            ("ping", output::<crate::cli::PingReport>()),
+            ("ping", output::<PingReport>()),
             ("preflight", output::<crate::preflight::Report>()),
-            (
-                "snapshot-list",
-                output::<Vec<crate::cli::MasterSnapshotEntry>>(),
-            ),
+            ("snapshot-list", output::<Vec<MasterSnapshotEntry>>()),
             ("status", output::<crate::status::Status>()),
-            ("volume-history", output::<Vec<crate::cli::HistoryEntry>>()),
+            ("volume-history", output::<Vec<HistoryEntry>>()),
             ("volume-list", output::<crate::status::VolumesStatus>()),
-            ("volume-operation", output::<crate::cli::OperationReport>()),
+            ("volume-operation", output::<OperationReport>()),
         ]
     }
 

@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::bail;
 use clap::Args;
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
 
-use super::{Target, print};
-use crate::control::{Request, Response};
+use super::{ReportArgs, Target, print, print_report};
+use crate::control::Client;
 use crate::status::{LimitsStatus, Status, VolumeState, peers_text};
 use crate::target;
 
@@ -36,29 +35,13 @@ pub struct StatusArgs {
     pub watch: bool,
 }
 
-/// Arguments of `peers`.
-#[derive(Debug, Args)]
-pub struct PeersArgs {
-    #[command(flatten)]
-    pub target: Target,
-    /// Print JSON
-    #[arg(long)]
-    pub json: bool,
-}
-
 /// Prints the node's status.
 pub fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     if args.watch {
         return watch(&args.target);
     }
-    let Response::Status(status) = request_with_retry(&args.target, Request::Status)? else {
-        bail!("unexpected response from the node")
-    };
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&status)? + "\n",
-        false => status.text(),
-    };
-    print(text.as_bytes())?;
+    let status = request_with_retry(&args.target, Client::status)?;
+    print_report(args.json, &status, || status.text())?;
     let failure = check(&status, args.strict).filter(|_| args.check);
     Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
 }
@@ -96,9 +79,8 @@ fn watch(target: &Target) -> anyhow::Result<ExitCode> {
     let is_terminal = io::stdout().is_terminal();
     let mut previous = String::new();
     loop {
-        let (text, stable) = match request_with_retry(target, Request::Status) {
-            Ok(Response::Status(status)) => (status.text(), stable_fields(*status)?),
-            Ok(_) => bail!("unexpected response from the node"),
+        let (text, stable) = match request_with_retry(target, Client::status) {
+            Ok(status) => (status.text(), stable_fields(status)?),
             Err(error) => (format!("{error}\n"), error.to_string()),
         };
         let output = match is_terminal {
@@ -138,7 +120,7 @@ fn stable_fields(mut status: Status) -> anyhow::Result<String> {
         (k3s.since_s, k3s.download) = (0, None);
         k3s.detail.iter_mut().for_each(strip_digits);
     }
-    if let Some(snapshot) = &mut status.snapshot {
+    if let Some(snapshot) = &mut status.master_snapshot {
         (
             snapshot.age_s,
             snapshot.next_in_s,
@@ -155,29 +137,28 @@ fn stable_fields(mut status: Status) -> anyhow::Result<String> {
 }
 
 /// Prints the list of peers.
-pub fn peers(args: PeersArgs) -> anyhow::Result<ExitCode> {
-    let Response::Peers(peers) = request_with_retry(&args.target, Request::Peers)? else {
-        bail!("unexpected response from the node")
-    };
-    let text = match args.json {
-        true => serde_json::to_string_pretty(&peers)? + "\n",
-        false if peers.is_empty() => {
-            "no other node is known yet; `hepto-node status` shows whether an anchor responds\n"
-                .to_owned()
-        }
-        false => peers_text(&peers),
-    };
-    print(text.as_bytes())?;
+pub fn peers(args: ReportArgs) -> anyhow::Result<ExitCode> {
+    let peers = request_with_retry(&args.target, Client::peers)?;
+    if peers.is_empty() && !args.json {
+        print(
+            b"no other node is known yet; `hepto-node status` shows whether an anchor responds\n",
+        )?;
+    } else {
+        print_report(args.json, &peers, || peers_text(&peers))?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Sends an idempotent request. If a reload closes the connection, retries once on the new binary.
-pub(super) fn request_with_retry(target: &Target, request: Request) -> anyhow::Result<Response> {
+pub(super) fn request_with_retry<T>(
+    target: &Target,
+    request: fn(&mut Client) -> anyhow::Result<T>,
+) -> anyhow::Result<T> {
     let node = target::resolve(target)?;
     let mut client = target::connect(&node)?;
-    let result = client.request(request.clone());
+    let result = request(&mut client);
     if result.is_err() && client.wait_for_exit(Duration::from_millis(1)) {
-        return target::connect(&node)?.request(request);
+        return request(&mut target::connect(&node)?);
     }
     result
 }
@@ -221,7 +202,10 @@ mod tests {
             status.limits.memory_bytes.used = Some(1 << 30);
             status.limits.cpu_used_us = Some(1);
             status.mesh.unreached[0].for_s += 1;
-            let snapshot = status.snapshot.as_mut().expect("sample has snapshots");
+            let snapshot = status
+                .master_snapshot
+                .as_mut()
+                .expect("sample has snapshots");
             (snapshot.age_s, snapshot.next_in_s) = (Some(7_301), Some(14_299));
             status
         };

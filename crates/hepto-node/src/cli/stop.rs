@@ -4,7 +4,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Args;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Exit, diagnostic};
 use hepto_sandbox as sandbox;
@@ -20,16 +19,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 /// Grace period for the processes of a node whose supervisor has died.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Arguments of `stop`.
-#[derive(Debug, Args)]
-pub struct StopArgs {
-    #[command(flatten)]
-    pub target: Target,
-}
-
 /// Stops the node and waits for it to exit, or cleans up after a crash.
-pub fn run(args: StopArgs) -> anyhow::Result<ExitCode> {
-    let run_directory = target::resolve(&args.target)?;
+pub fn run(target: Target) -> anyhow::Result<ExitCode> {
+    let run_directory = target::resolve(&target)?;
     if let Some(record) = RunRecord::read(&run_directory.path) {
         let warning = volumes::outage_warning(&run_directory, &record.directory, Outage::Stop);
         eprint!("{warning}");

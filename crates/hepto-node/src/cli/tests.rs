@@ -39,12 +39,7 @@ fn accepted_forms(argument: &Arg) -> impl Iterator<Item = String> {
         false => vec![String::new()],
     };
     let names = names(argument).into_iter();
-    names.flat_map(move |name| {
-        forms
-            .clone()
-            .into_iter()
-            .map(move |form| format!("{name}{form}"))
-    })
+    names.flat_map(move |name| Vec::from_iter(forms.iter().map(|form| format!("{name}{form}"))))
 }
 
 /// Collects all subcommands recursively. Hidden ones are included, because the previous binary

@@ -61,13 +61,8 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     let no_terminal = || diagnostic!(E_UNINSTALL_ASK).with_exit(Exit::Usage);
-    if !args.yes
-        && !confirmed(
-            &info.node,
-            "Type the node's name to remove it: ",
-            no_terminal,
-        )?
-    {
+    let prompt = "Type the node's name to remove it: ";
+    if !args.yes && !confirmed(&info.node, prompt, no_terminal)? {
         eprintln!("nothing was removed");
         return Ok(Exit::Failed.into());
     }

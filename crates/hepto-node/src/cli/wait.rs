@@ -4,14 +4,12 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
 use clap::{Args, ValueEnum};
 use hepto_base::units::parse_duration;
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text, diagnostic, text};
 
 use super::Target;
-use crate::control::{Request, Response};
-use crate::status::{AnchorStatus, MeshStatus, Status};
+use crate::status::{AnchorStatus, MeshStatus, Role, Status};
 use crate::target;
 
 /// Time between two status requests.
@@ -69,11 +67,10 @@ pub(super) fn wait(
     let deadline = Instant::now() + timeout;
     loop {
         let missing = match status(target) {
-            Ok(Response::Status(status)) => match missing(goal, &status)? {
+            Ok(status) => match missing(goal, &status)? {
                 None => return Ok(None),
                 Some(missing) => missing,
             },
-            Ok(_) => bail!("unexpected response from the node"),
             Err(error) => unavailable_reason(error)?,
         };
         on_poll(&missing);
@@ -85,9 +82,9 @@ pub(super) fn wait(
 }
 
 /// Polls once. Does not wait for a node that is starting, so that the caller's timeout holds.
-fn status(target: &Target) -> anyhow::Result<Response> {
+fn status(target: &Target) -> anyhow::Result<Status> {
     let mut client = target::connect_within(&target::resolve(target)?, Duration::ZERO)?;
-    client.request(Request::Status)
+    client.status()
 }
 
 /// Turns a transient error into a reason to keep waiting. Passes on permanent errors, such as
@@ -127,7 +124,7 @@ fn missing(goal: Goal, status: &Status) -> Result<Option<Text>, Diagnostic> {
         Goal::Ready => Some(text!(wait_uplink, state = status.network.uplink.state)),
     };
     // A master's k3s does not depend on other nodes.
-    let needs_others = goal == Goal::Mesh || status.role == "agent";
+    let needs_others = goal == Goal::Mesh || status.role == Role::Agent;
     let mut problems = status.problems.iter();
     match problems.find(|problem| problem.code() == Code::E_MESH_ANCHOR_FAMILY) {
         Some(problem) if missing.is_some() && needs_others => Err(problem.clone()),
@@ -148,18 +145,17 @@ fn is_alone(mesh: &MeshStatus) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::status::AnchorContact::{self, Ipv6Only, Pending, ThisNode};
     use crate::status::tests::sample;
-    use crate::status::{NOT_CONTACTED, OTHER_FAMILY};
 
-    /// Evaluates the mesh goal for a lone node whose anchors are in these states. `this` is the
-    /// node itself.
-    fn mesh(states: &[&str], problems: &[Code]) -> Result<Option<Text>, Diagnostic> {
+    /// Evaluates the mesh goal for a lone node whose anchors are in these states.
+    fn mesh(states: &[AnchorContact], problems: &[Code]) -> Result<Option<Text>, Diagnostic> {
         let mut status = sample();
         status.mesh.members = 1;
-        let anchor = |state: &&str| AnchorStatus {
+        let anchor = |state: &AnchorContact| AnchorStatus {
             anchor: "sleepy.example.org:51820".into(),
-            answers: (*state != "this").then_some(false),
-            state: state.to_string(),
+            answers: (*state != ThisNode).then_some(false),
+            state: *state,
         };
         status.mesh.anchors = states.iter().map(anchor).collect();
         let problem = |code: &Code| Diagnostic::received(*code, "", None);
@@ -169,10 +165,11 @@ mod tests {
 
     #[test]
     fn unreachable_anchor_is_not_waited_for() {
-        let is_reached = |states: &[&str]| mesh(states, &[]).expect("goal is reachable").is_none();
-        assert!(is_reached(&["this"]) && is_reached(&["this", OTHER_FAMILY[1]]));
-        assert!(!is_reached(&["this", NOT_CONTACTED]) && !is_reached(&[OTHER_FAMILY[1]]));
-        let unreachable = mesh(&[OTHER_FAMILY[1]], &[Code::E_MESH_ANCHOR_FAMILY]);
+        let is_reached =
+            |states: &[AnchorContact]| mesh(states, &[]).expect("goal is reachable").is_none();
+        assert!(is_reached(&[ThisNode]) && is_reached(&[ThisNode, Ipv6Only]));
+        assert!(!is_reached(&[ThisNode, Pending]) && !is_reached(&[Ipv6Only]));
+        let unreachable = mesh(&[Ipv6Only], &[Code::E_MESH_ANCHOR_FAMILY]);
         assert_eq!(
             unreachable.expect_err("fails immediately").code(),
             Code::E_MESH_ANCHOR_FAMILY

@@ -5,13 +5,14 @@ use std::io::{self, Read, Seek};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
+use hepto_base::Timestamp;
+use hepto_base::helper_process::{self, SELF_EXE};
 use hepto_config::EffectiveConfig;
 use hepto_config::paths::RunDirectory;
 
 use super::Section;
-use crate::control::{Request, Response};
 use crate::status::peers_text;
 use crate::target;
 use crate::uninstall::NodeInfo;
@@ -30,9 +31,6 @@ pub fn program() -> Section {
     let system = system
         .lines()
         .find_map(|line| line.strip_prefix("PRETTY_NAME="));
-    let unix_time = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
     let uptime = read("/proc/uptime");
     Section::new(
         "program and machine",
@@ -41,7 +39,7 @@ pub fn program() -> Section {
             env!("CARGO_PKG_VERSION"),
             system.unwrap_or("unknown").trim_matches('"'),
             read("/proc/sys/kernel/osrelease"),
-            unix_time.as_secs(),
+            Timestamp::now().0,
             uptime.split('.').next().unwrap_or_default(),
             read("/proc/meminfo")
                 .lines()
@@ -55,26 +53,13 @@ pub fn program() -> Section {
 
 /// Reports the node's status and peers.
 pub fn control(node: &RunDirectory) -> Section {
-    let title = "status and peers";
-    let result = target::connect(node)
-        .map_err(anyhow::Error::from)
-        .and_then(|mut client| {
-            let status = match client.request(Request::Status)? {
-                Response::Status(status) => status.text(),
-                _ => String::new(),
-            };
-            let peers = match client.request(Request::Peers)? {
-                Response::Peers(peers) => peers_text(&peers),
-                _ => String::new(),
-            };
-            Ok(format!("{status}\n{peers}"))
-        });
-    Section::new(
-        title,
-        result.unwrap_or_else(|error| {
-            format!("the node is not running, or does not respond: {error:#}")
-        }),
-    )
+    let request = || {
+        let mut client = target::connect(node)?;
+        let status = client.status()?.text();
+        anyhow::Ok(format!("{status}\n{}", peers_text(&client.peers()?)))
+    };
+    let describe = |error| format!("the node is not running, or does not respond: {error:#}");
+    Section::new("status and peers", request().unwrap_or_else(describe))
 }
 
 /// Reports the effective configuration, or its errors.
@@ -116,7 +101,7 @@ pub fn network(node: &RunDirectory) -> Vec<Section> {
     }
     let name = node.name();
     let run_inside = |argv: &&[&str]| {
-        let mut command = Command::new("/proc/self/exe");
+        let mut command = helper_process::command(SELF_EXE);
         command
             .args(["exec", "--net", "--node", &name, "--"])
             .args(*argv);
@@ -182,27 +167,8 @@ fn capture_output(mut command: Command) -> String {
         Err(error) => return format!("cannot be run: {error}"),
     };
     // Read concurrently: a full pipe would block the command.
-    let reader = |pipe: Option<Box<dyn Read + Send>>| {
-        thread::spawn(move || {
-            let mut bytes = Vec::new();
-            if let Some(pipe) = pipe {
-                let _ = pipe.take(1 << 20).read_to_end(&mut bytes);
-            }
-            String::from_utf8_lossy(&bytes).into_owned()
-        })
-    };
-    let output = reader(
-        child
-            .stdout
-            .take()
-            .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
-    );
-    let errors = reader(
-        child
-            .stderr
-            .take()
-            .map(|pipe| Box::new(pipe) as Box<dyn Read + Send>),
-    );
+    let output = read_in_background(child.stdout.take());
+    let errors = read_in_background(child.stderr.take());
     let exited = wait(&mut child);
     let text = [output, errors]
         .map(|reader| reader.join().unwrap_or_default())
@@ -211,6 +177,16 @@ fn capture_output(mut command: Command) -> String {
         true => text,
         false => format!("{text}\n(timed out after {} s)", COMMAND_TIMEOUT.as_secs()),
     }
+}
+
+fn read_in_background(pipe: Option<impl Read + Send + 'static>) -> thread::JoinHandle<String> {
+    thread::spawn(move || {
+        let mut bytes = Vec::new();
+        if let Some(pipe) = pipe {
+            let _ = pipe.take(1 << 20).read_to_end(&mut bytes);
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    })
 }
 
 fn wait(child: &mut Child) -> bool {

@@ -95,11 +95,7 @@ fn tail(text: &str) -> &str {
     if text.len() <= MAX_SECTION_BYTES {
         return text;
     }
-    let mut start = text.len() - MAX_SECTION_BYTES;
-    while !text.is_char_boundary(start) {
-        start += 1;
-    }
-    let kept = &text[start..];
+    let kept = &text[text.ceil_char_boundary(text.len() - MAX_SECTION_BYTES)..];
     kept.split_once('\n').map_or(kept, |(_, rest)| rest)
 }
 

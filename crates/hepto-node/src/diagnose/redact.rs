@@ -59,7 +59,7 @@ impl Secrets {
             let dir = sandbox::host_path(&locations.directory, Path::new(sandbox_path));
             secrets.add_directory(&dir.expect("the sandbox binds this directory"), depth);
         }
-        secrets.add_volume_passwords(&locations.directory.join("volumes"));
+        secrets.add_volume_passwords(&hepto_volume::state_directory(&locations.directory));
         secrets.add_derived_keys(locations);
         // Longest first: redacting a key inside a token must not leave the rest of the token
         // visible.
@@ -73,10 +73,7 @@ impl Secrets {
     /// Redacts the known secrets, and anything that matches a secret pattern.
     pub fn redact(&self, text: &str) -> String {
         let known = self.0.iter().fold(text.to_owned(), |text, encoding| {
-            match text.contains(encoding.as_str()) {
-                true => text.replace(encoding.as_str(), HIDDEN),
-                false => text,
-            }
+            text.replace(encoding.as_str(), HIDDEN)
         });
         secret_patterns::redact(&known)
     }
@@ -230,8 +227,9 @@ mod tests {
         let (password, snapshot) = ("9a".repeat(32), "5e".repeat(32));
         let volume = serde_json::json!({ "password": password, "snapshot": snapshot });
         let state = serde_json::json!({ "volumes": vec![volume; 1000] });
-        fs::create_dir(dir.path().join("volumes")).expect("a directory");
-        fs::write(dir.path().join("volumes/state.json"), state.to_string()).expect("a file");
+        let state_directory = hepto_volume::state_directory(dir.path());
+        fs::create_dir(&state_directory).expect("a directory");
+        fs::write(state_directory.join("state.json"), state.to_string()).expect("a file");
         let secrets = Secrets::of(&SecretLocations {
             directory: dir.path().to_owned(),
             ..SecretLocations::default()

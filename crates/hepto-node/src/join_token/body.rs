@@ -1,7 +1,5 @@
 //! The payload of a join token after the secret and the signer: member addresses and settings.
 //!
-//! Version 1 has the members as one list [`value`], then each setting as its ID and its value.
-//!
 //! Version 2 is a sequence of items. The first byte selects the kind:
 //!
 //! | first byte | item | followed by |
@@ -42,32 +40,6 @@ const ARGUMENT: u8 = 0x3f;
 
 /// Member addresses and inherited settings.
 pub type Body = (Vec<SocketAddr>, InheritedSettings);
-
-pub fn encode_v1(
-    out: &mut Vec<u8>,
-    members: &[SocketAddr],
-    settings: &InheritedSettings,
-) -> Option<()> {
-    let members = members.iter().map(|member| member.to_string().into());
-    value::encode(out, &Value::Array(members.collect()))?;
-    settings.by_id().try_for_each(|(id, setting)| {
-        out.push(id);
-        value::encode(out, setting)
-    })
-}
-
-/// Returns `None` for anything that this release does not know. Skipping a setting would make the
-/// node differ from the others.
-pub fn decode_v1(reader: &mut ByteReader<'_>) -> Option<Body> {
-    let members = value::decode(reader)?;
-    let members = members.as_array()?.iter();
-    let members = members.map(|member| member.as_str()?.parse().ok());
-    let mut settings = InheritedSettings::default();
-    while let Some([id]) = reader.array() {
-        settings.set_by_id(id, value::decode(reader)?)?;
-    }
-    Some((members.collect::<Option<_>>()?, settings))
-}
 
 pub fn encode_v2(
     out: &mut Vec<u8>,
@@ -237,7 +209,6 @@ mod tests {
 
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
-            let _ = decode_v1(&mut ByteReader::new(&bytes));
             let _ = decode_v2(&mut ByteReader::new(&bytes));
         }
     }

@@ -39,15 +39,12 @@ impl InheritedSettings {
 
     /// The value of a setting, such as `cluster.anchors`.
     pub fn get(&self, path: &str) -> Option<&Value> {
-        let (section, key) = path.split_once('.')?;
-        self.0.get(&id(section, key)?)
+        self.0.get(&id(path)?)
     }
 
     /// Sets one of the settings in [`INHERITED`], such as `cluster.master`.
     pub fn set(&mut self, path: &str, value: impl Into<Value>) {
-        let known = path
-            .split_once('.')
-            .and_then(|(section, key)| id(section, key));
+        let known = id(path);
         debug_assert!(known.is_some(), "{path} is not a shared setting");
         self.0.extend(known.map(|id| (id, value.into())));
     }
@@ -61,9 +58,7 @@ impl InheritedSettings {
 
     /// Resets a setting to its default.
     pub fn remove(&mut self, path: &str) {
-        let id = path
-            .split_once('.')
-            .and_then(|(section, key)| id(section, key));
+        let id = id(path);
         self.0.retain(|other, _| Some(*other) != id);
     }
 
@@ -129,7 +124,8 @@ impl InheritedSettings {
     }
 }
 
-fn id(section: &str, key: &str) -> Option<u8> {
+fn id(path: &str) -> Option<u8> {
+    let (section, key) = path.split_once('.')?;
     let mut known = INHERITED.iter();
     let found = known.find(|(_, its_section, its_key)| (*its_section, *its_key) == (section, key));
     found.map(|(id, ..)| *id)
@@ -148,8 +144,7 @@ mod tests {
             .iter()
             .filter(|name| !given_otherwise.contains(name))
         {
-            let (section, key) = name.split_once('.').expect("a section and a key");
-            assert!(id(section, key).is_some(), "{name}");
+            assert!(id(name).is_some(), "{name}");
         }
     }
 

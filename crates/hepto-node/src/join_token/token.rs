@@ -23,7 +23,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic, impl_error};
 use hepto_mesh::invitation::{SIGNER_TAG_LENGTH, Secret};
 
 use super::settings::InheritedSettings;
-use super::{base62, body};
+use super::{base62, body, compat};
 
 /// Version and length.
 const HEADER_LENGTH: usize = 3;
@@ -119,7 +119,7 @@ impl JoinToken {
         let [version, _, _] = reader.array::<HEADER_LENGTH>()?;
         let secret = Secret::from(reader.array()?);
         let (signer, (members, settings)) = match version {
-            1 => (reader.take(DIGEST_LENGTH)?, body::decode_v1(&mut reader)?),
+            1 => (reader.take(DIGEST_LENGTH)?, compat::decode_v1(&mut reader)?),
             2 => (
                 reader.take(SIGNER_TAG_LENGTH)?,
                 body::decode_v2(&mut reader)?,
@@ -149,7 +149,7 @@ impl JoinToken {
         match format {
             Format::V1 => {
                 bytes.extend(signer);
-                body::encode_v1(&mut bytes, &members, &self.settings)?;
+                compat::encode_v1(&mut bytes, &members, &self.settings)?;
             }
             Format::V2 => {
                 bytes.extend(self.secret.signer_tag(signer));

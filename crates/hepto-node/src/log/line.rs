@@ -1,6 +1,6 @@
 //! A log event's message and other fields, as text.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use tracing::Event;
@@ -59,10 +59,7 @@ impl Visit for Line {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        let mut text = String::new();
-        // Writing to a `String` cannot fail.
-        let _ = write!(text, "{value:?}");
-        self.0.push((field.name(), text));
+        self.0.push((field.name(), format!("{value:?}")));
     }
 }
 

@@ -6,10 +6,11 @@
 //! is logged. `debug` and `trace` are not limited, because whoever enables them wants every line.
 
 use std::collections::HashMap;
-use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use hepto_base::TokenBucket;
+use hepto_base::sync::lock;
 use hepto_diagnostic::{diagnostic, log};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
@@ -128,11 +129,6 @@ impl RateLimiter {
 static LIMITER: LazyLock<Mutex<RateLimiter>> =
     LazyLock::new(|| Mutex::new(RateLimiter::new(Instant::now())));
 
-/// Ignores poisoning: no update can panic halfway.
-fn lock_limiter() -> MutexGuard<'static, RateLimiter> {
-    LIMITER.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Applies the rate limits. This is a separate layer because a per-layer filter that rejects an
 /// event by its fields corrupts tracing-subscriber's filter state.
 pub(super) struct RateLimitLayer;
@@ -150,14 +146,14 @@ impl<S: Subscriber> Layer<S> for RateLimitLayer {
             metadata.line().unwrap_or_default(),
         );
         let kind = (file, number, line.get("code").to_owned());
-        lock_limiter().admit(kind, &line, Instant::now())
+        lock(&LIMITER).admit(kind, &line, Instant::now())
     }
 }
 
 /// Logs how many lines were suppressed. The event loop calls this every second.
 pub fn log_suppressed_counts() {
     // Release the lock first: logging re-enters this module.
-    let due = lock_limiter().take_due_reports(Instant::now());
+    let due = lock(&LIMITER).take_due_reports(Instant::now());
     for (count, excerpt) in due {
         log!(WARN, diagnostic!(W_LOG_LIMITED, count, excerpt));
     }

@@ -5,11 +5,11 @@ mod ddns;
 mod ingress;
 mod k3s;
 mod limits;
+mod master_snapshot;
 mod mesh;
 mod node;
 mod peer;
 mod shaping;
-mod snapshot;
 mod volume;
 
 use super::text::{Family, Kind};
@@ -18,6 +18,8 @@ use crate::status::{PeerStatus, Status};
 /// Bounds the number of per-peer series. A cluster cannot have more members.
 const MAX_PEERS: usize = 256;
 
+/// The label names.
+type Labels = &'static [&'static str];
 /// The label values and the sample value.
 type Sample = (Vec<String>, f64);
 /// A family and its current samples. Families without samples are omitted from the output.
@@ -39,7 +41,7 @@ fn all(status: &Status, peers: &[PeerStatus]) -> Vec<Metric> {
     metrics.push(ddns::collect(status.ddns.as_ref()));
     metrics.extend(ingress::collect(status.ingress.as_ref()));
     metrics.extend(k3s::collect(status));
-    metrics.extend(snapshot::collect(status));
+    metrics.extend(master_snapshot::collect(status));
     metrics.extend(volume::collect(status));
     metrics.extend(limits::collect(&status.limits));
     metrics.extend(limits::bandwidth(&status.limits));
@@ -47,35 +49,41 @@ fn all(status: &Status, peers: &[PeerStatus]) -> Vec<Metric> {
     metrics
 }
 
-const fn family(
+fn metric(
     kind: Kind,
     name: &'static str,
-    labels: &'static [&'static str],
+    labels: Labels,
     help: &'static str,
-) -> Family {
-    Family {
+    samples: Vec<Sample>,
+) -> Metric {
+    let family = Family {
         name,
         kind,
         labels,
         help,
-    }
+    };
+    (family, samples)
 }
 
-fn gauge(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Family {
-    family(Kind::Gauge, name, labels, help)
+fn gauge_by(name: &'static str, labels: Labels, help: &'static str, values: Vec<Sample>) -> Metric {
+    metric(Kind::Gauge, name, labels, help, values)
 }
 
-fn counter(name: &'static str, labels: &'static [&'static str], help: &'static str) -> Family {
-    family(Kind::Counter, name, labels, help)
+fn counter_by(name: &'static str, labels: Labels, help: &'static str, sums: Vec<Sample>) -> Metric {
+    metric(Kind::Counter, name, labels, help, sums)
+}
+
+fn gauge(name: &'static str, help: &'static str, value: impl Into<Option<f64>>) -> Metric {
+    gauge_by(name, &[], help, unlabelled(value.into()))
+}
+
+fn counter(name: &'static str, help: &'static str, value: impl Into<Option<f64>>) -> Metric {
+    counter_by(name, &[], help, unlabelled(value.into()))
 }
 
 /// Returns one unlabelled sample, or none if the value is unknown.
-fn unlabelled(value: impl Into<Option<f64>>) -> Vec<Sample> {
-    value
-        .into()
-        .into_iter()
-        .map(|value| (Vec::new(), value))
-        .collect()
+fn unlabelled(value: Option<f64>) -> Vec<Sample> {
+    Vec::from_iter(value.map(|value| (Vec::new(), value)))
 }
 
 /// Converts a boolean to 1 or 0.
@@ -95,7 +103,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::status::tests::sample;
+    use crate::status::tests::{named_peer, sample};
+    use crate::status::{AnchorContact, Role};
 
     fn file(path: &str) -> String {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
@@ -104,6 +113,11 @@ mod tests {
 
     fn sample_metrics() -> Vec<Metric> {
         all(&sample(), &[])
+    }
+
+    fn sample_names() -> BTreeSet<String> {
+        let metrics = sample_metrics().into_iter();
+        metrics.map(|(family, _)| family.sample()).collect()
     }
 
     #[test]
@@ -158,15 +172,7 @@ mod tests {
 
     #[test]
     fn sample_names_are_unique_and_well_formed() {
-        let names: Vec<&str> = sample_metrics()
-            .iter()
-            .map(|(family, _)| family.name)
-            .collect();
-        let samples: BTreeSet<String> = sample_metrics()
-            .iter()
-            .map(|(family, _)| family.sample())
-            .collect();
-        assert_eq!(samples.len(), names.len());
+        assert_eq!(sample_names().len(), sample_metrics().len());
         for (family, samples) in sample_metrics() {
             assert!(
                 family.name.starts_with("hepto_") && family.help.ends_with('.'),
@@ -179,10 +185,7 @@ mod tests {
 
     #[test]
     fn dashboard_and_rules_use_existing_metrics() {
-        let known: BTreeSet<String> = sample_metrics()
-            .iter()
-            .map(|(family, _)| family.sample())
-            .collect();
+        let known = sample_names();
         for path in [
             "dist/grafana/hepto.json",
             "dist/prometheus/hepto.rules.yaml",
@@ -191,7 +194,7 @@ mod tests {
             let words =
                 text.split(|c: char| !(c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_'));
             let used: BTreeSet<String> = words
-                .filter(|as_str| as_str.starts_with("hepto_"))
+                .filter(|word| word.starts_with("hepto_"))
                 .map(str::to_owned)
                 .collect();
             assert!(used.len() >= 5, "{path} uses {used:?}");
@@ -218,14 +221,17 @@ mod tests {
         let mut status = sample();
         let anchor = "hepto_mesh_anchor_answers{anchor=\"sleepy.example.org:51820\"}";
         assert!(!has(&status, anchor));
-        status.mesh.anchors[1].state = "does not answer".into();
+        status.mesh.anchors[1].state = AnchorContact::Unresponsive;
         assert!(has(&status, &format!("{anchor} 0")));
     }
 
     #[test]
     fn only_masters_export_wanted_snapshot_copies() {
         let mut status = sample();
-        let snapshot = status.snapshot.as_mut().expect("sample has snapshots");
+        let snapshot = status
+            .master_snapshot
+            .as_mut()
+            .expect("sample has snapshots");
         (snapshot.wanted, snapshot.last, snapshot.age_s) = (0, None, None);
         assert!(has(&status, "hepto_snapshot_copies_wanted 0"));
         assert!(has(&status, "hepto_snapshot_interval_seconds 21600"));
@@ -233,7 +239,7 @@ mod tests {
             !has(&status, "hepto_snapshot_copies "),
             "no snapshot exists yet"
         );
-        status.role = "agent".into();
+        status.role = Role::Agent;
         assert!(!has(&status, "hepto_snapshot_copies_wanted"));
     }
 
@@ -244,10 +250,7 @@ mod tests {
 
     #[test]
     fn series_are_bounded() {
-        let peer = |from_count: u32| PeerStatus {
-            name: format!("node{from_count}"),
-            ..crate::status::tests::peer()
-        };
+        let peer = |number: u32| named_peer(&format!("node{number}"));
         let peers: Vec<PeerStatus> = (0..300).map(peer).collect();
         let text = text(&sample(), &peers);
         let series = text

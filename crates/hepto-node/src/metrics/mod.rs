@@ -1,53 +1,54 @@
 //! The node's HTTP server: the data of `status` and `peers` as OpenMetrics text, and the owner's
 //! status page.
 //!
-//! `family` defines the metrics, `text` writes the format, and `http` handles the protocol. A
+//! `family` defines the metrics, `text` writes the format, and `dns_rebinding` checks browsers. A
 //! root-only Unix socket in the run directory is always served, and `metrics.listen` adds a TCP
 //! port in the host's namespace. Connections are limited in number and duration, and never block
 //! the node's event loop.
 
+mod dns_rebinding;
 mod family;
-mod http;
 mod text;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener};
-use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use hepto_http::server::{self, Limits, Method, StatusCode, response};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
 
-use crate::control::{Request, RequestSender, Response};
+use crate::control::{Request, RequestSender, Response, bind_private};
 use crate::page::{self, Language};
 use crate::status::{PeerStatus, Status};
-use http::{RequestHead, respond};
+use dns_rebinding::{has_literal_host, header, is_from_browser};
 
 /// The socket's name in the run directory.
 pub const SOCKET: &str = "metrics.sock";
-/// Limit per listener. Further connections wait in the backlog.
-const MAX_CONNECTIONS: usize = 8;
-/// Maximum lifetime of a connection.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const LIMITS: Limits = Limits {
+    max_connections: 8,
+    max_head_bytes: 8192,
+    timeout: Duration::from_secs(5),
+};
 /// Time between attempts to bind an address that is unavailable.
 const BIND_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The content type of OpenMetrics 1.0.
-const OPENMETRICS: &str =
-    "Content-Type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
-
-const TEXT: &str = "Content-Type: text/plain; charset=utf-8\r\n";
+const OPENMETRICS: (&str, &str) = (
+    "Content-Type",
+    "application/openmetrics-text; version=1.0.0; charset=utf-8",
+);
+const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
 
 /// The HTTP servers. Dropping this stops them.
 pub struct Metrics {
-    servers: Vec<JoinHandle<()>>,
+    _servers: JoinSet<()>,
     listen: Option<SocketAddr>,
     bind_errors: BindErrors,
 }
@@ -65,14 +66,13 @@ impl Metrics {
     ) -> Metrics {
         let path = run_directory.join(SOCKET);
         let bind_errors = BindErrors::default();
-        let unix = serve_unix(path, node.clone(), bind_errors.clone());
-        let mut servers = vec![tokio::spawn(unix)];
-        servers.extend(listen.map(|address| {
-            let tcp = serve_tcp(address, node.clone(), bind_errors.clone());
-            tokio::spawn(tcp)
-        }));
+        let mut servers = JoinSet::new();
+        servers.spawn(serve_unix(path, node.clone(), bind_errors.clone()));
+        if let Some(address) = listen {
+            servers.spawn(serve_tcp(address, node.clone(), bind_errors.clone()));
+        }
         Metrics {
-            servers,
+            _servers: servers,
             listen,
             bind_errors,
         }
@@ -80,61 +80,24 @@ impl Metrics {
 
     /// Returns the TCP address of the status page, unless binding it has failed.
     pub fn page(&self) -> Option<SocketAddr> {
-        let bind_errors = self
-            .bind_errors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let bind_errors = lock(&self.bind_errors);
         self.listen
-            .filter(|it| !bind_errors.contains_key(&it.to_string()))
+            .filter(|address| !bind_errors.contains_key(&address.to_string()))
     }
 
     /// Returns the current bind failures.
     pub fn problems(&self) -> Vec<Diagnostic> {
-        let bind_errors = self
-            .bind_errors
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        bind_errors.values().cloned().collect()
-    }
-}
-
-impl Drop for Metrics {
-    fn drop(&mut self) {
-        self.servers.iter().for_each(JoinHandle::abort);
-    }
-}
-
-/// A Unix or TCP listener.
-enum Listener {
-    Unix(UnixListener),
-    Tcp(TcpListener),
-}
-
-/// A Unix or TCP connection.
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
-
-impl Listener {
-    async fn next(&self) -> io::Result<Box<dyn Stream>> {
-        Ok(match self {
-            Listener::Unix(listener) => Box::new(listener.accept().await?.0),
-            Listener::Tcp(listener) => Box::new(listener.accept().await?.0),
-        })
+        lock(&self.bind_errors).values().cloned().collect()
     }
 }
 
 async fn serve_unix(path: PathBuf, node: RequestSender, bind_errors: BindErrors) {
-    let bind = || {
-        // This process holds the node's lock, so an existing socket is stale.
-        let _ = std::fs::remove_file(&path);
-        let listener = UnixListener::bind(&path)?;
-        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
-        Ok(Listener::Unix(listener))
-    };
+    let bind = || bind_private(&path);
     let address = path.display().to_string();
     let problem = |error| diagnostic!(W_METRICS_LISTEN::unix, address, error);
     let listener = bind_with_retry(&address, problem, &bind_errors, bind).await;
-    accept(listener, node).await;
+    let handler = |request| route(request, &node);
+    server::serve(|context| listener.poll_accept(context), LIMITS, handler).await;
 }
 
 async fn serve_tcp(address: SocketAddr, node: RequestSender, bind_errors: BindErrors) {
@@ -142,21 +105,22 @@ async fn serve_tcp(address: SocketAddr, node: RequestSender, bind_errors: BindEr
     let bind = || {
         let listener = std::net::TcpListener::bind(address)?;
         listener.set_nonblocking(true)?;
-        Ok(Listener::Tcp(TcpListener::from_std(listener)?))
+        TcpListener::from_std(listener)
     };
     let listener = bind_with_retry(&address.to_string(), problem, &bind_errors, bind).await;
-    accept(listener, node).await;
+    let handler = |request| route(request, &node);
+    server::serve(|context| listener.poll_accept(context), LIMITS, handler).await;
 }
 
 /// Retries `bind` until it succeeds. The first failure is logged, and reported as a problem until
 /// then.
-async fn bind_with_retry(
+async fn bind_with_retry<Listener>(
     address: &str,
     problem: impl Fn(io::Error) -> Diagnostic,
     bind_errors: &BindErrors,
     bind: impl Fn() -> io::Result<Listener>,
 ) -> Listener {
-    let bind_errors = || bind_errors.lock().unwrap_or_else(PoisonError::into_inner);
+    let bind_errors = || lock(bind_errors);
     loop {
         match bind() {
             Ok(listener) => {
@@ -175,85 +139,54 @@ async fn bind_with_retry(
     }
 }
 
-/// Accepts connections until aborted, which also aborts the open connections.
-async fn accept(listener: Listener, node: RequestSender) {
-    let semaphore = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut connections = JoinSet::new();
-    while let Ok(permit) = Arc::clone(&semaphore).acquire_owned().await {
-        // Reap the finished connections.
-        while connections.try_join_next().is_some() {}
-        match listener.next().await {
-            Ok(stream) => {
-                let node = node.clone();
-                connections.spawn(async move {
-                    // After a timeout or a disconnect, there is no client to report the error to.
-                    let _ = timeout(CONNECTION_TIMEOUT, handle_connection(stream, &node)).await;
-                    drop(permit);
-                });
-            }
-            // Probably out of file descriptors: wait for other connections to close.
-            Err(_) => sleep(Duration::from_millis(100)).await,
+/// Handles a single request.
+async fn route(request: server::Request, node: &RequestSender) -> server::Response {
+    if request.method() != Method::GET {
+        let headers = [("Allow", "GET"), OPENMETRICS];
+        return response(StatusCode::METHOD_NOT_ALLOWED, &headers, "");
+    }
+    match request.uri().path() {
+        "/" => page(&request, node).await,
+        // DNS rebinding needs a browser. A scraper may use any name.
+        "/metrics" if is_from_browser(&request) && !has_literal_host(&request) => {
+            let body = "In a browser, use an IP address for the metrics, such as http://127.0.0.1:9586/metrics\n";
+            response(StatusCode::MISDIRECTED_REQUEST, &[TEXT], body)
         }
+        "/metrics" => {
+            let Some((status, peers)) = query_node(node).await else {
+                return response(StatusCode::SERVICE_UNAVAILABLE, &[OPENMETRICS], "");
+            };
+            let body = family::text(&status, &peers);
+            response(StatusCode::OK, &[OPENMETRICS], body)
+        }
+        _ => response(StatusCode::NOT_FOUND, &[OPENMETRICS], ""),
     }
 }
 
-/// Handles a single request.
-async fn handle_connection(mut stream: Box<dyn Stream>, node: &RequestSender) -> io::Result<()> {
-    let Some(request) = RequestHead::read(&mut stream).await? else {
-        return respond(
-            &mut stream,
-            "431 Request Header Fields Too Large",
-            OPENMETRICS,
-            "",
-        )
-        .await;
-    };
-    let (status, headers, body) = match request.request_line() {
-        Some(("GET", "/", query)) => page(&request, query, node).await,
-        // DNS rebinding needs a browser. A scraper may use any name.
-        Some(("GET", "/metrics", _))
-            if request.is_from_browser() && !request.has_literal_host() =>
-        {
-            let body = "In a browser, use an IP address for the metrics, such as http://127.0.0.1:9586/metrics\n";
-            ("421 Misdirected Request", TEXT.into(), body.into())
-        }
-        Some(("GET", "/metrics", _)) => match query_node(node).await {
-            Some((status, peers)) => ("200 OK", OPENMETRICS.into(), family::text(&status, &peers)),
-            None => ("503 Service Unavailable", OPENMETRICS.into(), String::new()),
-        },
-        Some(("GET", _, _)) => ("404 Not Found", OPENMETRICS.into(), String::new()),
-        Some(_) => {
-            let headers = format!("Allow: GET\r\n{OPENMETRICS}");
-            ("405 Method Not Allowed", headers, String::new())
-        }
-        None => ("400 Bad Request", OPENMETRICS.into(), String::new()),
-    };
-    respond(&mut stream, status, &headers, &body).await
-}
-
-/// Returns the status line, headers and body of the status page.
-async fn page(
-    request: &RequestHead,
-    query: &str,
-    node: &RequestSender,
-) -> (&'static str, String, String) {
-    if !request.has_literal_host() {
+/// Responds with the status page.
+async fn page(request: &server::Request, node: &RequestSender) -> server::Response {
+    if !has_literal_host(request) {
         let body = "Use an IP address for this page, such as http://127.0.0.1:9586/\n";
-        return ("421 Misdirected Request", TEXT.into(), body.into());
+        return response(StatusCode::MISDIRECTED_REQUEST, &[TEXT], body);
     }
     let Some((status, peers)) = query_node(node).await else {
         let body = "The node is stopping.\n";
-        return ("503 Service Unavailable", TEXT.into(), body.into());
+        return response(StatusCode::SERVICE_UNAVAILABLE, &[TEXT], body);
     };
-    let language = Language::negotiate(query, request.header("accept-language"));
-    let headers = format!(
-        "Content-Type: text/html; charset=utf-8\r\nContent-Language: {}\r\nVary: Accept-Language\r\nCache-Control: no-store\r\n\
-         Content-Security-Policy: {}\r\nReferrer-Policy: no-referrer\r\nX-Content-Type-Options: nosniff\r\n\
-         Cross-Origin-Resource-Policy: same-origin\r\n",
-        language.code(),
-        *page::CONTENT_SECURITY_POLICY
-    );
-    ("200 OK", headers, page::html(&status, &peers, language))
+    let query = request.uri().query().unwrap_or_default();
+    let language = Language::negotiate(query, header(request, "accept-language"));
+    let headers: [(&str, &str); 8] = [
+        ("Content-Type", "text/html; charset=utf-8"),
+        ("Content-Language", language.code()),
+        ("Vary", "Accept-Language"),
+        ("Cache-Control", "no-store"),
+        ("Content-Security-Policy", &page::CONTENT_SECURITY_POLICY),
+        ("Referrer-Policy", "no-referrer"),
+        ("X-Content-Type-Options", "nosniff"),
+        ("Cross-Origin-Resource-Policy", "same-origin"),
+    ];
+    let body = page::html(&status, &peers, language);
+    response(StatusCode::OK, &headers, body)
 }
 
 /// Fetches the node's status and peers. Returns `None` if the node is shutting down.

@@ -1,6 +1,6 @@
 //! A writer for the subset of the OpenMetrics 1.0 text format that is needed here.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Write as _;
 
 /// An OpenMetrics metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,13 +61,8 @@ impl Family {
     }
 
     /// Writes the samples, each with a value for every label. Writes nothing if there are none.
-    pub(super) fn write<V: Display>(
-        &self,
-        out: &mut String,
-        samples: impl IntoIterator<Item = (Vec<String>, V)>,
-    ) {
-        let mut samples = samples.into_iter().peekable();
-        if samples.peek().is_none() {
+    pub(super) fn write(&self, out: &mut String, samples: Vec<(Vec<String>, f64)>) {
+        if samples.is_empty() {
             return;
         }
         let (name, kind) = (self.name, self.kind.as_str());
@@ -112,9 +107,9 @@ mod tests {
             help: "Some bytes.",
         };
         let mut out = String::new();
-        family.write(&mut out, Vec::<(Vec<String>, u64)>::new());
+        family.write(&mut out, Vec::new());
         assert_eq!(out, "", "a family without samples is omitted");
-        family.write(&mut out, [(vec!["1".into(), "q\"\\\nz".into()], 7)]);
+        family.write(&mut out, vec![(vec!["1".into(), "q\"\\\nz".into()], 7.0)]);
         assert_eq!(
             out,
             "# TYPE hepto_x_bytes counter\n# UNIT hepto_x_bytes bytes\n# HELP hepto_x_bytes Some bytes.\n\

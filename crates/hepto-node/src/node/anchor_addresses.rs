@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_mesh::core::Anchor;
 use tokio::net::lookup_host;
-use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 use hepto_base::host_name::absolute;
 
@@ -14,32 +14,16 @@ use hepto_base::host_name::absolute;
 pub type Resolved = Vec<(Anchor, Vec<SocketAddr>)>;
 
 /// Resolves the anchors without blocking the event loop.
-pub struct Resolver {
-    anchors: Vec<Anchor>,
-    sender: mpsc::Sender<Resolved>,
-    receiver: mpsc::Receiver<Resolved>,
-    in_progress: bool,
-}
+#[derive(Default)]
+pub struct Resolver(JoinSet<Resolved>);
 
 impl Resolver {
-    /// Creates an idle resolver.
-    pub fn new(anchors: Vec<Anchor>) -> Self {
-        let (sender, receiver) = mpsc::channel(1);
-        Resolver {
-            anchors,
-            sender,
-            receiver,
-            in_progress: false,
-        }
-    }
-
     /// Starts a lookup unless one is in progress.
-    pub fn start(&mut self) {
-        if std::mem::replace(&mut self.in_progress, true) {
+    pub fn start(&mut self, anchors: Vec<Anchor>) {
+        if !self.0.is_empty() {
             return;
         }
-        let (anchors, sender) = (self.anchors.clone(), self.sender.clone());
-        tokio::spawn(async move {
+        self.0.spawn(async move {
             let mut resolved = Resolved::new();
             for anchor in anchors {
                 let addresses = match lookup_host((&*absolute(&anchor.host), anchor.port)).await {
@@ -51,20 +35,12 @@ impl Resolver {
                 };
                 resolved.push((anchor, addresses));
             }
-            // The channel is closed only at shutdown.
-            let _ = sender.send(resolved).await;
+            resolved
         });
     }
 
-    /// Waits for the result of the last [`Resolver::start`]. Cancel-safe.
-    pub async fn next(&mut self) -> Resolved {
-        match self.receiver.recv().await {
-            Some(resolved) => {
-                self.in_progress = false;
-                resolved
-            }
-            // `self.sender` keeps the channel open.
-            None => std::future::pending().await,
-        }
+    /// Waits for the result of the last [`Resolver::start`], if there is one. Cancel-safe.
+    pub async fn next(&mut self) -> Option<Resolved> {
+        self.0.join_next().await?.ok()
     }
 }

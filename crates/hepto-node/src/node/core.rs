@@ -16,8 +16,8 @@ use hepto_net::{Event as NetworkEvent, ParentChange};
 use hepto_tunnel::PeerReport;
 use ipnet::IpNet;
 
-use super::masters::{HaMasters, Member};
-use crate::peers::{Change, Peers};
+use super::ha_state::{HaMasters, Member};
+use crate::tunnel_peers::{Change, Peers};
 
 /// Limit on the notices kept for `status`, so that a hostile network cannot exhaust memory.
 const MAX_NOTICES: usize = 32;
@@ -257,7 +257,7 @@ impl Core {
         let master = |name: &NodeName| {
             let peer = self.peers.members().find(|peer| peer.name == *name);
             Master {
-                name: name.to_string(),
+                name: name.clone(),
                 api: peer.map(api),
                 is_live: self.live.contains(name),
                 is_serving: peer.is_some_and(|peer| peer.datastore == Datastore::Serving),
@@ -286,16 +286,16 @@ impl Core {
     }
 
     /// Names and WireGuard keys of all other nodes.
-    pub fn members(&self) -> impl Iterator<Item = (&str, [u8; 32])> {
+    pub fn members(&self) -> impl Iterator<Item = (&NodeName, [u8; 32])> {
         let members = self.peers.members();
-        members.map(|peer| (peer.name.as_str(), peer.public_key))
+        members.map(|peer| (&peer.name, peer.public_key))
     }
 
     /// Reachable masters that are etcd members but do not serve yet.
-    pub fn joining(&self) -> BTreeSet<String> {
+    pub fn joining(&self) -> BTreeSet<NodeName> {
         let mut masters = self.other_masters();
         masters.retain(|it| it.is_live && it.datastore == Datastore::Member);
-        masters.iter().map(|it| it.name.to_string()).collect()
+        masters.into_iter().map(|master| master.name).collect()
     }
 
     /// Notices that need attention.

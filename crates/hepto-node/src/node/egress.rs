@@ -6,14 +6,12 @@ use std::net::SocketAddr;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_net::Netns;
 use hepto_net::egress::{UdpEgress, probe_udp_egress};
-use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 
 /// Runs egress probes without blocking the event loop.
 pub struct EgressProbe {
     entry: Netns,
-    sender: mpsc::Sender<UdpEgress>,
-    receiver: mpsc::Receiver<UdpEgress>,
-    in_progress: bool,
+    probe: JoinSet<UdpEgress>,
     last: UdpEgress,
     /// The result of the previous probe.
     previous: UdpEgress,
@@ -22,12 +20,9 @@ pub struct EgressProbe {
 impl EgressProbe {
     /// Creates an idle probe with an unknown result.
     pub fn new(entry: Netns) -> Self {
-        let (sender, receiver) = mpsc::channel(1);
         EgressProbe {
             entry,
-            sender,
-            receiver,
-            in_progress: false,
+            probe: JoinSet::new(),
             last: UdpEgress::Unknown,
             previous: UdpEgress::Unknown,
         }
@@ -35,31 +30,26 @@ impl EgressProbe {
 
     /// Starts probing these addresses unless a probe is in progress.
     pub fn start(&mut self, addresses: Vec<SocketAddr>) {
-        if std::mem::replace(&mut self.in_progress, true) {
+        if !self.probe.is_empty() {
             return;
         }
         self.last = UdpEgress::Unknown;
-        let (entry, sender) = (self.entry.clone(), self.sender.clone());
-        tokio::spawn(async move {
+        let entry = self.entry.clone();
+        self.probe.spawn(async move {
             let result = entry.spawn(move || probe_addresses(&addresses)).await;
-            // The channel is closed only at shutdown.
-            let _ = sender.send(result.unwrap_or(UdpEgress::Unknown)).await;
+            result.unwrap_or(UdpEgress::Unknown)
         });
     }
 
     /// Waits for the probe of the last [`EgressProbe::start`] to finish. Cancel-safe.
     pub async fn finished(&mut self) {
-        match self.receiver.recv().await {
-            Some(result) => {
-                self.in_progress = false;
-                self.last = result;
-                let has_changed = std::mem::replace(&mut self.previous, result) != result;
-                if has_changed && matches!(result, UdpEgress::Blocked { .. }) {
-                    log!(WARN, diagnostic!(E_MESH_UDP::detected));
-                }
-            }
-            // `self.sender` keeps the channel open.
-            None => std::future::pending().await,
+        let Some(Ok(result)) = self.probe.join_next().await else {
+            return std::future::pending().await;
+        };
+        self.last = result;
+        let has_changed = std::mem::replace(&mut self.previous, result) != result;
+        if has_changed && matches!(result, UdpEgress::Blocked { .. }) {
+            log!(WARN, diagnostic!(E_MESH_UDP::detected));
         }
     }
 

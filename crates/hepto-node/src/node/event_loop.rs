@@ -1,5 +1,5 @@
 //! The event loop of a running node. It receives all events and dispatches them to the components,
-//! through [`Core`] where a decision is needed. [`schedule`] lists the periodic jobs.
+//! through [`Core`] where a decision is needed. [`periodic_jobs`] lists the periodic jobs.
 
 mod ddns;
 mod ingress;
@@ -8,9 +8,9 @@ mod kubernetes;
 mod membership_state;
 mod mesh;
 mod pauses;
+mod periodic_jobs;
 mod problems;
 mod requests;
-mod schedule;
 mod server_settings;
 mod status_report;
 mod uplink;
@@ -18,6 +18,7 @@ mod volumes;
 mod workload;
 
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 use std::time::Instant;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -36,7 +37,7 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
 use self::pauses::Pauses;
-use self::schedule::{Job, Schedule};
+use self::periodic_jobs::{Job, Schedule};
 use super::anchor_addresses::{Resolved, Resolver};
 use super::core::{Action, Core};
 use super::ddns::Ddns;
@@ -44,13 +45,13 @@ use super::egress::EgressProbe;
 use super::history::History;
 use super::host::Host;
 use super::ingress::IngressService;
-use super::key_file::KeyFile;
 use super::limits::{CpuUsage, DiskMonitor, MemoryPressure};
 use super::mesh_view::MeshViewPublisher;
+use super::overlay_key_file::KeyFile;
 use super::path_metrics::PathMetricsWindow;
 use super::port_mapping::PortMapping;
 use super::reload::Reload;
-use super::service::{Process, setup_error};
+use super::service_manager::{Process, setup_error};
 use super::settings::{self, OVERLAY_LINK};
 use super::shaping::Shaping;
 use super::watchdog::Watchdog;
@@ -59,8 +60,8 @@ use super::{Setup, exit_without_teardown};
 use crate::control::{PendingRequest, Request, RequestSender, Response};
 use crate::log;
 use crate::metrics::Metrics;
-use crate::peers::Change;
-use crate::rates::Rates;
+use crate::peer_rates::Rates;
+use crate::tunnel_peers::Change;
 
 /// A request with the mesh report that its response needs.
 type RequestWithReport = (PendingRequest, Box<Report>);
@@ -101,7 +102,8 @@ pub(super) struct Parts<'a> {
     pub mesh: &'a mut Mesh,
     pub port: &'a mut PortMapping,
     pub workload: &'a mut Workload,
-    pub snapshots: &'a mut MasterSnapshots,
+    pub requests: &'a Arc<hepto_rpc::Service>,
+    pub master_snapshots: &'a mut MasterSnapshots,
     pub volumes: Option<&'a Volumes>,
     /// Requests from the control socket.
     pub control: &'a mut mpsc::Receiver<PendingRequest>,
@@ -159,7 +161,7 @@ impl<'a> EventLoop<'a> {
         parts: Parts<'a>,
         host: Host,
         process: &'a mut Process,
-        requests: &RequestSender,
+        control: &RequestSender,
         uplink: UplinkState,
     ) -> Result<Self, Diagnostic> {
         let Setup { config, state, .. } = setup;
@@ -184,11 +186,11 @@ impl<'a> EventLoop<'a> {
             disk: DiskMonitor::new(config, directory),
             shaping: Shaping::new(config, parts.tunnel),
             history: History::read(&config.node_directory()),
-            metrics: Metrics::serve(directory, config.metrics.listen, requests),
-            resolver: Resolver::new(settings::anchors(config)),
+            metrics: Metrics::serve(directory, config.metrics.listen, control),
+            resolver: Resolver::default(),
             egress: EgressProbe::new(parts.network.netns()),
             ddns: Ddns::new(config, parts.network.netns()),
-            ingress: IngressService::new(config, parts.network.netns()),
+            ingress: IngressService::new(config, parts.network.netns(), parts.requests.clone()),
             conflicts: Conflicts::new(&settings::network(config, setup.attempt).uplink),
             key_file: KeyFile::default(),
             path_metrics: PathMetricsWindow::new(Instant::now()),
@@ -281,18 +283,7 @@ impl<'a> EventLoop<'a> {
                 Event::Host => self
                     .host
                     .reconcile(config, self.setup.state.run_directory()),
-                Event::Watchdog => {
-                    let Parts {
-                        tunnel,
-                        mesh,
-                        workload,
-                        volumes,
-                        ..
-                    } = &self.parts;
-                    let (volumes, manager) = (*volumes, &self.process.manager);
-                    self.watchdog
-                        .check(tunnel, mesh, workload, volumes, manager);
-                }
+                Event::Watchdog => self.check_threads(),
                 Event::Stop(reason) => {
                     self.process.manager.stopping(reason);
                     return Ok(());
@@ -335,7 +326,7 @@ impl<'a> EventLoop<'a> {
             }
             () = self.egress.finished() => Event::CheckFinished,
             () = self.mesh_view.receive_report() => Event::CheckFinished,
-            anchors = self.resolver.next() => Event::Resolved(anchors),
+            Some(anchors) = self.resolver.next() => Event::Resolved(anchors),
             step = workload.step() => Event::Workload(step),
             Some(pending) = control.recv() => match pending.request {
                 Request::Reload => Event::Reload(Some(pending.responder)),
@@ -355,17 +346,12 @@ impl<'a> EventLoop<'a> {
     /// Executes the actions of [`Core`] in order.
     async fn execute(&mut self, actions: Vec<Action>) {
         for action in actions {
-            let Parts {
-                tunnel,
-                mesh,
-                workload,
-                ..
-            } = &mut self.parts;
+            let (tunnel, workload) = (self.parts.tunnel, &mut self.parts.workload);
             match action {
                 Action::Peer(Change::Set(config)) => tunnel.set_peer(config),
                 Action::Peer(Change::Remove(public_key)) => tunnel.remove_peer(&public_key),
                 Action::Announce => tunnel.notify_address_change(),
-                Action::Mesh(update) => mesh.update(update),
+                Action::Mesh(update) => self.parts.mesh.update(update),
                 Action::Converge => self.converge().await,
                 Action::Workload {
                     master_live,
@@ -422,6 +408,19 @@ impl<'a> EventLoop<'a> {
             Job::History => self.record_history(),
             Job::SuppressedLogs => log::log_suppressed_counts(),
         }
+    }
+
+    /// Feeds the service manager's watchdog if all threads work.
+    fn check_threads(&mut self) {
+        let (parts, manager) = (&self.parts, &self.process.manager);
+        let have_volumes_failed = parts.volumes.is_some_and(Volumes::has_failed);
+        let failures = [
+            ("hepto-kube", parts.workload.has_kube_failed()),
+            ("hepto-volume", have_volumes_failed),
+            ("hepto-rpc", parts.requests.has_failed()),
+        ];
+        self.watchdog
+            .check(parts.tunnel, parts.mesh, &failures, manager);
     }
 
     /// Updates the status line of `systemctl status`.

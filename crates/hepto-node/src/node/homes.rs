@@ -19,24 +19,17 @@ const LAN_PREFIX_LEN_V4: u8 = 24;
 
 /// Groups this node and all reachable nodes by home.
 pub(super) fn homes(report: &core::Report) -> Vec<Home> {
-    let own = (
-        report.own.name.to_string(),
-        Location::from_endpoints(&report.own.endpoints),
-    );
+    let own = (&report.own.name, &report.own.endpoints[..]);
     let members = report.members.iter().filter(|member| member.live);
-    let others = members.map(|member| {
-        (
-            member.name.to_string(),
-            Location::from_endpoints(&member.endpoints),
-        )
-    });
+    let others = members.map(|member| (&member.name, &member.endpoints[..]));
     let mut homes: Vec<(Home, Vec<Location>)> = Vec::new();
-    for (name, location) in std::iter::once(own).chain(others) {
+    for (name, endpoints) in std::iter::once(own).chain(others) {
+        let location = Location::from_endpoints(endpoints);
         // This node may connect groups that seemed separate so far.
         let is_match = |(_, locations): &mut (Home, Vec<Location>)| {
-            locations.iter().any(|it| it.is_same_home(&location))
+            locations.iter().any(|known| known.is_same_home(&location))
         };
-        let mut home = (Home::from([name]), Vec::new());
+        let mut home = (Home::from([name.clone()]), Vec::new());
         for (names, locations) in homes.extract_if(.., is_match) {
             home.0.extend(names);
             home.1.extend(locations);
@@ -162,17 +155,10 @@ mod tests {
             // Two servers with public addresses of their own.
             ("198.51.100.2", "198.51.100.3", false),
         ] {
-            let (one_location, other_location) = (location(one), location(other));
-            assert_eq!(
-                one_location.is_same_home(&other_location),
-                same_home,
-                "{one}, {other}"
-            );
-            assert_eq!(
-                other_location.is_same_home(&one_location),
-                same_home,
-                "{other}, {one}"
-            );
+            for (from, to) in [(one, other), (other, one)] {
+                let found = location(from).is_same_home(&location(to));
+                assert_eq!(found, same_home, "{from}, {to}");
+            }
         }
     }
 }

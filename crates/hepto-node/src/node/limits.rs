@@ -4,8 +4,8 @@
 mod cpu_usage;
 mod disk;
 mod eviction;
+pub mod kubelet_reserve;
 mod memory_pressure;
-pub mod reserve;
 
 use std::path::Path;
 
@@ -16,8 +16,8 @@ use crate::status::{LimitStatus, LimitsStatus, RateStatus, ShapingStatus};
 pub use cpu_usage::CpuUsage;
 pub use disk::DiskMonitor;
 pub use eviction::hard_thresholds;
+use kubelet_reserve::Machine;
 pub use memory_pressure::MemoryPressure;
-use reserve::Machine;
 
 /// Converts the configured limits to the sandbox's.
 pub fn sandbox_limits(limits: &Limits) -> sandbox::Limits {
@@ -31,7 +31,7 @@ pub fn sandbox_limits(limits: &Limits) -> sandbox::Limits {
 
 /// kubelet arguments derived from the limits and the machine's capacity.
 pub fn kubelet_arguments(config: &Config) -> Vec<String> {
-    let mut arguments = reserve::arguments(&config.limits, config.is_master());
+    let mut arguments = kubelet_reserve::arguments(&config.limits, config.is_master());
     arguments.extend(eviction::arguments(config));
     arguments
 }

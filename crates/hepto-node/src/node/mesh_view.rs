@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
 use hepto_kube::{Home, Master, MeshView, PathMetrics};
 use hepto_mesh::core::Report;
 use hepto_mesh_io::driver::{self, Command, Mesh};
@@ -48,7 +49,7 @@ impl MeshViewPublisher {
         }
     }
 
-    pub fn set_path_metrics(&self, metrics: BTreeMap<String, PathMetrics>) {
+    pub fn set_path_metrics(&self, metrics: BTreeMap<NodeName, PathMetrics>) {
         self.update(|view| view.path_metrics = Some(metrics));
     }
 
@@ -96,11 +97,11 @@ impl MeshViewPublisher {
 }
 
 /// The identity that holds each name. An accepted identity counts even before its machine connects.
-fn identities(report: &Report) -> BTreeMap<String, [u8; 32]> {
+fn identities(report: &Report) -> BTreeMap<NodeName, [u8; 32]> {
     let nodes = report.facts.nodes.iter();
-    let known = nodes.map(|node| (node.name.to_string(), node.identity));
+    let known = nodes.map(|node| (node.name.clone(), node.identity));
     let accepted = report.facts.log().accepted.iter();
-    let accepted = accepted.map(|(name, identity)| (name.to_string(), *identity));
+    let accepted = accepted.map(|(name, identity)| (name.clone(), *identity));
     known.chain(accepted).collect()
 }
 
@@ -113,7 +114,7 @@ mod tests {
         let (mut publisher, start) = (MeshViewPublisher::new(Vec::new()), Instant::now());
         let mut view = publisher.subscribe();
         let mut observe = |names: &[&str], seconds| {
-            let homes = names.iter().map(|name| Home::from([(*name).to_owned()]));
+            let homes = names.iter().map(|name| Home::from([name.parse().unwrap()]));
             publisher.observe_homes(homes.collect(), start + Duration::from_secs(seconds));
             let view = view.borrow_and_update();
             view.has_changed().then(|| view.homes.len())

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use hepto_base::name::NodeName;
 use hepto_kube::PathMetrics;
 use hepto_tunnel::PeerReport;
 
-use crate::rates::Rates;
+use crate::peer_rates::Rates;
 
 /// Length of a measurement window. An Internet connection is congested for minutes, not hours.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(3600);
@@ -44,9 +45,9 @@ impl PathMetricsWindow {
     /// Takes the metrics of all `members`, by name, if a publication is due.
     pub fn take<'a>(
         &mut self,
-        members: impl Iterator<Item = (&'a str, [u8; 32])>,
+        members: impl Iterator<Item = (&'a NodeName, [u8; 32])>,
         now: Instant,
-    ) -> Option<BTreeMap<String, PathMetrics>> {
+    ) -> Option<BTreeMap<NodeName, PathMetrics>> {
         let elapsed = now.saturating_duration_since(self.since);
         let measured = self
             .best
@@ -64,8 +65,8 @@ impl PathMetricsWindow {
         self.published.retain(is_member);
         let measured = best.iter().filter(|(_, metrics)| metrics.rtt.is_some());
         self.published.extend(measured.map(|(key, _)| *key));
-        let entry = |(name, key): (&str, [u8; 32])| {
-            (name.to_owned(), best.get(&key).copied().unwrap_or_default())
+        let entry = |(name, key): (&NodeName, [u8; 32])| {
+            (name.clone(), best.get(&key).copied().unwrap_or_default())
         };
         Some(members.into_iter().map(entry).collect())
     }
@@ -90,7 +91,8 @@ mod tests {
         let mut window = PathMetricsWindow::new(start);
         let mut step = |peers: &[PeerReport], seconds| {
             window.record(peers, &rates);
-            let members = [("venus", [1; 32]), ("pluto", [2; 32])].into_iter();
+            let names = ["venus", "pluto"].map(|name| name.parse::<NodeName>().unwrap());
+            let members = names.iter().zip([[1; 32], [2; 32]]);
             let taken = window.take(members, at(seconds))?;
             let taken = taken.into_values().map(|metrics| metrics.rtt);
             Some(

@@ -10,6 +10,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use hepto_base::Timestamp;
 use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
@@ -38,16 +39,9 @@ pub(super) fn since(directory: &Path) -> Option<SystemTime> {
 /// `E-PAUSE-MARK` if the marker cannot be written.
 pub(super) fn set(directory: &Path) -> Result<SystemTime, Diagnostic> {
     let now = SystemTime::now();
-    let seconds = now
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default()
-        .as_secs();
-    atomic_file::write(
-        &marker_path(directory),
-        0o600,
-        format!("{seconds}\n").as_bytes(),
-    )
-    .map_err(|error| marker_error(directory, &error))?;
+    let text = format!("{}\n", Timestamp::from(now).0);
+    atomic_file::write(&marker_path(directory), 0o600, text.as_bytes())
+        .map_err(|error| marker_error(directory, &error))?;
     Ok(now)
 }
 

@@ -15,7 +15,7 @@ use hepto_net::{Netns, Network, OpenPort, UplinkState};
 use hepto_portmap::{DESCRIPTION_PREFIX, Nonce, Outcome, PortMapper, Settings, Uplink, WebOutcome};
 
 use super::settings::ingress_ports;
-use crate::status::PortStatus;
+use crate::status::{PortState, PortStatus};
 
 /// File in the run directory that lists the open mappings, for the next process after a reload or a
 /// crash.
@@ -166,7 +166,9 @@ impl PortMapping {
     /// Logs the results that have changed.
     pub fn log(&mut self) {
         let current: Vec<PortStatus> = self.outcomes().iter().map(PortStatus::from).collect();
-        let results = current.iter().filter(|port| port.state != "asking");
+        let results = current
+            .iter()
+            .filter(|port| port.state != PortState::Pending);
         for port in results.filter(|port| !self.logged.contains(port)) {
             tracing::info!(address = %port.address, "{}", port.text);
         }
@@ -200,7 +202,5 @@ fn nonce(identity: &Identity) -> Nonce {
     let digest = Blake2s256::new_with_prefix(b"hepto port mapping")
         .chain_update(*identity.wireguard_private())
         .finalize();
-    let mut nonce = [0; 12];
-    nonce.copy_from_slice(&digest[..12]);
-    nonce
+    *digest.first_chunk().expect("a digest has 32 bytes")
 }

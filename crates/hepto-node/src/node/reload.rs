@@ -10,8 +10,8 @@ use hepto_diagnostic::{Code, Diagnostic, diagnostic, log, text};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::reload_guard::Guard;
-use super::service::{self, ServiceManager};
+use super::reload_guard::{Guard, GuardOptions};
+use super::service_manager::{self, ServiceManager};
 use super::successor::Successor;
 use crate::control::Response;
 use crate::state::{self, State, probation};
@@ -130,14 +130,15 @@ impl Reload {
         if let Err(error) = &saved_config {
             tracing::debug!(%error, "a rollback would run this binary with the new config");
         }
-        match Guard::spawn(
-            &self.successor,
-            state.lock(),
-            saved_config.as_deref().ok(),
-            version,
-        ) {
+        let options = GuardOptions {
+            process: std::process::id().cast_signed(),
+            config_before: saved_config.ok(),
+            version: version.to_owned(),
+            successor: self.successor.clone(),
+        };
+        match Guard::spawn(&options, state.lock()) {
             Ok(guard) => {
-                service::set_main_pid(guard.pid);
+                service_manager::set_main_pid(guard.pid);
                 Some(guard)
             }
             Err(error) => {

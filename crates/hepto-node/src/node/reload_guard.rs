@@ -5,7 +5,7 @@
 //! Meanwhile the guard is the service's main process, because systemd stops a unit whose main
 //! process exits. It also holds the node's lock, so that nothing else starts the node in between.
 
-mod decision;
+mod probation;
 mod process;
 mod socket;
 
@@ -13,7 +13,6 @@ use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::os::fd::BorrowedFd;
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -21,8 +20,10 @@ use std::time::Duration;
 pub use process::run_guard;
 pub use socket::inherit;
 
-use super::service::guard_message;
-use super::successor::{SELF_EXE, Successor};
+use hepto_base::helper_process::{self, SELF_EXE};
+
+use super::service_manager::guard_message;
+use super::successor::Successor;
 
 /// Timeout for the guard to report its PID.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
@@ -49,27 +50,16 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Spawns a guard for this process, which is about to execute a binary of `version`.
+    /// Spawns a guard for this process, which is about to execute another binary.
     ///
     /// # Errors
     /// If the guard cannot be started or does not report its PID.
-    pub fn spawn(
-        successor: &Successor,
-        lock: BorrowedFd<'_>,
-        config_before: Option<&Path>,
-        version: &str,
-    ) -> io::Result<Guard> {
+    pub fn spawn(options: &GuardOptions, lock: BorrowedFd<'_>) -> io::Result<Guard> {
         let (mut ours, theirs) = UnixStream::pair()?;
         // Lock and socket are passed as standard descriptors, so that no concurrently spawned
         // process can inherit them.
-        let mut command = Command::new(SELF_EXE);
+        let mut command = guard_command(options, false);
         command
-            .arg0("hepto-node")
-            .arg("guard")
-            .args(["--process", &std::process::id().to_string()])
-            .args(["--version-on-trial", version])
-            .args(successor.guard_options())
-            .args(config_before_option(config_before))
             .stdin(Stdio::from(lock.try_clone_to_owned()?))
             .stdout(Stdio::from(std::os::fd::OwnedFd::from(theirs)));
         // Double fork: this child spawns the real guard and exits, so the guard is reparented to
@@ -95,13 +85,12 @@ impl Guard {
     }
 }
 
-/// The command with which the guard re-executes itself, detached.
-fn detached_command(options: &GuardOptions) -> Command {
-    let mut command = Command::new(PathBuf::from(SELF_EXE));
+/// The command that runs the guard. A rollback needs the environment that it inherits.
+fn guard_command(options: &GuardOptions, detached: bool) -> Command {
+    let mut command = helper_process::command(SELF_EXE);
     command
-        .arg0("hepto-node")
         .arg("guard")
-        .arg("--detached")
+        .args(detached.then_some("--detached"))
         .args(["--process", &options.process.to_string()])
         .args(["--version-on-trial", &options.version])
         .args(options.successor.guard_options())

@@ -125,7 +125,7 @@ impl Resolvers {
 }
 
 fn nameserver_list(text: &str) -> String {
-    join(&sandbox::nameservers(text))
+    join(sandbox::nameservers(text))
 }
 
 /// Reads an earlier run's file, if it names a resolver.

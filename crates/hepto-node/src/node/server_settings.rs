@@ -20,7 +20,8 @@ use hepto_k3s::server_settings::{ServerSettings, SettingsDigest};
 use hepto_mesh::record::Datastore;
 
 use super::core::OtherMaster;
-use crate::control::{Client, Request, Response};
+use crate::control::Client;
+use crate::status::Role;
 
 /// The digest of this node's settings; `None` unless it is a master with k3s.
 pub fn digest(config: &Config) -> Option<SettingsDigest> {
@@ -119,11 +120,11 @@ pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), 
         return Ok(());
     };
     // If the node does not respond, the same comparison still keeps k3s from starting.
-    let response = Client::connect(run_directory).map(|mut client| client.request(Request::Status));
-    let Ok(Ok(Response::Status(status))) = response else {
+    let response = Client::connect(run_directory).map(|mut client| client.status());
+    let Ok(Ok(status)) = response else {
         return Ok(());
     };
-    let Some(k3s) = status.k3s.filter(|_| status.role == "agent") else {
+    let Some(k3s) = status.k3s.filter(|_| status.role == Role::Agent) else {
         return Ok(());
     };
     let is_master = |name: &str| config.cluster.masters.iter().any(|it| it.as_str() == name);
@@ -187,7 +188,7 @@ mod tests {
 
     #[test]
     fn joining_depends_on_the_members_that_are_online() {
-        let served = || Cluster::Serving("venus".into());
+        let served = || Cluster::Serving("venus".parse().unwrap());
         let joins =
             |pluto| on_mars(&[(TRAEFIK, Serving, true), pluto], |it| it.gate(served())) == served();
         assert!(joins((TRAEFIK, Serving, true)));

@@ -4,27 +4,23 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use hepto_config::{
-    Bursts, Config, FirewallMode, GOSSIP_PORT, INGRESS_CHECK_PORT, INGRESS_PORTS, Mode, Protocol,
-    Relay, SNAPSHOT_PORT, VOLUME_PORT,
+    Bursts, Config, DATAGRAM_PORT, FirewallMode, GOSSIP_PORT, INGRESS_PORTS, LINE_PORT, Mode,
+    Protocol, Relay, STREAM_PORT,
 };
 use hepto_diagnostic::Diagnostic;
 use hepto_master_snapshot::restore;
-use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::Anchor;
-use hepto_net::bandwidth::{BACKUP_MARK, CLUSTER_MARK};
 use hepto_net::{
     Bandwidth, Firewall, Gateway, OpenPort, Overlay, Proto, Rates, Settings, Uplink, UplinkKind,
 };
-use hepto_tunnel::{ClassRule, Offload, Options, Priorities};
+use hepto_tunnel::{Offload, Options};
 use ipnet::IpNet;
 use zeroize::Zeroizing;
 
+use super::traffic_classes;
+
 /// Name of the overlay interface in every node's namespace.
 pub const OVERLAY_LINK: &str = "hepto0";
-
-/// The ports of latency-sensitive cluster traffic: DNS, etcd's clients and peers, the API server,
-/// and gossip.
-const CLUSTER_PORTS: [u16; 5] = [53, 2379, 2380, 6443, GOSSIP_PORT];
 
 /// The desired state of the namespace, with the overlay addresses for collision counter `attempt`.
 pub fn network(config: &Config, attempt: u8) -> Settings {
@@ -69,9 +65,9 @@ pub fn network(config: &Config, attempt: u8) -> Settings {
             FirewallMode::On => Firewall::On {
                 mesh_port: config.mesh.port,
                 gossip_port: GOSSIP_PORT,
-                snapshot_port: SNAPSHOT_PORT,
-                volume_port: VOLUME_PORT,
-                check_port: INGRESS_CHECK_PORT,
+                master_snapshot_port: LINE_PORT,
+                volume_port: STREAM_PORT,
+                check_port: DATAGRAM_PORT,
                 open: open_ports(config),
                 ingress: ingress_ports(config),
                 upnp_discovery: (upnp_routers(config), hepto_portmap::SEARCH_PORT),
@@ -151,33 +147,18 @@ pub fn overlay_addresses(config: &Config, attempt: u8) -> [IpAddr; 2] {
 /// on-link.
 pub fn overlay_networks(config: &Config, attempt: u8) -> Vec<IpNet> {
     let prefixes = &config.cluster.prefixes;
-    let length = |address: &IpAddr| match address {
-        IpAddr::V4(_) => prefixes.overlay_net_v4().prefix_len(),
-        IpAddr::V6(_) => prefixes.overlay_net_v6().prefix_len(),
-    };
-    overlay_addresses(config, attempt)
-        .iter()
-        .map(|address| {
-            IpNet::new(*address, length(address))
-                .expect("the prefix length is valid for its family")
-        })
-        .collect()
+    let [v4, v6] = overlay_addresses(config, attempt);
+    vec![
+        IpNet::new_assert(v4, prefixes.overlay_net_v4().prefix_len()),
+        IpNet::new_assert(v6, prefixes.overlay_net_v6().prefix_len()),
+    ]
 }
 
 /// The tunnel's options.
 pub fn tunnel(config: &Config, attempt: u8, private_key: Zeroizing<[u8; 32]>) -> Options {
     let mut options = Options::new(private_key);
     options.addresses = overlay_addresses(config, attempt).to_vec();
-    options.priorities = Priorities {
-        high: ClassRule {
-            ports: CLUSTER_PORTS.to_vec(),
-            mark: CLUSTER_MARK,
-        },
-        low: ClassRule {
-            ports: vec![SNAPSHOT_PORT, VOLUME_PORT],
-            mark: BACKUP_MARK,
-        },
-    };
+    options.priorities = traffic_classes::priorities();
     if config.ingress.enabled {
         // Traefik then retries with another replica at once. Kubernetes needs minutes to remove the
         // endpoints of an offline node, and cannot do so without a master.
@@ -202,19 +183,12 @@ pub fn tunnel(config: &Config, attempt: u8, private_key: Zeroizing<[u8; 32]>) ->
 
 /// All cluster-internal networks. They must never appear on the uplink.
 pub fn own_networks(config: &Config) -> Vec<IpNet> {
-    let prefixes: &Prefixes = &config.cluster.prefixes;
-    let mut own: Vec<IpNet> = vec![
+    let (cluster, prefixes) = (&config.cluster, &config.cluster.prefixes);
+    let overlay: [IpNet; 2] = [
         prefixes.overlay_net_v4().into(),
         prefixes.overlay_net_v6().into(),
     ];
-    own.extend(
-        config
-            .cluster
-            .pod_cidrs
-            .iter()
-            .chain(&config.cluster.service_cidrs),
-    );
-    own
+    [&overlay[..], &cluster.pod_cidrs, &cluster.service_cidrs].concat()
 }
 
 /// Directory of the mesh's peer store, pins and counters.

@@ -14,18 +14,18 @@ use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use hepto_config::{Config, Mode};
+use hepto_base::helper_process::SELF_EXE;
+use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_sandbox as sandbox;
 use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::service::handled_signals;
+use super::service_manager::handled_signals;
 use super::{cluster_key, new_masters, server_settings};
-use crate::state::{
-    Change, Immutable, MODE_KEY, RunRecord, State, changes, config_copy, immutable,
-};
+use crate::state::compat::running_settings;
+use crate::state::{Change, State, changes, immutable};
 
 /// Timeout for the successor's config check. A loaded machine reads a binary slowly.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -198,18 +198,6 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Di
     Ok(format!("{GREETING}{}", env!("CARGO_PKG_VERSION")))
 }
 
-fn running_settings(run_directory: &Path) -> Immutable {
-    let mut settings = RunRecord::read(run_directory).unwrap_or_default().immutable;
-    // Earlier releases do not record the mode.
-    if !settings.contains_key(MODE_KEY)
-        && let Ok(config) = hepto_config::read_table(&config_copy(run_directory))
-        && let Some(network) = config.get("network")
-    {
-        settings.insert(MODE_KEY.to_owned(), Mode::of(network).name().to_owned());
-    }
-    settings
-}
-
 /// The error for changes that a reload cannot apply.
 fn changes_error(changes: &[Change]) -> Diagnostic {
     let summary: Vec<String> = changes.iter().map(ToString::to_string).collect();
@@ -250,9 +238,6 @@ fn installed_program() -> PathBuf {
         })
 }
 
-/// Refers to the running binary, even after its file was replaced.
-pub(super) const SELF_EXE: &str = "/proc/self/exe";
-
 /// Strips the suffix that the kernel appends to the link's target after the file was removed or
 /// replaced (proc_pid_exe(5)).
 fn strip_deleted_suffix(link: &Path) -> PathBuf {
@@ -285,21 +270,9 @@ mod tests {
     }
 
     #[test]
-    fn mode_of_an_earlier_release_is_read_from_its_config_copy() {
-        let directory = tempfile::tempdir().unwrap();
-        for (line, mode) in [("", "ipvlan"), ("mode = 'nat'", "nat")] {
-            fs::write(config_copy(directory.path()), format!("[network]\n{line}")).unwrap();
-            assert_eq!(running_settings(directory.path())[MODE_KEY], mode);
-        }
-    }
-
-    #[test]
     fn successor_gets_the_same_arguments() {
-        let successor = Successor {
-            program: "/usr/bin/hepto-node".into(),
-            config: "/etc/hepto/a.toml".into(),
-            log_format: "json".into(),
-        };
+        let program = "/usr/bin/hepto-node".into();
+        let successor = Successor::of(program, Path::new("/etc/hepto/a.toml"), "json".into());
         let text = successor.arguments(7).join(OsStr::new(" "));
         assert_eq!(
             text,
@@ -313,11 +286,7 @@ mod tests {
     async fn foreign_binary_is_rejected_and_named() {
         let directory = tempfile::tempdir().unwrap();
         let check = async |program: &Path| {
-            let successor = Successor {
-                program: program.into(),
-                config: "/c".into(),
-                log_format: "text".into(),
-            };
+            let successor = Successor::of(program.into(), Path::new("/c"), "text".into());
             successor.check("/run/hepto/a.b".into()).await.unwrap_err()
         };
         let absent = directory.path().join("absent");

@@ -9,19 +9,13 @@ use std::time::{Duration, Instant};
 use hepto_diagnostic::{diagnostic, log};
 use hepto_mesh_io::driver::{Command, Mesh, Report};
 use hepto_tunnel::Tunnel;
-use hepto_volume::Volumes;
 use tokio::sync::oneshot;
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-use super::service::ServiceManager;
-use super::workload::Workload;
+use super::service_manager::ServiceManager;
 
 /// Name of the mesh thread.
 const MESH_THREAD: &str = "hepto-mesh";
-/// Name of the Kubernetes thread.
-const KUBE_THREAD: &str = "hepto-kube";
-/// Name of the volume service's thread.
-const VOLUME_THREAD: &str = "hepto-volume";
 
 /// Active only if the service manager has enabled its watchdog.
 pub(super) struct Watchdog(Option<Watch>);
@@ -33,10 +27,8 @@ struct Watch {
     pending: Option<oneshot::Receiver<Report>>,
     /// Number of responses from the mesh, which serves as its heartbeat.
     responses: u64,
-    /// Number of checks that found the Kubernetes thread alive, which serves as its heartbeat.
-    kube_checks: u64,
-    /// The same for the volume service.
-    volume_checks: u64,
+    /// Number of checks, which serves as the heartbeat of the threads that only report a failure.
+    checks: u64,
 }
 
 impl Watchdog {
@@ -52,8 +44,7 @@ impl Watchdog {
             heartbeats: Heartbeats::new(period / 2),
             pending: None,
             responses: 0,
-            kube_checks: 0,
-            volume_checks: 0,
+            checks: 0,
         }))
     }
 
@@ -65,24 +56,21 @@ impl Watchdog {
         }
     }
 
-    /// Sends a keep-alive unless a thread is stalled.
+    /// Sends a keep-alive unless a thread is stalled. `failures` names further threads, each with
+    /// whether it has failed.
     pub fn check(
         &mut self,
         tunnel: &Tunnel,
         mesh: &Mesh,
-        workload: &Workload,
-        volumes: Option<&Volumes>,
+        failures: &[(&'static str, bool)],
         manager: &ServiceManager,
     ) {
         let Some(watch) = &mut self.0 else { return };
         watch.ping_mesh(mesh);
-        watch.kube_checks += u64::from(!workload.has_kube_failed());
-        watch.volume_checks += u64::from(!volumes.is_some_and(Volumes::has_failed));
-        let others = [
-            (MESH_THREAD, watch.responses),
-            (KUBE_THREAD, watch.kube_checks),
-            (VOLUME_THREAD, watch.volume_checks),
-        ];
+        watch.checks += 1;
+        let heartbeat = |&(thread, has_failed)| (thread, if has_failed { 0 } else { watch.checks });
+        let others = failures.iter().map(heartbeat);
+        let others = others.chain([(MESH_THREAD, watch.responses)]);
         let counters = tunnel.heartbeats().into_iter().chain(others);
         match watch.heartbeats.stalled(counters, Instant::now()) {
             None => manager.alive(),

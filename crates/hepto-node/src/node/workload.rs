@@ -19,6 +19,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
+use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_diagnostic::Diagnostic;
 use hepto_k3s::acquire::{Acquisition, BinaryInfo, Store};
@@ -360,7 +361,7 @@ impl Workload {
     }
 
     /// On a master, promotes these etcd learners to voting members as soon as possible.
-    pub fn promote_learners(&mut self, joining: BTreeSet<String>) {
+    pub fn promote_learners(&mut self, joining: BTreeSet<NodeName>) {
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.promote_learners(joining);
         }

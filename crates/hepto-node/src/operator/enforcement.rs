@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hepto_mesh::core::Enforcement;
 
 use crate::control::Client;
-use crate::status::NodeList;
+use crate::status::{MemberState, NodeList};
 
 /// Time allowed for reachable members to publish that they enforce the decision.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,7 +83,10 @@ fn outcomes<'a>(
     affected_node: Option<&str>,
 ) -> BTreeMap<Outcome, Vec<&'a str>> {
     let mut outcomes: BTreeMap<Outcome, Vec<&str>> = BTreeMap::new();
-    let others = list.nodes.iter().filter(|node| node.state != "self");
+    let others = list
+        .nodes
+        .iter()
+        .filter(|node| node.state != MemberState::ThisNode);
     for node in others.filter(|node| Some(&*node.name) != affected_node) {
         let outcome = match (enforcement.get(&node.name), node.is_reachable()) {
             _ if unaccepted.contains(&&*node.name) => Outcome::Unaccepted,
@@ -107,30 +110,25 @@ mod tests {
     fn every_other_member_has_one_outcome() {
         use Enforcement::{Agrees, Differs, Ignores, Legacy};
         let nodes = [
-            ("grumpy", "self", Agrees),
-            ("doc", "reached", Agrees),
-            ("dopey", "reached", Differs),
-            ("happy", "reached", Legacy),
-            ("sleepy", "unreached", Differs),
-            ("sneezy", "unreached", Ignores),
-            ("bashful", "reached", Agrees),
-            ("target", "reached", Differs),
+            ("grumpy", MemberState::ThisNode, Agrees),
+            ("doc", MemberState::Reached, Agrees),
+            ("dopey", MemberState::Reached, Differs),
+            ("happy", MemberState::Reached, Legacy),
+            ("sleepy", MemberState::Unreached, Differs),
+            ("sneezy", MemberState::Unreached, Ignores),
+            ("bashful", MemberState::Reached, Agrees),
+            ("target", MemberState::Reached, Differs),
         ];
         let listed = nodes.map(|(name, state, _)| ListedNode {
             name: name.into(),
             identity: String::new(),
             master: false,
-            state: state.into(),
+            state,
             unreached_s: None,
         });
         let list = NodeList {
-            cluster: "acides".into(),
-            closed: false,
             nodes: listed.into(),
-            revoked: Vec::new(),
-            invited: Vec::new(),
-            applicants: Vec::new(),
-            conflicts: Vec::new(),
+            ..crate::status::tests::node_list()
         };
         let enforcement = nodes.map(|(name, _, it)| (name.to_owned(), it)).into();
         let expected = [

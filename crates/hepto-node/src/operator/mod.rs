@@ -23,6 +23,7 @@ use hepto_mesh::statement::{Content, Statement};
 
 use crate::control::{self, Client, MembershipState, Request, Response};
 use crate::state::RunRecord;
+use crate::status::MemberState;
 
 /// A placeholder fingerprint which means that any master may sign.
 pub const ANY_MASTER: [u8; 20] = [0; 20];
@@ -59,7 +60,7 @@ impl Signer {
 pub fn query_membership(client: &mut Client) -> anyhow::Result<MembershipState> {
     match client.request(Request::Nodes)? {
         Response::Nodes(membership) => Ok(*membership),
-        response => anyhow::bail!("unexpected response from the node: {response:?}"),
+        response => Err(response.unexpected()),
     }
 }
 
@@ -138,7 +139,7 @@ fn not_operator_error(membership: &MembershipState) -> Diagnostic {
 pub fn masters(membership: &MembershipState) -> Text {
     let nodes = membership.list.nodes.iter();
     let masters: Vec<&str> = nodes
-        .filter(|node| node.master && node.state != "self")
+        .filter(|node| node.master && node.state != MemberState::ThisNode)
         .map(|node| node.name.as_str())
         .collect();
     match masters.as_slice() {
@@ -194,7 +195,7 @@ pub fn submit(client: &mut Client, statements: &[Vec<u8>]) -> anyhow::Result<()>
             let total = statements.len();
             Err(diagnostic!(E_OPERATOR_REFUSED, count = applied, total).into())
         }
-        response => anyhow::bail!("unexpected response from the node: {response:?}"),
+        response => Err(response.unexpected()),
     }
 }
 

@@ -142,7 +142,7 @@ fn decode_envelope(tag: &str, pasted: &str) -> Result<(ClusterName, Vec<u8>), Di
         .next()
         .and_then(|name| name.parse::<ClusterName>().ok());
     let (Some(cluster), Some(code), true) = (cluster, parts.next(), has_tag) else {
-        return Err(wrong_kind_error(tag));
+        return Err(diagnostic!(E_OPERATOR_TEXT, prefix = tag).with_exit(Exit::Usage));
     };
     let bytes = base62::decode(code);
     let Some([version, length @ ..]) = bytes.first_chunk::<HEADER_LEN>() else {
@@ -164,10 +164,6 @@ fn decode_envelope(tag: &str, pasted: &str) -> Result<(ClusterName, Vec<u8>), Di
         Some((payload, _)) => Ok((cluster, payload[HEADER_LEN..].to_vec())),
         None => Err(diagnostic!(E_OPERATOR_TEXT_CHANGED).with_exit(Exit::Usage)),
     }
-}
-
-fn wrong_kind_error(tag: &str) -> Diagnostic {
-    diagnostic!(E_OPERATOR_TEXT, prefix = tag).with_exit(Exit::Usage)
 }
 
 fn truncated_error() -> Diagnostic {

@@ -3,7 +3,7 @@
 use hepto_diagnostic::{Code, Diagnostic};
 
 use super::strings::Strings;
-use crate::status::Status;
+use crate::status::{LinkState, Status};
 
 /// A one-word summary of the node's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,14 +29,13 @@ pub enum Health {
 impl Health {
     /// Derives the health from the node's status. The most severe condition wins.
     pub fn of(status: &Status) -> Health {
-        let has = |code| status.problems.iter().any(|problem| problem.code() == code);
-        if status.network.uplink.state != "up" {
+        if status.network.uplink.state != LinkState::Up {
             Health::UplinkDown
-        } else if has(Code::E_MESH_SHUT_OUT) || has(Code::E_MESH_CLOSED) {
+        } else if status.has(Code::E_MESH_SHUT_OUT) || status.has(Code::E_MESH_CLOSED) {
             Health::NotMember
         } else if status.mesh.reachable <= 1 && status.has_connectivity_problem() {
             Health::Isolated
-        } else if has(Code::W_NODE_PAUSED) {
+        } else if status.has(Code::W_NODE_PAUSED) {
             Health::Paused
         } else if status.starting {
             Health::Starting
@@ -117,7 +116,7 @@ mod tests {
         assert_eq!(Health::of(&status), Health::Isolated);
         status.problems.push(problem(Code::E_MESH_SHUT_OUT));
         assert_eq!(Health::of(&status), Health::NotMember);
-        status.network.uplink.state = "down".into();
+        status.network.uplink.state = LinkState::Down;
         assert_eq!(Health::of(&status), Health::UplinkDown);
     }
 }

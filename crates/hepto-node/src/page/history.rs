@@ -104,12 +104,7 @@ mod tests {
     use super::*;
 
     fn describe(spans: &[(SpanState, u64)]) -> String {
-        let span = |&(state, quarters): &(SpanState, u64)| SpanStatus {
-            state,
-            for_s: quarters * QUARTER,
-        };
-        let spans: Vec<SpanStatus> = spans.iter().map(span).collect();
-        incidents(&spans, Language::English)
+        incidents(&crate::page::tests::spans(spans), Language::English)
             .join("; ")
             .replace('\u{a0}', " ")
     }

@@ -121,23 +121,16 @@ impl Language {
 
 /// Replaces the placeholders `{0}`, `{1}`, … in a template.
 pub fn fill(template: &str, values: &[&dyn fmt::Display]) -> String {
-    let mut out = template.to_owned();
-    // Locate all placeholders first, and replace from the end: a value may itself contain braces.
-    let mut parts: Vec<(usize, usize)> = Vec::new();
-    for index in 0..values.len() {
-        let placeholder = format!("{{{index}}}");
-        parts.extend(
-            template
-                .match_indices(&placeholder)
-                .map(|(at, _)| (at, index)),
-        );
-    }
-    parts.sort_unstable();
-    for (at, index) in parts.into_iter().rev() {
-        let length = format!("{{{index}}}").len();
-        out.replace_range(at..at + length, &values[index].to_string());
-    }
-    out
+    // Only the template is searched: a value may itself contain braces.
+    let mut parts = template.split('{');
+    let start = parts.next().unwrap_or_default().to_owned();
+    let replace = |part: &str| {
+        let (index, rest) = part.split_once('}')?;
+        let value = values.get(index.parse::<usize>().ok()?)?;
+        Some(format!("{value}{rest}"))
+    };
+    let parts = parts.map(|part| replace(part).unwrap_or_else(|| format!("{{{part}")));
+    start + &String::from_iter(parts)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::language::{Language, fill};
 use super::markup::{Markup, tag};
-use crate::status::{PeerStatus, Status, UnreachableStatus};
+use crate::status::{Cause, PeerStatus, Status, UnreachableStatus};
 
 /// Lower packet loss is treated as noise and not shown.
 const MIN_LOSS_PERCENT: f64 = 5.0;
@@ -54,9 +54,9 @@ fn row(
     let path = match (&peer.relay, unreached) {
         (Some(relay), _) if peer.session => fill(strings.through, &[relay]),
         (None, _) if peer.session => strings.direct.to_owned(),
-        (_, Some(node)) if node.reason != "asked" => {
-            let template = match node.reason.as_str() {
-                "silent" => strings.off,
+        (_, Some(node)) if node.reason != Cause::Connecting => {
+            let template = match node.reason {
+                Cause::PeerOffline => strings.off,
                 _ => strings.not_for,
             };
             fill(template, &[&language.duration(node.for_s)])

@@ -7,8 +7,8 @@ use std::time::Duration;
 use hepto_diagnostic::{Code, diagnostic, text};
 
 use super::*;
-use crate::status::tests::{peer, sample};
-use crate::status::{SpanState, SpanStatus, UnreachableStatus};
+use crate::status::tests::{peer, sample, unreachable};
+use crate::status::{Cause, SpanState, SpanStatus, UnreachableStatus};
 
 type Sample = (&'static str, Status, Vec<PeerStatus>);
 
@@ -16,7 +16,7 @@ fn minutes(count: u64) -> Duration {
     Duration::from_secs(60 * count)
 }
 
-fn spans(spans: &[(SpanState, u64)]) -> Vec<SpanStatus> {
+pub(super) fn spans(spans: &[(SpanState, u64)]) -> Vec<SpanStatus> {
     let span = |&(state, quarters): &(SpanState, u64)| SpanStatus {
         state,
         for_s: quarters * 900,
@@ -45,12 +45,7 @@ fn sample_peers(names: &[&str]) -> (Vec<PeerStatus>, UnreachableStatus) {
     let offline = peers.last_mut().expect("at least one peer");
     (offline.session, offline.relay) = (false, None);
     (offline.rtt_ms, offline.loss_percent) = (None, None);
-    let unreached = UnreachableStatus {
-        name: offline.name.clone(),
-        for_s: 9 * 3600,
-        reason: "silent".into(),
-        relay_off: None,
-    };
+    let unreached = unreachable(&offline.name, 9 * 3600, Cause::PeerOffline);
     (peers, unreached)
 }
 
@@ -133,12 +128,8 @@ fn samples() -> Vec<Sample> {
                 status.mesh.unreached.clear();
                 for peer in peers {
                     (peer.session, peer.relay, peer.rtt_ms) = (false, None, None);
-                    status.mesh.unreached.push(UnreachableStatus {
-                        name: peer.name.clone(),
-                        for_s: 2_400,
-                        reason: "alone".into(),
-                        relay_off: None,
-                    });
+                    let isolated = unreachable(&peer.name, 2_400, Cause::Isolated);
+                    status.mesh.unreached.push(isolated);
                 }
                 status.history = spans(&[(SpanState::Healthy, 93), (SpanState::Disconnected, 3)]);
                 let peers = text!(isolation_peer, peer = "bashful", time = minutes(40));
@@ -204,7 +195,7 @@ fn peer_input_is_escaped() {
     peers[0].relay = Some(malicious.into());
     (status.node, status.cluster, status.version) =
         (malicious.into(), malicious.into(), malicious.into());
-    status.mesh.unreached[0].reason = malicious.into();
+    status.mesh.unreached[0].reason = serde_json::from_value(malicious.into()).unwrap();
     status.problems = vec![
         Diagnostic::received(Code::received(malicious), malicious, Some(malicious)),
         diagnostic!(

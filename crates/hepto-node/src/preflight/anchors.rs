@@ -18,7 +18,9 @@ use tokio::net::lookup_host;
 use super::CheckResult;
 use crate::node::egress::probe_addresses;
 use crate::node::settings;
+use crate::parallel;
 use crate::path_probe::{DialBack, HelloResult, PathMtu, PathProber};
+use crate::status::format::join;
 
 /// Timeout for resolving an anchor's name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -100,6 +102,10 @@ impl LocalNode {
         v6 && self.auto || self.networks.iter().any(same)
     }
 
+    fn is_on_lan(&self, address: SocketAddr) -> bool {
+        self.networks.iter().any(|lan| lan.contains(&address.ip()))
+    }
+
     fn is_own_address(&self, address: SocketAddr) -> bool {
         let own = |network: &ipnet::IpNet| network.addr() == address.ip();
         address.port() == self.port && self.networks.iter().any(own)
@@ -119,7 +125,6 @@ impl LocalNode {
 /// Probes all anchors in parallel, from the calling thread's network namespace.
 fn probe_all(local: &LocalNode, keys: &DerivedKeys, resolved: Vec<Resolved>) -> Vec<CheckResult> {
     let mut findings = Vec::new();
-    let mut probed: Vec<(Anchor, Vec<Probe>)> = Vec::new();
     let mut others = Vec::new();
     let mut is_anchor = false;
     for (anchor, addresses) in resolved {
@@ -139,23 +144,10 @@ fn probe_all(local: &LocalNode, keys: &DerivedKeys, resolved: Vec<Resolved>) -> 
             Ok(addresses) => others.push((anchor, addresses)),
         }
     }
-    std::thread::scope(|scope| {
-        let threads: Vec<_> = others
-            .into_iter()
-            .map(|(anchor, addresses)| {
-                let probe_anchor = move || {
-                    let usable = addresses
-                        .into_iter()
-                        .filter(|address| local.has_family(address.is_ipv6()));
-                    (
-                        anchor,
-                        usable.map(|address| probe_address(keys, address)).collect(),
-                    )
-                };
-                scope.spawn(probe_anchor)
-            })
-            .collect();
-        probed.extend(threads.into_iter().filter_map(|thread| thread.join().ok()));
+    let mut probed = parallel::map(&others, |(anchor, addresses)| {
+        let usable = addresses.iter().filter(|to| local.has_family(to.is_ipv6()));
+        let probes = usable.map(|address| probe_address(keys, *address));
+        (anchor.clone(), Vec::from_iter(probes))
     });
     // This home's public addresses. Most routers lack hairpin NAT, so they cannot be probed from
     // here.
@@ -225,11 +217,7 @@ fn unresolved(anchor: &Anchor, error: &io::Error) -> CheckResult {
 /// Combines the results for all addresses of one anchor.
 fn check_response(anchor: &Anchor, probes: &[Probe], public_addresses: &[IpAddr]) -> CheckResult {
     let check = "anchor.answers";
-    let results: Vec<String> = probes
-        .iter()
-        .map(|probe| probe.text().to_string())
-        .collect();
-    let results = results.join(", ");
+    let results = join(probes.iter().map(Probe::text));
     if probes.is_empty() {
         return CheckResult::failed(
             check,
@@ -302,12 +290,8 @@ fn check_inbound(
     let alive =
         all.filter(|(_, probe)| probe.address.is_ipv6() == v6 && probe.observed().is_some());
     // Prefer anchors outside the LAN.
-    let (near, far): (Vec<_>, Vec<_>) = alive.partition(|(_, probe)| {
-        local
-            .networks
-            .iter()
-            .any(|network| network.contains(&probe.address.ip()))
-    });
+    let (near, far): (Vec<_>, Vec<_>) =
+        alive.partition(|(_, probe)| local.is_on_lan(probe.address));
     let mut outcomes = BTreeMap::new();
     for (anchor, probe) in far.into_iter().chain(near).take(MAX_DIAL_BACK_ANCHORS) {
         let observed = probe.observed()?;
@@ -317,11 +301,7 @@ fn check_inbound(
             .dial_back(external_port, internal_port)
         {
             Ok(DialBack::Reached) => {
-                let near = local
-                    .networks
-                    .iter()
-                    .any(|network| network.contains(&probe.address.ip()));
-                let beyond = if near {
+                let beyond = if local.is_on_lan(probe.address) {
                     "; it is in your own network, so your gateway was not tested"
                 } else {
                     ""

@@ -15,7 +15,7 @@ use hepto_diagnostic::diagnostic;
 use hepto_net::Interface;
 
 use super::CheckResult;
-use crate::kernel;
+use crate::kernel_version;
 
 /// The minimum memory of a k3s agent and a k3s server, in bytes, from k3s's requirements page.
 const AGENT_MEMORY: u64 = 512 << 20;
@@ -63,7 +63,7 @@ struct Host {
 
 /// Reports a kernel that is too old.
 fn kernel_version() -> Option<CheckResult> {
-    let release = kernel::too_old()?;
+    let release = kernel_version::too_old()?;
     let diagnostic = diagnostic!(E_PREFLIGHT_KERNEL::too_old, release);
     Some(CheckResult::failed("machine.kernel-age", diagnostic))
 }

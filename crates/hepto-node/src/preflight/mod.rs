@@ -11,14 +11,13 @@ mod machine;
 mod storage;
 mod uplink;
 
-use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 
 use hepto_config::{Config, Severity, SpannedDiagnostic};
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_net::Netns;
-use schemars::{JsonSchema, Schema, SchemaGenerator};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 pub use anchors::check as check_anchors;
@@ -112,28 +111,11 @@ impl CheckResult {
     pub fn code(&self) -> Option<Code> {
         self.diagnostic().map(Diagnostic::code)
     }
-
-    /// Returns a description of the result.
-    pub fn message(&self) -> String {
-        match &self.outcome {
-            Outcome::Passed(message) => message.clone(),
-            Outcome::Failed(diagnostic) => diagnostic.message(),
-        }
-    }
-
-    /// Returns why the failure matters.
-    pub fn why(&self) -> Option<String> {
-        self.diagnostic()?.why()
-    }
-
-    /// Returns the command or setting that fixes the failure.
-    pub fn fix(&self) -> Option<String> {
-        self.diagnostic()?.fix()
-    }
 }
 
 /// The result of one check.
 #[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Finding")]
 struct CheckResultJson {
     /// The stable, dotted name of the check, such as `machine.clock`.
     check: &'static str,
@@ -155,21 +137,13 @@ impl From<CheckResult> for CheckResultJson {
             check: result.check,
             level: result.level,
             code: result.code().map(Code::as_str),
-            what: result.message(),
-            why: result.why(),
-            fix: result.fix(),
+            what: match &result.outcome {
+                Outcome::Passed(message) => message.clone(),
+                Outcome::Failed(diagnostic) => diagnostic.message(),
+            },
+            why: result.diagnostic().and_then(Diagnostic::why),
+            fix: result.diagnostic().and_then(Diagnostic::fix),
         }
-    }
-}
-
-impl JsonSchema for CheckResult {
-    /// The name in the published schema.
-    fn schema_name() -> Cow<'static, str> {
-        "Finding".into()
-    }
-
-    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
-        CheckResultJson::json_schema(generator)
     }
 }
 
@@ -181,6 +155,7 @@ pub struct Report {
     /// Whether all checks ran and none reported an error.
     pub passed: bool,
     /// The findings, in the order of the checks.
+    #[schemars(with = "Vec<CheckResultJson>")]
     pub findings: Vec<CheckResult>,
 }
 
@@ -205,7 +180,8 @@ impl Report {
 
     /// Returns whether Ctrl-C stopped the checks early.
     pub fn interrupted(&self) -> bool {
-        self.has(Code::W_PREFLIGHT_INTERRUPTED)
+        let mut codes = self.findings.iter().filter_map(CheckResult::code);
+        codes.any(|code| code == Code::W_PREFLIGHT_INTERRUPTED)
     }
 
     /// Returns the external endpoints that the router claims to have mapped.
@@ -213,36 +189,24 @@ impl Report {
         self.findings.iter().filter_map(|finding| finding.endpoint)
     }
 
-    /// Returns whether a finding has this code.
-    pub fn has(&self, code: Code) -> bool {
-        self.findings
-            .iter()
-            .any(|result| result.code() == Some(code))
-    }
-
     /// Renders the findings in order, followed by a one-line summary.
     pub fn text(&self) -> String {
         let mut out = String::new();
-        for finding in &self.findings {
+        for finding in self.findings.iter().cloned().map(CheckResultJson::from) {
             let mark = match finding.level {
                 Level::Ok => "ok     ",
                 Level::Warning => "warning",
                 Level::Error => "ERROR  ",
             };
             let code = finding
-                .code()
+                .code
                 .map(|code| format!("[{code}] "))
                 .unwrap_or_default();
-            let _ = writeln!(
-                out,
-                "{mark}  {:<18} {code}{}",
-                finding.check,
-                finding.message()
-            );
-            if let Some(why) = finding.why() {
+            let _ = writeln!(out, "{mark}  {:<18} {code}{}", finding.check, finding.what);
+            if let Some(why) = finding.why {
                 let _ = writeln!(out, "         why: {why}");
             }
-            if let Some(fix) = finding.fix() {
+            if let Some(fix) = finding.fix {
                 let _ = writeln!(out, "         fix: {fix}");
             }
         }

@@ -12,9 +12,12 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::statfs::{FsType, statfs};
 use nix::sys::statvfs::{FsFlags, statvfs};
+use rustix::mount::{MountPropagationFlags, mount_change};
+use tempfile::{NamedTempFile, TempDir};
 
 use super::CheckResult;
 
+const TEMP_PREFIX: &str = ".hepto-preflight-";
 /// The space that the deployment guide requires for a node without workloads.
 const MIN_FREE_BYTES: u64 = 4 << 30;
 /// Container images consist of many small files.
@@ -104,13 +107,10 @@ fn classify_type(path: &Path, kind: FsType) -> CheckResult {
 
 fn check_writable(path: &Path) -> CheckResult {
     let check = "storage.write";
-    let result = tempfile::Builder::new()
-        .prefix(".hepto-preflight-")
-        .tempfile_in(path)
-        .and_then(|mut file| {
-            file.write_all(b"hepto")?;
-            file.as_file().sync_all()
-        });
+    let result = NamedTempFile::with_prefix_in(TEMP_PREFIX, path).and_then(|mut file| {
+        file.write_all(b"hepto")?;
+        file.as_file().sync_all()
+    });
     match result {
         Ok(()) => CheckResult::ok(
             check,
@@ -136,10 +136,7 @@ fn check_executable(path: &Path) -> Option<CheckResult> {
 /// without ftype, eCryptfs and other file systems that cannot back one.
 fn check_overlay(path: &Path) -> CheckResult {
     let check = "storage.overlay";
-    let dir = match tempfile::Builder::new()
-        .prefix(".hepto-preflight-")
-        .tempdir_in(path)
-    {
+    let dir = match TempDir::with_prefix_in(TEMP_PREFIX, path) {
         Ok(dir) => dir,
         Err(error) => return access_error(check, path, &error),
     };
@@ -157,10 +154,7 @@ fn check_overlay(path: &Path) -> CheckResult {
 /// Creates and mounts a small file system image, as the node does for `limits.disk`.
 fn check_disk_limit(config: &Config, limit: u64) -> CheckResult {
     let (check, path) = ("storage.pods", &config.node.storage);
-    let dir = tempfile::Builder::new()
-        .prefix(".hepto-preflight-")
-        .tempdir_in(path);
-    let dir = match dir {
+    let dir = match TempDir::with_prefix_in(TEMP_PREFIX, path) {
         Ok(dir) => dir,
         Err(error) => return access_error(check, path, &error),
     };
@@ -193,13 +187,8 @@ fn try_overlay(dir: &Path) -> io::Result<()> {
     fs::write(lower.join("file"), "below")?;
     // Unshare for this thread only, which must first stop sharing its file system attributes.
     unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)?;
-    mount(
-        None::<&str>,
-        "/",
-        None::<&str>,
-        MsFlags::MS_REC | MsFlags::MS_PRIVATE,
-        None::<&str>,
-    )?;
+    let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
+    mount_change("/", private)?;
     let options = format!(
         "lowerdir={},upperdir={},workdir={}",
         lower.display(),

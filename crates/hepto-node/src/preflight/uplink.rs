@@ -19,9 +19,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CheckResult;
 use super::leftovers::{NAMESPACE_SUFFIX, interruption};
-use crate::control::{Client, Request, Response};
+use crate::control::Client;
 use crate::node::port_mapping::PortMapping;
 use crate::node::{no_nat_address, resolvers, settings};
+use crate::parallel;
 use crate::status::PortStatus;
 use crate::status::format::join;
 
@@ -177,33 +178,26 @@ fn shared_addresses(interface: &str, network: &Network) -> CheckResult {
     }
 }
 
+fn own_addresses(config: &Config) -> Vec<IpAddr> {
+    let networks = config.network.local_addresses();
+    networks.iter().map(IpNet::addr).collect()
+}
+
 /// Starts requesting a port mapping from the home's router.
 fn start_port_mapping(config: &Config, network: &Network) -> PortMapping {
     let mut nonce = [0; 12];
     SystemRandom.fill_bytes(&mut nonce);
     let mut port = PortMapping::temporary(config, nonce, network.netns());
-    let own: Vec<IpAddr> = config
-        .network
-        .local_addresses()
-        .iter()
-        .map(IpNet::addr)
-        .collect();
-    port.update_uplink(&own, network);
+    port.update_uplink(&own_addresses(config), network);
     port
 }
 
 /// Reports the port mappings that the running node has already requested.
 fn running_port_mappings(config: &Config) -> Vec<CheckResult> {
     let client = Client::connect(&config.run_directory());
-    match client.map(|mut client| client.request(Request::Status)) {
-        Ok(Ok(Response::Status(status))) => status
-            .mesh
-            .open_port
-            .iter()
-            .map(port_mapping_finding)
-            .collect(),
-        _ => Vec::new(),
-    }
+    let status = client.ok().and_then(|mut client| client.status().ok());
+    let ports = status.iter().flat_map(|status| &status.mesh.open_port);
+    ports.map(port_mapping_finding).collect()
 }
 
 /// Reports the router's response without judging it. The anchor check tests whether the port is
@@ -286,12 +280,7 @@ async fn check_connectivity(config: &Config, entry: &Netns) -> Vec<CheckResult> 
         )
     });
     let routed = match config.network.mode {
-        Mode::Nat => config
-            .network
-            .local_addresses()
-            .iter()
-            .map(IpNet::addr)
-            .collect(),
+        Mode::Nat => own_addresses(config),
         Mode::Ipvlan | Mode::Macvlan => gateways.clone(),
     };
     let families: Vec<bool> = [true, false]
@@ -300,37 +289,16 @@ async fn check_connectivity(config: &Config, entry: &Netns) -> Vec<CheckResult> 
             *v6 && config.network.auto || routed.iter().any(|address| address.is_ipv6() == *v6)
         })
         .collect();
-    let findings = entry
-        .spawn(move || {
-            std::thread::scope(|scope| {
-                let gateways: Vec<_> = gateways
-                    .into_iter()
-                    .map(|via| scope.spawn(move || gateway(via)))
-                    .collect();
-                let resolvers: Vec<_> = resolvers
-                    .into_iter()
-                    .map(|dns| {
-                        scope.spawn(move || (dns, (0..DNS_ATTEMPTS).any(|_| dns_responds(dns))))
-                    })
-                    .collect();
-                let families: Vec<_> = families
-                    .into_iter()
-                    .map(|v6| scope.spawn(move || internet(v6)))
-                    .collect();
-                let gateways = gateways.into_iter().filter_map(|thread| thread.join().ok());
-                let resolvers = resolvers
-                    .into_iter()
-                    .filter_map(|thread| thread.join().ok());
-                let families = families.into_iter().filter_map(|thread| thread.join().ok());
-                let resolvers = resolver_findings(&resolvers.collect::<Vec<_>>());
-                gateways
-                    .chain(resolvers)
-                    .chain(families)
-                    .collect::<Vec<_>>()
-            })
-        })
-        .await;
-    let findings = findings.unwrap_or_else(|error| {
+    let resolver = |&dns: &IpAddr| (dns, (0..DNS_ATTEMPTS).any(|_| dns_responds(dns)));
+    let findings = entry.spawn(move || {
+        let checks: [&(dyn Fn() -> Vec<CheckResult> + Sync); 3] = [
+            &|| parallel::map(&gateways, |via| gateway(*via)),
+            &|| resolver_findings(&parallel::map(&resolvers, resolver)),
+            &|| parallel::map(&families, |v6| internet(*v6)),
+        ];
+        parallel::map(&checks, |check| check()).concat()
+    });
+    let findings = findings.await.unwrap_or_else(|error| {
         vec![CheckResult::failed(
             "uplink.make",
             diagnostic!(E_NET_ENTER::preflight, error),
@@ -362,10 +330,7 @@ fn gateway(via: IpAddr) -> CheckResult {
 /// Returns whether neighbour resolution succeeds for `via`. If it fails, the kernel reports a
 /// datagram to that address as unreachable after a few attempts.
 fn is_neighbour_reachable(via: IpAddr) -> io::Result<bool> {
-    let socket = match via {
-        IpAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?,
-        IpAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?,
-    };
+    let socket = udp_socket_for(via)?;
     // Without this option, the kernel does not report "host unreachable" on the socket.
     match via {
         IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?,
@@ -387,6 +352,13 @@ fn is_neighbour_reachable(via: IpAddr) -> io::Result<bool> {
         // reached the gateway.
         Err(error) if error.kind() == io::ErrorKind::HostUnreachable => Ok(false),
         _ => Ok(true),
+    }
+}
+
+fn udp_socket_for(destination: IpAddr) -> io::Result<UdpSocket> {
+    match destination {
+        IpAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        IpAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
     }
 }
 
@@ -436,10 +408,7 @@ fn dns_responds(server: IpAddr) -> bool {
     // The root's name is one zero byte; type NS, class IN.
     query.extend([0, 0, 2, 0, 1]);
     let exchange = || {
-        let socket = match server {
-            IpAddr::V4(_) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?,
-            IpAddr::V6(_) => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?,
-        };
+        let socket = udp_socket_for(server)?;
         socket.connect((server, 53))?;
         socket.set_read_timeout(Some(DNS_TIMEOUT))?;
         socket.send(&query)?;

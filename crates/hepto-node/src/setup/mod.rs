@@ -5,6 +5,7 @@
 //! work. `dialog` shows the plan, `draft` renders it as a config, `edit` carries changes into an
 //! existing config, and `files` writes config and keys. `progress` lets a later run continue.
 
+pub mod cluster_networks;
 mod dialog;
 mod draft;
 mod edit;
@@ -15,7 +16,6 @@ mod local_nodes;
 mod options;
 mod plan;
 mod progress;
-pub mod ranges;
 mod uplink;
 
 pub use dialog::{BACKUP_QUESTION, INGRESS_QUESTION, Reply, prompt, summary};

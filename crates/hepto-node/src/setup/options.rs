@@ -1,19 +1,20 @@
 //! The owner's explicit choices, from the command line or the dialog.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use derive_more::Display;
 use hepto_base::units;
 use hepto_config::{Backup, Mode};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// An address as the owner writes it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+/// An address as the owner writes it, and as it appears in `network.addresses`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum Address {
     /// IPv6 from router advertisements (SLAAC).
+    #[display("auto")]
     Auto,
     WithPrefix(IpNet),
     /// The prefix length is taken from the machine's own address.
@@ -46,17 +47,6 @@ impl FromStr for Address {
         let bare = text.parse().map(Address::Bare);
         bare.or_else(|_| text.parse().map(Address::WithPrefix))
             .map_err(|_| ParseAddressError)
-    }
-}
-
-/// Formats it as an entry of `network.addresses`.
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Address::Auto => f.write_str("auto"),
-            Address::WithPrefix(net) => write!(f, "{net}"),
-            Address::Bare(address) => write!(f, "{address}"),
-        }
     }
 }
 

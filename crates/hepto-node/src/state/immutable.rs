@@ -69,15 +69,8 @@ pub fn immutable(config: &Config) -> Immutable {
     ];
     if config.k3s.is_some() {
         // The sandbox was created with these mounts and masks these directories.
-        let data = config
-            .node
-            .data
-            .iter()
-            .map(|directory| canonical(directory));
-        fixed.push((
-            "node.data",
-            format!("[{}]", data.collect::<Vec<_>>().join(", ")),
-        ));
+        let data = config.node.data.iter().map(|path| canonical(path));
+        fixed.push(("node.data", list(data)));
         let keys = &cluster.key_files;
         for (name, file) in [
             ("cluster.overlay_key_file", Some(&keys.overlay)),
@@ -112,8 +105,8 @@ pub fn changes(running: &Immutable, configured: &Immutable) -> Vec<Change> {
     running.iter().filter_map(changed).collect()
 }
 
-fn list<T: Display>(items: &[T]) -> String {
-    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
+fn list(items: impl IntoIterator<Item: Display>) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
     format!("[{}]", items.join(", "))
 }
 

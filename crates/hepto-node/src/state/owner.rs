@@ -110,15 +110,13 @@ pub(super) fn check_not_copied(directory: &Path, config: &Config) -> Result<(), 
 }
 
 fn copy_error(directory: &Path, theirs: &str, ours: &str) -> Diagnostic {
-    let mut aside = directory.as_os_str().to_owned();
-    aside.push(".copy");
     diagnostic!(
         E_STORAGE_COPY,
         directory = directory.display(),
         other = theirs,
         node = ours,
         source = quote(directory),
-        target = quote(Path::new(&aside))
+        target = quote(&directory.with_added_extension("copy"))
     )
     .with_exit(Exit::BadConfig)
 }
@@ -226,9 +224,7 @@ pub fn identity_error(config: &Config, error: IdentityError) -> Diagnostic {
 
 /// `<config>.identity`.
 pub fn fingerprint_file(config: &Path) -> PathBuf {
-    let mut name = config.as_os_str().to_owned();
-    name.push(".identity");
-    PathBuf::from(name)
+    config.with_added_extension("identity")
 }
 
 #[cfg(test)]

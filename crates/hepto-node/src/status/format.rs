@@ -1,16 +1,14 @@
 //! Human-readable formatting of numbers and lists.
 
+use std::fmt::Display;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_diagnostic::{Text, text};
 
 /// Joins the items with commas.
-pub fn join<T: ToString>(items: &[T]) -> String {
-    items
-        .iter()
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(", ")
+pub fn join(items: impl IntoIterator<Item: Display>) -> String {
+    let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
+    items.join(", ")
 }
 
 /// Joins translatable phrases with commas. Returns `None` if there are none.

@@ -9,6 +9,8 @@ use hepto_k3s::datastore_size::DatastoreSize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::format::duration;
+
 /// The state of the supervised k3s.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct K3sStatus {
@@ -50,8 +52,18 @@ pub struct K3sStatus {
 }
 
 impl K3sStatus {
+    /// The lines that `status` shows.
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        let (state, since, restarts) = (&self.state, duration(self.since_s), self.restarts);
+        let pid = self.pid.map(|pid| format!(", process {pid}"));
+        let pid = pid.unwrap_or_default();
+        let summary = format!("{state} since {since}{pid}, {restarts} restarts");
+        let lines = [Some(summary), self.detail.clone(), self.certificates_text()];
+        lines.into_iter().flatten()
+    }
+
     /// The line of `status` about certificates.
-    pub(super) fn certificates_text(&self) -> Option<String> {
+    fn certificates_text(&self) -> Option<String> {
         let leaf = self.certificate.as_ref()?.date();
         let ca = self.ca_certificate.as_ref()?.date();
         Some(format!("certificates valid until {leaf}, CA until {ca}"))

@@ -1,12 +1,14 @@
 //! The mesh section of the status report.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::net::IpAddr;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{PortStatus, RotationStatus, UnreachableStatus};
+use super::format::{bytes, join};
+use super::{PortStatus, RotationStatus, UnreachableStatus, unreachable};
 
 /// The state of the mesh, as seen from this node.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -54,8 +56,27 @@ pub struct MeshStatus {
 }
 
 impl MeshStatus {
+    /// The lines that `status` shows.
+    pub(super) fn lines(&self, show_identity: bool) -> Vec<String> {
+        let nodes = format!("{} of {} nodes reachable", self.reachable, self.members);
+        let summary = format!("{nodes}, UDP port {}, MTU {}", self.port_text(), self.mtu);
+        let mut lines = vec![summary, join(&self.addresses)];
+        lines.extend(show_identity.then(|| format!("identity {}", self.identity)));
+        for anchor in &self.anchors {
+            lines.push(format!("anchor {} {}", anchor.anchor, anchor.state));
+        }
+        lines.extend(unreachable::lines(&self.unreached));
+        lines.extend(self.rotation.iter().flat_map(RotationStatus::lines));
+        lines.extend(self.open_port.iter().map(|port| port.text.clone()));
+        for pair in &self.relayed {
+            let ([one, other], size) = (&pair.between, bytes(pair.bytes));
+            lines.push(format!("relays between {one} and {other}: {size}"));
+        }
+        lines
+    }
+
     /// The port in use, and the configured one where that differs.
-    pub(super) fn port_text(&self) -> String {
+    fn port_text(&self) -> String {
         match self.configured_port.filter(|port| *port != self.port) {
             Some(configured) => format!("{} (fallback; {configured} is not in use)", self.port),
             None => self.port.to_string(),
@@ -72,14 +93,34 @@ pub struct RelayedStatus {
     pub bytes: u64,
 }
 
-/// The state of an anchor that has not been contacted yet.
-pub const NOT_CONTACTED: &str = "was not asked yet";
-/// The states of an anchor that is never contacted, because it shares no address family with this
-/// node.
-pub const OTHER_FAMILY: [&str; 2] = [
-    "is not asked: it has IPv4 alone, and this node IPv6 alone",
-    "is not asked: it has IPv6 alone, and this node IPv4 alone",
-];
+/// The result of contacting an anchor. These sentences are released JSON values.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AnchorContact {
+    #[serde(rename = "answers")]
+    Responsive,
+    #[serde(rename = "does not answer")]
+    Unresponsive,
+    #[serde(rename = "has no address: its name does not resolve to another machine")]
+    #[serde(alias = "has no address: its name does not resolve")]
+    Unresolved,
+    #[serde(rename = "was not asked yet")]
+    Pending,
+    #[serde(rename = "is not asked: it has IPv4 alone, and this node IPv6 alone")]
+    Ipv4Only,
+    #[serde(rename = "is not asked: it has IPv6 alone, and this node IPv4 alone")]
+    Ipv6Only,
+    #[serde(rename = "is this node")]
+    ThisNode,
+    #[default]
+    #[serde(other, rename = "")]
+    Unknown,
+}
+
+impl fmt::Display for AnchorContact {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
 
 /// The state of one anchor.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -91,17 +132,18 @@ pub struct AnchorStatus {
     /// The state as text. It also distinguishes an anchor that was not contacted yet from an
     /// unresponsive one.
     #[serde(default)]
-    pub state: String,
+    #[schemars(with = "String")]
+    pub state: AnchorContact,
 }
 
 impl AnchorStatus {
     /// Whether it shares no address family with this node, and so can never respond.
     pub fn lacks_common_family(&self) -> bool {
-        OTHER_FAMILY.contains(&self.state.as_str())
+        [AnchorContact::Ipv4Only, AnchorContact::Ipv6Only].contains(&self.state)
     }
 
     /// Whether it was contacted, so that a missing response is meaningful.
     pub fn was_contacted(&self) -> bool {
-        self.state != NOT_CONTACTED && !self.lacks_common_family()
+        self.state != AnchorContact::Pending && !self.lacks_common_family()
     }
 }

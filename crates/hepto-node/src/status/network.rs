@@ -2,9 +2,12 @@
 
 use std::net::IpAddr;
 
+use derive_more::Display;
 use ipnet::IpNet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::format::join;
 
 /// The namespace and its uplink.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -17,7 +20,8 @@ pub struct NetworkStatus {
     #[schemars(with = "Vec<String>")]
     pub addresses: Vec<IpNet>,
     /// The firewall: `on` or `off`.
-    pub firewall: String,
+    #[schemars(with = "String")]
+    pub firewall: FirewallState,
     /// With `network.tune_host`, the state of `rx-udp-gro-forwarding` on the host's interface: `on`
     /// (until the last node stops), `owner` (it was already on), `off`, `absent` or `refused`.
     #[serde(default)]
@@ -28,6 +32,28 @@ pub struct NetworkStatus {
     /// With `network.mode = "nat"`, the link to the host; absent while it does not exist.
     #[serde(default)]
     pub nat: Option<NatStatus>,
+}
+
+/// Whether the node's firewall is loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum FirewallState {
+    On,
+    Off,
+    #[serde(other)]
+    Unknown,
+}
+
+/// See [`UplinkStatus::state`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum LinkState {
+    Up,
+    Down,
+    Waiting,
+    #[serde(other)]
+    Unknown,
 }
 
 /// The host's side of a NAT uplink.
@@ -71,5 +97,29 @@ pub struct UplinkStatus {
     /// The host's interface.
     pub parent: String,
     /// `up`, `down` or `waiting` (for the interface to appear).
-    pub state: String,
+    #[schemars(with = "String")]
+    pub state: LinkState,
+}
+
+impl NetworkStatus {
+    /// The lines of `status` about the uplink.
+    pub(super) fn lines(&self) -> Vec<String> {
+        let uplink = &self.uplink;
+        let link = format!("{} on {}: {}", uplink.kind, uplink.parent, uplink.state);
+        let mut lines = vec![link, join(&self.addresses)];
+        lines.extend(self.nat.iter().map(|nat| match nat.forwarded.as_slice() {
+            [] => format!("no port forwarded through {}", nat.link),
+            ports => format!("{} forwarded through {}", join(ports), nat.link),
+        }));
+        lines
+    }
+}
+
+impl HostLinkStatus {
+    pub(super) fn text(&self) -> String {
+        match self.host.as_slice() {
+            [] => format!("{}: routes to no address of the host", self.link),
+            addresses => format!("{}: routes to {}", self.link, join(addresses)),
+        }
+    }
 }

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_base::table;
+use hepto_config::Masters;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::core::{self, Conflict, Holder, Report};
 use hepto_mesh::identity::fingerprint;
@@ -46,9 +47,23 @@ pub struct ListedNode {
     pub master: bool,
     /// `self` (the queried node), `reached`, `unreached`, or `unmet` (accepted or known to other
     /// nodes, but never reachable from this one).
-    pub state: String,
+    #[schemars(with = "String")]
+    pub state: MemberState,
     /// Seconds since its last session, or since it became known; absent while it is reachable.
     pub unreached_s: Option<u64>,
+}
+
+/// See [`ListedNode::state`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberState {
+    #[serde(rename = "self")]
+    ThisNode,
+    Reached,
+    Unreached,
+    Unmet,
+    #[serde(other)]
+    Unknown,
 }
 
 /// A revoked node.
@@ -84,35 +99,31 @@ pub struct Applicant {
     pub ago_s: u64,
     /// Whether this is a revoked machine that still tries to connect.
     #[serde(default)]
+    #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub revoked: bool,
 }
 
 impl NodeList {
     /// Builds the list from a mesh report. Invitations that have expired at `now` are omitted.
-    pub fn of<'a>(
-        report: &Report,
-        masters: impl Iterator<Item = &'a NodeName>,
-        now: Timestamp,
-    ) -> NodeList {
-        let masters: Vec<&NodeName> = masters.collect();
-        let is_master = |name: &NodeName| masters.contains(&name);
-        let own = ListedNode {
-            name: report.own.name.to_string(),
-            identity: report.fingerprint.clone(),
-            master: is_master(&report.own.name),
-            state: "self".into(),
+    pub fn of(report: &Report, masters: &Masters, now: Timestamp) -> NodeList {
+        let listed = |name: &NodeName, identity, state| ListedNode {
+            name: name.to_string(),
+            identity,
+            master: masters.contains(name),
+            state,
             unreached_s: None,
         };
+        let own_identity = report.fingerprint.clone();
+        let own = listed(&report.own.name, own_identity, MemberState::ThisNode);
         let member = |member: &core::Member| ListedNode {
             name: member.name.to_string(),
             identity: member.fingerprint.clone(),
-            master: is_master(&member.name),
+            master: masters.contains(&member.name),
             state: match (member.live, member.provisional) {
-                (true, _) => "reached",
-                (false, true) => "unmet",
-                (false, false) => "unreached",
-            }
-            .into(),
+                (true, _) => MemberState::Reached,
+                (false, true) => MemberState::Unmet,
+                (false, false) => MemberState::Unreached,
+            },
             unreached_s: (member.unreachable.as_ref()).map(|it| it.time.as_secs()),
         };
         // An accepted machine can connect at any time, so it is listed before it has.
@@ -122,13 +133,7 @@ impl NodeList {
         let accepted = report.facts.log().accepted.iter();
         let absent = accepted
             .filter(|(name, _)| is_absent(name))
-            .map(|(name, identity)| ListedNode {
-                name: name.to_string(),
-                identity: fingerprint(identity),
-                master: is_master(name),
-                state: "unmet".into(),
-                unreached_s: None,
-            });
+            .map(|(name, identity)| listed(name, fingerprint(identity), MemberState::Unmet));
         let revoked = report
             .holders
             .iter()
@@ -165,9 +170,17 @@ impl NodeList {
         }
     }
 
+    pub fn is_revoked(&self, name: &NodeName) -> bool {
+        self.revoked.iter().any(|node| node.name == name.as_str())
+    }
+
+    pub fn is_invited(&self, name: &NodeName) -> bool {
+        self.invited.iter().any(|node| node.name == name.as_str())
+    }
+
     /// The members' names, separated by commas.
     pub fn names(&self) -> String {
-        join(&Vec::from_iter(self.nodes.iter().map(|node| &node.name)))
+        join(self.nodes.iter().map(|node| &node.name))
     }
 
     /// Formats the list as a table.
@@ -225,16 +238,17 @@ impl NodeList {
 impl ListedNode {
     /// Whether the node is currently reachable.
     pub fn is_reachable(&self) -> bool {
-        matches!(self.state.as_str(), "self" | "reached")
+        matches!(self.state, MemberState::ThisNode | MemberState::Reached)
     }
 
     fn row(&self) -> [String; 3] {
         let since = self.unreached_s.map(duration).unwrap_or_default();
-        let state = match self.state.as_str() {
-            "self" => "this node".to_owned(),
-            "unreached" => format!("unreachable for {since}"),
-            "unmet" => "not seen yet".to_owned(),
-            other => other.to_owned(),
+        let state = match self.state {
+            MemberState::ThisNode => "this node".to_owned(),
+            MemberState::Unreached => format!("unreachable for {since}"),
+            MemberState::Unmet => "not seen yet".to_owned(),
+            MemberState::Reached => "reached".to_owned(),
+            MemberState::Unknown => "unknown".to_owned(),
         };
         let role = if self.master { ", a master" } else { "" };
         row(&self.name, &self.identity, format!("{state}{role}"))
@@ -261,7 +275,7 @@ impl Applicant {
 }
 
 /// The names of revoked and forgotten nodes.
-pub fn removed_nodes(report: &Report) -> BTreeSet<String> {
+pub fn removed_nodes(report: &Report) -> BTreeSet<NodeName> {
     // A forgotten node may have come back as a new one.
     let is_member = |name: &NodeName| {
         *name == report.own.name || report.members.iter().any(|it| it.name == *name)
@@ -278,29 +292,29 @@ pub fn removed_nodes(report: &Report) -> BTreeSet<String> {
             && !is_member(name)
             && !is_disputed(name)
     });
-    removed.map(|(name, _)| name.to_string()).collect()
+    removed.map(|(name, _)| name.clone()).collect()
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
     pub fn sample() -> NodeList {
-        let node = |name: &str, master, state: &str, unreached_s| ListedNode {
+        let node = |name: &str, master, state, unreached_s| ListedNode {
             name: name.into(),
             identity: "mzxw6ytbmzxw6ytbmzxw6ytbmzxw6ytb".into(),
             master,
-            state: state.into(),
+            state,
             unreached_s,
         };
         NodeList {
             cluster: "acides".into(),
             closed: true,
             nodes: vec![
-                node("grumpy", true, "self", None),
-                node("doc", false, "reached", None),
-                node("sleepy", false, "unreached", Some(7200)),
-                node("dopey", false, "unmet", Some(1)),
+                node("grumpy", true, MemberState::ThisNode, None),
+                node("doc", false, MemberState::Reached, None),
+                node("sleepy", false, MemberState::Unreached, Some(7200)),
+                node("dopey", false, MemberState::Unmet, Some(1)),
             ],
             revoked: vec![RevokedNode {
                 name: "happy".into(),

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
+use derive_more::Display;
 use hepto_base::table;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -55,7 +56,20 @@ pub struct PeerStatus {
     #[serde(default)]
     pub tx_bits_s: u64,
     /// Its gossip state: `alive`, `suspect` or `absent`.
-    pub gossip: String,
+    #[schemars(with = "String")]
+    pub gossip: Gossip,
+}
+
+/// A peer's state according to gossip.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[serde(rename_all = "lowercase")]
+#[display(rename_all = "lowercase")]
+pub enum Gossip {
+    Alive,
+    Suspect,
+    Absent,
+    #[serde(other)]
+    Unknown,
 }
 
 /// The table of `hepto-node peers`.
@@ -95,7 +109,7 @@ pub fn peers_text(peers: &[PeerStatus]) -> String {
                 (None, Some(endpoint)) => endpoint.to_string(),
                 (None, None) => "unknown".into(),
             },
-            peer.gossip.clone(),
+            peer.gossip.to_string(),
             join(&peer.addresses),
         ]
     });
@@ -124,7 +138,7 @@ pub(crate) mod tests {
             tx_bytes: 2,
             rx_bits_s: 1_234_567,
             tx_bits_s: 12,
-            gossip: "alive".into(),
+            gossip: Gossip::Alive,
         }
     }
 
@@ -138,7 +152,7 @@ pub(crate) mod tests {
             rtt_ms: None,
             loss_percent: None,
             path_mtu: None,
-            gossip: "absent".into(),
+            gossip: Gossip::Absent,
             ..sample()
         };
         let relayed = PeerStatus {

@@ -15,7 +15,8 @@ pub struct PortStatus {
     pub router: IpAddr,
     /// `open`, `nested` (open, but behind double NAT), `refused`, `silent` (the router supports
     /// none of the protocols) or `asking` (in progress).
-    pub state: String,
+    #[schemars(with = "String")]
+    pub state: PortState,
     /// `PCP`, `NAT-PMP` or `UPnP`; `null` if the router supports none.
     pub protocol: Option<String>,
     /// External address and port as reported by the router; `null` without a mapping.
@@ -24,12 +25,28 @@ pub struct PortStatus {
     pub text: String,
 }
 
+/// See [`PortStatus::state`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PortState {
+    Open,
+    #[serde(rename = "nested")]
+    DoubleNat,
+    Refused,
+    #[serde(rename = "silent")]
+    Unsupported,
+    #[serde(rename = "asking")]
+    Pending,
+    #[serde(other)]
+    Unknown,
+}
+
 impl From<&Outcome> for PortStatus {
     fn from(outcome: &Outcome) -> Self {
         let router = outcome.route.router;
         let (state, protocol, endpoint, text) = match &outcome.state {
             State::Pending => (
-                "asking",
+                PortState::Pending,
                 None,
                 None,
                 "was asked for a port mapping".to_owned(),
@@ -37,13 +54,13 @@ impl From<&Outcome> for PortStatus {
             State::Mapped { protocol, external } => {
                 let (state, text) = match outcome.is_double_nat() {
                     false => (
-                        "open",
+                        PortState::Open,
                         format!("forwards {external} to this node ({protocol})"),
                     ),
                     true if external.ip().is_unspecified() => {
                         let text =
                             format!("opened a port, but reports no external address ({protocol})");
-                        ("nested", text)
+                        (PortState::DoubleNat, text)
                     }
                     true => {
                         let own = external.ip();
@@ -51,14 +68,14 @@ impl From<&Outcome> for PortStatus {
                             "opened a port, but is behind another router: its external address is \
                              {own} ({protocol})"
                         );
-                        ("nested", text)
+                        (PortState::DoubleNat, text)
                     }
                 };
                 (state, Some(protocol), Some(*external), text)
             }
             State::Refused { protocol, reason } => {
                 let text = format!("does not open the port: {reason} ({protocol})");
-                ("refused", Some(protocol), None, text)
+                (PortState::Refused, Some(protocol), None, text)
             }
             State::NoPublicAddress { protocol, address } => {
                 let cause = match address {
@@ -73,14 +90,14 @@ impl From<&Outcome> for PortStatus {
                     "does not open the port: {cause}; forward the port in both routers, or use an \
                      anchor in another home ({protocol})"
                 );
-                ("refused", Some(protocol), None, text)
+                (PortState::Refused, Some(protocol), None, text)
             }
             State::Unavailable { protocol, .. } => {
                 let text = format!("does not open the port: it is in use or reserved ({protocol})");
-                ("refused", Some(protocol), None, text)
+                (PortState::Refused, Some(protocol), None, text)
             }
             State::Unsupported => (
-                "silent",
+                PortState::Unsupported,
                 None,
                 None,
                 "does not support automatic port mapping".to_owned(),
@@ -89,7 +106,7 @@ impl From<&Outcome> for PortStatus {
         PortStatus {
             address: outcome.route.own,
             router,
-            state: state.into(),
+            state,
             protocol: protocol.map(ToString::to_string),
             endpoint,
             text: format!("the router {router} {text}"),
@@ -102,6 +119,7 @@ mod tests {
     use hepto_portmap::{Protocol, Route};
 
     use super::*;
+    use crate::status::tests::json_name;
 
     #[test]
     fn text_for_each_state() {
@@ -128,7 +146,7 @@ mod tests {
                 link: 0,
             };
             let status = PortStatus::from(&Outcome { route, state });
-            format!("{}: {}", status.state, status.text)
+            format!("{}: {}", json_name(status.state), status.text)
         });
         insta::assert_snapshot!(lines.join("\n"));
     }

@@ -32,10 +32,30 @@ pub struct UnreachableStatus {
     /// `no-common-family`: one node has only IPv4 and the other only IPv6. `closed`: other nodes
     /// can reach it. `silent`: no node can reach it. `unknown`: it does not respond, and no other
     /// node has more information.
-    pub reason: String,
+    #[schemars(with = "String")]
+    pub reason: Cause,
     /// A node that can reach it and could relay, if its owner enabled `mesh.relay`.
     #[serde(default)]
     pub relay_off: Option<String>,
+}
+
+/// See [`UnreachableStatus::reason`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Cause {
+    #[serde(rename = "asked")]
+    Connecting,
+    Offline,
+    #[serde(rename = "alone")]
+    Isolated,
+    NoSession,
+    NoCommonFamily,
+    #[serde(rename = "closed")]
+    Blocked,
+    #[serde(rename = "silent")]
+    PeerOffline,
+    #[serde(other)]
+    Unknown,
 }
 
 impl UnreachableStatus {
@@ -43,19 +63,19 @@ impl UnreachableStatus {
     pub fn of(member: &Member) -> Option<UnreachableStatus> {
         let unreachable = member.unreachable.as_ref()?;
         let reason = match unreachable.reason {
-            UnreachableReason::Connecting => "asked",
-            UnreachableReason::Offline => "offline",
-            UnreachableReason::Isolated => "alone",
-            UnreachableReason::NoSession => "no-session",
-            UnreachableReason::NoCommonFamily { .. } => "no-common-family",
-            UnreachableReason::Blocked => "closed",
-            UnreachableReason::PeerOffline => "silent",
-            UnreachableReason::Unknown => "unknown",
+            UnreachableReason::Connecting => Cause::Connecting,
+            UnreachableReason::Offline => Cause::Offline,
+            UnreachableReason::Isolated => Cause::Isolated,
+            UnreachableReason::NoSession => Cause::NoSession,
+            UnreachableReason::NoCommonFamily { .. } => Cause::NoCommonFamily,
+            UnreachableReason::Blocked => Cause::Blocked,
+            UnreachableReason::PeerOffline => Cause::PeerOffline,
+            UnreachableReason::Unknown => Cause::Unknown,
         };
         Some(UnreachableStatus {
             name: member.name.to_string(),
             for_s: unreachable.time.as_secs(),
-            reason: reason.into(),
+            reason,
             relay_off: unreachable.refused_by.as_ref().map(ToString::to_string),
         })
     }
@@ -66,18 +86,16 @@ impl Status {
     /// not count.
     pub fn has_connectivity_problem(&self) -> bool {
         let is_isolated = self.mesh.reachable <= 1;
-        self.problems.iter().any(|problem| {
-            let code = problem.code();
-            CONNECTIVITY_CODES.contains(&code) || is_isolated && code == Code::E_MESH_ANCHORS
-        })
+        CONNECTIVITY_CODES.into_iter().any(|code| self.has(code))
+            || is_isolated && self.has(Code::E_MESH_ANCHORS)
     }
 }
 
 /// One line per reason, for the unreachable nodes that no problem covers.
 pub(super) fn lines(unreachable: &[UnreachableStatus]) -> Vec<String> {
     let reasons = [
-        ("asked", "not reached yet"),
-        ("offline", "unreachable without an uplink"),
+        (Cause::Connecting, "not reached yet"),
+        (Cause::Offline, "unreachable without an uplink"),
     ];
     let line = |(reason, text)| {
         let nodes = unreachable.iter().filter(|node| node.reason == reason);
@@ -96,20 +114,14 @@ pub fn add_connectivity_problems(
     egress: UdpEgress,
 ) {
     clear_if_anchors_are_this_node(problems, &mesh.anchors);
-    let anchors_unresponsive = problems
-        .iter()
-        .any(|problem| problem.code() == Code::E_MESH_ANCHORS);
+    let is_about_anchors = |problem: &Diagnostic| problem.code() == Code::E_MESH_ANCHORS;
+    let anchors_unresponsive = problems.iter().any(is_about_anchors);
     let isolated = isolation_problem(&mesh.members, anchors_unresponsive, egress);
-    if isolated
-        .as_ref()
-        .is_some_and(|problem| problem.code() == Code::E_MESH_UDP)
-    {
+    if isolated.as_ref().map(Diagnostic::code) == Some(Code::E_MESH_UDP) {
         // The anchors are not at fault.
         problems.retain(|problem| problem.code() != Code::E_MESH_ANCHORS);
     }
-    let anchors_problem = problems
-        .iter_mut()
-        .find(|problem| problem.code() == Code::E_MESH_ANCHORS);
+    let anchors_problem = problems.iter_mut().find(|known| is_about_anchors(known));
     if let Some(anchors_problem) = anchors_problem.filter(|_| is_isolated(&mesh.members)) {
         *anchors_problem = with_egress(anchors_problem.clone(), egress);
     }
@@ -256,7 +268,7 @@ mod tests {
     use hepto_mesh::core::{GossipState, Unreachable};
 
     use super::*;
-    use crate::status::tests::sample;
+    use crate::status::tests::{json_name, sample};
 
     const REASONS: [UnreachableReason; 9] = [
         UnreachableReason::Connecting,
@@ -304,7 +316,7 @@ mod tests {
             let [node] = &unreachable[..] else {
                 panic!("{cause:?}")
             };
-            text += &format!("{} for {} s\n", node.reason, node.for_s);
+            text += &format!("{} for {} s\n", json_name(node.reason), node.for_s);
             let mut problems = unreachable_problems(&members, 51820);
             problems.extend(isolation_problem(&members[..1], false, UdpEgress::Unknown));
             for problem in &problems {

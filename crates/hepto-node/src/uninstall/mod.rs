@@ -11,6 +11,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use derive_more::Display;
 use hepto_config::paths::CLUSTER_FILE;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_sandbox::disk;
@@ -20,34 +21,27 @@ use crate::state;
 use crate::systemd::{self, systemctl};
 pub use node_info::NodeInfo;
 
+/// The reason for keeping a path at the user's request.
+const KEEP_DATA: &str = "--keep-data names it";
+
 /// Something to remove. The variants are in removal order.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Display)]
 pub enum Item {
     /// The systemd unit, which is stopped and disabled.
+    #[display("unit       {_0}: stopped and disabled")]
     Unit(String),
     /// The running node, and everything that it created outside its storage.
+    #[display("run        network namespace, tunnel, pods, cgroups, run directory")]
     Run,
     /// A file.
+    #[display("file       {}", _0.display())]
     File(PathBuf),
     /// The node's directory, except for the kept paths.
+    #[display("directory  {}", _0.display())]
     Directory(PathBuf),
     /// The k3s binaries, which all nodes of a storage directory share.
+    #[display("cache      {}", _0.display())]
     Cache(PathBuf),
-}
-
-impl std::fmt::Display for Item {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Item::Unit(unit) => write!(f, "unit       {unit}: stopped and disabled"),
-            Item::Run => write!(
-                f,
-                "run        network namespace, tunnel, pods, cgroups, run directory"
-            ),
-            Item::File(path) => write!(f, "file       {}", path.display()),
-            Item::Directory(path) => write!(f, "directory  {}", path.display()),
-            Item::Cache(path) => write!(f, "cache      {}", path.display()),
-        }
-    }
 }
 
 /// The result of [`plan`], which is shown to the user before it is executed.
@@ -145,7 +139,7 @@ impl Plan {
         }
         let real = path.canonicalize().unwrap_or_else(|_| path.clone());
         if self.keep.iter().any(|keep| real.starts_with(keep)) {
-            self.kept.push((path, "--keep-data names it".to_owned()));
+            self.kept.push((path, KEEP_DATA.to_owned()));
         } else {
             self.items.push(Item::File(path));
         }
@@ -171,8 +165,7 @@ impl Plan {
             ));
         }
         if self.keep.iter().any(|keep| directory.starts_with(keep)) {
-            self.kept
-                .push((directory.clone(), "--keep-data names it".to_owned()));
+            self.kept.push((directory.clone(), KEEP_DATA.to_owned()));
             return Ok(());
         }
         let within = self.keep.iter().filter(|keep| keep.starts_with(directory));
@@ -193,7 +186,7 @@ impl Plan {
             self.keep.push(image);
         }
         for keep in within {
-            self.kept.push((keep, "--keep-data names it".to_owned()));
+            self.kept.push((keep, KEEP_DATA.to_owned()));
         }
         self.items.push(Item::Directory(directory.clone()));
         Ok(())
@@ -210,7 +203,7 @@ impl Plan {
                 self.kept.push((cache, reason));
             }
             None if self.keep.iter().any(|keep| cache.starts_with(keep)) => {
-                self.kept.push((cache, "--keep-data names it".to_owned()));
+                self.kept.push((cache, KEEP_DATA.to_owned()));
             }
             None => self.items.push(Item::Cache(cache)),
         }
@@ -233,6 +226,7 @@ impl Plan {
     /// # Errors
     /// Fails on the first path that cannot be removed. Running it again removes the rest.
     pub fn execute(&self) -> Result<(), Diagnostic> {
+        let failed = |(path, error): (PathBuf, _)| removal_error(&path, &error);
         for item in &self.items {
             match item {
                 Item::Unit(_) | Item::Run => {}
@@ -246,16 +240,13 @@ impl Plan {
                     // data is kept.
                     let claim = path.join(CLUSTER_FILE);
                     let kept = [self.keep.as_slice(), std::slice::from_ref(&claim)].concat();
-                    tree::remove(path, &kept)
-                        .map_err(|(path, error)| removal_error(&path, &error))?;
+                    tree::remove(path, &kept).map_err(failed)?;
                     if !self.keep.iter().any(|keep| keep.starts_with(path)) {
-                        tree::remove(path, &[])
-                            .map_err(|(path, error)| removal_error(&path, &error))?;
+                        tree::remove(path, &[]).map_err(failed)?;
                     }
                 }
                 Item::Cache(path) => {
-                    tree::remove(path, &self.keep)
-                        .map_err(|(path, error)| removal_error(&path, &error))?;
+                    tree::remove(path, &self.keep).map_err(failed)?;
                 }
             }
         }

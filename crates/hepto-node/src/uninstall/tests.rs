@@ -278,22 +278,14 @@ fn keeping_a_volume_keeps_the_disk_image() {
 #[test]
 fn rejects_directory_of_another_node() {
     let host = Host::new();
+    let refusal = || host.plan(true, &[]).unwrap_err().code();
     fs::write(host.path("srv/mars/cluster"), "bases\n").unwrap();
-    assert_eq!(
-        host.plan(true, &[]).unwrap_err().code(),
-        Code::E_UNINSTALL_NOT_NODE
-    );
+    assert_eq!(refusal(), Code::E_UNINSTALL_NOT_NODE);
     fs::remove_file(host.path("srv/mars/cluster")).unwrap();
-    assert_eq!(
-        host.plan(true, &[]).unwrap_err().code(),
-        Code::E_UNINSTALL_NOT_NODE
-    );
+    assert_eq!(refusal(), Code::E_UNINSTALL_NOT_NODE);
     fs::remove_dir_all(host.path("srv/mars")).unwrap();
     std::os::unix::fs::symlink("/etc", host.path("srv/mars")).unwrap();
-    assert_eq!(
-        host.plan(true, &[]).unwrap_err().code(),
-        Code::E_UNINSTALL_NOT_NODE
-    );
+    assert_eq!(refusal(), Code::E_UNINSTALL_NOT_NODE);
 }
 
 #[test]

@@ -3,13 +3,12 @@
 use std::path::Path;
 use std::process::ExitCode;
 
-use anyhow::bail;
 use hepto_config::{ComparedNode, Comparison, SharedSettings};
 use hepto_diagnostic::Exit;
 
 use super::{print, print_diagnostics};
-use crate::cli::{Target, status};
-use crate::control::{Request, Response};
+use crate::cli::{Target, print_report, status};
+use crate::control::Client;
 use crate::node::new_masters;
 use crate::state::{MASTERS_KEY, RunRecord};
 use crate::target;
@@ -41,10 +40,7 @@ pub fn diff(one: &Path, other: Option<&Path>, json: bool) -> anyhow::Result<Exit
             None => return Ok(Exit::BadConfig.into()),
         },
     };
-    match json {
-        true => print(&(serde_json::to_string_pretty(&comparison)? + "\n"))?,
-        false => print(&comparison.text())?,
-    };
+    print_report(json, &comparison, || comparison.text())?;
     Ok(match comparison.agree {
         true => ExitCode::SUCCESS,
         false => Exit::Failed.into(),
@@ -73,12 +69,8 @@ fn compare_with_running(file: &Path, local: &SharedSettings) -> anyhow::Result<C
         config: Some(file.to_owned()),
         node: None,
     };
-    let (Response::Status(status), Response::Peers(peers)) = (
-        status::request_with_retry(&target, Request::Status)?,
-        status::request_with_retry(&target, Request::Peers)?,
-    ) else {
-        bail!("unexpected response from the node")
-    };
+    let status = status::request_with_retry(&target, Client::status)?;
+    let peers = status::request_with_retry(&target, Client::peers)?;
     let side = ComparedNode {
         file: file.display().to_string(),
         node: local.node.clone(),

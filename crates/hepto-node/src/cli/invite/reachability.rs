@@ -8,7 +8,7 @@ use hepto_portmap::is_public;
 use ipnet::IpNet;
 
 use crate::join_token::JoinToken;
-use crate::status::Status;
+use crate::status::{PortState, Status};
 
 /// What the inviting node knows about reaching the cluster from outside.
 struct Reachability {
@@ -32,7 +32,10 @@ pub fn warnings(token: &JoinToken, config: &Config, status: &Status) -> Vec<Diag
             .chain(token.members.iter().copied().map(Some))
             .collect(),
         is_port_known_open: mesh.reachable > 1
-            || mesh.open_port.iter().any(|port| port.state == "open")
+            || mesh
+                .open_port
+                .iter()
+                .any(|port| port.state == PortState::Open)
             || !config.mesh.endpoints.is_empty()
             || own.chain(machine.map(|net| net.addr())).any(is_public_ipv4),
         port: config.mesh.port,

@@ -1,7 +1,6 @@
 //! The addresses at which a joining machine contacts the cluster, and which of them become its
 //! anchors.
 
-use std::fmt::Write as _;
 use std::net::{SocketAddr, ToSocketAddrs};
 
 use hepto_base::host_name::absolute;
@@ -69,18 +68,10 @@ impl Contacts {
     pub fn unreachable(&self, outcomes: &[(SocketAddr, ContactOutcome)]) -> Diagnostic {
         let mut addresses = String::new();
         for (address, outcome) in outcomes {
-            let _ = write!(
-                addresses,
-                "\n    {address}: {}",
-                describe(*address, *outcome)
-            );
+            addresses += &format!("\n    {address}: {}", describe(*address, *outcome));
         }
         for name in &self.unresolved {
-            let _ = write!(
-                addresses,
-                "\n    {name}: {}",
-                text!(join_contact_unresolved)
-            );
+            addresses += &format!("\n    {name}: {}", text!(join_contact_unresolved));
         }
         let any = |wanted| outcomes.iter().any(|(_, outcome)| *outcome == wanted);
         // A private address that nobody answers is most likely in another home.

@@ -1,6 +1,6 @@
 //! Metrics of k3s.
 
-use super::{Metric, counter, from_bool, from_count, gauge, unlabelled};
+use super::{Metric, counter, from_bool, from_count, gauge, gauge_by};
 use crate::status::Status;
 
 pub(super) fn collect(status: &Status) -> Vec<Metric> {
@@ -12,49 +12,37 @@ pub(super) fn collect(status: &Status) -> Vec<Metric> {
         .filter_map(|(kind, it)| Some((vec![kind.to_owned()], from_count(it.as_ref()?.expires))));
     let datastore = k3s.and_then(|k3s| k3s.datastore);
     vec![
-        (
-            gauge(
-                "hepto_k3s_ready",
-                &[],
-                "Whether k3s is ready; like all k3s metrics, absent on a node without k3s.",
-            ),
-            unlabelled(k3s.map(|k3s| from_bool(k3s.ready))),
+        gauge(
+            "hepto_k3s_ready",
+            "Whether k3s is ready; like all k3s metrics, absent on a node without k3s.",
+            k3s.map(|k3s| from_bool(k3s.ready)),
         ),
-        (
-            gauge(
-                "hepto_k3s_state_seconds",
-                &["state"],
-                "Time spent in the current lifecycle state, which the label names.",
-            ),
+        gauge_by(
+            "hepto_k3s_state_seconds",
+            &["state"],
+            "Time spent in the current lifecycle state, which the label names.",
             state.into_iter().collect(),
         ),
-        (
-            counter("hepto_k3s_restarts", &[], "Number of k3s restarts."),
-            unlabelled(k3s.map(|k3s| f64::from(k3s.restarts))),
+        counter(
+            "hepto_k3s_restarts",
+            "Number of k3s restarts.",
+            k3s.map(|k3s| f64::from(k3s.restarts)),
         ),
-        (
-            gauge(
-                "hepto_k3s_certificate_expiry_timestamp_seconds",
-                &["kind"],
-                "Unix time of the earliest expiry: of kind `leaf`, renewed automatically, or `ca`.",
-            ),
+        gauge_by(
+            "hepto_k3s_certificate_expiry_timestamp_seconds",
+            &["kind"],
+            "Unix time of the earliest expiry: of kind `leaf`, renewed automatically, or `ca`.",
             certificates.collect(),
         ),
-        (
-            gauge(
-                "hepto_k3s_datastore_bytes",
-                &[],
-                "On a master: the size of the database file.",
-            ),
-            unlabelled(datastore.map(|it| from_count(it.bytes))),
+        gauge(
+            "hepto_k3s_datastore_bytes",
+            "On a master: the size of the database file.",
+            datastore.map(|size| from_count(size.bytes)),
         ),
-        (
-            gauge(
-                "hepto_k3s_datastore_quota_bytes",
-                &[],
-                "On a master with etcd: the size at which it rejects writes.",
-            ),
-            unlabelled(datastore.and_then(|it| it.quota_bytes).map(from_count)),
+        gauge(
+            "hepto_k3s_datastore_quota_bytes",
+            "On a master with etcd: the size at which it rejects writes.",
+            datastore.and_then(|size| size.quota_bytes).map(from_count),
         ),
     ]
 }

@@ -1,103 +1,68 @@
 //! Metrics of the resource limits that the owner has set, and of their usage.
 
-use super::{Metric, counter, from_count, gauge, unlabelled};
+use super::{Metric, counter, counter_by, from_count, gauge, gauge_by};
 use crate::status::{LimitsStatus, RateStatus};
 
 pub(super) fn collect(limits: &LimitsStatus) -> Vec<Metric> {
     let (memory, cpu, pids) = (&limits.memory_bytes, &limits.cpu_thousandths, &limits.pids);
     let disk = &limits.disk_bytes;
     vec![
-        (
-            gauge(
-                "hepto_memory_limit_bytes",
-                &[],
-                "Memory limit of init, k3s and pods (limits.memory).",
-            ),
-            unlabelled(memory.limit.map(from_count)),
+        gauge(
+            "hepto_memory_limit_bytes",
+            "Memory limit of init, k3s and pods (limits.memory).",
+            memory.limit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_memory_used_bytes",
-                &[],
-                "Memory used by init, k3s and pods.",
-            ),
-            unlabelled(memory.used.map(from_count)),
+        gauge(
+            "hepto_memory_used_bytes",
+            "Memory used by init, k3s and pods.",
+            memory.used.map(from_count),
         ),
-        (
-            counter(
-                "hepto_memory_kills",
-                &[],
-                "Processes killed by the OOM killer.",
-            ),
-            unlabelled(memory.hit.map(from_count)),
+        counter(
+            "hepto_memory_kills",
+            "Processes killed by the OOM killer.",
+            memory.hit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_cpu_limit_cores",
-                &[],
-                "CPU limit of init, k3s and pods (limits.cpu).",
-            ),
-            unlabelled(cpu.limit.map(|thousandths| from_count(thousandths) / 1e3)),
+        gauge(
+            "hepto_cpu_limit_cores",
+            "CPU limit of init, k3s and pods (limits.cpu).",
+            cpu.limit.map(|thousandths| from_count(thousandths) / 1e3),
         ),
-        (
-            counter(
-                "hepto_cpu_seconds",
-                &[],
-                "CPU time used by init, k3s and pods since the sandbox was created.",
-            ),
-            unlabelled(
-                limits
-                    .cpu_used_us
-                    .map(|microseconds| from_count(microseconds) / 1e6),
-            ),
+        counter(
+            "hepto_cpu_seconds",
+            "CPU time used by init, k3s and pods since the sandbox was created.",
+            limits
+                .cpu_used_us
+                .map(|microseconds| from_count(microseconds) / 1e6),
         ),
-        (
-            counter(
-                "hepto_cpu_throttled_periods",
-                &[],
-                "Periods of 100 ms in which init, k3s and pods were throttled.",
-            ),
-            unlabelled(cpu.hit.map(from_count)),
+        counter(
+            "hepto_cpu_throttled_periods",
+            "Periods of 100 ms in which init, k3s and pods were throttled.",
+            cpu.hit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_pids_limit",
-                &[],
-                "Maximum number of processes and threads (limits.pids).",
-            ),
-            unlabelled(pids.limit.map(from_count)),
+        gauge(
+            "hepto_pids_limit",
+            "Maximum number of processes and threads (limits.pids).",
+            pids.limit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_pids_used",
-                &[],
-                "Current number of processes and threads.",
-            ),
-            unlabelled(pids.used.map(from_count)),
+        gauge(
+            "hepto_pids_used",
+            "Current number of processes and threads.",
+            pids.used.map(from_count),
         ),
-        (
-            counter(
-                "hepto_pids_refused",
-                &[],
-                "Attempts to create a process or thread that limits.pids denied.",
-            ),
-            unlabelled(pids.hit.map(from_count)),
+        counter(
+            "hepto_pids_refused",
+            "Attempts to create a process or thread that limits.pids denied.",
+            pids.hit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_disk_limit_bytes",
-                &[],
-                "Disk limit for images, containers, volumes and pod logs (limits.disk).",
-            ),
-            unlabelled(disk.limit.map(from_count)),
+        gauge(
+            "hepto_disk_limit_bytes",
+            "Disk limit for images, containers, volumes and pod logs (limits.disk).",
+            disk.limit.map(from_count),
         ),
-        (
-            gauge(
-                "hepto_disk_used_bytes",
-                &[],
-                "Disk space used by images, containers, volumes and pod logs.",
-            ),
-            unlabelled(disk.used.map(from_count)),
+        gauge(
+            "hepto_disk_used_bytes",
+            "Disk space used by images, containers, volumes and pod logs.",
+            disk.used.map(from_count),
         ),
     ]
 }
@@ -112,28 +77,22 @@ pub(super) fn bandwidth(limits: &LimitsStatus) -> Vec<Metric> {
     };
     let direction = &["direction"];
     vec![
-        (
-            gauge(
-                "hepto_bandwidth_limit_bytes",
-                direction,
-                "Bandwidth limit in bytes per second (limits.bandwidth).",
-            ),
+        gauge_by(
+            "hepto_bandwidth_limit_bytes",
+            direction,
+            "Bandwidth limit in bytes per second (limits.bandwidth).",
             each(|rate| rate.limit_bits_s.map(|bits| from_count(bits) / 8.0)),
         ),
-        (
-            counter(
-                "hepto_bandwidth_bytes",
-                direction,
-                "Bytes transferred since the bandwidth limit was set.",
-            ),
+        counter_by(
+            "hepto_bandwidth_bytes",
+            direction,
+            "Bytes transferred since the bandwidth limit was set.",
             each(|rate| rate.bytes.map(from_count)),
         ),
-        (
-            counter(
-                "hepto_bandwidth_dropped_packets",
-                direction,
-                "Packets dropped because of the bandwidth limit.",
-            ),
+        counter_by(
+            "hepto_bandwidth_dropped_packets",
+            direction,
+            "Packets dropped because of the bandwidth limit.",
             each(|rate| rate.dropped.map(from_count)),
         ),
     ]

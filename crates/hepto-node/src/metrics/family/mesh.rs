@@ -1,6 +1,6 @@
 //! Metrics of the mesh as a whole.
 
-use super::{Metric, counter, from_bool, from_count, gauge, unlabelled};
+use super::{Metric, counter, counter_by, from_bool, from_count, gauge, gauge_by};
 use crate::status::MeshStatus;
 
 pub(super) fn collect(mesh: &MeshStatus) -> Vec<Metric> {
@@ -11,60 +11,45 @@ pub(super) fn collect(mesh: &MeshStatus) -> Vec<Metric> {
     });
     let refused = mesh.refused.iter();
     vec![
-        (
-            gauge(
-                "hepto_mesh_members",
-                &[],
-                "Number of known nodes, including this one.",
-            ),
-            unlabelled(mesh.members as f64),
+        gauge(
+            "hepto_mesh_members",
+            "Number of known nodes, including this one.",
+            mesh.members as f64,
         ),
-        (
-            gauge(
-                "hepto_mesh_reachable",
-                &[],
-                "Number of nodes with a live session, including this one.",
-            ),
-            unlabelled(mesh.reachable as f64),
+        gauge(
+            "hepto_mesh_reachable",
+            "Number of nodes with a live session, including this one.",
+            mesh.reachable as f64,
         ),
-        (
-            gauge(
-                "hepto_mesh_anchor_answers",
-                &["anchor"],
-                "Whether an anchor other than this node responded recently; absent before the \
+        gauge_by(
+            "hepto_mesh_anchor_answers",
+            &["anchor"],
+            "Whether an anchor other than this node responded recently; absent before the \
                  first request.",
-            ),
             answers.collect(),
         ),
-        (
-            counter(
-                "hepto_mesh_refused",
-                &["reason"],
-                "Rejected datagrams and packets; reasons with a count of zero are absent.",
-            ),
+        counter_by(
+            "hepto_mesh_refused",
+            &["reason"],
+            "Rejected datagrams and packets; reasons with a count of zero are absent.",
             refused
                 .map(|(reason, count)| (vec![reason.clone()], from_count(*count)))
                 .collect(),
         ),
-        (
-            gauge(
-                "hepto_mesh_relayed_pairs",
-                &[],
-                "Number of node pairs for which this node relays.",
-            ),
-            unlabelled(mesh.relayed.len() as f64),
+        gauge(
+            "hepto_mesh_relayed_pairs",
+            "Number of node pairs for which this node relays.",
+            mesh.relayed.len() as f64,
         ),
-        (
-            counter(
-                "hepto_mesh_relayed_bytes",
-                &[],
-                "Bytes relayed between other nodes, including encryption overhead.",
-            ),
-            unlabelled(from_count(mesh.relayed_bytes)),
+        counter(
+            "hepto_mesh_relayed_bytes",
+            "Bytes relayed between other nodes, including encryption overhead.",
+            from_count(mesh.relayed_bytes),
         ),
-        (
-            gauge("hepto_tunnel_mtu_bytes", &[], "The MTU of the tunnel."),
-            unlabelled(f64::from(mesh.mtu)),
+        gauge(
+            "hepto_tunnel_mtu_bytes",
+            "The MTU of the tunnel.",
+            f64::from(mesh.mtu),
         ),
     ]
 }

@@ -1,6 +1,6 @@
 //! Metrics of the Internet connection and of automatic shaping.
 
-use super::{Metric, from_count, gauge};
+use super::{Metric, from_count, gauge_by};
 use crate::status::{DirectionStatus, ShapingStatus};
 
 pub(super) fn collect(shaping: &ShapingStatus) -> Vec<Metric> {
@@ -17,44 +17,34 @@ pub(super) fn collect(shaping: &ShapingStatus) -> Vec<Metric> {
     let user = |(name, bits): (&str, u64)| (vec![name.to_owned()], from_count(bits) / 8.0);
     let direction = &["direction"];
     vec![
-        (
-            gauge(
-                "hepto_shaping_rate_bytes",
-                direction,
-                "The node's use of the Internet connection, in bytes per second.",
-            ),
-            each(|it| Some(it.rate_bits_s), 8.0),
+        gauge_by(
+            "hepto_shaping_rate_bytes",
+            direction,
+            "The node's use of the Internet connection, in bytes per second.",
+            each(|status| Some(status.rate_bits_s), 8.0),
         ),
-        (
-            gauge(
-                "hepto_shaping_limit_bytes",
-                direction,
-                "Automatic limit in bytes per second; absent if none is needed.",
-            ),
-            each(|it| it.limit_bits_s, 8.0),
+        gauge_by(
+            "hepto_shaping_limit_bytes",
+            direction,
+            "Automatic limit in bytes per second; absent if none is needed.",
+            each(|status| status.limit_bits_s, 8.0),
         ),
-        (
-            gauge(
-                "hepto_shaping_capacity_bytes",
-                direction,
-                "Estimated rate of the Internet connection, in bytes per second.",
-            ),
-            each(|it| it.capacity_bits_s, 8.0),
+        gauge_by(
+            "hepto_shaping_capacity_bytes",
+            direction,
+            "Estimated rate of the Internet connection, in bytes per second.",
+            each(|status| status.capacity_bits_s, 8.0),
         ),
-        (
-            gauge(
-                "hepto_shaping_delay_seconds",
-                direction,
-                "Queueing delay of the Internet connection; absent while the node is idle.",
-            ),
-            each(|it| it.delay_ms, 1e3),
+        gauge_by(
+            "hepto_shaping_delay_seconds",
+            direction,
+            "Queueing delay of the Internet connection; absent while the node is idle.",
+            each(|status| status.delay_ms, 1e3),
         ),
-        (
-            gauge(
-                "hepto_upload_rate_bytes",
-                &["traffic"],
-                "Bytes per second sent for pods, backups, the relay and the cluster.",
-            ),
+        gauge_by(
+            "hepto_upload_rate_bytes",
+            &["traffic"],
+            "Bytes per second sent for pods, backups, the relay and the cluster.",
             shaping.upload.users().map(user).to_vec(),
         ),
     ]

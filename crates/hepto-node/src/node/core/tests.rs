@@ -4,24 +4,16 @@ use std::time::Duration;
 
 use super::*;
 
+fn name(text: &str) -> NodeName {
+    text.parse().expect("a name")
+}
+
 fn core() -> Core {
-    let name = |text: &str| text.parse().expect("a name");
     Core::new(&name("ceres"), Masters::single(name("mars")), Vec::new(), 0)
 }
 
 fn peer(name: &str, key: u8) -> Peer {
-    Peer {
-        name: name.parse().expect("a name"),
-        public_key: [key; 32],
-        preshared_key: [9; 32].into(),
-        key_id: 0,
-        overlay_v6: "fd00::1".parse().expect("an address"),
-        overlay_v4: None,
-        mtu: 1420,
-        datastore: Datastore::Unknown,
-        reset_at: 0,
-        server_settings: Vec::new(),
-    }
+    crate::tunnel_peers::tests::peer(name, key, &format!("10.44.0.{key}"))
 }
 
 fn report(key: u8, age: u64) -> PeerReport {
@@ -105,7 +97,6 @@ fn duplicate_address_is_retried_after_carrier_up() {
 /// Returns the cluster state and the served reset time, as seen by a master whose own last
 /// cluster reset was at `reset_at`.
 fn cluster_state(reset_at: u64, others: &[(&str, Datastore, u64)]) -> (Cluster, u64) {
-    let name = |text: &str| text.parse::<NodeName>().expect("a name");
     let masters = Masters::new(["mars", "venus", "pluto"].map(name).into()).expect("three");
     let mut core = Core::new(&name("mars"), masters, Vec::new(), 0);
     let mut reports = Vec::new();
@@ -133,12 +124,12 @@ fn only_the_latest_cluster_reset_is_joined() {
     let both = [("venus", Serving, 0), ("pluto", Serving, 7)];
     assert_eq!(
         cluster_state(0, &both),
-        (Cluster::Serving("pluto".into()), 7)
+        (Cluster::Serving(name("pluto")), 7)
     );
     let not_serving = [("venus", Serving, 0), ("pluto", Datastore::Member, 7)];
     assert_eq!(
         cluster_state(0, &not_serving),
-        (Cluster::Serving("venus".into()), 0)
+        (Cluster::Serving(name("venus")), 0)
     );
     // Its own reset is the later one.
     let (cluster, served_reset_at) = cluster_state(9, &both);

@@ -12,18 +12,12 @@ use crate::status::NodeList;
 impl EventLoop<'_> {
     /// Combines the mesh report with the config.
     pub(super) fn membership_state(&self, report: &Report) -> MembershipState {
-        let masters = self.setup.config.cluster.masters.iter();
+        let cluster = &self.setup.config.cluster;
         MembershipState {
-            list: NodeList::of(report, masters, Timestamp::now()),
+            list: NodeList::of(report, &cluster.masters, Timestamp::now()),
             facts: report.facts.clone(),
             is_operator: report.is_operator,
-            operator: self
-                .setup
-                .config
-                .cluster
-                .operator
-                .as_ref()
-                .map(format_fingerprint),
+            operator: cluster.operator.as_ref().map(format_fingerprint),
             addresses: join_addresses(report),
             enforcement: (report.members.iter())
                 .map(|it| (it.name.to_string(), it.enforcement))

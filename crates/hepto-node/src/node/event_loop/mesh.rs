@@ -62,7 +62,7 @@ impl EventLoop<'_> {
                 self.refresh_members();
             }
             Effect::Attempt(attempt) => self.readdress(attempt).await,
-            Effect::ResolveAnchors => self.resolver.start(),
+            Effect::ResolveAnchors => self.resolver.start(settings::anchors(self.setup.config)),
             Effect::ProbeEgress(addresses) => self.egress.start(addresses),
             Effect::Notice(Notice::Moved) => {
                 // On probation, the shutdown is left to the previous binary.
@@ -94,12 +94,12 @@ impl EventLoop<'_> {
         self.converge().await;
     }
 
-    /// Writes all node names to the node's `/etc/hosts`, and passes them to the snapshot and
-    /// volume services.
+    /// Writes all node names to the node's `/etc/hosts`, and passes them to the request service.
     pub(super) fn set_hosts(&mut self, entries: &[(NodeName, Vec<IpAddr>)]) {
-        self.parts.snapshots.set_members(entries);
+        self.parts.requests.set_members(entries);
+        self.parts.master_snapshots.on_members_changed();
         if let Some(volumes) = self.parts.volumes {
-            volumes.set_members(entries);
+            volumes.on_members_changed();
         }
         let named: Vec<_> = entries
             .iter()

@@ -1,4 +1,4 @@
-//! Handles pause and resume requests.
+//! Handles pause requests.
 
 use hepto_config::Config;
 use hepto_diagnostic::diagnostic;
@@ -44,22 +44,5 @@ impl Pauses {
             };
             let _ = responder.send(response);
         }
-    }
-
-    /// Lets k3s start again.
-    pub fn resume(
-        &mut self,
-        workload: &mut Workload,
-        config: &Config,
-        responder: oneshot::Sender<Response>,
-    ) {
-        let response = match workload.resume(config) {
-            Ok(()) => {
-                tracing::info!("resumed: k3s starts as soon as possible");
-                Response::Resumed
-            }
-            Err(error) => Response::Refused(error.to_string()),
-        };
-        let _ = responder.send(response);
     }
 }

@@ -16,7 +16,7 @@ use crate::node::pause;
 use crate::path_probe::PathMtu;
 use crate::state::probation;
 use crate::status::format::join_texts;
-use crate::status::{UplinkStatus, add_connectivity_problems};
+use crate::status::{LinkState, UplinkStatus, add_connectivity_problems};
 
 /// Routers respond to a solicitation within half a second (RFC 4861 §6.2.6). Duplicate address
 /// detection runs both before and after that.
@@ -25,21 +25,15 @@ const ROUTER_ADVERTISEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 impl EventLoop<'_> {
     /// Returns all current problems. Those of the mesh come from `report`.
     pub(super) fn problems(&self, report: &Report, uplink: &UplinkStatus) -> Vec<Diagnostic> {
+        let (config, members) = (self.setup.config, &report.core.members);
         let mut problems: Vec<Diagnostic> = self.core.notices().map(Notice::diagnostic).collect();
         problems.extend(report.core.conflicts.iter().map(Conflict::diagnostic));
-        let port = self.setup.config.mesh.port;
+        let port = config.mesh.port;
         add_connectivity_problems(&mut problems, &report.core, port, self.egress.last());
-        problems.extend(mtu_mismatch(
-            &report.core.members,
-            self.setup.config.tunnel_mtu(),
-        ));
+        problems.extend(mtu_mismatch(members, config.tunnel_mtu()));
         let peers = self.parts.tunnel.peers();
-        problems.extend(low_path_mtu(
-            &report.core.members,
-            &peers,
-            self.setup.config.network.mtu,
-        ));
-        problems.extend(lost_bursts(&report.core.members, &peers));
+        problems.extend(low_path_mtu(members, &peers, config.network.mtu));
+        problems.extend(lost_bursts(members, &peers));
         let interface = &uplink.parent;
         let duplicate =
             |address| diagnostic!(E_NET_ADDR_DUP::duplicate_remains, address, interface);
@@ -48,8 +42,8 @@ impl EventLoop<'_> {
         problems.extend(conflicts.map(|conflict| self.conflict_problem(conflict)));
         problems.extend_from_slice(self.parts.network.diagnostics());
         problems.extend(self.host.resolvers.problem().cloned());
-        let lacks_host_link = self.setup.config.network.host_link
-            && self.setup.config.network.mode != hepto_config::Mode::Nat
+        let lacks_host_link = config.network.host_link
+            && config.network.mode != hepto_config::Mode::Nat
             && self.parts.network.host_link().is_none()
             && problems
                 .iter()
@@ -58,14 +52,17 @@ impl EventLoop<'_> {
         let limits_error = self.parts.workload.limits_error();
         problems.extend(limits_error.map(hepto_sandbox::Error::diagnostic));
         problems.extend(self.metrics.problems());
-        problems.extend(self.parts.snapshots.problems(report.core.members.len()));
+        problems.extend(self.parts.master_snapshots.problems(members.len()));
+        for port in [hepto_rpc::LINE_PORT, hepto_rpc::STREAM_PORT] {
+            problems.extend(self.parts.requests.problem(port));
+        }
         problems.extend(self.volume_problems());
         problems.extend(report.disk.clone());
         problems.extend(self.key_file.problem());
         problems.extend(self.ddns.iter().flat_map(|ddns| ddns.problems()));
         problems.extend(self.ingress_problems());
         problems.extend(self.server_settings_problem());
-        problems.extend(self.parts.workload.problems(self.setup.config));
+        problems.extend(self.parts.workload.problems(config));
         problems.extend(self.memory_pressure.problem());
         problems.extend(self.disk.problem());
         problems.extend(self.shaping.problem());
@@ -77,12 +74,7 @@ impl EventLoop<'_> {
         );
         problems.extend(self.setup.rollback_reason.as_ref().map(|reason| {
             let failure = probation::failure(self.setup.state.run_directory());
-            rolled_back(
-                reason,
-                failure,
-                self.reload.program(),
-                &self.setup.config.path,
-            )
+            rolled_back(reason, failure, self.reload.program(), &config.path)
         }));
         if self.parts.workload.is_drained() {
             problems.push(diagnostic!(W_NODE_DRAINED));
@@ -92,31 +84,20 @@ impl EventLoop<'_> {
         }
         problems.extend(self.parts.workload.paused_peers());
         let has_ipv6 = self.core.usable().iter().any(IpAddr::is_ipv6);
-        if self.setup.config.network.auto
+        if config.network.auto
             && !has_ipv6
-            && uplink.state == "up"
+            && uplink.state == LinkState::Up
             && self.started.elapsed() > ROUTER_ADVERTISEMENT_TIMEOUT
         {
             problems.push(diagnostic!(W_NET_AUTO, interface));
         }
         problems.extend(self.parent_problems());
         // Skip those that a component has already reported.
-        let is_unreported = |missing: &&Diagnostic| {
-            !problems
-                .iter()
-                .any(|problem| problem.code() == missing.code())
-        };
-        let missing: Vec<Diagnostic> = self
-            .host
-            .missing
-            .problems()
-            .iter()
-            .filter(is_unreported)
-            .cloned()
-            .collect();
-        problems.extend(missing);
-        let own_name = self.setup.config.node.name.as_str();
-        let for_node = |problem: Diagnostic| problem.for_node(own_name, &self.setup.config.path);
+        let reported: Vec<Code> = problems.iter().map(Diagnostic::code).collect();
+        let missing = self.host.missing.problems().iter().cloned();
+        problems.extend(missing.filter(|problem| !reported.contains(&problem.code())));
+        let own_name = config.node.name.as_str();
+        let for_node = |problem: Diagnostic| problem.for_node(own_name, &config.path);
         problems.into_iter().map(for_node).collect()
     }
 }

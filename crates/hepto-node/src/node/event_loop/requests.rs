@@ -13,15 +13,17 @@ impl EventLoop<'_> {
         let (config, workload) = (self.setup.config, &mut self.parts.workload);
         match pending.request {
             Request::Pause => self.pauses.pause(workload, config, pending.responder),
-            Request::Resume => self.pauses.resume(workload, config, pending.responder),
-            Request::Snapshot => self.parts.snapshots.request(pending.responder),
+            Request::Resume => {
+                let result = workload.resume(config);
+                if result.is_ok() {
+                    tracing::info!("resumed: k3s starts as soon as possible");
+                }
+                pending.respond(result.map(|()| Response::Resumed));
+            }
+            Request::MasterSnapshot => self.parts.master_snapshots.request(pending.responder),
             Request::Recover => {
-                let response = match workload.recover(config, &self.core.other_masters()) {
-                    Ok(()) => Response::Recovering,
-                    Err(error) => Response::Refused(error.to_string()),
-                };
-                // The client may have disconnected.
-                let _ = pending.responder.send(response);
+                let result = workload.recover(config, &self.core.other_masters());
+                pending.respond(result.map(|()| Response::Recovering));
             }
             Request::Statements(statements) => {
                 self.submit_statements(&statements, pending.responder)
@@ -54,8 +56,7 @@ impl EventLoop<'_> {
                 Response::Status(Box::new(self.status(report, &shaped)))
             }
         };
-        // The client may have disconnected.
-        let _ = pending.responder.send(response);
+        pending.respond(Ok(response));
     }
 
     /// Passes operator statements to the mesh and responds once it has stored them.

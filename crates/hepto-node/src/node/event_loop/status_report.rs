@@ -15,58 +15,48 @@ use ipnet::IpNet;
 use super::EventLoop;
 use crate::node::limits;
 use crate::status::{
-    AnchorStatus, HostLinkStatus, K3sStatus, MeshStatus, NOT_CONTACTED, NatStatus, NetworkStatus,
-    OTHER_FAMILY, PeerStatus, PortStatus, RelayedStatus, RotationStatus, SpanState, Status,
-    UnreachableStatus, UplinkStatus,
+    AnchorContact, AnchorStatus, FirewallState, Gossip, HostLinkStatus, K3sStatus, LinkState,
+    MeshStatus, NatStatus, NetworkStatus, PeerStatus, PortStatus, RelayedStatus, Role,
+    RotationStatus, SpanState, Status, UnreachableStatus, UplinkStatus,
 };
 
 impl EventLoop<'_> {
     /// Builds the full status from the mesh thread's `report` and the kernel's traffic counters.
     pub(super) fn status(&self, report: &Report, shaped: &ShaperStats) -> Status {
+        let (config, workload) = (self.setup.config, &self.parts.workload);
         let mesh = &report.core;
-        let k3s = self
-            .parts
-            .workload
-            .report(self.setup.config)
-            .map(|k3s| K3sStatus {
-                server_settings: self.core.server_settings(),
-                ..k3s
-            });
-        let uplink = uplink_status(
-            self.setup.config,
-            self.parent(),
-            self.parts.network.uplink(),
-        );
+        let k3s = workload.report(config).map(|k3s| K3sStatus {
+            server_settings: self.core.server_settings(),
+            ..k3s
+        });
+        let uplink = uplink_status(config, self.parent(), self.parts.network.uplink());
         let problems = self.problems(report, &uplink);
-        let ready = uplink.state == "up" && k3s.as_ref().is_none_or(|k3s| k3s.ready);
-        let is_blocked = uplink.state != "up"
-            || self.parts.workload.paused().is_some()
-            || !self.parts.workload.problems(self.setup.config).is_empty();
+        let ready = uplink.state == LinkState::Up && k3s.as_ref().is_none_or(|k3s| k3s.ready);
+        let is_blocked = uplink.state != LinkState::Up
+            || workload.paused().is_some()
+            || !workload.problems(config).is_empty();
         Status {
             version: env!("CARGO_PKG_VERSION").into(),
-            cluster: self.setup.config.cluster.name.to_string(),
-            node: self.setup.config.node.name.to_string(),
-            role: if self.setup.config.is_master() {
-                "master"
+            cluster: config.cluster.name.to_string(),
+            node: config.node.name.to_string(),
+            role: if config.is_master() {
+                Role::Master
             } else {
-                "agent"
-            }
-            .into(),
+                Role::Agent
+            },
             pid: std::process::id(),
             uptime_s: self.started.elapsed().as_secs(),
             on_probation: self.process.manager.is_on_probation(),
             ready,
             starting: !ready && !is_blocked,
             network: NetworkStatus {
-                namespace: self.setup.config.namespace(),
+                namespace: config.namespace(),
                 uplink,
                 addresses: self.uplink_addresses(),
-                firewall: if self.setup.config.network.firewall == FirewallMode::On {
-                    "on"
-                } else {
-                    "off"
-                }
-                .into(),
+                firewall: match config.network.firewall {
+                    FirewallMode::On => FirewallState::On,
+                    FirewallMode::None => FirewallState::Off,
+                },
                 tune_host: self.parts.network.tuning().as_ref().map(tuning),
                 host_link: self.parts.network.host_link().map(|link| HostLinkStatus {
                     link: link.name.clone(),
@@ -79,8 +69,8 @@ impl EventLoop<'_> {
                 identity: mesh.fingerprint.clone(),
                 addresses: mesh.addresses.clone(),
                 port: self.parts.tunnel.port(),
-                configured_port: Some(self.setup.config.mesh.port),
-                mtu: self.setup.config.tunnel_mtu(),
+                configured_port: Some(config.mesh.port),
+                mtu: config.tunnel_mtu(),
                 offload: offload(self.parts.tunnel.offload()),
                 members: mesh.members.len() + 1,
                 reachable: mesh.members.iter().filter(|member| member.live).count() + 1,
@@ -104,7 +94,7 @@ impl EventLoop<'_> {
             },
             k3s,
             limits: limits::status(
-                self.setup.config,
+                config,
                 self.setup.state.run_directory(),
                 shaped,
                 self.memory_pressure.kills(),
@@ -112,7 +102,7 @@ impl EventLoop<'_> {
                 &self.disk,
                 self.shaping.status(),
             ),
-            snapshot: self.parts.snapshots.report(),
+            master_snapshot: self.parts.master_snapshots.report(),
             volumes: self.volumes_status(),
             history: self.history.report(),
             ddns: self.ddns.as_ref().map(|ddns| ddns.status()),
@@ -127,7 +117,7 @@ impl EventLoop<'_> {
         let (config, workload) = (self.setup.config, &self.parts.workload);
         let uplink = uplink_status(config, self.parent(), self.parts.network.uplink());
         let state = match self.core.reachable() {
-            _ if uplink.state != "up" => SpanState::Disconnected,
+            _ if uplink.state != LinkState::Up => SpanState::Disconnected,
             (0, known) if known > 0 => SpanState::Disconnected,
             _ if workload.paused().is_some() => SpanState::Paused,
             _ if workload.report(config).is_none_or(|k3s| k3s.ready) => SpanState::Healthy,
@@ -169,12 +159,8 @@ impl EventLoop<'_> {
             .iter()
             .filter(|address| address.is_ipv6() && !is_configured(address));
         let autoconfigured = autoconfigured.filter_map(|address| IpNet::new(*address, 64).ok());
-        network
-            .addresses
-            .iter()
-            .copied()
-            .chain(autoconfigured)
-            .collect()
+        let configured = network.addresses.iter().copied();
+        configured.chain(autoconfigured).collect()
     }
 
     /// The status of each peer, as seen from this node.
@@ -214,11 +200,10 @@ impl EventLoop<'_> {
                 rx_bits_s,
                 tx_bits_s,
                 gossip: match member.gossip {
-                    GossipState::Alive => "alive",
-                    GossipState::Suspect => "suspect",
-                    GossipState::Absent => "absent",
-                }
-                .into(),
+                    GossipState::Alive => Gossip::Alive,
+                    GossipState::Suspect => Gossip::Suspect,
+                    GossipState::Absent => Gossip::Absent,
+                },
             }
         };
         report.core.members.iter().map(status).collect()
@@ -230,15 +215,10 @@ fn uplink_status(config: &Config, parent: &str, state: UplinkState) -> UplinkSta
         kind: config.network.mode.name().into(),
         parent: parent.to_owned(),
         state: match state {
-            UplinkState::Up {
-                parent_up: true, ..
-            } => "up",
-            UplinkState::Up {
-                parent_up: false, ..
-            } => "down",
-            UplinkState::WaitingForParent | UplinkState::Refused => "waiting",
-        }
-        .into(),
+            UplinkState::Up { parent_up, .. } if parent_up => LinkState::Up,
+            UplinkState::Up { .. } => LinkState::Down,
+            UplinkState::WaitingForParent | UplinkState::Refused => LinkState::Waiting,
+        },
     }
 }
 
@@ -265,24 +245,20 @@ fn offload(offload: Offload) -> Vec<String> {
 }
 
 fn anchor_status(report: &core::AnchorReport) -> AnchorStatus {
-    let (is_responsive, state) = match report.state {
-        AnchorState::Responsive => (Some(true), "answers"),
-        AnchorState::Unresponsive => (Some(false), "does not answer"),
-        AnchorState::Unresolved => (
-            Some(false),
-            "has no address: its name does not resolve to another machine",
-        ),
-        AnchorState::Pending => (Some(false), NOT_CONTACTED),
-        AnchorState::OtherFamily => {
-            let ipv6 = report.addresses.iter().any(SocketAddr::is_ipv6);
-            (Some(false), OTHER_FAMILY[usize::from(ipv6)])
-        }
-        AnchorState::ThisNode => (None, "is this node"),
+    let has_ipv6 = report.addresses.iter().any(SocketAddr::is_ipv6);
+    let state = match report.state {
+        AnchorState::Responsive => AnchorContact::Responsive,
+        AnchorState::Unresponsive => AnchorContact::Unresponsive,
+        AnchorState::Unresolved => AnchorContact::Unresolved,
+        AnchorState::Pending => AnchorContact::Pending,
+        AnchorState::OtherFamily if has_ipv6 => AnchorContact::Ipv6Only,
+        AnchorState::OtherFamily => AnchorContact::Ipv4Only,
+        AnchorState::ThisNode => AnchorContact::ThisNode,
     };
     AnchorStatus {
         anchor: report.anchor.to_string(),
-        answers: is_responsive,
-        state: state.into(),
+        answers: (state != AnchorContact::ThisNode).then_some(state == AnchorContact::Responsive),
+        state,
     }
 }
 

@@ -151,11 +151,7 @@ impl EventLoop<'_> {
         let nat = self.parts.network.nat();
         let no_address = nat.filter(|nat| nat.addresses.is_empty() && down.is_none());
         let no_address = no_address.map(|_| crate::node::no_nat_address(name));
-        name_problem
-            .into_iter()
-            .chain(down)
-            .chain(no_address)
-            .collect()
+        Vec::from_iter([name_problem, down, no_address].into_iter().flatten())
     }
 }
 

@@ -181,7 +181,8 @@ mod tests {
             limited: true,
         };
         let oom_kill = |pod: Option<&str>, scope| OomKill {
-            at: Instant::now(),
+            // In the future, so that its age is zero however slowly the test runs.
+            at: Instant::now() + Duration::from_secs(86_400),
             program: "tail".into(),
             pid: 7,
             rss_bytes: 0,

@@ -1,10 +1,9 @@
 //! Carries the relay's routes across a reload, in a file of the run directory. Without them the
 //! relayed nodes would notice only by a timeout that their packets are dropped.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use hepto_base::atomic_file;
+use hepto_base::StateFile;
 use hepto_config::{Config, Relay};
 use hepto_tunnel::{RelayRoute, Tunnel};
 use serde::{Deserialize, Serialize};
@@ -18,8 +17,8 @@ struct Saved {
     routes: Vec<[([u8; 32], Option<u32>); 2]>,
 }
 
-fn path(run_directory: &Path) -> PathBuf {
-    run_directory.join("relay-routes.json")
+fn file(run_directory: &Path) -> StateFile<Saved> {
+    StateFile::new(run_directory.join("relay-routes.json"))
 }
 
 fn anchors(config: &Config) -> Vec<String> {
@@ -34,8 +33,7 @@ pub fn save(config: &Config, run_directory: &Path, tunnel: &Tunnel) {
         anchors: (config.mesh.relay == Relay::Auto).then(|| anchors(config)),
         routes: tunnel.relay_routes().into_iter().map(ends).collect(),
     };
-    let json = serde_json::to_vec(&saved).expect("numbers and strings are valid JSON");
-    if let Err(error) = atomic_file::write(&path(run_directory), 0o600, &json) {
+    if let Err(error) = file(run_directory).save(&saved) {
         tracing::debug!(%error, "the relay's routes were not saved: relayed nodes reconnect after a timeout");
     }
 }
@@ -43,12 +41,10 @@ pub fn save(config: &Config, run_directory: &Path, tunnel: &Tunnel) {
 /// Restores the routes that the previous program saved, if the new config still lets this node
 /// relay.
 pub fn restore(config: &Config, run_directory: &Path, tunnel: &Tunnel) {
-    let json = fs::read(path(run_directory)).unwrap_or_default();
+    let saved = file(run_directory).read();
     // A file that stays is overwritten at the next reload.
-    let _ = atomic_file::remove(&path(run_directory));
-    let Ok(saved) = serde_json::from_slice::<Saved>(&json) else {
-        return;
-    };
+    let _ = file(run_directory).remove();
+    let Ok(Some(saved)) = saved else { return };
     if still_relays(
         config.mesh.relay,
         saved.anchors.as_deref(),

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use hepto_base::helper_process::SELF_EXE;
 use hepto_base::process::Process;
 use hepto_diagnostic::{diagnostic, log};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -17,10 +18,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal, getpid, kill_process, setsid};
 
-use super::super::service::{self, handled_signals};
-use super::super::successor::{SELF_EXE, execute};
-use super::decision::{Decision, Probation, stage_timeout};
-use super::{GuardOptions, config_before_option, detached_command};
+use super::super::service_manager::{self, handled_signals};
+use super::super::successor::execute;
+use super::probation::{Decision, Probation, stage_timeout};
+use super::{GuardOptions, config_before_option, guard_command};
 
 /// Interval between timeout checks and between watchdog notifications.
 const TICK: Duration = Duration::from_secs(1);
@@ -32,20 +33,20 @@ const TICK: Duration = Duration::from_secs(1);
 /// If the process cannot be watched or the rollback fails.
 pub fn run_guard(options: &GuardOptions, detached: bool) -> io::Result<ExitCode> {
     if !detached {
-        detached_command(options).spawn()?;
+        guard_command(options, true).spawn()?;
         return Ok(ExitCode::SUCCESS);
     }
     let mut guard_process = GuardProcess::new(options)?;
     loop {
         match guard_process.next()? {
             Decision::Wait => {}
-            Decision::Ready => service::ready(),
+            Decision::Ready => service_manager::ready(),
             Decision::Stopping => {
                 guard_process.lock = None;
-                service::stopping();
+                service_manager::stopping();
             }
             Decision::Release => {
-                service::set_main_pid(options.process);
+                service_manager::set_main_pid(options.process);
                 return Ok(ExitCode::SUCCESS);
             }
             Decision::Done => return Ok(ExitCode::SUCCESS),
@@ -98,7 +99,7 @@ impl GuardProcess {
     /// Waits up to one tick for an event.
     fn next(&mut self) -> io::Result<Decision> {
         let has_exited = self.wait()?;
-        service::alive();
+        service_manager::alive();
         while let Some(signal) = self.signals.read_signal()? {
             let number = i32::try_from(signal.ssi_signo).map_err(io::Error::other)?;
             if let Some(signal) = Signal::from_named_raw(number) {
@@ -163,7 +164,7 @@ impl GuardProcess {
         // This fails if the process has already exited.
         let _ = self.process.signal(Signal::KILL);
         while !self.wait()? {
-            service::alive();
+            service_manager::alive();
         }
         // The signal is blocked and stays pending across the exec.
         if let Some(signal) = self.stop_signal {

@@ -61,14 +61,9 @@ mod tests {
     use super::*;
 
     fn selected(configured: &[&str], is_dynamic: bool) -> Vec<String> {
-        let configured = configured
-            .iter()
-            .map(|text| text.parse().expect("an address"));
-        let configured: Vec<IpAddr> = configured.collect();
-        select(&configured, is_dynamic)
-            .iter()
-            .map(ToString::to_string)
-            .collect()
+        let configured = Vec::from_iter(configured.iter().map(|text| text.parse().unwrap()));
+        let selected = select(&configured, is_dynamic);
+        selected.iter().map(ToString::to_string).collect()
     }
 
     #[test]

@@ -22,16 +22,10 @@ impl Workload {
 
     /// The k3s section of `status`; `None` without k3s.
     pub fn report(&self, config: &Config) -> Option<K3sStatus> {
-        let supervised = self
-            .supervisor
-            .as_ref()
-            .map(|supervisor| supervisor.report(&self.lifecycle));
-        let (details, pid) = match supervised {
-            None => (
-                self.idle_reason(config).into_iter().collect::<Vec<_>>(),
-                None,
-            ),
-            Some(report) => {
+        let (details, pid) = match &self.supervisor {
+            None => (Vec::from_iter(self.idle_reason(config)), None),
+            Some(supervisor) => {
+                let report = supervisor.report(&self.lifecycle);
                 let retry = report
                     .retry_in_s
                     .map(|seconds| format!("restarting in {seconds} s"));

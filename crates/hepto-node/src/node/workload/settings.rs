@@ -1,7 +1,8 @@
 //! Converts the config into the settings of the workload's components.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use hepto_base::helper_process::SELF_EXE;
 use hepto_config::{Cluster, ClusterSecret, Config, FirewallMode, K3s};
 use hepto_k3s::acquire::{AcquireRequest, Store, Timeouts};
 use hepto_k3s::{self as k3s, Arguments, Join, Role, Secret};
@@ -59,7 +60,7 @@ pub(super) fn sandbox_settings(
             .collect(),
         visible: vec![Store::of(&config.node.storage).dir()],
         limits: limits::sandbox_limits(&config.limits),
-        executable: PathBuf::from("/proc/self/exe"),
+        executable: SELF_EXE.into(),
     }
 }
 
@@ -94,8 +95,8 @@ pub(super) fn k3s_settings(
     let cluster = &config.cluster;
     let arguments = Arguments {
         role: role(config),
-        node: config.node.name.to_string(),
-        masters: cluster.masters.iter().map(ToString::to_string).collect(),
+        node: config.node.name.clone(),
+        masters: cluster.masters.iter().cloned().collect(),
         join: Join::Implicit,
         addresses: settings::overlay_addresses(config, attempt).to_vec(),
         pods: cluster.pod_cidrs.clone(),

@@ -143,21 +143,16 @@ mod tests {
     #[test]
     fn warns_about_master_storage_on_sd_card_only() {
         let (_root, host) = board(&[]);
-        for storage in ["/nodes", "/secret/nodes", "/memory2"].map(Path::new) {
-            assert_eq!(
-                host.storage_on_sd_card(storage, true).unwrap().code(),
-                Some(Code::W_PREFLIGHT_CARD)
-            );
-            assert_eq!(
-                host.storage_on_sd_card(storage, false).unwrap().code(),
-                None
-            );
+        let code = |storage: &str, is_master| {
+            let finding = host.storage_on_sd_card(Path::new(storage), is_master);
+            finding.map(|finding| finding.code())
+        };
+        for storage in ["/nodes", "/secret/nodes", "/memory2"] {
+            assert_eq!(code(storage, true), Some(Some(Code::W_PREFLIGHT_CARD)));
+            assert_eq!(code(storage, false), Some(None));
         }
-        for storage in ["/media/my ssd/nodes", "/memory"].map(Path::new) {
-            assert!(
-                host.storage_on_sd_card(storage, true).is_none(),
-                "{storage:?}"
-            );
+        for storage in ["/media/my ssd/nodes", "/memory"] {
+            assert_eq!(code(storage, true), None, "{storage}");
         }
     }
 

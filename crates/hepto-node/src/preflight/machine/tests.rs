@@ -45,23 +45,15 @@ fn detects_missing_namespace_type() {
 
 #[test]
 fn detects_macvlan_on_wifi() {
+    let code = |host: &Host, mode| host.interface("lo", mode).code();
     // Every machine has a loopback interface. The fake root makes it appear wireless.
     for marker in ["wireless/link", "phy80211/index"] {
         let (_root, host) = host(&[(&format!("/sys/class/net/lo/{marker}"), "")]);
-        assert_eq!(
-            host.interface("lo", Mode::Macvlan).code(),
-            Some(Code::E_PREFLIGHT_WIFI)
-        );
-        assert_ne!(
-            host.interface("lo", Mode::Ipvlan).code(),
-            Some(Code::E_PREFLIGHT_WIFI)
-        );
+        assert_eq!(code(&host, Mode::Macvlan), Some(Code::E_PREFLIGHT_WIFI));
+        assert_ne!(code(&host, Mode::Ipvlan), Some(Code::E_PREFLIGHT_WIFI));
     }
     let (_root, host) = host(&[]);
-    assert_ne!(
-        host.interface("lo", Mode::Macvlan).code(),
-        Some(Code::E_PREFLIGHT_WIFI)
-    );
+    assert_ne!(code(&host, Mode::Macvlan), Some(Code::E_PREFLIGHT_WIFI));
 }
 
 #[test]

@@ -116,10 +116,10 @@ impl Peers {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn peer(name: &str, key: u8, address: &str) -> Peer {
+    pub(crate) fn peer(name: &str, key: u8, address: &str) -> Peer {
         Peer {
             name: name.parse().expect("a name"),
             public_key: [key; 32],

@@ -74,19 +74,14 @@ fn reserve(limits: &Limits, is_master: bool, machine: Machine) -> Vec<String> {
     );
     let memory = beyond(machine.memory, limits.memory).max(MIN_HOST_BYTES);
     let pids = beyond(machine.pids, limits.pids.map(u64::from));
-    let kube_reserved = (
-        k3s_memory(machine.memory.saturating_sub(memory), is_master),
-        k3s_pids(machine.pids - pids),
-    );
+    let own_memory = k3s_memory(machine.memory.saturating_sub(memory), is_master);
+    let own_pids = k3s_pids(machine.pids - pids);
     let mut system = vec![format!("memory={memory}")];
     system.extend((cpu > 0).then(|| format!("cpu={cpu}m")));
     system.extend((pids > 0).then(|| format!("pid={pids}")));
     vec![
         format!("system-reserved={}", system.join(",")),
-        format!(
-            "kube-reserved=memory={},pid={}",
-            kube_reserved.0, kube_reserved.1
-        ),
+        format!("kube-reserved=memory={own_memory},pid={own_pids}"),
     ]
 }
 

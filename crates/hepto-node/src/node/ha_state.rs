@@ -45,7 +45,7 @@ impl HaMasters {
         let server = server.or_else(|| members.iter().map(|it| it.name).find(serves));
         self.server = server.cloned();
         if let Some(server) = &self.server {
-            return Cluster::Serving(server.to_string());
+            return Cluster::Serving(server.clone());
         }
         // This includes former masters and unreachable ones.
         let has_data = |member: &&Member<'_>| {
@@ -103,12 +103,14 @@ mod tests {
         text.parse().expect("a name")
     }
 
-    /// The cluster state as seen by `own`, with the masters mars, venus and pluto.
+    /// The view of `own`, with the masters mars, venus and pluto.
+    fn view_of(own: &str) -> HaMasters {
+        let masters = Masters::new(["mars", "venus", "pluto"].map(name).into()).expect("three");
+        HaMasters::new(&name(own), &masters).expect("an HA cluster")
+    }
+
     fn initial_state(own: &str, others: &[(&str, Datastore, bool)]) -> Cluster {
-        let names = ["mars", "venus", "pluto"].map(name);
-        let masters = Masters::new(names.into()).expect("three");
-        let mut ha = HaMasters::new(&name(own), &masters).expect("an HA cluster");
-        cluster_state(&mut ha, others)
+        cluster_state(&mut view_of(own), others)
     }
 
     fn cluster_state(ha: &mut HaMasters, others: &[(&str, Datastore, bool)]) -> Cluster {
@@ -157,10 +159,8 @@ mod tests {
 
     #[test]
     fn missing_masters_are_reported_without_quorum() {
-        let names = ["mars", "venus", "pluto"].map(name);
-        let masters = Masters::new(names.into()).expect("three");
         let missing = |own: &str, online: &[&str]| {
-            let ha = HaMasters::new(&name(own), &masters).expect("an HA cluster");
+            let ha = view_of(own);
             let online: Vec<NodeName> = online.iter().map(|online| name(online)).collect();
             let members = online.iter().map(|name| Member {
                 name,
@@ -180,23 +180,21 @@ mod tests {
     #[test]
     fn join_target_is_sticky_while_it_serves() {
         use Datastore::Serving;
-        let names = ["mars", "venus", "pluto"].map(name);
-        let masters = Masters::new(names.into()).expect("three");
-        let mut ha = HaMasters::new(&name("ceres"), &masters).expect("an HA cluster");
+        let mut ha = view_of("ceres");
         let mut update = |mars, venus, live| {
             cluster_state(&mut ha, &[("mars", mars, true), ("venus", venus, live)])
         };
         assert_eq!(
             update(Datastore::Member, Serving, true),
-            Cluster::Serving("venus".into())
+            Cluster::Serving(name("venus"))
         );
         assert_eq!(
             update(Serving, Serving, true),
-            Cluster::Serving("venus".into())
+            Cluster::Serving(name("venus"))
         );
         assert_eq!(
             update(Serving, Serving, false),
-            Cluster::Serving("mars".into())
+            Cluster::Serving(name("mars"))
         );
         assert_waits_for(
             update(Datastore::Member, Serving, false),
