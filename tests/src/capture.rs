@@ -1,12 +1,13 @@
 //! Captures timestamped UDP datagrams on a home's LAN interface.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use hepto_base::sync::lock;
 use hepto_lab::{Home, LAN};
 use nix::net::if_::if_nametoindex;
 use nix::sys::socket::sockopt::ReceiveTimeout;
@@ -87,9 +88,7 @@ impl Capture {
                 if from.ifindex() == index as usize
                     && let Some(datagram) = parse(&frame[..length])
                 {
-                    list.lock()
-                        .expect("the lock is not poisoned")
-                        .push(datagram);
+                    lock(&list).push(datagram);
                 }
             }
         };
@@ -101,15 +100,9 @@ impl Capture {
     }
 
     /// Returns the datagrams captured so far.
-    ///
-    /// # Panics
-    /// If the lock is poisoned.
     #[must_use]
     pub fn datagrams(&self) -> Vec<Datagram> {
-        self.datagrams
-            .lock()
-            .expect("the lock is not poisoned")
-            .clone()
+        lock(&self.datagrams).clone()
     }
 
     /// Waits for the first datagram that matches `predicate`.
@@ -149,37 +142,21 @@ fn parse(frame: &[u8]) -> Option<Datagram> {
     let (from, to, udp): (IpAddr, IpAddr, &[u8]) = match kind {
         [0x08, 0x00] if packet.get(9)? == &17 => {
             let header = usize::from(packet[0] & 0x0f) * 4;
-            let address = |at: usize| {
-                Some(Ipv4Addr::from(
-                    <[u8; 4]>::try_from(packet.get(at..at + 4)?).ok()?,
-                ))
-            };
-            (
-                address(12)?.into(),
-                address(16)?.into(),
-                packet.get(header..)?,
-            )
+            let address = |at: usize| Some(IpAddr::from(*packet.get(at..)?.first_chunk::<4>()?));
+            (address(12)?, address(16)?, packet.get(header..)?)
         }
         [0x86, 0xdd] if packet.get(6)? == &17 => {
-            let address = |at: usize| {
-                Some(Ipv6Addr::from(
-                    <[u8; 16]>::try_from(packet.get(at..at + 16)?).ok()?,
-                ))
-            };
-            (address(8)?.into(), address(24)?.into(), packet.get(40..)?)
+            let address = |at: usize| Some(IpAddr::from(*packet.get(at..)?.first_chunk::<16>()?));
+            (address(8)?, address(24)?, packet.get(40..)?)
         }
         _ => return None,
     };
     let number = |at: usize| Some(u16::from_be_bytes([*udp.get(at)?, *udp.get(at + 1)?]));
     let bytes = udp.get(8..usize::from(number(4)?))?.to_vec();
-    let (from, to) = (
-        SocketAddr::new(from, number(0)?),
-        SocketAddr::new(to, number(2)?),
-    );
     Some(Datagram {
         at: Instant::now(),
-        from,
-        to,
+        from: SocketAddr::new(from, number(0)?),
+        to: SocketAddr::new(to, number(2)?),
         bytes,
     })
 }

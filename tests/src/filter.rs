@@ -1,9 +1,10 @@
 //! Network fault injection with nftables on the bridge between the homes.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use hepto_lab::{Home, Internet, Namespaces};
+
+use crate::Outcome;
 
 /// A network fault that is active until dropped.
 #[derive(Debug)]
@@ -87,17 +88,6 @@ impl Drop for Filter<'_> {
 
 /// Runs an nftables script in a namespace.
 pub(crate) fn nft(space: &Namespaces, script: &str) {
-    let mut command = Command::new("nft");
-    let mut child = space
-        .spawn(command.args(["-f", "-"]).stdin(Stdio::piped()))
-        .expect("spawn nft");
-    let mut input = child.stdin.take().expect("a pipe");
-    input
-        .write_all(script.as_bytes())
-        .expect("write the nft script");
-    drop(input);
-    assert!(
-        child.wait().expect("wait for the child").success(),
-        "nft failed:\n{script}"
-    );
+    let outcome = Outcome::in_space(space, Command::new("nft").arg(script));
+    outcome.into_result().expect(script);
 }

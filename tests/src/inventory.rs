@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use hepto_lab::Home;
 
-use crate::isolate;
+use crate::{isolate, shell};
 
 /// The plugin directory that k3s creates in the host's `/usr` by default.
 const PLUGINS: &str = "/usr/libexec/kubernetes";
@@ -37,12 +36,20 @@ impl Inventory {
                 }
             })
             .expect("enter the home's namespace");
-        tables(home, &mut items);
+        for table in shell(home.space(), "nft list tables").lines() {
+            items.insert(format!("nft {table}"));
+        }
         processes(&mut items);
         for cgroup in cgroups(&isolate::cluster()) {
             items.insert(format!("cgroup {}", cgroup.display()));
         }
         Inventory { items }
+    }
+
+    /// Asserts that the home has gained no resource since this inventory.
+    #[track_caller]
+    pub fn assert_no_leaks(&self, home: &Home) {
+        assert_eq!(Inventory::of(home).added_since(self), [""; 0]);
     }
 
     /// Returns the resources that are not in `before`, one line each.
@@ -103,18 +110,6 @@ fn files(directory: &Path, items: &mut BTreeSet<String>) {
             Ok(kind) if kind.is_dir() => files(&path, items),
             _ => _ = items.insert(format!("file {}", path.display())),
         }
-    }
-}
-
-fn tables(home: &Home, items: &mut BTreeSet<String>) {
-    let mut command = Command::new("nft");
-    let child = home
-        .space()
-        .spawn(command.args(["list", "tables"]).stdout(Stdio::piped()))
-        .expect("spawn nft");
-    let output = child.wait_with_output().expect("wait for nft");
-    for line in String::from_utf8_lossy(&output.stdout).lines() {
-        items.insert(format!("nft {line}"));
     }
 }
 

@@ -17,9 +17,9 @@ const DIRECTORY_VAR: &str = "HEPTO_LAB";
 /// Time for SIGKILL to take effect on the processes of a test that has timed out.
 const KILL_DELAY: Duration = Duration::from_secs(1);
 
-/// Added to every test's timeout, so that a slow step reaches its own deadline first. A single stop
-/// may take a minute.
-const TIMEOUT_MARGIN: Duration = Duration::from_secs(120);
+/// Added to every test's timeout, so that a slow step reaches its own deadline first. A busy machine
+/// can take several times as long as an idle one.
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(420);
 
 /// Calls [`isolated_for`] with a timeout of three minutes, which only guards against a hang: a test
 /// that takes 40 s alone can take twice that beside the others.
@@ -61,13 +61,7 @@ pub fn directory() -> PathBuf {
 /// Returns a unique cluster name for this test. All tests share the host's cgroup hierarchies, and
 /// the name distinguishes their cgroups.
 pub(crate) fn cluster() -> String {
-    let directory = directory();
-    let suffix = directory
-        .extension()
-        .expect("the directory name has a random suffix")
-        .to_string_lossy()
-        .into_owned();
-    format!("t{}", suffix.to_lowercase())
+    cluster_of(&directory())
 }
 
 /// Returns the libtest name of the test function that defines the closure `F`.
@@ -88,7 +82,7 @@ fn run_in_child(name: &str, timeout: Duration) {
         .expect("a temporary directory");
     let log = directory.path().join("log");
     let mut child = spawn(name, directory.path(), &log);
-    let cluster = format!("t{}", suffix(directory.path()));
+    let cluster = cluster_of(directory.path());
     let status = wait(&mut child, timeout, &cluster);
     let cgroups = inventory::remove_cgroups(&cluster);
     let output = fs::read(&log).unwrap_or_default();
@@ -106,12 +100,9 @@ fn run_in_child(name: &str, timeout: Duration) {
     panic!("{failure}\n{output}");
 }
 
-fn suffix(directory: &Path) -> String {
-    directory
-        .extension()
-        .unwrap_or_default()
-        .to_string_lossy()
-        .to_lowercase()
+fn cluster_of(directory: &Path) -> String {
+    let suffix = directory.extension().expect("a random suffix");
+    format!("t{}", suffix.to_string_lossy().to_lowercase())
 }
 
 fn spawn(name: &str, directory: &Path, log: &Path) -> Child {

@@ -142,12 +142,19 @@ impl Lab {
     /// Creates homes 1, 2, … with one stopped node each. The first node is the master.
     #[must_use]
     pub fn nodes(&self, names: &[&str]) -> Vec<Node> {
+        self.nodes_with(names, |spec| spec)
+    }
+
+    /// Like [`Lab::nodes`], with each node's settings changed by `configure`.
+    #[must_use]
+    pub fn nodes_with(
+        &self,
+        names: &[&str],
+        configure: impl Fn(NodeSpec) -> NodeSpec,
+    ) -> Vec<Node> {
         let node = |(number, name): (u8, &&str)| {
-            let spec = NodeSpec {
-                master: names[0].to_owned(),
-                ..self.spec(number, name)
-            };
-            self.node(&self.home(number), spec)
+            let spec = self.spec(number, name).with_master(names[0]);
+            self.node(&self.home(number), configure(spec))
         };
         (1..).zip(names).map(node).collect()
     }
@@ -162,7 +169,9 @@ fn uplink(number: u8) -> [IpAddr; 2] {
     .map(|text| text.parse().expect("an address"))
 }
 
-pub(crate) fn net(text: &str) -> IpNet {
+/// Parses an address with a prefix length. Panics if it is invalid.
+#[must_use]
+pub fn net(text: &str) -> IpNet {
     text.parse().expect("a valid lab address")
 }
 
@@ -199,6 +208,20 @@ impl NodeSpec {
     pub fn with(mut self, section: &'static str, line: &str) -> NodeSpec {
         self.lines.entry(section).or_default().push(line.to_owned());
         self
+    }
+
+    /// Sets `cluster.master`.
+    #[must_use]
+    pub fn with_master(mut self, name: &str) -> NodeSpec {
+        self.master = name.to_owned();
+        self
+    }
+
+    /// Enables k3s, with this binary.
+    #[must_use]
+    pub fn with_k3s(self, binary: &Path) -> NodeSpec {
+        let line = format!("binary = {binary:?}");
+        self.without("k3s").with("k3s", &line)
     }
 
     /// Removes the lines added to a section so far.

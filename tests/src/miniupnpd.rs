@@ -3,13 +3,10 @@
 use std::fs::{self, File};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
 
 use hepto_lab::Namespaces;
 
-use crate::until;
-
-const START_TIMEOUT: Duration = Duration::from_secs(20);
+use crate::{TIMEOUT, until};
 
 /// A miniupnpd process, killed on drop.
 #[derive(Debug)]
@@ -45,7 +42,7 @@ impl Miniupnpd {
             true => "Listening for NAT-PMP/PCP",
             false => "HTTP listening",
         };
-        until(START_TIMEOUT, "miniupnpd listens", || {
+        until(TIMEOUT, "miniupnpd listens", || {
             fs::read_to_string(&log).is_ok_and(|log| log.contains(last))
         });
         daemon

@@ -2,9 +2,9 @@
 //! it can run in any network namespace.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpListener};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
     date_time_ymd,
 };
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::ServerConfig;
+
+use crate::{HttpRequest, serve_http, tls_config, write_response};
 
 /// A fault to inject into a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,15 +98,10 @@ impl Mirror {
             authority,
             state: Arc::default(),
         };
-        let (config, other) = (Arc::new(config), mirror.clone());
-        let accept = move || {
-            for stream in listener.incoming().flatten() {
-                let (config, mirror) = (config.clone(), other.clone());
-                // Ignore client disconnects.
-                thread::spawn(move || mirror.serve(stream, config).ok());
-            }
-        };
-        thread::spawn(accept);
+        let server = mirror.clone();
+        serve_http(listener, Some(config), move |request, _, stream| {
+            server.respond(request, stream)
+        });
         mirror
     }
 
@@ -146,36 +141,11 @@ impl Mirror {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        hepto_base::sync::lock(&self.state)
     }
 
-    fn serve(&self, stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<()> {
-        let session = ServerConnection::new(config).map_err(io::Error::other)?;
-        let mut stream = BufReader::new(StreamOwned::new(session, stream));
-        let (mut path, mut headers) = (String::new(), BTreeMap::new());
-        loop {
-            let mut line = String::new();
-            stream.read_line(&mut line)?;
-            match line.trim_end() {
-                "" => break,
-                line if path.is_empty() => {
-                    path = line.split(' ').nth(1).unwrap_or("/").replace("%2B", "+");
-                }
-                line => {
-                    let (name, value) = line.split_once(':').unwrap_or((line, ""));
-                    headers.insert(name.to_lowercase(), value.trim().to_owned());
-                }
-            }
-        }
-        self.respond(stream.into_inner(), &path, &headers)
-    }
-
-    fn respond(
-        &self,
-        mut stream: StreamOwned<ServerConnection, TcpStream>,
-        path: &str,
-        headers: &BTreeMap<String, String>,
-    ) -> io::Result<()> {
+    fn respond(&self, request: HttpRequest, stream: &mut dyn Write) -> io::Result<()> {
+        let (path, headers) = (&request.target.replace("%2B", "+"), request.headers);
         let from = headers.get("range").and_then(|range| {
             range
                 .strip_prefix("bytes=")?
@@ -197,18 +167,11 @@ impl Mirror {
             )
         };
         match (&fault, &content) {
-            (Some(Fault::Status(status)), _) => {
-                return write_head(&mut stream, &format!("{status} No"), &[], Some(0));
-            }
+            (Some(Fault::Status(status)), _) => return write_response(stream, *status, "", ""),
             (Some(Fault::Redirect(to)), _) => {
-                return write_head(
-                    &mut stream,
-                    "302 Found",
-                    &[format!("Location: {to}")],
-                    Some(0),
-                );
+                return write_response(stream, 302, &format!("Location: {to}\r\n"), "");
             }
-            (_, None) => return write_head(&mut stream, "404 Not Found", &[], Some(0)),
+            (_, None) => return write_response(stream, 404, "", ""),
             _ => {}
         }
         let mut content = content.unwrap_or_default();
@@ -221,24 +184,17 @@ impl Mirror {
             .filter(|_| etag_matches && fault != Some(Fault::NoRange))
             .unwrap_or(0);
         if start > content.len() {
-            return write_head(&mut stream, "416 Range Not Satisfiable", &[], Some(0));
+            return write_response(stream, 416, "", "");
         }
         let total = content.len();
-        let mut extra_headers = vec![format!("ETag: {tag}"), "Accept-Ranges: bytes".into()];
-        let status = match start {
-            0 => "200 OK",
-            _ => {
-                let first = if fault == Some(Fault::WrongRange) {
-                    0
-                } else {
-                    start
-                };
-                extra_headers.push(format!(
-                    "Content-Range: bytes {first}-{}/{total}",
-                    total - 1
-                ));
-                "206 Partial Content"
-            }
+        let mut head = format!("Connection: close\r\nETag: {tag}\r\nAccept-Ranges: bytes\r\n");
+        let status = if start == 0 {
+            "200 OK"
+        } else {
+            let is_wrong = fault == Some(Fault::WrongRange);
+            let first = if is_wrong { 0 } else { start };
+            head += &format!("Content-Range: bytes {first}-{}/{total}\r\n", total - 1);
+            "206 Partial Content"
         };
         let body = &content[start..];
         let length = match fault {
@@ -248,13 +204,16 @@ impl Mirror {
             Some(Fault::NoLength) => None,
             _ => Some(body.len()),
         };
-        write_head(&mut stream, status, &extra_headers, length)?;
-        self.write_body(&mut stream, path, body, fault)
+        if let Some(length) = length {
+            head += &format!("Content-Length: {length}\r\n");
+        }
+        write!(stream, "HTTP/1.1 {status}\r\n{head}\r\n")?;
+        self.write_body(stream, path, body, fault)
     }
 
     fn write_body(
         &self,
-        stream: &mut impl Write,
+        stream: &mut dyn Write,
         path: &str,
         body: &[u8],
         fault: Option<Fault>,
@@ -285,25 +244,8 @@ impl Mirror {
     }
 }
 
-fn write_head(
-    stream: &mut impl Write,
-    status: &str,
-    extra_headers: &[String],
-    length: Option<usize>,
-) -> io::Result<()> {
-    write!(stream, "HTTP/1.1 {status}\r\nConnection: close\r\n")?;
-    for line in extra_headers {
-        write!(stream, "{line}\r\n")?;
-    }
-    if let Some(length) = length {
-        write!(stream, "Content-Length: {length}\r\n")?;
-    }
-    write!(stream, "\r\n")?;
-    stream.flush()
-}
-
 /// Returns the TLS server config and the CA certificate that clients should trust.
-fn certificate(address: SocketAddr, identity: Identity) -> (ServerConfig, String) {
+fn certificate(address: SocketAddr, identity: Identity) -> (Arc<ServerConfig>, String) {
     let [known, unknown] = [(); 2].map(|()| KeyPair::generate().expect("a key"));
     let authority = |name: &str| {
         let mut params = CertificateParams::default();
@@ -333,15 +275,5 @@ fn certificate(address: SocketAddr, identity: Identity) -> (ServerConfig, String
     let signed = params
         .signed_by(&server_key, &issuer)
         .expect("a certificate");
-    let chain = CertificateDer::from_pem_slice(signed.pem().as_bytes()).expect("valid PEM");
-    let key =
-        PrivateKeyDer::from_pem_slice(server_key.serialize_pem().as_bytes()).expect("valid PEM");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .expect("ring supports the default TLS versions")
-        .with_no_client_auth()
-        .with_single_cert(vec![chain], key)
-        .expect("the key matches the certificate");
-    (config, trusted_pem)
+    (tls_config(&signed, &server_key), trusted_pem)
 }

@@ -17,7 +17,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::{NodeSpec, scale_timeout, until, validate, within};
+use crate::command::output_in;
+use crate::{NodeSpec, Outcome, TIMEOUT, ensure, scale_timeout, until, within};
 
 /// Memory usage of a process, in bytes (proc(5)).
 #[derive(Debug, Clone, Copy)]
@@ -100,6 +101,11 @@ impl Node {
         self.program = script;
     }
 
+    /// Sets an environment variable for the next start.
+    pub fn set_env(&mut self, name: &str, value: impl ToString) {
+        self.environment.push((name.to_owned(), value.to_string()));
+    }
+
     /// Returns the home in which the node runs.
     #[must_use]
     pub fn home(&self) -> &Arc<Home> {
@@ -179,6 +185,12 @@ impl Node {
         self.wait_for_exit(timeout)
     }
 
+    /// Stops the node, and asserts that it exits successfully. Draining k3s may take a minute.
+    #[track_caller]
+    pub fn shut_down(&mut self) {
+        assert!(self.stop(2 * TIMEOUT).success(), "{}", self.log());
+    }
+
     /// Sends a signal to the supervisor.
     ///
     /// # Panics
@@ -223,17 +235,28 @@ impl Node {
     pub fn cli(&self, arguments: &[&str]) -> Output {
         let (subcommand, rest) = arguments.split_first().expect("a command");
         let mut command = self.command(&[subcommand, "--config"]);
-        command
-            .arg(&self.config)
-            .args(rest)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let child = self
-            .home
-            .space()
-            .spawn(&mut command)
-            .expect("spawn hepto-node");
-        child.wait_with_output().expect("the child process exists")
+        output_in(self.home.space(), command.arg(&self.config).args(rest))
+    }
+
+    /// Runs a `hepto-node` subcommand in the home, with `--config` after all arguments.
+    #[must_use]
+    pub fn run(&self, arguments: &[&str]) -> Outcome {
+        let mut command = self.command(arguments);
+        Outcome::in_space(self.home.space(), command.arg("--config").arg(&self.config))
+    }
+
+    /// Reloads the node, and asserts that the new process takes over.
+    #[track_caller]
+    pub fn reload(&self) {
+        self.run(&["reload", "--wait"]).success();
+    }
+
+    /// Replaces every occurrence of `from` in the config file. Panics if there is none.
+    #[track_caller]
+    pub fn edit_config(&self, from: &str, to: &str) {
+        let text = fs::read_to_string(&self.config).expect("the config file");
+        assert!(text.contains(from), "no {from:?} in:\n{text}");
+        fs::write(&self.config, text.replace(from, to)).expect("the config file");
     }
 
     /// Returns the output of `status --json`.
@@ -263,16 +286,10 @@ impl Node {
     }
 
     fn report(&self, subcommand: &str) -> Result<Value, String> {
-        let output = self.cli(&[subcommand, "--json"]);
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
-        }
-        let value = serde_json::from_slice(&output.stdout).map_err(|error| error.to_string())?;
+        let outcome = self.run(&[subcommand, "--json"]);
+        ensure(outcome.code == 0, &outcome.stderr)?;
         // Validate every report that a test reads against the published schema.
-        if let Err(violations) = validate(subcommand, &value) {
-            panic!("{subcommand} --json violates its schema: {violations}\n{value:#}");
-        }
-        Ok(value)
+        Ok(outcome.json(subcommand))
     }
 
     /// Returns the node's network namespace, combined with its home's mounts.
@@ -287,13 +304,19 @@ impl Node {
             .map_err(|error| error.to_string())
     }
 
+    /// Like [`Node::netns`], but panics if the namespace does not exist.
+    #[track_caller]
+    pub fn space(&self) -> Namespaces {
+        self.netns().expect("the node's namespace")
+    }
+
     /// Waits for the node to report its overlay addresses, and returns them, IPv4 first.
     ///
     /// # Panics
-    /// If it does not have both within 20 seconds.
+    /// If it does not have both within [`TIMEOUT`].
     pub fn overlay(&self) -> [IpAddr; 2] {
         let what = format!("{} has overlay addresses", self.name());
-        within(Duration::from_secs(20), &what, || self.try_overlay()).0
+        within(TIMEOUT, &what, || self.try_overlay()).0
     }
 
     /// Returns the overlay addresses, IPv4 first, without waiting.
@@ -329,17 +352,11 @@ impl Node {
     /// If that takes longer than `timeout` from `start`, scaled by [`scale_timeout`].
     pub fn wait_for_mesh(nodes: &[&Node], start: Instant, timeout: Duration) -> Duration {
         let remaining = || scale_timeout(timeout).saturating_sub(start.elapsed());
-        let addresses: Vec<[IpAddr; 2]> = nodes
-            .iter()
-            .map(|node| {
-                within(
-                    remaining(),
-                    &format!("{} has its overlay addresses", node.name()),
-                    || node.try_overlay(),
-                )
-                .0
-            })
-            .collect();
+        let overlay = |node: &&Node| {
+            let what = format!("{} has its overlay addresses", node.name());
+            within(remaining(), &what, || node.try_overlay()).0
+        };
+        let addresses: Vec<[IpAddr; 2]> = nodes.iter().map(overlay).collect();
         for (from, node) in nodes.iter().enumerate() {
             for (to, pair) in addresses.iter().enumerate().filter(|(to, _)| *to != from) {
                 for address in pair {
@@ -395,7 +412,7 @@ impl Node {
     /// # Errors
     /// The exit status and output, if it fails.
     pub fn exec_net(&self, program: &[&str]) -> Result<String, String> {
-        stdout_or_error(self.cli(&[&["exec", "--net", "--"], program].concat()))
+        Outcome::from(self.cli(&[&["exec", "--net", "--"], program].concat())).into_result()
     }
 
     /// Runs a program in all of the node's namespaces (`exec`).
@@ -403,7 +420,7 @@ impl Node {
     /// # Errors
     /// The exit status and output, if it fails.
     pub fn exec(&self, program: &[&str]) -> Result<String, String> {
-        stdout_or_error(self.cli(&[&["exec", "--"], program].concat()))
+        Outcome::from(self.cli(&[&["exec", "--"], program].concat())).into_result()
     }
 
     /// Runs `kubectl` on this node, which must be a master.
@@ -411,7 +428,7 @@ impl Node {
     /// # Errors
     /// The exit status and output, if it fails.
     pub fn kubectl(&self, arguments: &[&str]) -> Result<String, String> {
-        stdout_or_error(self.cli(&[&["kubectl"], arguments].concat()))
+        Outcome::from(self.cli(&[&["kubectl"], arguments].concat())).into_result()
     }
 }
 
@@ -427,19 +444,6 @@ pub fn replace_file(path: &Path, content: &[u8]) {
     fs::set_permissions(&temporary, fs::Permissions::from_mode(0o755))
         .expect("write the executable");
     fs::rename(&temporary, path).expect("write the executable");
-}
-
-/// Returns standard output on success, otherwise the exit status and all output.
-fn stdout_or_error(output: Output) -> Result<String, String> {
-    let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    if output.status.success() {
-        return Ok(text);
-    }
-    Err(format!(
-        "{}: {text}{}",
-        output.status,
-        String::from_utf8_lossy(&output.stderr)
-    ))
 }
 
 impl Drop for Node {

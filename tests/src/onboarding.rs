@@ -4,15 +4,15 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
-use std::time::Duration;
 
 use hepto_lab::{Home, Internet, LAN, Namespaces};
-use nix::mount::{MsFlags, mount};
 
 use crate::filter::nft;
 use crate::lab::net;
 use crate::router::run;
-use crate::{Lab, Miniupnpd, Node, NodeSpec, serve_dns, until};
+use crate::{
+    Lab, Miniupnpd, Node, NodeSpec, Outcome, TIMEOUT, enable_forwarding, serve_dns, shell,
+};
 
 /// DNS root servers that preflight queries. They also serve as public resolvers.
 pub const DNS_ROOTS: [&str; 2] = ["193.0.14.129", "2001:7fd::1"];
@@ -53,14 +53,6 @@ pub enum Families {
     Ipv6,
     /// Dual stack.
     Both,
-}
-
-fn enable_forwarding(space: &Namespaces) {
-    let enable = || {
-        fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-        fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
-    };
-    space.run(enable).expect("the namespace").expect("sysctls");
 }
 
 impl Lab {
@@ -204,43 +196,6 @@ impl Lan {
     }
 }
 
-/// The exit code and the combined output of a command.
-#[derive(Debug)]
-pub struct Outcome {
-    /// The exit code.
-    pub code: i32,
-    /// Standard output, then standard error.
-    pub text: String,
-}
-
-impl Outcome {
-    /// Asserts that the command exited with `code` and printed each of `parts`.
-    ///
-    /// # Panics
-    /// If it did not.
-    #[track_caller]
-    pub fn assert(&self, code: i32, parts: &[&str]) -> &Outcome {
-        let has_all = parts.iter().all(|part| self.text.contains(part));
-        let (actual, text) = (self.code, &self.text);
-        assert!(
-            actual == code && has_all,
-            "{parts:?}: exit {actual}\n{text}"
-        );
-        self
-    }
-
-    /// The join token that `invite` printed.
-    ///
-    /// # Panics
-    /// If it printed none.
-    #[must_use]
-    pub fn token(&self) -> String {
-        let mut lines = self.text.lines();
-        let token = lines.find_map(|line| line.strip_prefix("hepto-node join "));
-        token.unwrap_or_else(|| panic!("{}", self.text)).to_owned()
-    }
-}
-
 /// A machine without systemd, with its own folders for configs and data.
 #[derive(Debug)]
 pub struct Machine<'a> {
@@ -265,18 +220,9 @@ impl<'a> Machine<'a> {
             directory,
         };
         machine.set_resolver(DNS_ROOTS[0]);
-        let (file, none) = (machine.directory.join("resolv.conf"), None::<&str>);
-        let bind = || {
-            mount(
-                Some(&file),
-                "/etc/resolv.conf",
-                none,
-                MsFlags::MS_BIND,
-                none,
-            )
-        };
-        let mounted = machine.home.space().run(bind);
-        mounted.expect("the namespace").expect("a bind mount");
+        let file = machine.directory.join("resolv.conf");
+        let bind = format!("mount --no-mtab --bind {file:?} /etc/resolv.conf");
+        shell(machine.home.space(), &bind);
         machine
     }
 
@@ -329,10 +275,7 @@ impl<'a> Machine<'a> {
 
     fn hepto_node(&self, words: &[&str], more: &[String]) -> Outcome {
         let output = self.spawn(words, more).wait_with_output().expect("it ends");
-        Outcome {
-            code: output.status.code().expect("an exit code"),
-            text: String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
-        }
+        output.into()
     }
 
     fn folders(&self) -> [String; 3] {
@@ -389,13 +332,8 @@ impl<'a> Machine<'a> {
     pub fn start(&self, name: &str) -> Node {
         let mut node = self.node(name);
         node.start();
-        until(Duration::from_secs(30), "the uplink is up", || {
-            let status = node.status();
-            status.is_ok_and(|it| {
-                it["network"]["addresses"]
-                    .as_array()
-                    .is_some_and(|it| !it.is_empty())
-            })
+        node.wait_for_status(TIMEOUT, "the uplink is up", |status| {
+            status["network"]["addresses"][0].is_string()
         });
         node
     }

@@ -1,6 +1,5 @@
 //! A hosting provider that rents out servers with one public address per family.
 
-use std::fs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use hepto_lab::{Home, Internet, LAN, Namespaces};
 
 use crate::filter::nft;
 use crate::lab::net;
-use crate::router::run;
+use crate::router::{enable_forwarding, run};
 use crate::{Lab, NodeSpec};
 
 /// The provider's IPv4 and IPv6 prefixes.
@@ -94,16 +93,8 @@ impl Provider {
                 .route(net(PREFIXES[family]), far[family].addr(), None)
                 .expect("a route to the provider");
         }
-        for space in [inside, outside] {
-            let forward = || {
-                fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-                fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
-            };
-            space
-                .run(forward)
-                .expect("enter the namespace")
-                .expect("forwarding");
-        }
+        enable_forwarding(inside);
+        enable_forwarding(outside);
         nft(inside, RULES);
         Provider { segment }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::within;
+use crate::{stdout, within};
 
 /// The file under a repository that has its password, encrypted to the snapshot recipient.
 const PASSWORD_FILE: &str = "hepto/password.age";
@@ -122,19 +122,4 @@ pub fn files_under(directory: &Path) -> Vec<PathBuf> {
     }
     files.sort();
     files
-}
-
-/// Runs a command and returns its standard output.
-///
-/// # Errors
-/// The exit status and all output, if it fails.
-pub fn stdout(command: &mut Command) -> Result<String, String> {
-    let program = command.get_program().display().to_string();
-    let output = command.output();
-    let output = output.map_err(|error| format!("run {program}: {error}"))?;
-    let [stdout, stderr] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
-    match output.status.success() {
-        true => Ok(stdout.into_owned()),
-        false => Err(format!("{program}: {}: {stdout}{stderr}", output.status)),
-    }
 }

@@ -11,7 +11,7 @@ use hepto_lab::{Home, Internet, Namespaces};
 
 use crate::filter::nft;
 use crate::lab::{ROUTER, net};
-use crate::{Lab, NodeSpec};
+use crate::{Lab, NodeSpec, Outcome, enter};
 
 /// Allows outbound connections and their replies.
 const RULES: &str = "
@@ -74,16 +74,8 @@ impl Router {
             .join((&link, &[]), (space, "wan0", &wan_addresses))
             .expect("a WAN link");
         run(outside, &format!("ip link set {link} master lab0"));
-        for space in [space, outside] {
-            let forward = || {
-                fs::write("/proc/sys/net/ipv4/ip_forward", "1")?;
-                fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
-            };
-            space
-                .run(forward)
-                .expect("enter the namespace")
-                .expect("enable forwarding");
-        }
+        enable_forwarding(space);
+        enable_forwarding(outside);
         let default = net("::/0");
         let next = ROUTER[1].parse().expect("an address");
         space.route(default, next, None).expect("a route");
@@ -286,13 +278,17 @@ fn route_to_provider(router: &Namespaces) {
     run(router, &format!("ip route replace {prefix} via {next}"));
 }
 
+/// Makes a namespace route both address families.
+pub fn enable_forwarding(space: &Namespaces) {
+    for sysctl in ["ipv4/ip_forward", "ipv6/conf/all/forwarding"] {
+        enter(space, || fs::write(format!("/proc/sys/net/{sysctl}"), "1"));
+    }
+}
+
 /// Runs a space-separated command line in a namespace.
 pub(crate) fn run(space: &Namespaces, command_line: &str) {
     let mut words = command_line.split(' ');
     let mut command = Command::new(words.next().expect("a program"));
-    let mut child = space.spawn(command.args(words)).expect("spawn the command");
-    assert!(
-        child.wait().expect("the child process exists").success(),
-        "{command_line}"
-    );
+    let outcome = Outcome::in_space(space, command.args(words));
+    outcome.into_result().expect(command_line);
 }

@@ -1,7 +1,6 @@
 //! The `volume` commands, and the Kubernetes objects of a local-path volume.
 
 use std::path::PathBuf;
-use std::process::Stdio;
 
 use serde_json::{Value, json};
 
@@ -19,18 +18,13 @@ impl Node {
     /// # Panics
     /// If the command cannot be spawned, or succeeds without printing JSON.
     pub fn volume(&self, arguments: &str) -> Result<Value, String> {
-        let mut command = self.command(&["volume"]);
-        command.args(arguments.split_whitespace());
-        command.args(["--json", "--config"]).arg(&self.config);
-        command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let child = self.home().space().spawn(&mut command);
-        let output = child.expect("spawn hepto-node").wait_with_output();
-        let output = output.expect("wait for hepto-node");
-        if !output.status.success() {
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("volume {arguments}: {}: {stderr}", output.status));
+        let line = format!("volume {arguments} --json");
+        let outcome = self.run(&Vec::from_iter(line.split_whitespace()));
+        let (code, stderr) = (outcome.code, outcome.stderr);
+        if code != 0 {
+            return Err(format!("volume {arguments}: exit status: {code}: {stderr}"));
         }
-        Ok(serde_json::from_slice(&output.stdout).expect("JSON"))
+        Ok(serde_json::from_str(&outcome.stdout).expect("JSON"))
     }
 
     /// Returns a volume's entry in `volume list`.

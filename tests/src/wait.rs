@@ -5,6 +5,9 @@ use std::fmt::Display;
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// Timeout for operations without a guaranteed duration. It only guards against a hang.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Bounds of the polling interval.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 const MAX_INTERVAL: Duration = Duration::from_millis(200);
@@ -37,7 +40,8 @@ pub fn within<T, E: Display>(
         let attempt_start = Instant::now();
         match attempt() {
             Ok(value) => return (value, start.elapsed()),
-            Err(error) if start.elapsed() > timeout => {
+            // An attempt that began in time may have been stalled, so another one follows.
+            Err(error) if attempt_start - start > timeout => {
                 panic!(
                     "timed out after {} s: {what}: {error}",
                     timeout.as_secs_f32()
@@ -51,13 +55,16 @@ pub fn within<T, E: Display>(
     }
 }
 
+/// Turns a condition into an attempt for [`within`], which fails with what was `observed`.
+pub fn ensure(condition: bool, observed: impl Display) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| observed.to_string())
+}
+
 /// Waits until `condition` is true, and returns the elapsed time.
 ///
 /// # Panics
 /// After `timeout`, scaled by [`scale_timeout`].
 pub fn until(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) -> Duration {
-    within(timeout, what, || {
-        condition().then_some(()).ok_or("the condition is false")
-    })
-    .1
+    let attempt = || ensure(condition(), "the condition is false");
+    within(timeout, what, attempt).1
 }
