@@ -2,10 +2,9 @@
 //! revealing any key.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use hepto_tests::validate;
-use serde_json::Value;
+use hepto_tests::{Outcome, assert_contains, assert_lacks};
 
 use super::{CLUSTER, Fixture, OVERLAY, decode, hepto, text};
 
@@ -62,18 +61,17 @@ impl Pair {
         path
     }
 
+    /// Runs `config diff` against a config or a fingerprint.
+    fn diff(&self, other: &Path) -> (Option<i32>, String, String) {
+        decode(&hepto(&["config", "diff", text(&self.mine), text(other)]))
+    }
+
     /// Returns the settings that differ. The config and its fingerprint must give the same result.
     fn differences(&self) -> Vec<String> {
         let diff_with = |other: &PathBuf| {
-            let (code, stdout, stderr) = decode(&hepto(&[
-                "config",
-                "diff",
-                text(&self.mine),
-                text(other),
-                "--json",
-            ]));
-            let found: Value = serde_json::from_str(&stdout).unwrap_or_else(|_| panic!("{stderr}"));
-            validate("config-diff", &found).unwrap_or_else(|error| panic!("{error}\n{found:#}"));
+            let arguments = ["config", "diff", text(&self.mine), text(other), "--json"];
+            let outcome = Outcome::from(hepto(&arguments));
+            let found = outcome.json("config-diff");
             let differences = found["differences"].as_array().expect("JSON array").iter();
             let settings: Vec<String> = differences
                 .map(|difference| {
@@ -83,7 +81,7 @@ impl Pair {
                         .to_owned()
                 })
                 .collect();
-            assert_eq!(code, Some(i32::from(!settings.is_empty())), "{found:#}");
+            assert_eq!(outcome.code, i32::from(!settings.is_empty()), "{found:#}");
             assert_eq!(found["agree"], settings.is_empty(), "{found:#}");
             settings
         };
@@ -104,26 +102,16 @@ fn two_nodes_of_one_cluster_agree_and_no_key_is_shown() {
     let mail = fs::read_to_string(pair.mailed_fingerprint()).expect("UTF-8 text");
     let agent = fs::read_to_string(pair.key("agent")).expect("a key");
     for secret in [OVERLAY, CLUSTER, agent.trim()] {
-        assert!(
-            !mail.contains(secret) && !mail.contains(&secret[..8]),
-            "{mail}"
-        );
+        assert_lacks(&mail, &[secret, &secret[..8]]);
     }
     assert!(
         mail.lines().all(|line| line.len() <= 78),
         "a mail client would wrap a line: {mail}"
     );
     // The master has the cluster key and the agent only the derived key. They are still comparable.
-    let (_, stdout, _) = decode(&hepto(&[
-        "config",
-        "diff",
-        text(&pair.mine),
-        text(&pair.theirs),
-    ]));
-    assert!(
-        stdout.contains("agree in all 11 settings") && !stdout.contains("not compared"),
-        "{stdout}"
-    );
+    let (_, stdout, _) = pair.diff(&pair.theirs);
+    assert_contains(&stdout, &["agree in all 11 settings"]);
+    assert_lacks(&stdout, &["not compared"]);
 }
 
 #[test]
@@ -175,17 +163,9 @@ fn wrong_key_is_reported_but_not_shown() {
         fs::write(&wrong, &mistyped).expect("a file");
         pair.edit(text(&key), text(&wrong));
         assert_eq!(pair.differences(), [setting]);
-        let (code, stdout, _) = decode(&hepto(&[
-            "config",
-            "diff",
-            text(&pair.mine),
-            text(&pair.theirs),
-        ]));
+        let (code, stdout, _) = pair.diff(&pair.theirs);
         assert_eq!(code, Some(1));
-        assert!(
-            stdout.contains(setting) && stdout.contains("on sleepy"),
-            "{stdout}"
-        );
+        assert_contains(&stdout, &[setting, "on sleepy"]);
         for secret in [OVERLAY, CLUSTER, mistyped.trim()] {
             assert!(!stdout.contains(secret), "{stdout}");
         }
@@ -196,17 +176,9 @@ fn wrong_key_is_reported_but_not_shown() {
 fn skipped_settings_are_reported_and_invalid_input_is_rejected() {
     let pair = Pair::new();
     fs::remove_file(pair.key("agent")).expect("a file");
-    let (code, stdout, _) = decode(&hepto(&[
-        "config",
-        "diff",
-        text(&pair.mine),
-        text(&pair.theirs),
-    ]));
+    let (code, stdout, _) = pair.diff(&pair.theirs);
     assert_eq!(code, Some(0));
-    assert!(
-        stdout.contains("not compared: key.agent") && stdout.contains("does not exist"),
-        "{stdout}"
-    );
+    assert_contains(&stdout, &["not compared: key.agent", "does not exist"]);
     let (_, _, stderr) = decode(&hepto(&["config", "fingerprint", text(&pair.theirs)]));
     assert!(stderr.contains("left out: key.agent"), "{stderr}");
 
@@ -224,8 +196,7 @@ fn skipped_settings_are_reported_and_invalid_input_is_rejected() {
         ("hello".to_owned(), "E-CONFIG-SYNTAX"),
     ] {
         fs::write(&mail, damaged).expect("a file");
-        let (exit, stdout, stderr) =
-            decode(&hepto(&["config", "diff", text(&pair.mine), text(&mail)]));
+        let (exit, stdout, stderr) = pair.diff(&mail);
         assert_eq!((exit, stdout.as_str()), (Some(78), ""), "{stderr}");
         assert!(stderr.contains(code), "{code}: {stderr}");
     }
@@ -237,7 +208,7 @@ fn skipped_settings_are_reported_and_invalid_input_is_rejected() {
             .replace("1400", "\\u001b[31m1420"),
     )
     .expect("a file");
-    let (code, stdout, _) = decode(&hepto(&["config", "diff", text(&pair.mine), text(&mail)]));
+    let (code, stdout, _) = pair.diff(&mail);
     assert_eq!(code, Some(1));
     assert!(
         stdout.contains("network.mtu") && !stdout.contains('\u{1b}'),

@@ -15,6 +15,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use hepto_tests::{assert_contains, assert_lacks};
 use tempfile::TempDir;
 
 const OVERLAY: &str = "abcdefghijklmnopqrstuvwxyz012345";
@@ -115,10 +116,8 @@ fn imported_guide_inventory_passes_config_check() {
     let fixture = Fixture::new();
     let (code, output, stderr) = decode(&fixture.import(&[]));
     assert_eq!(code, Some(0), "{stderr}");
-    assert!(
-        stderr.contains("W-INV-COMMENT") && !stderr.contains("error["),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["W-INV-COMMENT"]);
+    assert_lacks(&stderr, &["error["]);
     let files = fixture.imported();
     let cluster = files[0].split('.').next().expect("a name").to_owned();
     assert!(
@@ -177,10 +176,7 @@ fn import_for_one_node_writes_only_its_keys() {
     );
     let (code, _, stderr) = decode(&fixture.import(&["-l", "sleppy"]));
     assert_eq!(code, Some(2));
-    assert!(
-        stderr.contains("E-INV-LIMIT") && stderr.contains("sleepy?"),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["E-INV-LIMIT", "sleepy?"]);
 }
 
 #[test]
@@ -205,14 +201,8 @@ fn a_bad_inventory_writes_nothing_and_shows_no_key() {
     .expect("a file");
     let (code, output, stderr) = decode(&fixture.import(&[]));
     assert_eq!((code, output.as_str()), (Some(78), ""));
-    assert!(
-        stderr.contains("E-INV-MASTER") && stderr.contains("E-INV-LINE"),
-        "{stderr}"
-    );
-    assert!(
-        !stderr.contains(OVERLAY) && !stderr.contains(CLUSTER),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["E-INV-MASTER", "E-INV-LINE"]);
+    assert_lacks(&stderr, &[OVERLAY, CLUSTER]);
     assert!(fixture.imported().is_empty());
 }
 
@@ -261,10 +251,7 @@ fn invalid_config_exits_with_78_and_creates_nothing() {
             stderr.contains("E-NET-MTU") && stderr.contains("grumpy.toml:11:"),
             "all errors are reported, with their positions: {stderr}"
         );
-        assert!(
-            stderr.contains("E-CONFIG-KEY") && stderr.contains("`mtu`?"),
-            "{stderr}"
-        );
+        assert_contains(&stderr, &["E-CONFIG-KEY", "`mtu`?"]);
     }
     assert_eq!(
         fs::read_dir(fixture.path("srv"))
@@ -289,10 +276,7 @@ fn directory_with_foreign_contents_is_rejected() {
     let (code, _, stderr) = check();
     assert_eq!(code, Some(78));
     let suggestion = format!("mv {0} {0}.old", text(&dir));
-    assert!(
-        stderr.contains("E-STORAGE-FOREIGN") && stderr.contains(&suggestion),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["E-STORAGE-FOREIGN", &suggestion]);
     fs::write(dir.join("cluster"), "any\n").expect("a file");
     assert_eq!(check().0, Some(0), "the directory now belongs to a node");
 }
@@ -310,15 +294,9 @@ fn config_show_prints_no_secret() {
     );
     let (code, json, _) = decode(&hepto(&["config", "show", "--json", text(&path)]));
     assert_eq!(code, Some(0));
-    assert!(
-        json.contains("\"role\": \"master\"") && json.contains("\"tunnel_mtu\": 1320"),
-        "{json}"
-    );
+    assert_contains(&json, &["\"role\": \"master\"", "\"tunnel_mtu\": 1320"]);
     for shown in [output, json] {
-        assert!(
-            !shown.contains(OVERLAY) && !shown.contains(CLUSTER),
-            "{shown}"
-        );
+        assert_lacks(&shown, &[OVERLAY, CLUSTER]);
     }
 }
 
@@ -360,10 +338,8 @@ fn keys_generate_does_not_overwrite_a_key() {
     );
     let (code, _, stderr) = decode(&hepto(&generate));
     assert_eq!(code, Some(1));
-    assert!(
-        stderr.contains("E-KEY-EXISTS") && !stderr.contains(key.trim_end()),
-        "{stderr}"
-    );
+    assert_contains(&stderr, &["E-KEY-EXISTS"]);
+    assert_lacks(&stderr, &[key.trim_end()]);
     assert_eq!(fs::read_to_string(&path).expect("UTF-8 text"), key);
     let (code, printed, _) = decode(&hepto(&["keys", "generate", "cluster"]));
     assert_eq!((code, printed.len()), (Some(0), 33));
@@ -376,26 +352,16 @@ fn imported_agent_key_matches_derive_agent() {
     let files = fixture.imported();
     let cluster = files[0].split('.').next().expect("a name");
     let key = fixture.path(&format!("out/{cluster}.cluster.key"));
-    let (code, derived, stderr) = decode(&hepto(&[
-        "keys",
-        "derive-agent",
-        "--cluster",
-        cluster,
-        "--from",
-        text(&key),
-    ]));
+    let derive = |cluster| {
+        let options = ["--cluster", cluster, "--from", text(&key)];
+        decode(&hepto(&[&["keys", "derive-agent"][..], &options].concat()))
+    };
+    let (code, derived, stderr) = derive(cluster);
     assert_eq!(code, Some(0), "{stderr}");
     let imported =
         fs::read_to_string(fixture.path(&format!("out/{cluster}.agent.key"))).expect("UTF-8 text");
     assert_eq!(derived, imported);
-    let (code, _, stderr) = decode(&hepto(&[
-        "keys",
-        "derive-agent",
-        "--cluster",
-        "Bad Name",
-        "--from",
-        text(&key),
-    ]));
+    let (code, _, stderr) = derive("Bad Name");
     assert_eq!(code, Some(2), "{stderr}");
 }
 

@@ -1,30 +1,24 @@
 //! Preflight's anchor checks: which anchors respond, and whether they can reach the new node.
 
-use hepto_tests::{Filter, isolated};
+use hepto_tests::{Filter, assert_contains, find_by, isolated, wait_for_mesh};
+use serde_json::Value;
 
-use crate::TIMEOUT;
-use crate::preflight::{Fixture, baseline_warnings};
+use crate::preflight::{Fixture, baseline_warnings, findings};
 
 const PORT: u16 = 51820;
 
-/// Returns the message of the `check` finding that contains `needle`. Panics if there is none.
-fn expect_finding(report: &serde_json::Value, check: &str, needle: &str) -> String {
-    let findings = report["findings"].as_array().expect("an array");
-    let mut texts = findings
-        .iter()
-        .filter(|found| found["check"] == check)
-        .map(|found| found["what"].as_str().expect("a string").to_owned());
-    texts
-        .find(|text| text.contains(needle))
-        .unwrap_or_else(|| panic!("{check} does not mention {needle:?}: {report:#}"))
+/// Asserts that a finding of `check` contains `needle`.
+fn expect_finding(report: &Value, check: &str, needle: &str) {
+    let found = findings(report, check);
+    let texts = found.iter().map(|finding| finding["what"].to_string());
+    assert_contains(texts.collect::<String>(), &[needle]);
 }
 
 /// Asserts that `check` reports `address` as unreachable, and that its fix names the port.
-fn expect_unreachable(report: &serde_json::Value, check: &str, address: &str) {
-    let mut findings = report["findings"].as_array().expect("an array").iter();
-    let found = findings
-        .find(|found| found["check"] == check && found["code"] == "W-PREFLIGHT-REACH")
-        .unwrap_or_else(|| panic!("{check} has no W-PREFLIGHT-REACH: {report:#}"));
+fn expect_unreachable(report: &Value, check: &str, address: &str) {
+    let all = Value::from(findings(report, check));
+    let found = find_by(&all, "code", "W-PREFLIGHT-REACH");
+    let found = found.unwrap_or_else(|| panic!("{check} has no W-PREFLIGHT-REACH: {report:#}"));
     let (_, port) = address.rsplit_once(':').expect("an address with a port");
     assert!(found["what"].to_string().contains(address), "{found:#}");
     assert!(found["fix"].to_string().contains(port), "{found:#}");
@@ -47,11 +41,8 @@ fn unresponsive_anchors_are_diagnosed_individually() {
         let mut pluto = fixture.lab.node(&homes[1], other);
         mars.start();
         pluto.start();
-        for node in [&mars, &pluto] {
-            hepto_tests::until(TIMEOUT, "the node is up", || {
-                node.status().is_ok_and(|status| status["ready"] == true)
-            });
-        }
+        mars.wait_until_ready();
+        pluto.wait_until_ready();
         fixture.spec.anchors = [
             "192.168.77.101",
             "[2001:db8:77::1:1]:51820",
@@ -126,14 +117,10 @@ fn blocked_inbound_port_is_reported_with_the_router_setting() {
 #[test]
 fn reachability_check_works_for_a_running_node() {
     isolated(|| {
-        let fixture = Fixture::at(2, "venus");
-        fixture.serve_dns();
-        let home = fixture.lab.home(1);
-        let mut mars = fixture.lab.node(&home, fixture.lab.spec(1, "mars"));
+        let (fixture, mars) = Fixture::with_anchor();
         let mut venus = fixture.lab.node(&fixture.home, fixture.spec.clone());
-        mars.start();
         venus.start();
-        hepto_tests::Node::wait_for_mesh(&[&mars, &venus], std::time::Instant::now(), TIMEOUT);
+        wait_for_mesh([&mars, &venus]);
         let (code, report) = fixture.preflight();
         assert_eq!(code, 0, "{report:#}");
         expect_finding(&report, "uplink.make", "checking its own network");

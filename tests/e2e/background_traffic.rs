@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::thread;
 
-use hepto_tests::{Capture, Datagram, Node, isolated_for, within};
+use hepto_tests::{Capture, Datagram, Node, TIMEOUT, isolated_for};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::{new_lab, seconds};
 
 /// Seconds to wait before measuring. Newly connected nodes gossip and probe their paths.
 const SETTLE_SECS: u64 = 90;
@@ -54,11 +54,8 @@ fn tally(node: &Node, datagrams: &[Datagram]) -> BTreeMap<(&'static str, String)
 
 /// Waits until a node reaches `number` nodes, including itself.
 fn wait_for_reachable(node: &Node, number: u64) {
-    let what = format!("{} reaches {number}", node.name());
-    within(TIMEOUT, &what, || {
-        let reachable = node.status()?["mesh"]["reachable"].clone();
-        let enough = reachable.as_u64() >= Some(number);
-        enough.then_some(()).ok_or(reachable.to_string())
+    node.wait_for_status(TIMEOUT, &format!("it reaches {number}"), |status| {
+        status["mesh"]["reachable"].as_u64() >= Some(number)
     });
 }
 

@@ -1,11 +1,11 @@
 //! A host without an RTC battery boots in 1970.
 
 use std::process::Command;
-use std::time::Instant;
 
-use hepto_tests::{Lab, Node, isolated};
+use hepto_tests::{Lab, TIMEOUT, isolated, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::timing::record_time;
+use crate::{seconds, start_cluster};
 
 /// A preload library that moves CLOCK_REALTIME to early 1970 for one process only.
 const EPOCH: &str = r#"
@@ -31,30 +31,21 @@ time_t time(time_t *out)
 "#;
 
 #[test]
-fn node_restarted_in_1970_reconnects_within_10s() {
+fn node_restarted_in_1970_reconnects() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        let (lab, mut nodes) = start_cluster(&["mars", "venus", "pluto"]);
         nodes[2].crash();
         let preload = build_preload(&lab);
-        nodes[2]
-            .environment
-            .push(("LD_PRELOAD".to_owned(), preload));
+        nodes[2].set_env("LD_PRELOAD", preload);
         nodes[2].start();
-        let start = Instant::now();
+        record_time("reconnection", wait_for_mesh(&nodes), seconds(10));
         nodes[2].wait_for_log("1970-01-01", TIMEOUT);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), start, seconds(10));
     });
 }
 
 /// Compiles the preload library. Building the node requires a C compiler anyway.
 fn build_preload(lab: &Lab) -> String {
-    let (source, library) = (
-        lab.directory.join("epoch.c"),
-        lab.directory.join("epoch.so"),
-    );
+    let [source, library] = ["epoch.c", "epoch.so"].map(|name| lab.directory.join(name));
     std::fs::write(&source, EPOCH).expect("the test's directory");
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])

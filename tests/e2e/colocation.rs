@@ -1,28 +1,25 @@
 //! Several nodes on one host.
 
-use std::time::Instant;
+use hepto_tests::{Node, NodeSpec, isolated, wait_for_mesh};
 
-use hepto_tests::{Node, NodeSpec, isolated};
-
-use crate::{TIMEOUT, new_lab};
+use crate::new_lab;
 
 #[test]
 fn two_nodes_of_one_cluster_share_a_host() {
     isolated(|| {
         let lab = new_lab();
         let home = lab.home(1);
-        let second = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(2, "venus")
-        }
-        .with("mesh", "port = 51821");
+        let second = lab
+            .spec(2, "venus")
+            .with_master("mars")
+            .with("mesh", "port = 51821");
         let mut nodes = [
             lab.node(&home, lab.spec(1, "mars")),
             lab.node(&home, second),
         ];
         nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        assert!(nodes[0].stop(TIMEOUT).success());
+        wait_for_mesh([&nodes[0], &nodes[1]]);
+        nodes[0].shut_down();
         nodes[1].overlay();
     });
 }
@@ -41,10 +38,7 @@ fn same_named_nodes_of_two_clusters_share_a_host() {
             anchors: vec!["192.168.77.103".to_owned()],
             ..lab.spec(number, name)
         };
-        let here = |number, name: &str| NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(number, name)
-        };
+        let here = |number, name: &str| lab.spec(number, name).with_master("mars");
         let mut nodes = [
             lab.node(&homes[0], here(1, "mars")),
             lab.node(&homes[1], here(2, "venus")),
@@ -52,8 +46,8 @@ fn same_named_nodes_of_two_clusters_share_a_host() {
             lab.node(&homes[1], in_other(4, "venus")),
         ];
         nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        Node::wait_for_mesh(&[&nodes[2], &nodes[3]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
+        wait_for_mesh([&nodes[2], &nodes[3]]);
         for node in &nodes {
             assert_eq!(
                 node.peers().expect("the node is running").len(),

@@ -3,60 +3,45 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Echo, Filter, Node, isolated, isolated_for, until, within};
+use hepto_tests::{
+    Filter, NodeSpec, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh,
+};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::probes::can_ping;
+use crate::timing::record_time;
+use crate::{new_lab, seconds, start_cluster};
 
 #[test]
 #[ignore = "waits for minutes: make test-slow"]
-fn mesh_recovers_within_15s_after_a_90s_outage() {
-    isolated_for(seconds(180), || {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
+fn mesh_recovers_after_a_90s_outage() {
+    isolated(|| {
+        let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         lab.internet
             .cut(nodes[2].home())
             .expect("disconnect the home");
         // The outage duration is the requirement under test, so this is a fixed sleep.
         thread::sleep(seconds(90));
         for to in nodes[2].overlay() {
-            nodes[0].echo(short_echo(to)).expect_err("the link is down");
+            assert!(!can_ping(&nodes[0].space(), to), "the link is down");
         }
-        Node::wait_for_mesh(&all[..2], Instant::now(), TIMEOUT);
+        wait_for_mesh(&nodes[..2]);
         lab.internet
             .heal(nodes[2].home())
             .expect("reconnect the home");
-        Node::wait_for_mesh(&all, Instant::now(), seconds(15));
+        record_time("recovery", wait_for_mesh(&nodes), seconds(15));
     });
 }
 
 #[test]
 fn carrier_loss_and_recovery_are_detected() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus"]);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        let uplink = || {
-            nodes[1]
-                .status()
-                .map(|status| status["network"]["uplink"]["state"].clone())
-        };
-        lab.internet
-            .carrier(nodes[1].home(), false)
-            .expect("turn the carrier off");
-        until(seconds(5), "the uplink is reported down", || {
-            uplink().is_ok_and(|state| state == "down")
-        });
-        lab.internet
-            .carrier(nodes[1].home(), true)
-            .expect("turn the carrier on");
-        until(seconds(5), "the uplink is reported up", || {
-            uplink().is_ok_and(|state| state == "up")
-        });
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), seconds(15));
+        let (lab, nodes) = start_cluster(&["mars", "venus"]);
+        for (carrier, state) in [(false, "down"), (true, "up")] {
+            let changed = lab.internet.carrier(nodes[1].home(), carrier);
+            changed.expect("set the carrier");
+            nodes[1].wait_for_field("/network/uplink/state", state);
+        }
+        record_time("recovery", wait_for_mesh(&nodes), seconds(15));
     });
 }
 
@@ -66,23 +51,16 @@ fn node_waits_for_a_missing_interface() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         nodes[0].start();
-        let text = std::fs::read_to_string(&nodes[1].config).expect("the config file");
-        std::fs::write(&nodes[1].config, text.replace("\"lan0\"", "\"late0\""))
-            .expect("the config file");
+        nodes[1].edit_config("\"lan0\"", "\"late0\"");
         nodes[1].start();
-        let is_waiting = || {
-            nodes[1]
-                .status()
-                .is_ok_and(|status| status["network"]["uplink"]["state"] == "waiting")
-        };
-        until(TIMEOUT, "the node waits for its interface", is_waiting);
+        nodes[1].wait_for_field("/network/uplink/state", "waiting");
         nodes[1].wait_for_log("late0", TIMEOUT);
         nodes[1]
             .home()
             .space()
             .rename("lan0", "late0")
             .expect("rename the interface");
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
     });
 }
 
@@ -90,20 +68,18 @@ fn node_waits_for_a_missing_interface() {
 fn partition_of_two_nodes_does_not_affect_the_third() {
     isolated(|| {
         let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
-        let filter = Filter::partition(&lab.internet, nodes[1].home(), nodes[2].home());
+        // A relay would bypass the partition after a few seconds.
+        let no_relay = |spec: NodeSpec| spec.with("mesh", "relay = false");
+        let mut nodes = lab.nodes_with(&["mars", "venus", "pluto"], no_relay);
+        start_mesh(&mut nodes);
         let [_, to] = nodes[2].overlay();
-        nodes[1].echo(short_echo(to)).expect_err("the link is down");
-        within(TIMEOUT, "the other path still works", || {
-            nodes[0].echo(short_echo(to))
-        });
+        let reaches_pluto = |from: usize| can_ping(&nodes[from].space(), to);
+        let filter = Filter::partition(&lab.internet, nodes[1].home(), nodes[2].home());
+        assert!(!reaches_pluto(1), "the link is down");
+        until(TIMEOUT, "the other path still works", || reaches_pluto(0));
         drop(filter);
-        within(seconds(15), "the nodes reconnect", || {
-            nodes[1].echo(short_echo(to))
-        });
+        let elapsed = until(TIMEOUT, "the nodes reconnect", || reaches_pluto(1));
+        record_time("reconnection", elapsed, seconds(15));
     });
 }
 
@@ -113,26 +89,15 @@ fn partition_of_two_nodes_does_not_affect_the_third() {
 fn no_peer_is_lost_at_5_percent_packet_loss() {
     let minutes = std::env::var("HEPTO_MINUTES").map_or(2, |text| text.parse().expect("a number"));
     isolated_for(seconds(60 * (minutes + 1)), || {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
+        let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let _loss = Filter::loss(&lab.internet, nodes[1].home(), 5);
         let deadline = Instant::now() + seconds(60 * minutes);
         while Instant::now() < deadline {
-            for node in &all {
-                let mesh = node.status().expect("the node responds")["mesh"].take();
+            for node in &nodes {
+                let mesh = node.field("/mesh");
                 assert_eq!(mesh["reachable"], 3, "{}: {mesh:#}", node.name());
             }
             thread::sleep(Duration::from_millis(500));
         }
     });
-}
-
-fn short_echo(to: std::net::IpAddr) -> Echo {
-    Echo {
-        timeout: Duration::from_millis(500),
-        ..Echo::new(to)
-    }
 }

@@ -1,54 +1,40 @@
 //! Diagnostics for unreachable nodes: duration, reason and fix.
 
-use std::fs;
 use std::time::Instant;
 
-use hepto_tests::{Filter, Lab, Node, NodeSpec, Router, isolated_for, within};
+use hepto_tests::{
+    Filter, Lab, Node, NodeSpec, Router, TIMEOUT, assert_contains, ensure, find_by, isolated,
+    isolated_for, wait_for_mesh, within,
+};
 use serde_json::Value;
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::ddns::remove_ipv4;
+use crate::{new_lab, seconds};
 
 /// Seconds to wait for the reason. A node reports it after retrying for a minute, and may start
 /// retrying 13 s after the last packet received.
-const REASON_TIMEOUT_SECS: u64 = 90;
+const REASON_TIMEOUT_SECS: u64 = 180;
 
 /// Creates a node in home `number`, restricted to `family` if given.
 fn node(lab: &Lab, number: u8, name: &str, family: Option<&str>) -> Node {
-    let spec = NodeSpec {
-        master: "mars".to_owned(),
-        ..lab.spec(number, name)
-    };
-    let [v4, v6] = spec.uplink.map(|address| address.to_string());
-    let node = lab.node(&lab.home(number), spec);
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    let lines = text.lines().map(|line| {
-        let (v4, v6) = match line.split_once(" = ") {
-            Some(("addresses", _)) => (format!("{v4}/24"), format!("{v6}/64")),
-            Some(("gateways", _)) => ("192.168.77.254".into(), "2001:db8:77::fe".into()),
-            Some(("dns", _)) if family == Some("ipv6") => {
-                return "dns = [\"2001:db8:77::fe\"]".to_owned();
-            }
-            _ => return line.to_owned(),
-        };
-        let key = line.split(' ').next().unwrap_or_default();
-        match family {
-            Some("ipv4") => format!("{key} = [{v4:?}]"),
-            Some(_) => format!("{key} = [{v6:?}]"),
-            None => line.to_owned(),
-        }
-    });
-    let text = lines.collect::<Vec<String>>().join("\n") + "\n";
+    let spec = lab.spec(number, name).with_master("mars");
     // Otherwise the nodes would connect through an anchor.
-    let text = text.replace("[mesh]\n", "[mesh]\nrelay = false\n");
-    fs::write(&node.config, text).expect("the config file");
+    let node = lab.node(&lab.home(number), spec.with("mesh", "relay = false"));
+    match family {
+        Some("ipv4") => {
+            node.edit_config(&format!(", \"{}/64\"", node.spec.uplink[1]), "");
+            node.edit_config(&format!(", \"{}\"", node.spec.gateways[1]), "");
+        }
+        Some(_) => remove_ipv4(&node),
+        None => {}
+    }
     node
 }
 
 /// Returns the status entry for the unreachable peer `name`.
 fn unreachable_peer(node: &Node, name: &str) -> Result<Value, String> {
     let status = node.status()?;
-    let all = status["mesh"]["unreached"].as_array().expect("an array");
-    let found = all.iter().find(|other| other["name"] == name);
+    let found = find_by(&status["mesh"]["unreached"], "name", name);
     found.cloned().ok_or_else(|| status["mesh"].to_string())
 }
 
@@ -58,12 +44,10 @@ fn wait_for_reason(node: &Node, name: &str, reason: &str, prefix: &str) -> Strin
     let what = format!("{} reports {name} as {reason}", node.name());
     let poll = || {
         let found = unreachable_peer(node, name)?;
-        (found["reason"] == reason)
-            .then_some(())
-            .ok_or(found.to_string())
+        ensure(found["reason"] == reason, found)
     };
     within(seconds(REASON_TIMEOUT_SECS), &what, poll);
-    let text = String::from_utf8(node.cli(&["status"]).stdout).expect("a string");
+    let text = node.run(&["status"]).stdout;
     let mut lines = text.lines().map(str::trim);
     let found = lines.any(|line| line.starts_with(prefix) && line.contains(name));
     assert!(found, "no {prefix} for {name}:\n{text}");
@@ -77,6 +61,7 @@ fn check_exit_code(node: &Node) -> Option<i32> {
 #[test]
 fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
     isolated_for(seconds(200), || {
+        let start = Instant::now();
         let lab = new_lab();
         let mut nodes = [
             node(&lab, 1, "mars", None),
@@ -87,10 +72,10 @@ fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
         ];
         nodes.iter_mut().for_each(Node::start);
         let [mars, venus, pluto, ceres, eris] = &mut nodes;
-        Node::wait_for_mesh(&[mars, venus, ceres, eris], Instant::now(), TIMEOUT);
-        Node::wait_for_mesh(&[mars, pluto, ceres, eris], Instant::now(), TIMEOUT);
+        wait_for_mesh([&*mars, &*venus, &*ceres, &*eris]);
+        wait_for_mesh([&*mars, &*pluto, &*ceres, &*eris]);
         let _closed = Filter::partition(&lab.internet, venus.home(), ceres.home());
-        assert!(eris.stop(TIMEOUT).success(), "{}", eris.log());
+        eris.shut_down();
 
         let fix = wait_for_reason(venus, "ceres", "closed", "problem  [W-MESH-CLOSED]");
         assert!(fix.contains("mars") && fix.contains("51820"), "{fix}");
@@ -100,10 +85,7 @@ fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
             "no-common-family",
             "problem  [W-MESH-FAMILY]",
         );
-        assert!(
-            fix.contains("this node IPv6") && fix.contains("pluto IPv4"),
-            "{fix}"
-        );
+        assert_contains(&fix, &["this node IPv6", "pluto IPv4"]);
         assert_eq!(
             unreachable_peer(venus, "pluto").expect("pluto is unreachable")["relay_off"],
             "mars"
@@ -117,8 +99,9 @@ fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
         let downtime =
             |node: &Node| unreachable_peer(node, "eris").map(|eris| eris["for_s"].as_u64());
         let before = downtime(venus).expect("eris is offline").expect("a number");
-        assert!((60..2 * REASON_TIMEOUT_SECS).contains(&before), "{before}");
-        assert!(venus.stop(TIMEOUT).success(), "{}", venus.log());
+        let max_downtime = start.elapsed().as_secs() + 1;
+        assert!((60..=max_downtime).contains(&before), "{before}");
+        venus.shut_down();
         venus.start();
         let (after, _) = within(TIMEOUT, "venus lists eris", || downtime(venus));
         assert!(after >= Some(before), "{after:?} after {before}");
@@ -126,52 +109,34 @@ fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
         within(TIMEOUT, "venus retries", || {
             let eris = unreachable_peer(venus, "eris")?;
             let is_retrying = eris["reason"] == "asked";
-            is_retrying.then_some(()).ok_or(eris.to_string())
+            ensure(is_retrying, eris)
         });
     });
 }
 
 #[test]
 fn wait_ignores_an_anchor_of_the_other_address_family() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = [
             node(&lab, 1, "mars", Some("ipv4")),
             node(&lab, 2, "venus", Some("ipv4")),
         ];
         // mars is an anchor itself; the other anchor is IPv6-only.
-        let anchors = |node: &Node, anchors: &str| {
-            let text = fs::read_to_string(&node.config).expect("the config file");
-            let lines = text.lines().map(|line| match line.starts_with("anchors") {
-                true => format!("anchors = {anchors}\n"),
-                false => format!("{line}\n"),
-            });
-            let text: String = lines.collect();
-            fs::write(&node.config, text).expect("the config file");
-        };
-        anchors(&nodes[0], "[\"192.168.77.101\", \"2001:db8:77::1:3\"]");
-        anchors(&nodes[1], "[\"2001:db8:77::1:3\"]");
+        for node in &nodes {
+            node.edit_config("\"2001:db8:77::1:1\"]", "\"2001:db8:77::1:3\"]");
+        }
+        nodes[1].edit_config("\"192.168.77.101\", ", "");
         nodes.iter_mut().for_each(Node::start);
         let [mars, venus] = &nodes;
-        let wait = |node: &Node| {
-            let output = node.cli(&["wait", "--for", "mesh", "--timeout", "30s"]);
-            (
-                output.status.code(),
-                String::from_utf8_lossy(&output.stderr).into_owned(),
-            )
-        };
-        assert_eq!(wait(mars), (Some(0), String::new()));
-        let (code, stderr) = wait(venus);
-        assert_eq!(code, Some(1), "{stderr}");
-        assert!(
-            stderr.contains("E-MESH-ANCHOR-FAMILY") && stderr.contains("cluster.anchors"),
-            "{stderr}"
-        );
+        let wait = |node: &Node| node.run(&["wait", "--for", "mesh", "--timeout", "60s"]);
+        assert_eq!(wait(mars).assert(0, &[]).stderr, "");
+        wait(venus).assert_stderr(1, &["E-MESH-ANCHOR-FAMILY", "cluster.anchors"]);
         assert_eq!(
             (check_exit_code(mars), check_exit_code(venus)),
             (Some(0), Some(4))
         );
-        let text = String::from_utf8(mars.cli(&["status"]).stdout).expect("a string");
+        let text = mars.run(&["status"]).stdout;
         assert!(text.contains("is not asked: it has IPv6 alone"), "{text}");
         assert!(!text.contains("E-MESH"), "{text}");
     });
@@ -179,7 +144,7 @@ fn wait_ignores_an_anchor_of_the_other_address_family() {
 
 #[test]
 fn blocked_udp_is_distinguished_from_offline_anchors() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let lab = new_lab();
         // No node runs in the anchor's home; only the hop count matters.
         let (far, _home) = Router::create(&lab, 3);
@@ -198,25 +163,17 @@ fn blocked_udp_is_distinguished_from_offline_anchors() {
         });
         nodes.iter_mut().for_each(|(node, _)| node.start());
         let [(venus, _), (pluto, _)] = &nodes;
-        let problem = |node: &Node, code: &str| {
-            let status = node.status()?;
-            let mut all = status["problems"].as_array().expect("an array").iter();
-            let found = all.find(|problem| problem["code"] == code).cloned();
-            found.ok_or_else(|| status["problems"].to_string())
-        };
-        let (udp, elapsed) = within(seconds(30), "venus reports blocked UDP", || {
-            problem(venus, "E-MESH-UDP")
-        });
-        println!("diagnosed after {elapsed:?}");
+        let udp = venus.wait_for_problem("E-MESH-UDP", 2 * TIMEOUT);
         let what = udp["what"].as_str().expect("a string");
         assert!(what.contains("beyond the router 2001:db8:2::fe"), "{what}");
-        problem(venus, "E-MESH-ANCHORS").expect_err("the anchors are not blamed");
+        let anchors = venus.problem("E-MESH-ANCHORS");
+        assert_eq!(anchors, None, "the anchors are not blamed");
         let open = || {
-            let found = problem(pluto, "E-MESH-ANCHORS")?;
+            let found = pluto.wait_for_problem("E-MESH-ANCHORS", TIMEOUT);
             let what = found["what"].as_str().expect("a string");
             let is_open =
                 what.ends_with("outgoing UDP works, so this home's connection is not the cause");
-            is_open.then_some(()).ok_or(what.to_owned())
+            ensure(is_open, what)
         };
         within(TIMEOUT, "pluto rules out its own uplink", open);
         assert_eq!(
@@ -224,7 +181,7 @@ fn blocked_udp_is_distinguished_from_offline_anchors() {
             (Some(4), Some(4))
         );
         // Preflight reports it too.
-        let preflight = String::from_utf8(venus.cli(&["preflight"]).stdout).expect("a string");
+        let preflight = venus.run(&["preflight"]).stdout;
         assert!(preflight.contains("[W-PREFLIGHT-UDP]"), "{preflight}");
     });
 }

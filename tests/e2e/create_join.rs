@@ -4,26 +4,22 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
 use hepto_lab::Home;
-use hepto_tests::{LAN, Lab, advertise_prefix, isolated_for, stand_in, until};
+use hepto_tests::{
+    LAN, Lab, Outcome, TIMEOUT, advertise_prefix, assert_contains, isolated, net, serve_dns, shell,
+    stand_in, until,
+};
 use ipnet::IpNet;
 
-use crate::dns::{bind_mount_file, serve_dns};
-use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
+use crate::dns::bind_mount_file;
+use crate::{PROGRAM, new_lab};
 
 /// The lab router's IPv4 and IPv6 addresses. It is also the resolver.
 const ROUTER: [&str; 2] = ["192.168.77.254", "2001:db8:77::fe"];
-/// DNS root servers that preflight queries.
-const DNS_ROOTS: [&str; 2] = ["193.0.14.129", "2001:7fd::1"];
-
-fn net(text: &str) -> IpNet {
-    text.parse().expect("valid CIDR address")
-}
 
 /// A machine in a home with a router and a resolver.
 struct Machine {
@@ -35,15 +31,8 @@ impl Machine {
     /// Creates a machine with these addresses and a default route for each of their families.
     fn new(addresses: &[&str]) -> Machine {
         let lab = new_lab();
-        let internet_ns = lab.internet.space();
-        let roots = DNS_ROOTS.map(|root| {
-            net(&format!(
-                "{root}/{}",
-                if root.contains(':') { 128 } else { 32 }
-            ))
-        });
-        internet_ns.address("lo", &roots).expect("add addresses");
-        serve_dns(internet_ns, &[&ROUTER[..], &DNS_ROOTS].concat());
+        lab.serve_dns_roots();
+        serve_dns(lab.internet.space(), &ROUTER);
         let addresses: Vec<IpNet> = addresses.iter().map(|text| net(text)).collect();
         let home = lab
             .internet
@@ -72,39 +61,26 @@ impl Machine {
         self.lab.directory.join("hepto").join(name)
     }
 
-    /// Runs `hepto-node create` for the lab's cluster. Returns the exit code and all output.
-    fn create(&self, extra_args: &[&str]) -> (i32, String) {
+    /// Runs `hepto-node create` for the lab's cluster.
+    fn create(&self, extra_args: &[&str]) -> Outcome {
         self.create_cluster(&self.lab.cluster, extra_args)
     }
 
     /// Like `create`, for the given cluster.
-    fn create_cluster(&self, cluster: &str, extra_args: &[&str]) -> (i32, String) {
+    fn create_cluster(&self, cluster: &str, extra_args: &[&str]) -> Outcome {
         self.setup(&[&["create", cluster, "--no-k3s"], extra_args].concat())
     }
 
     /// Runs `create` or `join` non-interactively, with config and storage in the lab directory.
-    fn setup(&self, args: &[&str]) -> (i32, String) {
+    fn setup(&self, args: &[&str]) -> Outcome {
         let directory = self.lab.directory.display();
         let mut command = Command::new(PROGRAM);
-        command
-            .args(args)
-            .args([
-                "--yes".to_owned(),
-                format!("--out={directory}/hepto"),
-                format!("--storage={directory}/srv"),
-            ])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let child = self
-            .home
-            .space()
-            .spawn(&mut command)
-            .expect("spawn hepto-node");
-        let output = child.wait_with_output().expect("wait for the process");
-        let text = [output.stdout, output.stderr].concat();
-        let text = String::from_utf8_lossy(&text).into_owned();
-        (output.status.code().expect("an exit code"), text)
+        command.args(args).args([
+            "--yes".to_owned(),
+            format!("--out={directory}/hepto"),
+            format!("--storage={directory}/srv"),
+        ]);
+        Outcome::in_space(self.home.space(), &mut command)
     }
 
     /// Runs a command against a running node and returns its stdout.
@@ -112,14 +88,7 @@ impl Machine {
         let config = self.file(&format!("{node}.toml"));
         let mut command = Command::new(PROGRAM);
         command.args(args).arg("--config").arg(config);
-        command.stdout(Stdio::piped()).stderr(Stdio::null());
-        let child = self
-            .home
-            .space()
-            .spawn(&mut command)
-            .expect("spawn hepto-node");
-        let output = child.wait_with_output().expect("wait for the process");
-        String::from_utf8_lossy(&output.stdout).into_owned()
+        Outcome::in_space(self.home.space(), &mut command).stdout
     }
 
     fn config(&self, node: &str) -> toml::Table {
@@ -170,11 +139,10 @@ fn start(machine: &Machine, output: &str) -> std::process::Child {
 
 #[test]
 fn create_works_without_systemd_and_resumes_after_failure() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let machine = Machine::new(&["192.168.77.1/24", "2001:db8:77::1/64"]);
-        let (code, output) = machine.create(&["--name=mars", "--interface=nothing"]);
-        assert_eq!(code, 1, "{output}");
-        assert!(output.contains("E-SETUP-ROUTER"), "{output}");
+        let outcome = machine.create(&["--name=mars", "--interface=nothing"]);
+        outcome.assert(1, &["E-SETUP-ROUTER"]);
 
         // Another device has the requested address. Preflight detects this before the node starts.
         let neighbour = machine.lab.home(2);
@@ -182,13 +150,8 @@ fn create_works_without_systemd_and_resumes_after_failure() {
             .space()
             .address(LAN, &[net("192.168.77.99/24")])
             .expect("add an address");
-        let (code, output) =
-            machine.create(&["--name=mars", "--address=192.168.77.99", "--ingress"]);
-        assert_eq!(code, 1, "{output}");
-        assert!(
-            output.contains("E-NET-ADDR-DUP") && output.contains("E-SETUP-PREFLIGHT"),
-            "{output}"
-        );
+        let outcome = machine.create(&["--name=mars", "--address=192.168.77.99", "--ingress"]);
+        outcome.assert(1, &["E-NET-ADDR-DUP", "E-SETUP-PREFLIGHT"]);
         let keys = || {
             ["overlay", "cluster"].map(|purpose| {
                 let file = machine.file(&format!("{}.{purpose}.key", machine.lab.cluster));
@@ -202,8 +165,8 @@ fn create_works_without_systemd_and_resumes_after_failure() {
         fs::write(&path, text + "\n[metrics]\nlisten = \"127.0.0.1:9586\"\n")
             .expect("write the config");
 
-        let (code, output) = machine.create(&["--name=mars", "--address=192.168.77.98"]);
-        assert_eq!(code, 0, "{output}");
+        let outcome = machine.create(&["--name=mars", "--address=192.168.77.98"]);
+        let output = &outcome.assert(0, &[]).text;
         assert_eq!(keys(), original_keys, "the rerun reuses the existing keys");
         let ingress = &machine.config("mars")["ingress"];
         assert_eq!(ingress["enabled"].as_bool(), Some(true));
@@ -212,21 +175,17 @@ fn create_works_without_systemd_and_resumes_after_failure() {
         let addresses = machine.addresses("mars");
         assert!(addresses[0].starts_with("2001:db8:77:0:"), "{addresses:?}");
         assert_eq!(addresses[1], "192.168.77.98/24");
-        let mut node = start(&machine, &output);
+        let mut node = start(&machine, output);
 
-        let (code, output) = machine.create(&["--name=mars"]);
+        let outcome = machine.create(&["--name=mars"]);
+        let output = &outcome.assert(0, &[]).text;
         let public = addresses[0].trim_end_matches("/64");
-        assert_eq!(code, 0, "{output}");
-        assert!(
-            output.contains(&format!("find this home at {public}")),
-            "{output}"
-        );
+        assert_contains(output, &[&format!("find this home at {public}")]);
 
         // The machine already has a node of this cluster. Another `create` would make a second
         // cluster with the same name.
-        let (code, output) = machine.create(&["--name=venus"]);
-        assert_eq!(code, 78, "{output}");
-        assert!(output.contains("E-CREATE-EXISTS"), "{output}");
+        let outcome = machine.create(&["--name=venus"]);
+        outcome.assert(78, &["E-CREATE-EXISTS"]);
         node.kill().expect("kill the node");
         node.wait().expect("wait for the process");
     });
@@ -234,27 +193,24 @@ fn create_works_without_systemd_and_resumes_after_failure() {
 
 #[test]
 fn create_works_without_ipv6_and_second_node_avoids_conflicts() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let machine = Machine::new(&["192.168.77.1/24"]);
-        let (code, output) = machine.create(&["--name=mars"]);
-        assert_eq!(code, 0, "{output}");
-        assert!(output.contains("this home has no IPv6"), "{output}");
+        let outcome = machine.create(&["--name=mars"]);
+        let output = &outcome.assert(0, &["this home has no IPv6"]).text;
         let [first] = &machine.addresses("mars")[..] else {
             panic!("{output}")
         };
-        let mut node = start(&machine, &output);
-        let (code, output) = machine.create(&["--name=mars"]);
-        assert_eq!(code, 0, "{output}");
-        assert!(output.contains("Nobody finds this home yet"), "{output}");
+        let mut node = start(&machine, output);
+        let outcome = machine.create(&["--name=mars"]);
+        outcome.assert(0, &["Nobody finds this home yet"]);
 
         // A node of another cluster on the same machine.
         let other = format!("{}b", machine.lab.cluster);
-        let (code, output) = machine.create_cluster(&other, &["--name=mars"]);
-        assert_eq!(code, 78, "{output}");
-        assert!(output.contains("E-SETUP-TAKEN"), "{output}");
-        let (code, output) =
+        let outcome = machine.create_cluster(&other, &["--name=mars"]);
+        outcome.assert(78, &["E-SETUP-TAKEN"]);
+        let outcome =
             machine.create_cluster(&other, &["--name=venus", "--anchor=venus.example.org"]);
-        assert_eq!(code, 0, "{output}");
+        outcome.assert(0, &[]);
         let second = machine.addresses("venus");
         assert!(second.len() == 1 && second[0] != *first, "{second:?}");
         let config = machine.config("venus");
@@ -268,26 +224,17 @@ fn create_works_without_ipv6_and_second_node_avoids_conflicts() {
     });
 }
 
-/// Dropping this stops the router advertisements.
-struct AdvertisementGuard(Arc<AtomicBool>);
-
-impl Drop for AdvertisementGuard {
-    fn drop(&mut self) {
-        self.0.store(false, Ordering::Relaxed);
-    }
-}
-
 #[test]
 fn create_without_ipv4_uses_router_advertisements() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let machine = Machine::new(&[]);
-        let running = Arc::new(AtomicBool::new(true));
         thread::scope(|scope| {
-            let guard = AdvertisementGuard(running.clone());
-            scope.spawn(|| {
-                while running.load(Ordering::Relaxed) {
-                    advertise_prefix(machine.lab.internet.space(), "2001:db8:77::", 3600);
-                    thread::sleep(Duration::from_millis(500));
+            // Dropping the guard stops the router advertisements.
+            let (guard, dropped) = mpsc::channel::<()>();
+            let (router, interval) = (machine.lab.internet.space(), Duration::from_millis(500));
+            scope.spawn(move || {
+                while dropped.recv_timeout(interval) == Err(mpsc::RecvTimeoutError::Timeout) {
+                    advertise_prefix(router, "2001:db8:77::", 3600);
                 }
             });
             until(TIMEOUT, "the machine has its own address", || {
@@ -296,13 +243,12 @@ fn create_without_ipv4_uses_router_advertisements() {
                     .expect("enter the namespace")
                     .is_ok_and(|found| !found.is_empty())
             });
-            let (code, output) = machine.create(&["--name=mars"]);
-            assert_eq!(code, 0, "{output}");
-            assert!(output.contains("this home has no IPv4"), "{output}");
+            let outcome = machine.create(&["--name=mars"]);
+            let output = &outcome.assert(0, &["this home has no IPv4"]).text;
             assert_eq!(machine.addresses("mars"), ["auto"]);
-            let mut node = start(&machine, &output);
-            let (code, output) = machine.create(&["--name=mars"]);
-            assert_eq!(code, 0, "{output}");
+            let mut node = start(&machine, output);
+            let outcome = machine.create(&["--name=mars"]);
+            outcome.assert(0, &[]);
             // The anchor address was computed before the router advertised the prefix to the node.
             let anchor = machine.config("mars")["cluster"]["anchors"][0].clone();
             let anchor = anchor.as_str().expect("valid address");
@@ -320,32 +266,21 @@ fn create_without_ipv4_uses_router_advertisements() {
 
 #[test]
 fn full_disk_and_link_down_are_reported_and_leave_no_files() {
-    isolated_for(seconds(60), || {
+    isolated(|| {
         let machine = Machine::new(&["192.168.77.1/24"]);
-        let assert_fails = |code: &str, exit: i32| {
-            let (actual, output) = machine.create(&["--name=mars"]);
-            assert!(
-                actual == exit && output.contains(code),
-                "{code}: {actual}: {output}"
-            );
-        };
+        let create = || machine.create(&["--name=mars"]);
         let config_dir = machine.lab.directory.join("hepto");
         fs::create_dir(&config_dir).expect("create a directory");
-        let shell = |script: &str| {
-            let mut shell = Command::new("sh");
-            shell.args(["-ec", script]).current_dir(&config_dir);
-            let shell = machine.home.space().spawn(&mut shell).expect("spawn sh");
-            shell.wait_with_output().expect("wait for the process");
-        };
-        shell("mount -t tmpfs -o size=8k none .; cd \"$PWD\"; cat /dev/zero >full || true");
-        assert_fails("E-KEY-WRITE", 1);
-        shell("umount .");
+        let run = |script| shell(machine.home.space(), &format!("d={config_dir:?}; {script}"));
+        run("mount -t tmpfs -o size=8k none $d; cat /dev/zero >$d/full || true");
+        create().assert(1, &["E-KEY-WRITE"]);
+        run("umount $d");
         machine
             .home
             .space()
             .set_up(LAN, false)
             .expect("set the link down");
-        assert_fails("E-SETUP-ROUTER", 1);
+        create().assert(1, &["E-SETUP-ROUTER"]);
         assert_eq!(
             fs::read_dir(&config_dir)
                 .expect("list the directory")
@@ -357,37 +292,35 @@ fn full_disk_and_link_down_are_reported_and_leave_no_files() {
 
 #[test]
 fn join_on_the_masters_machine_succeeds_after_a_timeout() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let machine = Machine::new(&["192.168.77.1/24", "2001:db8:77::1/64"]);
         let k3s = format!("--k3s={}", stand_in(PROGRAM).display());
         let create = || machine.setup(&["create", &machine.lab.cluster, "--name=mars", &k3s]);
-        let (code, output) = create();
-        assert_eq!(code, 0, "{output}");
-        let mut mars = start(&machine, &output);
-        assert_eq!(create().0, 0, "the rerun waits until k3s is ready");
+        let outcome = create();
+        let output = &outcome.assert(0, &[]).text;
+        let mut mars = start(&machine, output);
+        assert_eq!(create().code, 0, "the rerun waits until k3s is ready");
         let token = machine.cli(&["invite", "venus"], "mars");
         let join = || machine.setup(&["join", token.trim(), &k3s]);
 
         // The master loses power right after the invitation.
         mars.kill().expect("kill the node");
         mars.wait().expect("wait for the process");
-        let (code, failure) = join();
-        assert_eq!(code, 1, "{failure}");
-        assert!(failure.contains("E-JOIN-SILENCE"), "{failure}");
+        let outcome = join();
+        outcome.assert(1, &["E-JOIN-SILENCE"]);
         assert!(!machine.file("venus.toml").exists());
 
-        let mut mars = start(&machine, &output);
+        let mut mars = start(&machine, output);
         create();
-        let (code, output) = join();
-        assert_eq!(code, 0, "{output}");
+        let outcome = join();
+        let output = &outcome.assert(0, &[]).text;
         assert_eq!(
             machine.config("venus")["mesh"]["port"].as_integer(),
             Some(51821)
         );
-        let mut venus = start(&machine, &output);
-        let (code, output) = join();
-        assert_eq!(code, 0, "{output}");
-        assert!(output.contains("2 of 2 nodes reachable"), "{output}");
+        let mut venus = start(&machine, output);
+        let outcome = join();
+        outcome.assert(0, &["2 of 2 nodes reachable"]);
         // Its k3s agent authenticated with the agent key.
         until(TIMEOUT, "k3s of venus is ready", || {
             let status = machine.cli(&["status", "--json"], "venus");

@@ -2,15 +2,14 @@
 
 pub mod provider;
 
-use std::fs;
 use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, until, within};
+use hepto_tests::{Lab, Node, NodeSpec, Router, ensure, isolated_for, until, within};
 
 use crate::dns::bind_mount_file;
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::{new_lab, seconds};
 use provider::{ADDRESS, HOST, NAME, Provider, TOKEN, USERNAME};
 
 /// Covers the detection of a lost peer, and the client's rate limit.
@@ -54,47 +53,24 @@ fn anchor(lab: &Lab, provider: &Provider, token: &str, nat: bool) -> (Router, No
     let (router, mut node) = node_behind_nat(lab, 1, "mars", configure);
     router.forward_port(51820);
     let certificate = provider.certificate.display().to_string();
-    node.environment.push(("SSL_CERT_FILE".into(), certificate));
+    node.set_env("SSL_CERT_FILE", certificate);
     (router, node)
-}
-
-/// Replaces `old` in the config file of a stopped node.
-fn edit_config(node: &Node, old: &str, new: &str) {
-    let config = fs::read_to_string(&node.config).expect("the config");
-    assert!(config.contains(old), "{config}");
-    fs::write(&node.config, config.replace(old, new)).expect("the config");
 }
 
 /// Removes IPv4 from the uplink of a stopped node. Its host keeps IPv4, for the resolver.
 pub fn remove_ipv4(node: &Node) {
-    edit_config(node, &format!("\"{}/24\", ", node.spec.uplink[0]), "");
+    node.edit_config(&format!("\"{}/24\", ", node.spec.uplink[0]), "");
     let [ipv4, ipv6] = node.spec.gateways;
-    edit_config(node, &format!("\"{ipv4}\", "), "");
-    edit_config(node, &ipv4.to_string(), &ipv6.to_string());
+    node.edit_config(&format!("\"{ipv4}\", "), "");
+    node.edit_config(&ipv4.to_string(), &ipv6.to_string());
 }
 
 fn wait_for_address(node: &Node, provider: &Provider, address: Ipv4Addr) {
-    within(LONG, "the name has the address", || {
-        let status = node.status()?;
+    node.wait_for_status(LONG, "the name has the address", |status| {
         let ddns = &status["ddns"];
-        let is_current = ddns["up_to_date"] == true && ddns["addresses"][0] == address.to_string();
-        let error = || format!("{ddns} {}", status["problems"]);
-        is_current.then_some(()).ok_or_else(error)
+        ddns["up_to_date"] == true && ddns["addresses"][0] == address.to_string()
     });
     assert_eq!(provider.state().record(), Some(address));
-}
-
-pub fn wait_for_problem(node: &Node, code: &str) {
-    within(LONG, code, || {
-        let problems = node.status()?["problems"].to_string();
-        problems.contains(code).then_some(()).ok_or(problems)
-    });
-}
-
-fn output(node: &Node, command: &str) -> String {
-    let output = node.cli(&[command]);
-    assert!(output.status.success(), "{command}: {output:?}");
-    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 /// The peer's router drops packets from the anchor's new address, so only DNS can reconnect them.
@@ -116,12 +92,12 @@ fn peer_finds_the_anchor_after_its_address_changes() {
         within(LONG, "venus reaches the new address", || {
             let peer = venus.peers()?[0].clone();
             let is_back = peer["session"] == true && peer["endpoint"] == "203.0.113.11:51820";
-            is_back.then_some(()).ok_or(peer.to_string())
+            ensure(is_back, peer)
         });
-        let status = output(&mars, "status");
+        let status = mars.run(&["status"]).success();
         let line = format!("{NAME}: up to date, 203.0.113.11");
         assert!(status.contains(&line), "{status}");
-        for text in [status, output(&mars, "diagnose"), mars.log()] {
+        for text in [status, mars.run(&["diagnose"]).success(), mars.log()] {
             assert!(!text.contains(TOKEN), "{text}");
         }
     });
@@ -135,14 +111,14 @@ fn wrong_token_is_not_retried_until_it_is_replaced() {
         let wrong = "a-token-with-a-typing-error";
         let (_router, mut mars) = anchor(&lab, &provider, wrong, true);
         mars.start();
-        wait_for_problem(&mars, "E-DDNS-REJECTED");
-        assert!(mars.stop(TIMEOUT).success());
+        mars.wait_for_problem("E-DDNS-REJECTED", LONG);
+        mars.shut_down();
         mars.start();
-        wait_for_problem(&mars, "E-DDNS-REJECTED");
+        mars.wait_for_problem("E-DDNS-REJECTED", LONG);
         // Longer than a node without saved state waits before its first update.
         thread::sleep(seconds(10));
         assert_eq!(provider.state().rejected, 1);
-        for text in [output(&mars, "diagnose"), mars.log()] {
+        for text in [mars.run(&["diagnose"]).success(), mars.log()] {
             assert!(text.contains("E-DDNS-REJECTED"), "{text}");
             assert!(!text.contains(wrong), "{text}");
         }
@@ -159,13 +135,11 @@ fn hanging_provider_does_not_block_the_node() {
         provider.state().hangs = true;
         let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);
         mars.start();
-        until(LONG, "a request hangs", || {
-            !provider.state().hanging.is_empty()
-        });
+        until(LONG, "a request hangs", || provider.state().hanging > 0);
         let status = mars.status().expect("the node responds");
         assert_eq!(status["ddns"]["up_to_date"], false);
         provider.state().hangs = false;
-        output(&mars, "reload");
+        mars.run(&["reload"]).success();
         wait_for_address(&mars, &provider, public(1));
     });
 }
@@ -178,18 +152,11 @@ fn error_text_with_http_200_is_not_up_to_date() {
         provider.state().records.insert(NAME.into(), public(99));
         provider.state().error_text = Some("ERROR: Unable to locate this record");
         let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);
-        edit_config(&mars, "\"ovh\"", "\"url\"");
-        edit_config(
-            &mars,
-            "/nic/update",
-            "/nic/update?system=dyndns&hostname={name}",
-        );
+        mars.edit_config("\"ovh\"", "\"url\"");
+        mars.edit_config("/nic/update", "/nic/update?system=dyndns&hostname={name}");
         mars.start();
-        wait_for_problem(&mars, "W-DDNS-UPDATE");
-        assert_eq!(
-            mars.status().expect("a status")["ddns"]["up_to_date"],
-            false
-        );
+        mars.wait_for_problem("W-DDNS-UPDATE", LONG);
+        assert_eq!(mars.field("/ddns/up_to_date"), false);
         provider.state().error_text = None;
         lab.secret("ddns.token", TOKEN);
         wait_for_address(&mars, &provider, public(1));
@@ -202,9 +169,9 @@ fn ipv6_only_node_reports_a_provider_without_ipv6() {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);
-        edit_config(&mars, "families = [\"ipv4\"]", "");
+        mars.edit_config("families = [\"ipv4\"]", "");
         remove_ipv4(&mars);
         mars.start();
-        wait_for_problem(&mars, "W-DDNS-IPV6-ONLY");
+        mars.wait_for_problem("W-DDNS-IPV6-ONLY", LONG);
     });
 }

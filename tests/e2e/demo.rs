@@ -4,55 +4,41 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
-use hepto_tests::{Home, Inventory, Lab, isolated, isolated_for, stand_in, within};
+use hepto_tests::{
+    Home, Inventory, Lab, Outcome, TIMEOUT, assert_contains, assert_lacks, ensure, isolated,
+    replace_file, stand_in, within,
+};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
+use crate::{PROGRAM, new_lab};
 
 #[test]
 fn demo_shows_three_nodes_and_an_outage_and_cleans_up() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
-        let output = start(&lab, &home, &["--break"])
-            .wait_with_output()
-            .expect("wait for the command");
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{stdout}{stderr}");
-        for needle in [
-            "grumpy",
-            "sleepy",
-            "happy",
-            "from \\ to",
-            "bit/s",
-            "100 % loss",
-            "again after",
-        ] {
-            assert!(stdout.contains(needle), "{needle} in:\n{stdout}");
-        }
+        let stdout = run(&lab, &home, &["--break"]).success();
+        assert_contains(&stdout, &["grumpy", "sleepy", "happy"]);
+        assert_contains(
+            &stdout,
+            &["from \\ to", "bit/s", "100 % loss", "again after"],
+        );
         assert_no_leaks(&lab, &home, &before);
     });
 }
 
 #[test]
 fn demo_runs_k3s_in_every_home_and_cleans_up() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
         let k3s = stand_in(PROGRAM);
         let k3s = k3s.to_str().expect("a path in UTF-8");
-        let output = start(&lab, &home, &["--k3s", k3s])
-            .wait_with_output()
-            .expect("wait for the command");
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(output.status.success(), "{stderr}");
+        let outcome = run(&lab, &home, &["--k3s", k3s]);
+        let stderr = &outcome.assert(0, &[]).stderr;
         for name in ["grumpy", "sleepy", "happy"] {
-            assert!(
-                stderr.contains(&format!("k3s of {name} is ready")),
-                "{stderr}"
-            );
+            assert_contains(stderr, &[&format!("k3s of {name} is ready")]);
         }
         assert!(!stderr.contains("warning"), "{stderr}");
         assert_no_leaks(&lab, &home, &before);
@@ -61,7 +47,7 @@ fn demo_runs_k3s_in_every_home_and_cleans_up() {
 
 #[test]
 fn interrupted_demo_cleans_up() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
         for (signal, stage) in [
@@ -97,13 +83,10 @@ fn failed_demo_reports_the_cause_and_cleans_up() {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
         let fails = |k3s: &str| {
-            let output = start(&lab, &home, &["--nodes", "2", "--k3s", k3s])
-                .wait_with_output()
-                .expect("wait for the command");
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!(output.status.code(), Some(1), "{stderr}");
+            let outcome = run(&lab, &home, &["--nodes", "2", "--k3s", k3s]);
+            outcome.assert(1, &[]);
             assert_no_leaks(&lab, &home, &before);
-            stderr
+            outcome.stderr
         };
         for (program, value) in [
             ("/bin/false", "/bin/false"),
@@ -111,12 +94,7 @@ fn failed_demo_reports_the_cause_and_cleans_up() {
             ("/bin/nothing", "No such file"),
         ] {
             let stderr = fails(program);
-            assert!(
-                ["[E-DEMO-K3S]", program, value]
-                    .iter()
-                    .all(|part| stderr.contains(part)),
-                "{stderr}"
-            );
+            assert_contains(&stderr, &["[E-DEMO-K3S]", program, value]);
             assert!(
                 !stderr.contains("building"),
                 "must fail before setup: {stderr}"
@@ -126,7 +104,7 @@ fn failed_demo_reports_the_cause_and_cleans_up() {
         let script = lab.directory.join("refuses");
         let text = "#!/bin/sh\n[ \"$1\" = --version ] && exec echo k3s version v0.0.0\n\
                     echo \"no k3s for you: $1\"; exit 64\n";
-        hepto_tests::replace_file(&script, text.as_bytes());
+        replace_file(&script, text.as_bytes());
         let stderr = fails(script.to_str().expect("a path in UTF-8"));
         assert!(stderr.contains("no k3s for you: server"), "{stderr}");
     });
@@ -137,28 +115,21 @@ fn kept_demo_runs_until_its_teardown_command() {
     isolated(|| {
         let (lab, home) = set_up();
         let before = Inventory::of(&home);
-        let output = start(&lab, &home, &["--nodes", "2", "--keep"])
-            .wait_with_output()
-            .expect("wait for the command");
-        let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(
-            output.status.success(),
-            "{stdout}{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let stdout = run(&lab, &home, &["--nodes", "2", "--keep"]).success();
+        let sh = |line| Outcome::of(Command::new("sh").args(["-c", line])).into_result();
         let inspect = stdout
             .lines()
             .find(|line| line.contains("nsenter"))
             .expect("the nsenter command");
-        shell(inspect).expect("the printed command reaches the nodes");
+        sh(inspect).expect("the printed command reaches the nodes");
         let teardown = stdout
             .lines()
             .find_map(|line| line.strip_prefix("To stop the demo: "))
             .expect("a command");
-        shell(teardown).expect("the command works");
+        sh(teardown).expect("the command works");
         within(TIMEOUT, "nothing is left", || {
             let left = Inventory::of(&home).added_since(&before);
-            left.is_empty().then_some(()).ok_or(format!("{left:?}"))
+            ensure(left.is_empty(), format!("{left:?}"))
         });
         assert_no_leaks(&lab, &home, &before);
     });
@@ -183,38 +154,17 @@ fn start(lab: &Lab, home: &Home, arguments: &[&str]) -> Child {
     home.space().spawn(&mut command).expect("spawn hepto-node")
 }
 
-fn shell(line: &str) -> Result<String, String> {
-    let output = Command::new("sh")
-        .args(["-c", line])
-        .output()
-        .expect("spawn sh");
-    let text = format!(
-        "{}{}",
-        String::from_utf8_lossy(&output.stdout),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    if output.status.success() {
-        Ok(text)
-    } else {
-        Err(format!("{line}: {text}"))
-    }
+fn run(lab: &Lab, home: &Home, arguments: &[&str]) -> Outcome {
+    let output = start(lab, home, arguments).wait_with_output();
+    output.expect("wait for the command").into()
 }
 
 fn assert_no_leaks(lab: &Lab, home: &Home, before: &Inventory) {
-    assert_eq!(
-        Inventory::of(home).added_since(before),
-        Vec::<String>::new()
-    );
+    before.assert_no_leaks(home);
     let files = std::fs::read_dir(&lab.directory)
         .expect("the test's directory")
         .flatten();
-    let left: Vec<_> = files
-        .filter(|entry| {
-            entry
-                .file_name()
-                .to_string_lossy()
-                .starts_with("hepto-demo")
-        })
-        .collect();
-    assert!(left.is_empty(), "{left:?}");
+    for entry in files {
+        assert_lacks(entry.file_name().display(), &["hepto-demo"]);
+    }
 }

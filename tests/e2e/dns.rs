@@ -5,18 +5,17 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::thread;
 
 use hepto_lab::Namespaces;
-use hepto_tests::Lab;
+use hepto_tests::{Lab, enter};
 use nix::mount::{MsFlags, mount};
-
-pub(crate) use hepto_tests::serve_dns;
 
 /// Bind-mounts a file with these contents over `path` in the given namespaces.
 pub(crate) fn bind_mount_file(lab: &Lab, space: &Namespaces, path: &str, contents: &str) {
     let file = lab.directory.join(path.trim_start_matches("/etc/"));
     fs::write(&file, contents).expect("write the file");
     let none = None::<&str>;
-    let mounted = space.run(|| mount(Some(&file), path, none, MsFlags::MS_BIND, none));
-    mounted.expect("enter the namespace").expect("bind mount");
+    enter(space, || {
+        mount(Some(&file), path, none, MsFlags::MS_BIND, none)
+    });
 }
 
 /// Starts a DNS server for A records. `lookup` receives the name in lower case; `None` results in
@@ -26,8 +25,7 @@ pub(crate) fn serve_names(
     server: &str,
     lookup: impl Fn(&str) -> Option<Ipv4Addr> + Send + 'static,
 ) {
-    let socket = space.run(|| UdpSocket::bind((server, 53)));
-    let socket = socket.expect("enter the namespace").expect("bind port 53");
+    let socket = enter(space, || UdpSocket::bind((server, 53)));
     thread::spawn(move || {
         let mut packet = [0; 512];
         while let Ok((length, from)) = socket.recv_from(&mut packet) {
@@ -59,18 +57,9 @@ fn build_response(packet: &[u8], lookup: impl Fn(&str) -> Option<Ipv4Addr>) -> O
     // Flags: response, recursion desired and available. RCODE 3 (NXDOMAIN) for an unknown name.
     let rcode = if address.is_some() { 0 } else { 3 };
     let mut response = packet[..2].to_vec();
-    response.extend([
-        0x81,
-        0x80 | rcode,
-        0,
-        1,
-        0,
-        record.is_some().into(),
-        0,
-        0,
-        0,
-        0,
-    ]);
+    response.extend([0x81, 0x80 | rcode]);
+    let section_counts = [1, u16::from(record.is_some()), 0, 0];
+    response.extend(section_counts.map(u16::to_be_bytes).concat());
     response.extend(question);
     if let Some(record) = record {
         // Pointer to the question's name, type A, class IN, TTL 60 s, RDLENGTH 4.

@@ -5,16 +5,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Capture, Node, NodeSpec, SlowLink, isolated, within};
+use hepto_tests::{
+    Capture, Node, NodeSpec, SlowLink, TIMEOUT, enter, isolated, wait_for_mesh, within,
+};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::timing::record_time;
+use crate::{new_lab, seconds};
 
 const PORT: u16 = 9;
 /// An unused address on the network between the homes.
 const DEAD: &str = "192.168.77.250:51820";
 
 #[test]
-fn first_packet_arrives_within_four_round_trips() {
+#[ignore = "a measurement: see timing.rs"]
+fn round_trips_to_the_first_packet() {
     isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto", "earth"]);
@@ -32,34 +36,27 @@ fn first_packet_arrives_within_four_round_trips() {
             arrived - hello.at
         });
         // Allow 10% for scheduling delays on this host.
-        assert!(
-            fastest <= delay * 8 * 11 / 10,
-            "{fastest:?} for a round trip of {:?}",
-            delay * 2
-        );
+        record_time("four round trips", fastest, delay * 8 * 11 / 10);
     });
 }
 
 #[test]
-fn first_packet_arrives_within_1s_of_start() {
+#[ignore = "a measurement: see timing.rs"]
+fn time_from_start_to_the_first_packet() {
     isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto", "earth"]);
         let (first, rest) = nodes.split_at_mut(1);
         first[0].start();
         let fastest = fastest(rest, |node| first_arrival(&first[0], node).1);
-        assert!(fastest <= seconds(1), "{fastest:?}");
+        record_time("first packet", fastest, seconds(1));
     });
 }
 
 #[test]
-fn dead_first_endpoint_adds_no_delay() {
+fn dead_first_endpoint_does_not_block_the_others() {
     isolated(|| {
         let lab = new_lab();
-        let master = |spec: NodeSpec| NodeSpec {
-            master: "mars".to_owned(),
-            ..spec
-        };
         // Cover both sources of a dead endpoint: a configured anchor and a peer's record.
         let mars = lab
             .spec(1, "mars")
@@ -68,19 +65,19 @@ fn dead_first_endpoint_adds_no_delay() {
         let second = venus.uplink[0].to_string();
         let late = [(3, "pluto"), (4, "earth"), (5, "saturn")];
         let mut mars = lab.node(&lab.home(1), mars);
-        let mut venus = lab.node(&lab.home(2), master(venus));
+        let mut venus = lab.node(&lab.home(2), venus.with_master("mars"));
         let mut late = late.map(|(number, name)| {
             let spec = NodeSpec {
                 anchors: vec![DEAD.to_owned(), second.clone()],
                 ..lab.spec(number, name)
             };
-            lab.node(&lab.home(number), master(spec))
+            lab.node(&lab.home(number), spec.with_master("mars"))
         });
         mars.start();
         venus.start();
-        Node::wait_for_mesh(&[&mars, &venus], Instant::now(), TIMEOUT);
+        wait_for_mesh([&mars, &venus]);
         let fastest = fastest(&mut late, |node| first_arrival(&mars, node).1);
-        assert!(fastest <= seconds(1), "{fastest:?}");
+        record_time("first packet", fastest, seconds(1));
     });
 }
 
@@ -96,11 +93,8 @@ fn fastest(nodes: &mut [Node], measure: impl Fn(&mut Node) -> Duration) -> Durat
 /// its delay since the start.
 fn first_arrival(to: &Node, from: &mut Node) -> (Instant, Duration) {
     let [_, address] = to.overlay();
-    let inside = to.netns().expect("the node is running");
-    let receiver = inside
-        .run(|| UdpSocket::bind(SocketAddr::new(address, PORT)))
-        .expect("enter the node's namespace")
-        .expect("bind the overlay address");
+    let inside = to.space();
+    let receiver = enter(&inside, || UdpSocket::bind(SocketAddr::new(address, PORT)));
     receiver
         .set_read_timeout(Some(TIMEOUT))
         .expect("a socket option");

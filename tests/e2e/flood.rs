@@ -1,13 +1,17 @@
 //! Floods of unauthenticated traffic on the mesh port, and of pod traffic on the gossip port.
 
 use std::net::{SocketAddr, TcpStream, UdpSocket};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hepto_tests::{Capture, Echo, Namespaces, Node, isolated};
+use hepto_tests::{Capture, Datagram, Echo, TIMEOUT, enter, isolated, start_mesh, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
+use crate::probes::pod;
+
+/// Payloads to send to each address of the node.
+const FLOOD_SIZE: usize = 25_000;
+/// Payloads per batch. A batch fits into the node's receive buffer.
+const BATCH_SIZE: usize = 50;
 
 #[test]
 fn mesh_survives_a_flood_of_garbage_replays_and_fragments() {
@@ -15,8 +19,8 @@ fn mesh_survives_a_flood_of_garbage_replays_and_fragments() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
         let capture = Capture::start(nodes[0].home());
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
+        let _handshake = capture.wait_for(TIMEOUT, "a handshake", Datagram::is_initiation);
         // Keep only mesh traffic, not port mapping requests.
         let seen = capture
             .datagrams()
@@ -24,40 +28,36 @@ fn mesh_survives_a_flood_of_garbage_replays_and_fragments() {
             .filter(|seen| seen.to.port() == 51820);
         let recorded: Vec<Vec<u8>> = seen.map(|seen| seen.bytes).collect();
         drop(capture);
-        assert!(
-            recorded
-                .iter()
-                .any(|bytes| bytes.starts_with(&[1, 0, 0, 0])),
-            "a handshake was recorded"
-        );
 
         let before = nodes[0].memory().anonymous;
         let neighbor = lab.home(9);
-        let pod = pod(&nodes[1]);
-        let stop = AtomicBool::new(false);
-        let sent = AtomicU64::new(0);
-        let targets = nodes[0]
-            .spec
-            .uplink
-            .map(|address| SocketAddr::new(address, 51820));
-        let gossip = nodes[0]
-            .overlay()
-            .map(|address| SocketAddr::new(address, 7947));
-        let (requests, replies, peak) = thread::scope(|scope| {
-            scope.spawn(|| {
-                neighbor
-                    .space()
-                    .run(|| flood(&targets, &payloads(&recorded), &stop, &sent))
-            });
-            scope.spawn(|| pod.run(|| flood_gossip(gossip[0], &recorded, &stop)));
-            // A busy machine takes longer to send enough packets.
-            let start = Instant::now();
-            let is_enough =
-                || start.elapsed() > seconds(10) && sent.load(Ordering::Relaxed) > 50_000;
-            let result = ping_during_flood(&nodes, is_enough);
-            stop.store(true, Ordering::Relaxed);
-            result
-        });
+        let pod = pod(&nodes[1], 9);
+        let bind = |space, address: &str| enter(space, || UdpSocket::bind((address, 0)));
+        let sockets = ["0.0.0.0", "::"].map(|any| bind(neighbor.space(), any));
+        let pod_socket = bind(&pod, "0.0.0.0");
+        let overlay = nodes[0].overlay();
+        let gossip = SocketAddr::new(overlay[0], 7947);
+        let payloads = payloads(&recorded);
+        let flood: Vec<_> = payloads.iter().cycle().take(FLOOD_SIZE).collect();
+        let (mut requests, mut replies, mut peak) = (0, 0, 0);
+        for batch in flood.chunks(BATCH_SIZE) {
+            for payload in batch {
+                // A full send queue is not an error.
+                for (socket, address) in sockets.iter().zip(nodes[0].spec.uplink) {
+                    socket.send_to(payload, (address, 51820)).ok();
+                }
+                pod_socket.send_to(payload, gossip).ok();
+            }
+            // The pings queue behind the batch, so the node paces the flood.
+            for to in overlay {
+                requests += 1;
+                replies += u32::from(nodes[2].echo(Echo::new(to)).is_ok());
+            }
+            peak = peak.max(nodes[0].memory().anonymous);
+            let connect = || TcpStream::connect_timeout(&gossip, Duration::from_millis(10));
+            let connected = pod.run(connect).expect("enter the pod's namespace");
+            assert!(connected.is_err(), "a pod reached the gossip port");
+        }
         // A full queue may drop some packets, but the mesh must stay up.
         assert!(
             replies * 10 >= requests * 9,
@@ -65,24 +65,8 @@ fn mesh_survives_a_flood_of_garbage_replays_and_fragments() {
         );
         let grown = peak.saturating_sub(before) as f64 / f64::from(1 << 20);
         assert!(grown < 8.0, "the node grew by {grown:.1} MB");
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        wait_for_mesh(&nodes);
     });
-}
-
-/// Pings the target until `is_enough`. Returns the numbers of requests and replies, and the
-/// target's peak memory usage.
-fn ping_during_flood(nodes: &[Node], is_enough: impl Fn() -> bool) -> (u32, u32, u64) {
-    let [ipv4, ipv6] = nodes[0].overlay();
-    let (mut requests, mut replies, mut peak) = (0, 0, 0);
-    while !is_enough() {
-        for to in [ipv4, ipv6] {
-            requests += 1;
-            replies += u32::from(nodes[2].echo(Echo::new(to)).is_ok());
-        }
-        peak = peak.max(nodes[0].memory().anonymous);
-        thread::sleep(Duration::from_millis(50));
-    }
-    (requests, replies, peak)
 }
 
 /// Returns garbage, truncated and replayed datagrams.
@@ -115,45 +99,4 @@ fn payloads(recorded: &[Vec<u8>]) -> Vec<Vec<u8>> {
     }
     payloads.extend([0, 1, 3, 1472].map(noise));
     payloads
-}
-
-fn flood(targets: &[SocketAddr], payloads: &[Vec<u8>], stop: &AtomicBool, sent: &AtomicU64) {
-    let socket = UdpSocket::bind("[::]:0").expect("a socket");
-    let ipv4 = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    while !stop.load(Ordering::Relaxed) {
-        for payload in payloads {
-            for target in targets {
-                let socket = if target.is_ipv4() { &ipv4 } else { &socket };
-                // A full send queue is not an error.
-                sent.fetch_add(
-                    u64::from(socket.send_to(payload, target).is_ok()),
-                    Ordering::Relaxed,
-                );
-            }
-        }
-    }
-}
-
-/// Sends UDP and TCP to the gossip port, from a pod.
-fn flood_gossip(target: SocketAddr, recorded: &[Vec<u8>], stop: &AtomicBool) {
-    let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
-    while !stop.load(Ordering::Relaxed) {
-        for bytes in recorded {
-            socket.send_to(bytes, target).ok();
-        }
-        let connected = TcpStream::connect_timeout(&target, Duration::from_millis(20));
-        assert!(connected.is_err(), "a pod reached the gossip port");
-    }
-}
-
-pub fn pod(node: &Node) -> Namespaces {
-    let pod = Namespaces::private().expect("a pod's namespaces");
-    let nets = ["10.42.9.1/24", "10.42.9.2/24"].map(|net| net.parse().expect("a prefix"));
-    let inside = node.netns().expect("the node is running");
-    inside
-        .join(("pod0", &nets[..1]), (&pod, "eth0", &nets[1..]))
-        .expect("a pod's link");
-    pod.route("0.0.0.0/0".parse().expect("a prefix"), nets[0].addr(), None)
-        .expect("a route");
-    pod
 }

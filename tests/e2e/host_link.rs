@@ -3,16 +3,18 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::unix::fs::MetadataExt;
-use std::process::Command;
 use std::time::Duration;
 
 use hepto_tests::{
-    Echo, Home, Inventory, Lab, Namespaces, Node, echo, isolated, isolated_for, until, within,
+    Home, Inventory, Lab, Namespaces, Node, TIMEOUT, assert_contains, assert_lacks, ensure, enter,
+    isolated, serve_dns, shell, until, within,
 };
 use serde_json::Value;
 
-use crate::dns::{bind_mount_file, serve_dns};
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::dns::bind_mount_file;
+use crate::new_lab;
+use crate::preflight::findings;
+use crate::probes::{can_ping, listen, wait_for_addresses};
 
 /// The host's IPv4 and IPv6 addresses.
 const HOST: [&str; 2] = ["192.168.77.1", "2001:db8:77::1"];
@@ -48,26 +50,9 @@ fn set_host_link(node: &Node, link: bool) {
     fs::write(&node.config, text + "\n").expect("the config file");
 }
 
-fn reload(node: &Node) {
-    let output = node.cli(&["reload", "--wait"]);
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-}
-
 /// Waits until the node is up and has its uplink addresses.
 fn wait_until_up(node: &Node) -> Namespaces {
-    for address in node.spec.uplink {
-        within(TIMEOUT, "the node has its addresses", || {
-            let bound = node.netns()?.run(|| UdpSocket::bind((address, 0)));
-            let bound = bound.map_err(|error| error.to_string())?;
-            bound.map_err(|error| error.to_string())
-        });
-    }
-    until(TIMEOUT, "the node is up", || node.status().is_ok());
-    node.netns().expect("the node is running")
+    wait_for_addresses(node, node.spec.uplink)
 }
 
 fn can_connect(from: &Namespaces, to: SocketAddr) -> bool {
@@ -75,27 +60,9 @@ fn can_connect(from: &Namespaces, to: SocketAddr) -> bool {
     from.run(connect).expect("enter the namespace").is_ok()
 }
 
-fn can_ping(from: &Namespaces, to: IpAddr) -> bool {
-    let request = Echo {
-        timeout: Duration::from_millis(500),
-        ..Echo::new(to)
-    };
-    from.run(|| echo(request))
-        .expect("enter the namespace")
-        .is_ok()
-}
-
-fn listen(space: &Namespaces, port: u16) -> TcpListener {
-    let bound = space.run(|| TcpListener::bind(("::", port)));
-    bound.expect("enter the namespace").expect("a free port")
-}
-
 /// Tests ping and TCP from host to node and from node to host, over IPv4 and IPv6.
 fn connectivity(node: &Node) -> Vec<bool> {
-    let (host, inside) = (
-        node.home().space(),
-        node.netns().expect("the node is running"),
-    );
+    let (host, inside) = (node.home().space(), node.space());
     let _listeners = [listen(host, 9000), listen(&inside, OPEN)];
     let mut found = Vec::new();
     for address in node.spec.uplink {
@@ -109,8 +76,20 @@ fn connectivity(node: &Node) -> Vec<bool> {
     found
 }
 
+fn wait_for_connectivity(node: &Node) {
+    within(TIMEOUT, "the host and the node reach each other", || {
+        let found = connectivity(node);
+        ensure(found == [true; 8], format!("{found:?}"))
+    });
+}
+
+fn link_name(node: &Node) -> String {
+    let status = link_status(node);
+    status["link"].as_str().expect("a name").to_owned()
+}
+
 fn link_status(node: &Node) -> Value {
-    node.status().expect("the node is running")["network"]["host_link"].clone()
+    node.field("/network/host_link")
 }
 
 /// Lists the host's `hepto-` links and all routes of its main tables.
@@ -156,24 +135,18 @@ fn node_uses_upstream_resolvers_behind_a_loopback_stub() {
             let text = "nameserver 192.168.77.254\nsearch home.arpa\n";
             fs::write("/run/systemd/resolve/resolv.conf", text)
         };
-        let written = node.home().space().run(write_upstream);
-        written
-            .expect("enter the home's namespace")
-            .expect("write to the home's /run");
+        enter(node.home().space(), write_upstream);
         node.start();
         wait_until_up(&node);
         let resolv = node.exec_net(&["cat", "/etc/resolv.conf"]).expect("a file");
-        assert!(
-            resolv.contains("nameserver 192.168.77.254\n") && resolv.contains("home.arpa"),
-            "{resolv}"
-        );
+        assert_contains(&resolv, &["nameserver 192.168.77.254\n", "home.arpa"]);
         assert!(!node.log().contains("E-DNS-NONE"), "{}", node.log());
     });
 }
 
 #[test]
 fn reload_enables_and_disables_the_link() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let (_lab, mut node) = node();
         let before = (Inventory::of(node.home()), links_and_routes(node.home()));
         node.start();
@@ -181,47 +154,38 @@ fn reload_enables_and_disables_the_link() {
         assert_eq!(connectivity(&node), [false; 8]);
         assert_eq!(link_status(&node), Value::Null);
         node.wait_for_log("E-DNS-NONE", TIMEOUT);
-        assert!(
-            node.log().contains("network.host_link = true"),
-            "{}",
-            node.log()
-        );
+        assert_contains(node.log(), &["network.host_link = true"]);
         let pid = node.pid();
 
         set_host_link(&node, true);
-        reload(&node);
+        node.reload();
         let inside = wait_until_up(&node);
-        assert_eq!(connectivity(&node), [true; 8]);
+        wait_for_connectivity(&node);
         let link = link_status(&node);
         let name = link["link"].as_str().expect("a name").to_owned();
         assert!(name.starts_with("hepto-mars"), "{name}");
         assert_eq!(link["host"], serde_json::json!(HOST));
-        let text = String::from_utf8(node.cli(&["status"]).stdout).expect("a string");
+        let text = node.run(&["status"]).stdout;
         assert!(text.contains(&name), "{text}");
 
         // The resolver on the host's address is used and responds; the loopback one is omitted.
         let resolv = node.exec_net(&["cat", "/etc/resolv.conf"]).expect("a file");
-        assert!(
-            resolv.contains("nameserver 192.168.77.1\n") && !resolv.contains("127."),
-            "{resolv}"
-        );
+        assert_contains(&resolv, &["nameserver 192.168.77.1\n"]);
+        assert_lacks(&resolv, &["127."]);
         let query = || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
             socket.set_read_timeout(Some(TIMEOUT))?;
             socket.send_to(&[7; 12], "192.168.77.1:53")?;
             socket.recv_from(&mut [0; 12])
         };
-        let (_, from) = inside
-            .run(query)
-            .expect("the node is running")
-            .expect("a response");
+        let (_, from) = enter(&inside, query);
         assert_eq!(from.to_string(), "192.168.77.1:53");
 
         assert_firewalled(&node, &inside, &name);
 
         // Disabling the link removes all of its state and nothing else.
         set_host_link(&node, false);
-        reload(&node);
+        node.reload();
         wait_until_up(&node);
         assert_eq!(connectivity(&node), [false; 8]);
         assert_eq!(link_status(&node), Value::Null);
@@ -232,17 +196,14 @@ fn reload_enables_and_disables_the_link() {
         );
         assert_eq!(links_and_routes(node.home()), before.1);
         assert_eq!(node.pid(), pid, "reloaded, not restarted");
-        assert!(node.stop(TIMEOUT).success());
+        node.shut_down();
     });
 }
 
 /// Checks that ports closed to the LAN, and the overlay addresses, are closed to the host too.
 fn assert_firewalled(node: &Node, inside: &Namespaces, link: &str) {
     // Listen on the ports, so that only the firewall can cause a timeout.
-    let bind = |address, port| {
-        let bound = inside.run(|| TcpListener::bind((address, port)));
-        bound.expect("the node is running").expect("a free port")
-    };
+    let bind = |address, port| enter(inside, || TcpListener::bind((address, port)));
     let of_each = |address| CLOSED.map(|port| bind(address, port));
     let _listeners = (node.spec.uplink.map(of_each), listen(inside, OPEN));
     let host = node.home().space();
@@ -257,19 +218,8 @@ fn assert_firewalled(node: &Node, inside: &Namespaces, link: &str) {
             IpAddr::V4(_) => via.to_string(),
             IpAddr::V6(_) => "fe80::2".to_owned(),
         };
-        let mut add = Command::new("ip");
-        add.args([
-            "route",
-            "add",
-            &overlay.to_string(),
-            "via",
-            &via,
-            "dev",
-            link,
-            "onlink",
-        ]);
-        let mut child = host.spawn(&mut add).expect("spawn ip (iproute2)");
-        assert!(child.wait().expect("the child process exists").success());
+        let add = format!("ip route add {overlay} via {via} dev {link} onlink");
+        shell(host, &add);
         assert!(
             !can_ping(host, overlay) && !can_connect(host, SocketAddr::new(overlay, OPEN)),
             "{overlay}"
@@ -279,29 +229,19 @@ fn assert_firewalled(node: &Node, inside: &Namespaces, link: &str) {
 
 /// Returns the interface index of the host's end.
 fn link_index(node: &Node) -> u32 {
-    let name = link_status(node)["link"]
-        .as_str()
-        .expect("a name")
-        .to_owned();
+    let name = link_name(node);
     let inspect = || nix::net::if_::if_nametoindex(name.as_str());
-    node.home()
-        .space()
-        .run(inspect)
-        .expect("enter the home's namespace")
-        .expect("a link")
+    enter(node.home().space(), inspect)
 }
 
 #[test]
 fn link_is_adopted_after_a_crash_and_removed_on_stop() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let (_lab, mut node) = node();
         set_host_link(&node, true);
         let before = (Inventory::of(node.home()), links_and_routes(node.home()));
         let assert_no_leaks = |node: &Node| {
-            assert_eq!(
-                Inventory::of(node.home()).added_since(&before.0),
-                Vec::<String>::new()
-            );
+            before.0.assert_no_leaks(node.home());
             assert_eq!(links_and_routes(node.home()), before.1);
         };
         node.start();
@@ -309,27 +249,21 @@ fn link_is_adopted_after_a_crash_and_removed_on_stop() {
         let link = link_index(&node);
         node.crash();
         let host = node.home().space();
-        assert!(
-            can_ping(host, node.spec.uplink[0]),
-            "the host link survives a crash"
-        );
+        until(TIMEOUT, "the host link survives a crash", || {
+            can_ping(host, node.spec.uplink[0])
+        });
         node.start();
         wait_until_up(&node);
         assert_eq!(link_index(&node), link, "the link was adopted");
-        assert_eq!(connectivity(&node), [true; 8]);
+        wait_for_connectivity(&node);
         assert!(!node.log().contains("W-NET-DRIFT"), "{}", node.log());
-        assert!(node.stop(TIMEOUT).success());
+        node.shut_down();
         assert_no_leaks(&node);
 
         node.start();
         wait_until_up(&node);
         node.crash();
-        let stop = node.cli(&["stop"]);
-        assert!(
-            stop.status.success(),
-            "{}",
-            String::from_utf8_lossy(&stop.stderr)
-        );
+        node.run(&["stop"]).success();
         assert_no_leaks(&node);
     });
 }
@@ -345,48 +279,32 @@ fn link_follows_a_host_address_change() {
         node.wait_for_log("change=Appeared", TIMEOUT);
         assert_eq!(link_status(&node)["host"][0], HOST[0]);
         let home = node.home().clone();
-        let ip = |args: &str| {
-            let mut ip = Command::new("ip");
-            let mut child = home
-                .space()
-                .spawn(ip.args(args.split(' ')))
-                .expect("spawn ip (iproute2)");
-            assert!(
-                child.wait().expect("the child process exists").success(),
-                "{args}"
-            );
-        };
+        let ip = |args: &str| shell(home.space(), &format!("ip {args}"));
         ip("address del 192.168.77.1/24 dev lan0");
         ip("address add 192.168.77.99/24 dev lan0");
         let new: IpAddr = "192.168.77.99".parse().expect("an address");
         until(TIMEOUT, "the node reaches the host's new address", || {
-            can_ping(&inside, new)
+            can_ping(&inside, new) && can_ping(home.space(), node.spec.uplink[0])
         });
-        assert!(can_ping(home.space(), node.spec.uplink[0]));
-        until(TIMEOUT, "status shows the new address", || {
-            link_status(&node)["host"][0] == "192.168.77.99"
-        });
+        node.wait_for_field("/network/host_link/host/0", "192.168.77.99");
         assert!(
             !node.log().contains("W-NET-DRIFT"),
             "unexpected drift: {}",
             node.log()
         );
-        assert!(node.stop(TIMEOUT).success());
+        node.shut_down();
     });
 }
 
 #[test]
 fn foreign_link_is_reported_and_not_modified() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = node();
         set_host_link(&node, true);
         node.start();
         wait_until_up(&node);
-        let name = link_status(&node)["link"]
-            .as_str()
-            .expect("a name")
-            .to_owned();
-        assert!(node.stop(TIMEOUT).success());
+        let name = link_name(&node);
+        node.shut_down();
         let other = Namespaces::private().expect("a namespace");
         let space = node.home().space();
         space
@@ -394,61 +312,42 @@ fn foreign_link_is_reported_and_not_modified() {
             .expect("a link");
         node.start();
         wait_until_up(&node);
-        let has_conflict = || {
-            let status = node.status();
-            status.is_ok_and(|status| status["problems"].to_string().contains("E-NET-HOST-LINK"))
-        };
-        until(TIMEOUT, "status reports the conflict", has_conflict);
+        node.wait_for_problem("E-NET-HOST-LINK", TIMEOUT);
         assert!(node.log().contains(&name));
         let interfaces = || fs::read_to_string("/proc/thread-self/net/dev");
-        let foreign_links = other
-            .run(interfaces)
-            .expect("a namespace")
-            .expect("an array");
+        let foreign_links = enter(&other, interfaces);
         assert!(foreign_links.contains("other:"), "{foreign_links}");
         // Dropping the namespace removes the conflicting link.
         drop(other);
-        until(TIMEOUT, "the link is created", || !has_conflict());
+        node.wait_for_no_problem("E-NET-HOST-LINK", TIMEOUT);
         assert_eq!(link_status(&node)["link"], name);
     });
 }
 
 #[test]
 fn preflight_tests_the_link_and_suggests_it() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let (_lab, node) = node();
         let before = (Inventory::of(node.home()), links_and_routes(node.home()));
-        let preflight = || -> Vec<Value> {
-            let output = node.cli(&["preflight", "--json"]);
-            let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-            hepto_tests::validate("preflight", &report).expect("matches the schema");
+        let preflight = || {
+            let report = node.run(&["preflight", "--json"]).json("preflight");
             assert_eq!(Inventory::of(node.home()), before.0);
             assert_eq!(links_and_routes(node.home()), before.1);
-            report["findings"].as_array().expect("an array").clone()
-        };
-        let of = |findings: &[Value], check: &str| -> Vec<Value> {
-            let of_check = findings.iter().filter(|found| found["check"] == check);
-            of_check.cloned().collect()
+            report
         };
         let without = preflight();
-        let dns = &of(&without, "uplink.dns")[0];
+        let dns = &findings(&without, "uplink.dns")[0];
         assert_eq!(dns["code"], "E-DNS-NONE");
         let fix = dns["fix"].as_str().expect("a fix");
         assert!(fix.contains("network.host_link = true"), "{fix}");
-        assert_eq!(of(&without, "uplink.host-link"), Vec::<Value>::new());
+        assert_eq!(findings(&without, "uplink.host-link"), Vec::<Value>::new());
 
         set_host_link(&node, true);
         let with = preflight();
-        let link = &of(&with, "uplink.host-link")[0];
+        let link = &findings(&with, "uplink.host-link")[0];
         assert_eq!(link["level"], "ok");
-        assert!(
-            link["what"]
-                .as_str()
-                .expect("a message")
-                .contains("192.168.77.1"),
-            "{link}"
-        );
-        let dns = &of(&with, "uplink.dns")[0];
+        assert_contains(&link["what"], &["192.168.77.1"]);
+        let dns = &findings(&with, "uplink.dns")[0];
         assert_eq!(
             (&dns["level"], &dns["what"]),
             (&"ok".into(), &"the resolver 192.168.77.1 responds".into())
@@ -468,7 +367,7 @@ fn preflight_tests_the_link_and_suggests_it() {
             inode,
             "the bind-mounted inode is unchanged"
         );
-        let codes: Vec<Value> = of(&preflight(), "uplink.dns")
+        let codes: Vec<Value> = findings(&preflight(), "uplink.dns")
             .iter()
             .map(|found| found["code"].clone())
             .collect();

@@ -2,21 +2,19 @@
 //! from the nodes' cache, as it does while no master is online, and listeners play Traefik.
 
 use std::fs;
-use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Lab, Node, NodeSpec, Router, isolated_for, until, within};
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use hepto_tests::{
+    Lab, Node, NodeSpec, Router, ensure, enter, isolated_for, self_signed_tls, serve_http, shell,
+    until, within, write_response,
+};
 use serde_json::{Value, json};
 
 use crate::ddns::provider::{HOST, NAME, Provider, TOKEN, USERNAME};
-use crate::ddns::{node_behind_nat, public, remove_ipv4, wait_for_problem};
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::ddns::{node_behind_nat, public, remove_ipv4};
+use crate::{new_lab, seconds};
 
 const CHECK_ID: &str = "0123456789abcdef0123456789abcdef";
 const LONG: Duration = Duration::from_secs(300);
@@ -24,14 +22,6 @@ const LONG: Duration = Duration::from_secs(300);
 fn setup_file(node: &Node) -> PathBuf {
     let directory = node.spec.storage.join(node.name());
     directory.join("ingress-setup.json")
-}
-
-/// Runs `ingress opt-in` or `ingress opt-out` on a stopped node.
-fn opt(node: &Node, subcommand: &str) {
-    let mut command = node.command(&["ingress", subcommand, "--config"]);
-    let child = node.home().space().spawn(command.arg(&node.config));
-    let status = child.expect("spawn hepto-node").wait();
-    assert!(status.expect("the child process exists").success());
 }
 
 /// Creates a node in its own home, whose router forwards the mesh port and the web ports.
@@ -43,9 +33,7 @@ fn home(lab: &Lab, number: u8, name: &str) -> (Router, Node) {
         "add rule ip nat inward iifname wan0 tcp dport {{ 80, 443 }} dnat to {}",
         node.spec.uplink[0]
     );
-    let mut nft = std::process::Command::new("nft");
-    let child = router.lan.space().spawn(nft.arg(rule));
-    assert!(child.expect("nft").wait().expect("nft").success());
+    shell(router.lan.space(), &format!("nft '{rule}'"));
     (router, node)
 }
 
@@ -56,75 +44,36 @@ fn start_ingress_node(node: &mut Node, provider: &Provider) {
 }
 
 fn start_with_names(node: &mut Node, provider: &Provider, names: &[&str], dns: &Value) {
-    opt(node, "opt-in");
+    node.run(&["ingress", "opt-in"]).success();
     let settings = json!({ "names": names, "check_id": CHECK_ID, "dns": dns });
     let setup = json!({ "settings": settings, "token": TOKEN });
     node.claim();
     fs::write(setup_file(node), setup.to_string()).expect("the cached setup");
     let certificate = provider.certificate.display().to_string();
-    node.environment.push(("SSL_CERT_FILE".into(), certificate));
+    node.set_env("SSL_CERT_FILE", certificate);
     node.start();
     // The namespace is complete once the node responds.
-    within(TIMEOUT, "the node responds", || node.status());
+    node.wait_until_running();
     serve_check_route(node);
 }
 
 fn serve_check_route(node: &Node) {
-    let identity = rcgen::generate_simple_self_signed(["default".to_owned()]).expect("a key");
-    let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
-    let crypto = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ServerConfig::builder_with_provider(crypto)
-        .with_safe_default_protocol_versions()
-        .expect("TLS versions")
-        .with_no_client_auth()
-        .with_single_cert(vec![identity.cert.der().clone()], key.into());
-    let config = Arc::new(config.expect("a TLS config"));
-    let namespace = node.netns().expect("the node is running");
-    for (port, tls) in [(80, None), (443, Some(config))] {
-        let listener = namespace.run(move || TcpListener::bind(("0.0.0.0", port)));
-        let listener = listener.expect("the namespace").expect("a free port");
-        let serve = move |stream: TcpStream| match tls.clone() {
-            Some(config) => {
-                let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-                respond(StreamOwned::new(connection, stream))
-            }
-            None => respond(stream),
-        };
-        thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let serve = serve.clone();
-                thread::spawn(move || serve(stream));
-            }
+    for (port, tls) in [(80, None), (443, Some(self_signed_tls("default").0))] {
+        let listener = enter(&node.space(), || TcpListener::bind(("0.0.0.0", port)));
+        serve_http(listener, tls, |request, _, stream| {
+            let path = format!("/.well-known/hepto-ingress/{CHECK_ID}");
+            let is_check = request.method == "GET" && request.target == path;
+            let body = format!("hepto-ingress {CHECK_ID} node\n");
+            write_response(stream, 200, "", if is_check { &body } else { "" })
         });
     }
-}
-
-fn respond(mut stream: impl Read + Write) -> io::Result<()> {
-    let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
-    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let expected = format!("GET /.well-known/hepto-ingress/{CHECK_ID} HTTP/1.1");
-    let body = match head.first() == Some(&expected) {
-        true => format!("hepto-ingress {CHECK_ID} node\n"),
-        false => String::new(),
-    };
-    let length = body.len();
-    write!(
-        stream,
-        "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}"
-    )?;
-    stream.flush()
 }
 
 /// Waits until `checker` has reached the node in home `number`, and the node has this DNS role.
 fn wait_for_role(node: &Node, number: u8, checker: &str, role: &str) {
     let ipv4 = json!({ "state": "reachable", "address": public(number), "checked_by": checker });
-    within(LONG, role, || {
-        let status: Value = node.status()?;
-        let ingress = &status["ingress"];
-        let error = || format!("{ingress} {}", status["problems"]);
-        (ingress["ipv4"] == ipv4 && ingress["dns"] == role)
-            .then_some(())
-            .ok_or_else(error)
+    node.wait_for_status(LONG, role, |status| {
+        status["ingress"]["ipv4"] == ipv4 && status["ingress"]["dns"] == role
     });
 }
 
@@ -140,17 +89,17 @@ fn node_is_checked_from_another_home_and_publishes_its_address() {
         start_ingress_node(&mut mars, &provider);
         wait_for_role(&mars, 1, "venus", "active");
         assert_eq!(provider.state().record(), Some(public(1)));
-        assert_eq!(venus.status().expect("a status")["ingress"], Value::Null);
-        let diagnose = String::from_utf8_lossy(&mars.cli(&["diagnose"]).stdout).into_owned();
+        assert_eq!(venus.field("/ingress"), Value::Null);
+        let diagnose = mars.run(&["diagnose"]).stdout;
         assert!(diagnose.contains("(active)"), "{diagnose}");
         for text in [diagnose, mars.log()] {
             assert!(!text.contains(TOKEN), "{text}");
         }
 
-        assert!(mars.stop(TIMEOUT).success());
-        opt(&mars, "opt-out");
+        mars.shut_down();
+        mars.run(&["ingress", "opt-out"]).success();
         mars.start();
-        within(TIMEOUT, "the node responds", || mars.status());
+        mars.wait_until_running();
         assert!(!setup_file(&mars).exists());
     });
 }
@@ -171,12 +120,8 @@ fn standby_takes_over_when_the_active_home_goes_offline() {
         wait_for_role(&venus, 2, "mars", "standby");
 
         router.drop_family("ip");
-        let (_, time) = within(LONG, "the name moves", || {
-            provider
-                .state()
-                .record()
-                .filter(|it| *it == public(2))
-                .ok_or("not yet")
+        let time = until(LONG, "the name moves", || {
+            provider.state().record() == Some(public(2))
         });
         println!("the name moved after {time:?}");
         router.restore_family("ip");
@@ -208,7 +153,7 @@ fn takeover_stays_within_the_rate_limit_of_a_desec_zone() {
                 let has_moved = names
                     .iter()
                     .all(|name| records.get(*name) == Some(&public(number)));
-                has_moved.then_some(()).ok_or(format!("{records:?}"))
+                ensure(has_moved, format!("{records:?}"))
             })
         };
         start_with_names(&mut mars, &provider, &names, &dns);
@@ -238,6 +183,6 @@ fn ipv6_only_node_reports_a_provider_without_ipv6() {
         let (_router, mut mars) = node_behind_nat(&lab, 1, "mars", |spec| spec);
         remove_ipv4(&mars);
         start_ingress_node(&mut mars, &provider);
-        wait_for_problem(&mars, "W-DDNS-IPV6-ONLY");
+        mars.wait_for_problem("W-DDNS-IPV6-ONLY", LONG);
     });
 }

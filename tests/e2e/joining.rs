@@ -8,9 +8,9 @@ mod rerun;
 
 use std::time::Duration;
 
-use hepto_tests::{Families, Lab, Lan, Machine, Node, within};
+use hepto_tests::{Families, Lab, Lan, Machine, Node};
 
-use crate::{new_lab, seconds};
+use crate::new_lab;
 
 /// The IPv4 address of the first node in a home, to which its router forwards the mesh port.
 const FORWARDED: &str = "192.168.1.100";
@@ -70,11 +70,5 @@ impl<'a> Master<'a> {
 
 /// Waits until `node` has a session with `peer`, and returns its entry in `peers --json`.
 fn wait_for_peer(node: &Node, peer: &str) -> serde_json::Value {
-    let connected = || {
-        let peers = node.peers()?;
-        let mut live = peers.iter().filter(|it| it["session"] == true);
-        let found = live.find(|it| it["name"] == peer).cloned();
-        found.ok_or(format!("{peers:?}"))
-    };
-    within(seconds(60), "the peer is connected", connected).0
+    node.wait_for_peer(peer, "session", true)
 }

@@ -3,35 +3,28 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hepto_tests::{Echo, Lab, Node, NodeSpec, isolated_for, until};
+use hepto_tests::{
+    Echo, Lab, Node, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh,
+};
 use serde_json::{Value, json};
 
 use crate::membership::{
-    admin, admin_ok, has_peer, has_problem, lists, node_list, printed_command,
+    admin_ok, has_peer, lists, node_list, operator_key, printed_command, sign,
 };
 use crate::migration::{copy, restore_from};
-use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
+use crate::{new_lab, seconds};
 
 pub const INITIAL_KEY: &str = "0verlayKey0verlayKey0verlayKey01";
 
 /// Creates nodes that have the same overlay key in separate directories. The first is the master.
 pub fn nodes(lab: &Lab, names: &[&str], setting: Option<&str>) -> Vec<Node> {
-    let node = |(number, name): (u8, &&str)| {
-        fs::create_dir(lab.directory.join(name)).expect("a directory");
-        let spec = NodeSpec {
-            master: names[0].to_owned(),
-            overlay_key: lab.secret(&format!("{name}/overlay.key"), INITIAL_KEY),
-            ..lab.spec(number, name)
-        };
-        let spec = match setting {
-            Some(line) => spec.with("cluster", line),
-            None => spec,
-        };
-        lab.node(&lab.home(number), spec)
-    };
-    (1..).zip(names).map(node).collect()
+    lab.nodes_with(names, |mut spec| {
+        fs::create_dir(lab.directory.join(&spec.name)).expect("a directory");
+        spec.overlay_key = lab.secret(&format!("{}/overlay.key", spec.name), INITIAL_KEY);
+        spec.with("cluster", setting.unwrap_or_default())
+    })
 }
 
 pub fn key(node: &Node) -> String {
@@ -41,24 +34,20 @@ pub fn key(node: &Node) -> String {
 
 /// Returns the rotation status.
 fn rotation(node: &Node) -> Value {
-    node.status().expect("the node is running")["mesh"]["rotation"].clone()
-}
-
-pub fn stop(node: &mut Node) {
-    assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+    node.field("/mesh/rotation")
 }
 
 /// Pings `to` while `work` runs, and returns the numbers of replies and losses.
 fn ping_during(from: &Node, to: &Node, work: impl FnOnce()) -> (usize, usize) {
     let done = AtomicBool::new(false);
     let request = Echo {
-        timeout: Duration::from_secs(2),
+        timeout: TIMEOUT,
         ..Echo::new(to.overlay()[1])
     };
     thread::scope(|scope| {
         let stream = scope.spawn(|| {
             let (mut replies, mut lost) = (0, 0);
-            while !done.load(Ordering::Relaxed) {
+            while lost == 0 && (replies <= 100 || !done.load(Ordering::Relaxed)) {
                 match from.echo(request) {
                     Ok(_) => replies += 1,
                     Err(_) => lost += 1,
@@ -78,27 +67,22 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
     isolated_for(seconds(240), || {
         let lab = new_lab();
         let mut nodes = nodes(&lab, &["mars", "venus", "pluto", "ceres"], None);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
-        stop(&mut nodes[2]);
-        let (success, text) = admin(&nodes[0], &["node", "revoke", "ceres", "--yes"]);
-        assert!(success && text.contains("hepto-node keys rotate"), "{text}");
-        until(seconds(5), "ceres is gone", || {
+        start_mesh(&mut nodes);
+        nodes[2].shut_down();
+        let outcome = nodes[0].run(&["node", "revoke", "ceres", "--yes"]);
+        outcome.assert(0, &["hepto-node keys rotate"]);
+        until(TIMEOUT, "ceres is gone", || {
             nodes[..2].iter().all(|node| !has_peer(node, "ceres"))
         });
 
-        let (success, text) = admin(&nodes[1], &["keys", "rotate", "--yes"]);
-        assert!(!success && text.contains("E-OPERATOR-NOT"), "{text}");
+        let outcome = nodes[1].run(&["keys", "rotate", "--yes"]);
+        outcome.assert_fails(&["E-OPERATOR-NOT"]);
         let (replies, lost) = ping_during(&nodes[0], &nodes[1], || {
             admin_ok(&nodes[0], &["keys", "rotate"]);
-            until(
-                seconds(10),
-                "both have the new key, and pluto lacks it",
-                || {
-                    let is_rotated = |node| rotation(node)["lacking"] == json!(["pluto"]);
-                    nodes[..2].iter().all(is_rotated) && key(&nodes[0]) == key(&nodes[1])
-                },
-            );
+            until(TIMEOUT, "both have the new key, and pluto lacks it", || {
+                let is_rotated = |node| rotation(node)["lacking"] == json!(["pluto"]);
+                nodes[..2].iter().all(is_rotated) && key(&nodes[0]) == key(&nodes[1])
+            });
             // Leave time for gossip to use the new key too.
             thread::sleep(seconds(5));
         });
@@ -108,34 +92,24 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
         assert!(new != INITIAL_KEY && key(&nodes[3]) == INITIAL_KEY);
 
         // The stolen node returns, both as itself and under a new name with the old key.
-        stop(&mut nodes[3]);
+        nodes[3].shut_down();
         nodes[3].start();
-        let mut other = {
-            let spec = NodeSpec {
-                master: "mars".into(),
-                ..lab.spec(5, "eris")
-            };
-            lab.node(&lab.home(5), spec)
-        };
+        let mut other = lab.node(&lab.home(5), lab.spec(5, "eris").with_master("mars"));
         other.start();
-        until(TIMEOUT, "both are running", || {
-            nodes[3].status().is_ok() && other.status().is_ok()
-        });
-        until(TIMEOUT, "both report the rejection", || {
-            has_problem(&nodes[3], "E-MESH-SHUT-OUT") && has_problem(&other, "E-MESH-CLOSED")
-        });
+        nodes[3].wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
+        other.wait_for_problem("E-MESH-CLOSED", TIMEOUT);
         nodes[2].start();
         let (members, stolen) = nodes.split_at_mut(3);
-        Node::wait_for_mesh(&members.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
-        until(seconds(10), "all have the new key", || {
+        wait_for_mesh(&*members);
+        until(TIMEOUT, "all have the new key", || {
             members
                 .iter()
                 .all(|node| key(node) == new && rotation(node)["lacking"] == json!([]))
         });
 
-        members.iter_mut().for_each(stop);
+        members.iter_mut().for_each(Node::shut_down);
         members.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&members.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        wait_for_mesh(&*members);
         for refused in ["ceres", "eris"] {
             assert!(
                 members.iter().all(|node| !has_peer(node, refused)),
@@ -144,14 +118,11 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
         }
         assert!((key(&stolen[0]), key(&other)) == (INITIAL_KEY.into(), INITIAL_KEY.into()));
         // A new node gets the new key.
-        let (success, text) = admin(&members[0], &["invite", "juno"]);
-        assert!(
-            success && lists(&node_list(&members[0]), "invited", "juno"),
-            "{text}"
-        );
+        members[0].run(&["invite", "juno"]).success();
+        assert!(lists(&node_list(&members[0]), "invited", "juno"));
         admin_ok(&members[0], &["keys", "rotate"]);
         until(
-            seconds(10),
+            TIMEOUT,
             "the join token with the old key is invalidated",
             || !lists(&node_list(&members[1]), "invited", "juno") && key(&members[1]) != new,
         );
@@ -159,19 +130,19 @@ fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
 }
 
 #[test]
-fn old_snapshot_restores_the_master_but_not_the_revoked_node() {
-    isolated_for(seconds(180), || {
+fn old_master_snapshot_restores_the_master_but_not_the_revoked_node() {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = nodes(&lab, &["mars", "venus", "ceres"], None);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
-        let snapshot = |node: &Node| lab.directory.join(format!("snapshot-of-{}", node.name()));
+        start_mesh(&mut nodes);
+        let master_snapshot =
+            |node: &Node| lab.directory.join(format!("snapshot-of-{}", node.name()));
         for node in nodes.iter_mut().step_by(2) {
-            stop(node);
-            copy(&node.spec.storage.join(node.name()), &snapshot(node));
+            node.shut_down();
+            copy(&node.spec.storage.join(node.name()), &master_snapshot(node));
             node.start();
         }
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        wait_for_mesh(&nodes);
         admin_ok(&nodes[0], &["node", "revoke", "ceres"]);
         admin_ok(&nodes[0], &["keys", "rotate"]);
         until(TIMEOUT, "both have the new key", || {
@@ -179,18 +150,16 @@ fn old_snapshot_restores_the_master_but_not_the_revoked_node() {
         });
         let new = key(&nodes[1]);
         let restore = |node: &mut Node| {
-            stop(node);
+            node.shut_down();
             fs::remove_dir_all(node.spec.storage.join(node.name())).expect("the node's directory");
-            restore_from(&snapshot(node), &node.spec);
+            restore_from(&master_snapshot(node), &node.spec);
             fs::write(&node.spec.overlay_key, INITIAL_KEY).expect("the key file");
             node.start();
-            until(TIMEOUT, "the node is running", || node.status().is_ok());
+            node.wait_until_running();
         };
 
         restore(&mut nodes[2]);
-        until(TIMEOUT, "the stolen node is rejected", || {
-            has_problem(&nodes[2], "E-MESH-SHUT-OUT")
-        });
+        nodes[2].wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
         assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
 
         restore(&mut nodes[0]);
@@ -199,7 +168,7 @@ fn old_snapshot_restores_the_master_but_not_the_revoked_node() {
             "the master has recovered its own statements",
             || key(&nodes[0]) == new && lists(&node_list(&nodes[0]), "shut_out", "ceres"),
         );
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         assert!(nodes[..2].iter().all(|node| !has_peer(node, "ceres")));
         assert_eq!(key(&nodes[2]), INITIAL_KEY);
 
@@ -213,59 +182,43 @@ fn old_snapshot_restores_the_master_but_not_the_revoked_node() {
 
 #[test]
 fn unwritable_key_file_is_reported_and_repaired() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = nodes(&lab, &["mars", "venus"], None);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
         let (directory, moved) = (lab.directory.join("venus"), lab.directory.join("away"));
         fs::rename(&directory, &moved).expect("rename the directory");
         admin_ok(&nodes[0], &["keys", "rotate"]);
-        until(seconds(10), "venus reports the write failure", || {
-            has_problem(&nodes[1], "W-KEY-FILE")
-        });
+        nodes[1].wait_for_problem("W-KEY-FILE", TIMEOUT);
         // Simulate an Ansible inventory that restores the old key.
         fs::rename(&moved, &directory).expect("rename the directory");
-        stop(&mut nodes[1]);
+        nodes[1].shut_down();
         assert_eq!(key(&nodes[1]), INITIAL_KEY);
         nodes[1].start();
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        until(seconds(5), "the key file has the current key", || {
+        wait_for_mesh([&nodes[0], &nodes[1]]);
+        until(TIMEOUT, "the key file has the current key", || {
             key(&nodes[1]) == key(&nodes[0])
         });
-        assert!(!has_problem(&nodes[1], "W-KEY-FILE"));
+        assert_eq!(nodes[1].problem("W-KEY-FILE"), None);
     });
 }
 
 #[test]
 fn rotation_can_be_signed_offline() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
-        let operator = lab.directory.join("operator.key").display().to_string();
-        let run = |args: &[&str]| {
-            let output = std::process::Command::new(PROGRAM).args(args).output();
-            let output = output.expect("spawn the command");
-            assert!(output.status.success(), "{args:?}: {output:?}");
-            String::from_utf8(output.stdout).expect("a string")
-        };
-        run(&["keys", "generate", "operator", "--out", &operator]);
-        let setting = run(&["keys", "fingerprint", &operator]);
-        let mut nodes = nodes(&lab, &["mars", "venus"], Some(setting.trim()));
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        let (success, text) = admin(&nodes[1], &["keys", "rotate"]);
-        assert!(success && text.contains("Nothing is changed yet"), "{text}");
-        let sign = printed_command(&text);
-        let signed = run(&["sign", "--key", &operator, "--yes", &sign[3]]);
+        let (operator, setting) = operator_key(&lab, "operator.key");
+        let mut nodes = nodes(&lab, &["mars", "venus"], Some(&setting));
+        start_mesh(&mut nodes);
+        let outcome = nodes[1].run(&["keys", "rotate"]);
+        let text = &outcome.assert(0, &["Nothing is changed yet"]).text;
+        let signed = sign(&operator, text);
         assert!(
             key(&nodes[0]) == INITIAL_KEY,
             "signing alone changes nothing"
         );
-        let apply = printed_command(&signed);
-        let apply: Vec<&str> = apply.iter().map(String::as_str).collect();
-        let (success, text) = admin(&nodes[0], &apply);
-        assert!(success, "{text}");
-        until(seconds(10), "both have the new key", || {
+        nodes[0].run(&printed_command(&signed)).success();
+        until(TIMEOUT, "both have the new key", || {
             key(&nodes[0]) != INITIAL_KEY && key(&nodes[0]) == key(&nodes[1])
         });
     });

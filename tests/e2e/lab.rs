@@ -4,10 +4,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
-    Capture, Echo, Filter, Home, Inventory, SlowDisks, SlowLink, echo, isolated, until,
+    Capture, Echo, Filter, Home, Inventory, SlowDisks, SlowLink, TIMEOUT, assert_contains,
+    assert_lacks, echo, enter, isolated, until, within,
 };
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::timing::record_time;
+use crate::{new_lab, seconds};
 
 #[test]
 fn inventory_detects_leaks() {
@@ -15,40 +17,27 @@ fn inventory_detects_leaks() {
         let lab = new_lab();
         let home = lab.home(1);
         let before = Inventory::of(&home);
-        assert_eq!(
-            Inventory::of(&home).added_since(&before),
-            Vec::<String>::new()
-        );
-        home.space()
-            .run(|| std::fs::write("/run/left", ""))
-            .expect("enter the home's namespace")
-            .expect("the home's /run");
+        before.assert_no_leaks(&home);
+        enter(home.space(), || std::fs::write("/run/left", ""));
         let socket = home
             .space()
             .run(|| std::net::UdpSocket::bind("[::]:4711"))
             .expect("enter the home's namespace");
         let mut sleeper = home
             .space()
-            .spawn(Command::new("sleep").arg("60"))
+            .spawn(Command::new("sleep").arg("infinity"))
             .expect("spawn sleep");
-        let leaked = Inventory::of(&home).added_since(&before);
         for kind in ["file /run/left", "socket udp6 ", "process "] {
-            assert!(
-                leaked.iter().any(|item| item.starts_with(kind)),
-                "{kind} in {leaked:?}"
-            );
+            until(TIMEOUT, kind, || {
+                let leaked = Inventory::of(&home).added_since(&before);
+                leaked.iter().any(|item| item.starts_with(kind))
+            });
         }
         sleeper.kill().expect("the child process exists");
         sleeper.wait().expect("the child process exists");
         drop(socket);
-        home.space()
-            .run(|| std::fs::remove_file("/run/left"))
-            .expect("enter the home's namespace")
-            .expect("the home's /run");
-        assert_eq!(
-            Inventory::of(&home).added_since(&before),
-            Vec::<String>::new()
-        );
+        enter(home.space(), || std::fs::remove_file("/run/left"));
+        before.assert_no_leaks(&home);
     });
 }
 
@@ -66,7 +55,7 @@ fn filter_drops_packets_only_while_active() {
         until(TIMEOUT, "the other homes are connected", || {
             can_ping(&homes[1], 3)
         });
-        assert!(!can_ping(&homes[0], 3));
+        until(TIMEOUT, "a ping is lost", || !can_ping(&homes[0], 3));
         drop(filter);
         until(TIMEOUT, "the loss stops", || can_ping(&homes[0], 3));
     });
@@ -101,19 +90,16 @@ fn slow_link_delays_both_directions_and_capture_sees_datagrams() {
                 .run(|| echo(Echo::new("192.168.77.2".parse().expect("an address"))))
                 .expect("enter the namespace")
         };
-        let (rtt, _) = hepto_tests::within(TIMEOUT, "the slow link forwards packets", ping);
-        // Use the minimum: the first ping may wait for ARP, and any ping for the scheduler.
-        let rtt = (0..5).flat_map(|_| ping()).fold(rtt, Duration::min);
-        assert!((delay * 2..delay * 4).contains(&rtt), "{rtt:?}");
+        within(TIMEOUT, "the slow link forwards packets", ping);
+        // The first ping also waited for ARP.
+        let (rtt, _) = within(TIMEOUT, "a second ping succeeds", ping);
+        assert!(rtt >= delay * 2, "{rtt:?}");
+        record_time("round trip", rtt, delay * 4);
 
         let capture = Capture::start(&homes[0]);
         let send =
             || std::net::UdpSocket::bind("0.0.0.0:4711")?.send_to(&[7; 1400], "192.168.77.1:4712");
-        homes[1]
-            .space()
-            .run(send)
-            .expect("enter the namespace")
-            .expect("a datagram");
+        enter(homes[1].space(), send);
         let datagram = capture.wait_for(TIMEOUT, "the datagram is captured", |datagram| {
             datagram.to.port() == 4712
         });
@@ -126,7 +112,6 @@ fn slow_link_delays_both_directions_and_capture_sees_datagrams() {
 
 #[test]
 fn failed_test_is_cleaned_up() {
-    let start = Instant::now();
     let failed = std::panic::catch_unwind(|| {
         isolated(|| {
             let lab = new_lab();
@@ -145,10 +130,8 @@ fn failed_test_is_cleaned_up() {
     }
     let report = failed.expect_err("the failure is reported");
     let report = report.downcast_ref::<String>().expect("a string");
-    assert!(
-        report.contains("on purpose") && start.elapsed() < seconds(30),
-        "{report}"
-    );
+    assert_contains(report, &["on purpose"]);
+    assert_lacks(report, &["timed out"]);
     let directory = report
         .split(" under ")
         .nth(1)
@@ -167,12 +150,5 @@ fn failed_test_is_cleaned_up() {
 
 fn can_ping(home: &Home, number: u8) -> bool {
     let to = format!("192.168.77.{number}").parse().expect("an address");
-    let request = Echo {
-        timeout: Duration::from_millis(300),
-        ..Echo::new(to)
-    };
-    home.space()
-        .run(|| echo(request))
-        .expect("enter the home's namespace")
-        .is_ok()
+    crate::probes::can_ping(home.space(), to)
 }

@@ -5,11 +5,10 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
-use std::time::Duration;
 
-use hepto_tests::{isolated, until};
+use hepto_tests::{TIMEOUT, assert_lacks, enter, isolated, until};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
 
 const LISTEN: &str = "127.0.0.1:9586";
 
@@ -45,21 +44,12 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
             lab.spec(1, "mars")
                 .with("metrics", &format!("listen = {LISTEN:?}")),
         );
-        let bind_sockets = || {
-            std::fs::create_dir_all("/run/systemd/journal").expect("create the journal directory");
-            let journal = UnixDatagram::bind("/run/systemd/journal/socket").expect("a socket");
-            (
-                journal,
-                TcpListener::bind(LISTEN).expect("the port is free"),
-            )
-        };
-        let (journal, _taken) = home
-            .space()
-            .run(bind_sockets)
-            .expect("enter the home's namespace");
-        journal
-            .set_read_timeout(Some(Duration::from_secs(20)))
-            .expect("a timeout");
+        let journal = enter(home.space(), || {
+            std::fs::create_dir_all("/run/systemd/journal")?;
+            UnixDatagram::bind("/run/systemd/journal/socket")
+        });
+        let _taken = enter(home.space(), || TcpListener::bind(LISTEN));
+        journal.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let terminal = node.config.with_extension("log");
         let run = |stream: Option<&str>| {
             let errors = File::create(&terminal).expect("a file");
@@ -81,16 +71,8 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
                 continue;
             }
             let fields = fields(&buffer[..length]);
-            assert_eq!(
-                fields.get("NODE").map(String::as_str),
-                Some("mars"),
-                "{fields:?}"
-            );
-            assert_eq!(
-                fields.get("CLUSTER"),
-                Some(&node.spec.cluster),
-                "{fields:?}"
-            );
+            assert_eq!(fields["NODE"], "mars", "{fields:?}");
+            assert_eq!(fields["CLUSTER"], node.spec.cluster, "{fields:?}");
             let priority: u8 = fields["PRIORITY"].parse().expect("a number");
             if priority <= 4 {
                 // journalctl prints only the message by default.
@@ -110,11 +92,7 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
             "{entry:?}"
         );
         let terminal_output = || std::fs::read_to_string(&terminal).expect("a file");
-        assert!(
-            !terminal_output().contains("W-METRICS-LISTEN"),
-            "{}",
-            terminal_output()
-        );
+        assert_lacks(terminal_output(), &["W-METRICS-LISTEN"]);
         process.kill().expect("the child process exists");
         process.wait().expect("the child process exists");
 
@@ -125,7 +103,7 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
         });
         process.kill().expect("the child process exists");
         process.wait().expect("the child process exists");
-        assert!(node.cli(&["stop"]).status.success());
+        node.run(&["stop"]).success();
     });
 }
 
@@ -136,7 +114,7 @@ fn link_flapping_is_rate_limited() {
         let mut nodes = lab.nodes(&["mars"]);
         let mars = &mut nodes[0];
         mars.start();
-        until(TIMEOUT, "mars is running", || mars.status().is_ok());
+        mars.wait_until_running();
         for _ in 0..100 {
             for on in [false, true] {
                 lab.internet
@@ -144,16 +122,13 @@ fn link_flapping_is_rate_limited() {
                     .expect("the lab's link");
                 // Wait for the node to see each change.
                 let state = if on { "up" } else { "down" };
-                until(TIMEOUT, "the node sees the link", || {
-                    mars.status()
-                        .is_ok_and(|status| status["network"]["uplink"]["state"] == state)
-                });
+                mars.wait_for_field("/network/uplink/state", state);
             }
         }
         let logged = mars.log().matches("the host's interface changed").count();
         assert!((2..=40).contains(&logged), "{logged}");
         // On a busy machine, the changes span several reports.
-        until(seconds(60), "suppressed messages are counted", || {
+        until(2 * TIMEOUT, "suppressed messages are counted", || {
             let log = mars.log();
             let counts = log.lines().filter_map(|line| {
                 let report = " similar messages were suppressed: the host's interface changed";
@@ -164,6 +139,6 @@ fn link_flapping_is_rate_limited() {
         });
         let log = mars.log();
         assert!(log.contains("W-LOG-LIMITED"), "{log}");
-        assert!(mars.stop(TIMEOUT).success());
+        mars.shut_down();
     });
 }

@@ -27,12 +27,14 @@ mod joining;
 mod key_rotation;
 mod lab;
 mod log;
+mod master_snapshot;
 mod membership;
 mod mesh;
 mod metrics;
 mod migration;
 mod mtu;
 mod nat_mode;
+mod notify_socket;
 mod old_kernel;
 mod open_port;
 mod overlay_key;
@@ -42,6 +44,7 @@ mod path_mtu;
 mod peers;
 mod port_scan;
 mod preflight;
+mod probes;
 mod relay;
 mod released;
 mod reload;
@@ -52,8 +55,8 @@ mod revocation;
 mod search_domain;
 mod secret;
 mod shaping;
-mod snapshot;
 mod stop;
+mod timing;
 mod wait;
 mod watchdog;
 mod wesher;
@@ -61,16 +64,21 @@ mod wg;
 
 use std::time::Duration;
 
-use hepto_tests::Lab;
+use hepto_tests::{Lab, Node, start_mesh};
 
 /// The binary under test.
 const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
 
-/// Timeout for operations without a guaranteed duration.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
 fn new_lab() -> Lab {
     Lab::new(PROGRAM)
+}
+
+/// Starts one node per home, and waits until all are connected. The first is the master.
+fn start_cluster(names: &[&str]) -> (Lab, Vec<Node>) {
+    let lab = new_lab();
+    let mut nodes = lab.nodes(names);
+    start_mesh(&mut nodes);
+    (lab, nodes)
 }
 
 fn seconds(number: u64) -> Duration {

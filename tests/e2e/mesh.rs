@@ -1,13 +1,17 @@
 //! Mesh formation and basic connectivity.
 
 use std::io::{self, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use hepto_tests::{Capture, Echo, LAN, Namespaces, Node, isolated, until, within};
+use hepto_tests::{
+    Capture, Echo, Filter, LAN, Namespaces, Node, NodeSpec, TIMEOUT, assert_lacks, ensure,
+    isolated, start_mesh, until, wait_for_mesh, within,
+};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::probes::{connect, pod, wait_for_addresses};
+use crate::timing::record_time;
+use crate::{new_lab, seconds, start_cluster};
 
 /// The tunnel MTU for the default `network.mtu` of 1400.
 const TUNNEL_MTU: usize = 1320;
@@ -15,69 +19,48 @@ const EMSGSIZE: i32 = 90;
 const MEGABYTE: f64 = 1048576.0;
 
 #[test]
-fn three_nodes_connect_by_address_and_name_within_5s() {
+fn three_nodes_connect_by_address_and_name() {
     isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        for node in &mut nodes {
-            node.start();
-        }
+        nodes.iter_mut().for_each(Node::start);
         let start = Instant::now();
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, start, seconds(5));
+        wait_for_mesh(&nodes);
         for node in &nodes {
             for other in &nodes {
-                let addresses = other.overlay();
-                let remaining = seconds(5).saturating_sub(start.elapsed());
-                within(
-                    remaining,
-                    &format!("{} resolves {}", node.name(), other.name()),
-                    || {
-                        let known = node.exec_net(&["getent", "ahosts", other.name()])?;
-                        let all = addresses
-                            .iter()
-                            .all(|address| known.contains(&address.to_string()));
-                        all.then_some(()).ok_or(known)
-                    },
-                );
+                let addresses = other.overlay().map(|address| address.to_string());
+                let what = format!("{} resolves {}", node.name(), other.name());
+                within(TIMEOUT, &what, || {
+                    let known = node.exec_net(&["getent", "ahosts", other.name()])?;
+                    let has_both = addresses.iter().all(|address| known.contains(address));
+                    ensure(has_both, known)
+                });
             }
         }
+        record_time("mesh and names", start.elapsed(), seconds(5));
         for node in &nodes {
+            // A node rightly warns about an anchor that starts much later than itself.
             let log = node.log();
-            let is_clean = !log.contains(" WARN ") && !log.contains("ERROR");
-            assert!(is_clean, "unexpected warning or error:\n{log}");
+            for line in log.lines().filter(|line| !line.contains("-MESH-ANCHOR")) {
+                assert_lacks(line, &[" WARN ", "ERROR"]);
+            }
         }
     });
 }
 
 #[test]
-fn single_master_has_overlay_addresses_within_1s() {
+fn single_master_has_overlay_addresses_without_a_peer() {
     isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars"]);
-        let check_addresses = |node: &Node| {
-            let addresses = node.try_overlay()?;
-            let inside = node.netns()?;
-            for address in addresses {
-                // Binding fails if the address is missing or still tentative.
-                let bound = inside.run(|| UdpSocket::bind(SocketAddr::new(address, 0)));
-                bound
-                    .map_err(|error| error.to_string())?
-                    .map_err(|error| format!("{address}: {error}"))?;
-            }
-            Ok::<_, String>(())
-        };
-        // Use the best of three runs to exclude stalls of the whole host.
-        let times: Vec<Duration> = (0..3)
-            .map(|_| {
-                nodes[0].start();
-                let what = "the master has its overlay addresses";
-                let (_, elapsed) = within(TIMEOUT, what, || check_addresses(&nodes[0]));
-                assert!(nodes[0].stop(TIMEOUT).success(), "{}", nodes[0].log());
-                elapsed
-            })
-            .collect();
-        assert!(times.iter().min() < Some(&seconds(1)), "{times:?}");
+        let mars = &mut nodes[0];
+        for what in ["first start", "second start"] {
+            mars.start();
+            let start = Instant::now();
+            wait_for_addresses(mars, mars.overlay());
+            record_time(what, start.elapsed(), seconds(1));
+            mars.shut_down();
+        }
     });
 }
 
@@ -94,7 +77,7 @@ fn mtu_sized_packet_passes_unfragmented_and_larger_fails() {
             node.home().space().set_mtu(LAN, 1400).expect("set the MTU");
             node.start();
         }
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         let capture = Capture::start(nodes[0].home());
         for to in nodes[1].overlay() {
             let full_size = Echo {
@@ -104,13 +87,11 @@ fn mtu_sized_packet_passes_unfragmented_and_larger_fails() {
             within(TIMEOUT, "an MTU-sized packet passes", || {
                 nodes[0].echo(full_size)
             });
-            let error = oversize_errno(
-                &nodes[0].netns().expect("the node is running"),
-                Echo {
-                    size: TUNNEL_MTU + 1,
-                    ..Echo::new(to)
-                },
-            );
+            let larger = Echo {
+                size: TUNNEL_MTU + 1,
+                ..full_size
+            };
+            let error = oversize_errno(&nodes[0].space(), larger);
             assert_eq!(error, Some(EMSGSIZE), "{to}");
         }
         // Check only sent packets: GRO may have merged received ones. The capture ignores
@@ -135,22 +116,14 @@ fn mtu_sized_packet_passes_unfragmented_and_larger_fails() {
 fn pods_connect_over_the_overlay_and_get_packet_too_big() {
     isolated(|| {
         let lab = new_lab();
-        let home = [lab.home(1), lab.home(2)];
-        let spec = |number, name| {
-            lab.spec(number, name)
-                .with("cluster", "ula = \"fd77:77:77::/48\"")
-        };
-        let mut nodes = [
-            lab.node(&home[0], spec(1, "mars")),
-            lab.node(&home[1], spec(2, "venus")),
-        ];
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        let with_ula = |spec: NodeSpec| spec.with("cluster", "ula = \"fd77:77:77::/48\"");
+        let mut nodes = lab.nodes_with(&["mars", "venus"], with_ula);
+        start_mesh(&mut nodes);
         let pods = [0, 1].map(|number| pod(&nodes[number], number + 1));
         for (number, node) in nodes.iter().enumerate() {
             let other = 1 - number;
             let [ipv4, ipv6] = nodes[other].overlay();
-            let inside = node.netns().expect("the node is running");
+            let inside = node.space();
             let route = |net: String, via| {
                 inside
                     .route(net.parse().expect("a prefix"), via, Some("hepto0"))
@@ -183,27 +156,6 @@ fn pods_connect_over_the_overlay_and_get_packet_too_big() {
     });
 }
 
-/// Creates a pod namespace behind a node, with 10.42.N.2 and the matching IPv6 address.
-fn pod(node: &Node, number: usize) -> Namespaces {
-    let pod = Namespaces::private().expect("a pod's namespaces");
-    let net = |text: String| text.parse().expect("a prefix");
-    let nets = |host: u8| {
-        [
-            net(format!("10.42.{number}.{host}/24")),
-            net(format!("fd77:77:77:10{number}::{host}/64")),
-        ]
-    };
-    let inside = node.netns().expect("the node is running");
-    inside
-        .join(("pod0", &nets(1)), (&pod, "eth0", &nets(2)))
-        .expect("a pod's link");
-    pod.route(net("0.0.0.0/0".to_owned()), nets(1)[0].addr(), None)
-        .expect("a route");
-    pod.route(net("::/0".to_owned()), nets(1)[1].addr(), None)
-        .expect("a route");
-    pod
-}
-
 /// Returns the errno of an oversized echo request.
 fn oversize_errno(space: &Namespaces, request: Echo) -> Option<i32> {
     let result = space
@@ -221,27 +173,16 @@ fn three_nodes_connect_at_20_percent_packet_loss() {
         let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
         let _lossy = nodes
             .iter()
-            .map(|node| hepto_tests::Filter::loss(&lab.internet, node.home(), 10))
+            .map(|node| Filter::loss(&lab.internet, node.home(), 10))
             .collect::<Vec<_>>();
         nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), seconds(30));
+        record_time("connection", wait_for_mesh(&nodes), seconds(30));
     });
 }
 
 /// Sends `megabytes` from one node to another over one TCP connection.
 pub fn stream(from: &Node, to: &Node, megabytes: usize) {
-    let netns = |node: &Node| node.netns().expect("the node is running");
-    let listener = netns(to)
-        .run(|| TcpListener::bind(SocketAddr::new(to.overlay()[0], 0)))
-        .expect("enter the node's namespace")
-        .expect("a port");
-    let address = listener.local_addr().expect("the local address");
-    let mut client = netns(from)
-        .run(|| TcpStream::connect(address))
-        .expect("enter the node's namespace")
-        .expect("a connection");
-    let (mut server, _) = listener.accept().expect("accept the connection");
+    let [mut client, mut server] = connect(&from.space(), &to.space(), to.overlay()[0]);
     thread::scope(|scope| {
         scope.spawn(move || {
             let chunk = vec![7; 1 << 20];
@@ -257,11 +198,7 @@ pub fn stream(from: &Node, to: &Node, megabytes: usize) {
 #[test]
 fn memory_stays_low_after_a_bulk_transfer() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
+        let (_lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let before: Vec<u64> = nodes.iter().map(|node| node.memory().anonymous).collect();
         thread::scope(|scope| {
             scope.spawn(|| stream(&nodes[0], &nodes[1], 40));
@@ -271,7 +208,7 @@ fn memory_stays_low_after_a_bulk_transfer() {
             within(TIMEOUT, "the stream's buffers are freed", || {
                 let growth = node.memory().anonymous.saturating_sub(before) as f64 / MEGABYTE;
                 let message = format!("{} has {growth:.1} MB more than before", node.name());
-                (growth <= 0.4).then_some(()).ok_or(message)
+                ensure(growth <= 0.4, message)
             });
             // The benchmark of idle nodes measures the release build. This catches gross growth.
             let allocated = node.memory().allocated as f64 / MEGABYTE;

@@ -8,9 +8,11 @@ use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, isolated, until};
+use hepto_tests::{Node, TIMEOUT, assert_contains, enter, isolated, start_mesh, until};
+use serde_json::json;
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
+use crate::page::{browse, exchange};
 
 const LISTEN: &str = "127.0.0.1:9586";
 const REQUEST: &str = "GET /metrics HTTP/1.1\r\nHost: node\r\nAccept: */*\r\n\r\n";
@@ -22,27 +24,12 @@ fn socket(node: &Node) -> PathBuf {
 
 /// Sends a request from the node's home, over TCP or the Unix socket. Returns the head and body.
 fn fetch(node: &Node, tcp: bool, request: &str) -> Option<(String, String)> {
-    let (path, request) = (socket(node), request.to_owned());
-    let exchange = move || {
-        let mut text = String::new();
-        if tcp {
-            let mut stream = TcpStream::connect(LISTEN).ok()?;
-            stream.set_read_timeout(Some(seconds(20))).ok()?;
-            stream.write_all(request.as_bytes()).ok()?;
-            stream.read_to_string(&mut text).ok()?;
-        } else {
-            let mut stream = UnixStream::connect(path).ok()?;
-            stream.set_read_timeout(Some(seconds(20))).ok()?;
-            stream.write_all(request.as_bytes()).ok()?;
-            stream.read_to_string(&mut text).ok()?;
-        }
-        let (head, body) = text.split_once("\r\n\r\n")?;
-        Some((head.to_owned(), body.to_owned()))
-    };
-    node.home()
-        .space()
-        .run(exchange)
-        .expect("enter the home's namespace")
+    if tcp {
+        return browse(node, LISTEN, request).ok();
+    }
+    let stream = enter(node.home().space(), || UnixStream::connect(socket(node)));
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    exchange(stream, request).ok()
 }
 
 /// Returns the metric names in a response body.
@@ -73,14 +60,15 @@ fn socket_and_port_serve_the_documented_metrics() {
             lab.node(&home[0], lab.spec(1, "mars").with("metrics", &listen)),
             lab.node(&home[1], lab.spec(2, "venus")),
         ];
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
+        nodes[0].wait_until_ready();
+        nodes[0].wait_for_field("/mesh/reachable", 2);
         for tcp in [false, true] {
             let (head, body) = fetch(&nodes[0], tcp, REQUEST).expect("a response");
             assert!(head.starts_with("HTTP/1.1 200 OK\r\n"), "{head}");
-            assert!(
-                head.contains("Content-Type: application/openmetrics-text; version=1.0.0"),
-                "{head}"
+            assert_contains(
+                &head,
+                &["Content-Type: application/openmetrics-text; version=1.0.0"],
             );
             assert!(body.ends_with("\n# EOF\n"), "{body}");
             let (names, documented) = (names(&body), documented());
@@ -109,21 +97,13 @@ fn socket_and_port_serve_the_documented_metrics() {
             }
         }
         let path = socket(&nodes[0]);
-        let mode = nodes[0]
-            .home()
-            .space()
-            .run(move || std::fs::metadata(path).map(|data| data.permissions().mode()));
-        assert_eq!(
-            mode.expect("enter the home's namespace").expect("a socket") & 0o777,
-            0o600
-        );
+        let metadata = enter(home[0].space(), || std::fs::metadata(path));
+        assert_eq!(metadata.permissions().mode() & 0o777, 0o600);
         assert!(
             fetch(&nodes[1], true, REQUEST).is_none(),
             "TCP is disabled by default"
         );
-        for node in &mut nodes {
-            assert!(node.stop(TIMEOUT).success());
-        }
+        nodes.iter_mut().for_each(Node::shut_down);
     });
 }
 
@@ -134,25 +114,17 @@ fn slow_client_and_port_conflict_do_not_block_the_node() {
         let home = lab.home(1);
         let listen = format!("listen = {LISTEN:?}");
         let mut node = lab.node(&home, lab.spec(1, "mars").with("metrics", &listen));
-        let taken = home.space().run(|| TcpListener::bind(LISTEN));
-        let taken = taken
-            .expect("enter the home's namespace")
-            .expect("the port is free");
+        let taken = enter(home.space(), || TcpListener::bind(LISTEN));
         node.start();
         node.wait_for_log("W-METRICS-LISTEN", TIMEOUT);
         node.wait_for_log("metrics.listen", TIMEOUT);
-        until(TIMEOUT, "mars is running", || node.status().is_ok());
+        node.wait_until_running();
         drop(taken);
-        until(seconds(40), "the port is bound once it is free", || {
+        until(2 * TIMEOUT, "the port is bound once it is free", || {
             fetch(&node, true, REQUEST).is_some()
         });
 
-        let connect = || {
-            home.space()
-                .run(|| TcpStream::connect(LISTEN))
-                .expect("enter the home's namespace")
-                .expect("a connection")
-        };
+        let connect = || enter(home.space(), || TcpStream::connect(LISTEN));
         let start = Instant::now();
         // Fill all connection slots with incomplete requests.
         let mut slow: Vec<TcpStream> = (0..8).map(|_| connect()).collect();
@@ -176,16 +148,14 @@ fn slow_client_and_port_conflict_do_not_block_the_node() {
             "slow clients keep their slots until the timeout"
         );
         let mut rest = Vec::new();
-        slow[0]
-            .set_read_timeout(Some(seconds(30)))
-            .expect("a timeout");
+        slow[0].set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         // The server closes or resets the connection.
         let result = slow[0].read_to_end(&mut rest);
         assert!(
             rest.is_empty()
                 && !result.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
         );
-        assert!(node.stop(TIMEOUT).success());
+        node.shut_down();
     });
 }
 
@@ -201,43 +171,18 @@ fn reload_changes_the_port_and_reports_a_conflict() {
         until(TIMEOUT, "mars listens on the port", || {
             fetch(&mars, true, REQUEST).is_some()
         });
-        let text = std::fs::read_to_string(&mars.config).expect("the config file");
-        std::fs::write(&mars.config, text.replace("9586", "9587")).expect("the config file");
-        let taken = home.space().run(|| TcpListener::bind("127.0.0.1:9587"));
-        let taken = taken
-            .expect("enter the home's namespace")
-            .expect("the port is free");
-        let output = mars.cli(&["reload", "--wait"]);
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        mars.edit_config(LISTEN, "127.0.0.1:9587");
+        let taken = enter(home.space(), || TcpListener::bind("127.0.0.1:9587"));
+        mars.reload();
         until(TIMEOUT, "the old port is released", || {
             fetch(&mars, true, REQUEST).is_none()
         });
 
-        let problems = || {
-            mars.status()
-                .map_or_else(|_| "null".into(), |status| status["problems"].to_string())
-        };
-        until(TIMEOUT, "the port conflict is reported", || {
-            let problems = problems();
-            problems.contains("W-METRICS-LISTEN") && problems.contains("127.0.0.1:9587")
-        });
+        let conflict = mars.wait_for_problem("W-METRICS-LISTEN", TIMEOUT);
+        assert_contains(conflict, &["127.0.0.1:9587"]);
         drop(taken);
-        until(
-            seconds(40),
-            "the port is bound and the diagnostic clears",
-            || problems() == "[]",
-        );
-        let is_listening = || {
-            let exchange = || TcpStream::connect("127.0.0.1:9587").is_ok();
-            home.space()
-                .run(exchange)
-                .expect("enter the home's namespace")
-        };
-        assert!(is_listening());
-        assert!(mars.stop(TIMEOUT).success());
+        mars.wait_for_field("/problems", json!([]));
+        enter(home.space(), || TcpStream::connect("127.0.0.1:9587"));
+        mars.shut_down();
     });
 }

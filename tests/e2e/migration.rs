@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use hepto_tests::{Node, NodeSpec, isolated_for};
+use hepto_tests::{Node, NodeSpec, TIMEOUT, assert_contains, isolated, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::start_cluster;
 
 /// Copies a directory with its attributes.
 pub fn copy(from: &Path, to: &Path) {
@@ -24,18 +24,11 @@ pub fn restore_from(directory: &Path, spec: &NodeSpec) {
 
 #[test]
 fn old_host_exits_and_refuses_to_restart() {
-    isolated_for(seconds(180), || {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
+    isolated(|| {
+        let (lab, mut nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let mut old = nodes.remove(0);
-        assert!(old.stop(TIMEOUT).success(), "{}", old.log());
-        let new_spec = NodeSpec {
-            master: "mars".to_owned(),
-            ..lab.spec(4, "mars")
-        };
+        old.shut_down();
+        let new_spec = lab.spec(4, "mars").with_master("mars");
         fs::create_dir(&new_spec.storage).expect("a storage directory");
         restore_from(&old.spec.storage.join("mars"), &new_spec);
         let spec = old.spec.clone();
@@ -43,7 +36,7 @@ fn old_host_exits_and_refuses_to_restart() {
         drop(old);
         let mut new = lab.node(&lab.home(4), new_spec);
         new.start();
-        Node::wait_for_mesh(&[&new, &nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&new, &nodes[0], &nodes[1]]);
 
         let mut old = lab.node(&home, spec);
         // Crash before the node learns of the move. The next start must clean up the leftover
@@ -54,18 +47,8 @@ fn old_host_exits_and_refuses_to_restart() {
         old.crash();
         lab.internet.heal(&home).expect("reconnect the home");
         old.start();
-        assert_eq!(
-            old.wait_for_exit(2 * TIMEOUT).code(),
-            Some(78),
-            "{}",
-            old.log()
-        );
-        let count_moved = |log: String| log.matches("E-MESH-MOVED").count();
-        assert!(
-            count_moved(old.log()) >= 1 && old.log().contains("hepto-node uninstall"),
-            "{}",
-            old.log()
-        );
+        assert_eq!(old.wait_for_exit(2 * TIMEOUT).code(), Some(78));
+        assert_contains(old.log(), &["E-MESH-MOVED", "hepto-node uninstall"]);
         assert!(old.netns().is_err(), "the namespace is removed");
         let starts = old.log().matches("up: namespace").count();
         old.start();
@@ -78,7 +61,7 @@ fn old_host_exits_and_refuses_to_restart() {
 
         Node::wait_for_mesh(&[&new, &nodes[0], &nodes[1]], Instant::now(), 2 * TIMEOUT);
         // Both nodes share one log file, so check the status instead.
-        let problems = new.status().expect("the node is running")["problems"].to_string();
+        let problems = new.field("/problems").to_string();
         assert!(!problems.contains("E-MESH-MOVED"), "{problems}");
     });
 }

@@ -1,21 +1,26 @@
 //! Path MTU measurement: by preflight to the anchors, and by a running node to all peers.
 
-use std::time::Instant;
+use hepto_tests::{
+    Filter, Node, TIMEOUT, assert_contains, assert_lacks, ensure, isolated, start_mesh, until,
+    within,
+};
+use serde_json::{Value, json};
 
-use hepto_tests::{Filter, Node, isolated, until, validate};
-use serde_json::Value;
-
-use crate::preflight::{Fixture, baseline_warnings};
-use crate::{TIMEOUT, new_lab};
+use crate::new_lab;
+use crate::preflight::{Fixture, baseline_warnings, findings};
 
 /// Runs `mtu --json` and validates the output against its schema.
-fn measure(node: &Node, arguments: &[&str]) -> Value {
-    let output = node.cli(&[&["mtu", "--json"], arguments].concat());
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let found =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {errors}"));
-    validate("mtu", &found).unwrap_or_else(|violations| panic!("{violations}\n{found:#}"));
-    found
+fn measure(node: &Node) -> Value {
+    node.run(&["mtu", "--json"]).json("mtu")
+}
+
+/// Measures until the first paths are as expected. A late reply counts as a lost probe.
+fn wait_for_paths(node: &Node, expected: &[(String, u64, bool, u64)]) -> Value {
+    let attempt = || {
+        let found = measure(node);
+        ensure(paths(&found).starts_with(expected), &found).map(|()| found)
+    };
+    within(TIMEOUT, "the paths are measured", attempt).0
 }
 
 /// Returns, per node and family: the path MTU, whether it is only a lower bound, and the largest
@@ -52,11 +57,7 @@ fn preflight_reports_the_path_mtu_to_an_anchor() {
     isolated(|| {
         let (mut fixture, mars) = Fixture::with_anchor();
         let baseline = baseline_warnings(&fixture);
-        let message = |report: &Value, check: &str| {
-            let findings = report["findings"].as_array().expect("an array").iter();
-            let found = findings.clone().find(|found| found["check"] == check);
-            found.unwrap_or_else(|| panic!("no {check} in {report:#}"))["what"].to_string()
-        };
+        let message = |report: &Value, check: &str| findings(report, check)[0]["what"].to_string();
         let report = fixture.assert_findings(&baseline);
         assert!(
             message(&report, "anchor.mtu-v6").contains("carries 1500 or more bytes"),
@@ -90,9 +91,7 @@ fn node_measures_all_paths_and_reports_the_common_mtu() {
         // Low enough that the uplink gets this MTU too and cannot send larger packets.
         let spec = nodes[0].spec.clone().with("network", "mtu = 1300");
         nodes[0] = lab.node(&nodes[0].home().clone(), spec);
-        nodes.iter_mut().for_each(Node::start);
-        let all: Vec<&Node> = nodes.iter().collect();
-        Node::wait_for_mesh(&all, Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
         let [mars, venus, pluto] = &nodes[..] else {
             panic!("three")
         };
@@ -104,7 +103,6 @@ fn node_measures_all_paths_and_reports_the_common_mtu() {
             });
         }
         // The node's link is limited to 1300; larger probes are sent from the host.
-        let found = measure(mars, &[]);
         let unrestricted = |node: &str, family| (format!("{node} {family}"), 1500, true, 1500);
         let expected = [
             unrestricted("pluto", "ipv4"),
@@ -112,40 +110,33 @@ fn node_measures_all_paths_and_reports_the_common_mtu() {
             unrestricted("venus", "ipv4"),
             unrestricted("venus", "ipv6"),
         ];
-        assert_eq!(
-            (paths(&found), &found["agreed"], &found["mtu"]),
-            (expected.to_vec(), &1500.into(), &1300.into()),
-            "{found:#}"
-        );
+        let found = wait_for_paths(mars, &expected);
+        assert_eq!(paths(&found), expected);
+        assert_eq!(found["agreed"], 1500);
+        assert_eq!(found["mtu"], 1300);
 
         let black_hole = Filter::mtu_black_hole(&lab.internet, pluto.home(), 1352);
-        let found = measure(mars, &[]);
         let expected = [
             ("pluto ipv4".to_owned(), 1352, false, 1372),
             ("pluto ipv6".to_owned(), 1352, false, 1352),
         ];
-        assert_eq!(
-            (&paths(&found)[..2], &found["agreed"]),
-            (&expected[..], &1352.into()),
-            "{found:#}"
-        );
-        let output = mars.cli(&["mtu", "pluto"]);
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(
-            text.contains("network.mtu is 1300, and every path from here carries 1352"),
-            "{text}"
-        );
-        assert!(!text.contains("venus"), "{text}");
+        assert_eq!(wait_for_paths(mars, &expected)["agreed"], 1352);
+        within(TIMEOUT, "only the path to pluto is measured", || {
+            let text = mars.run(&["mtu", "pluto"]).stdout;
+            assert_lacks(&text, &["venus"]);
+            let summary = "network.mtu is 1300, and every path from here carries 1352";
+            ensure(text.contains(summary), text)
+        });
         drop(black_hole);
 
         // An offline node is listed; an unknown name is rejected.
         lab.internet.cut(venus.home()).expect("disconnect the home");
-        let found = measure(mars, &[]);
-        assert_eq!(found["silent"], serde_json::json!(["venus"]), "{found:#}");
-        let output = mars.cli(&["mtu", "venu"]);
-        assert!(String::from_utf8_lossy(&output.stderr).contains("E-PING-NAME"));
-        let output = mars.cli(&["mtu", "venus"]);
-        assert_eq!(output.status.code(), Some(1));
-        assert!(String::from_utf8_lossy(&output.stderr).contains("E-MTU-SILENT"));
+        within(TIMEOUT, "only venus is unresponsive", || {
+            let found = measure(mars);
+            ensure(found["silent"] == json!(["venus"]), found)
+        });
+        assert_contains(mars.run(&["mtu", "venu"]).stderr, &["E-PING-NAME"]);
+        mars.run(&["mtu", "venus"])
+            .assert_stderr(1, &["E-MTU-SILENT"]);
     });
 }

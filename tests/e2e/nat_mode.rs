@@ -1,20 +1,16 @@
 //! Nodes on rented servers: NAT mode, and single addresses with an on-link gateway.
 
-use std::fs;
 use std::net::{TcpListener, UdpSocket};
+use std::time::Instant;
 
 use hepto_tests::{
-    Addressing, Inventory, Lab, Node, NodeSpec, Provider, Router, Server, isolated, isolated_for,
-    until, within,
+    Addressing, Inventory, Lab, Node, NodeSpec, Provider, Router, Server, TIMEOUT, isolated,
+    serve_dns, start_mesh, wait_for_mesh,
 };
 use serde_json::{Value, json};
 
-use crate::dns::serve_dns;
-use crate::failover::wait_for_mesh;
 use crate::mesh::stream;
-use crate::relay::relay;
-use crate::reload::assert_reloads;
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
 
 /// A node in an IPv4-only home behind CGNAT, whose anchor is `server`.
 fn behind_cgnat(lab: &Lab, server: &Server, number: u8, name: &str) -> (Node, Router) {
@@ -31,32 +27,12 @@ fn behind_cgnat(lab: &Lab, server: &Server, number: u8, name: &str) -> (Node, Ro
 
 /// Waits until `node` has a session with `name`, and returns that peer.
 fn peer(node: &Node, name: &str) -> Value {
-    let connected = || {
-        let peers = node.peers()?;
-        let peer = peers
-            .iter()
-            .find(|it| it["name"] == name && it["session"] == true);
-        peer.cloned().ok_or(format!("{peers:?}"))
-    };
-    within(TIMEOUT, "the peer is connected", connected).0
-}
-
-fn wait_until_ready(node: &Node) -> Value {
-    until(TIMEOUT, "the node is ready", || {
-        node.status().is_ok_and(|status| status["ready"] == true)
-    });
-    node.status().expect("the node is running")
-}
-
-fn edit(node: &Node, from: &str, to: &str) {
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    assert!(text.contains(from), "{text}");
-    fs::write(&node.config, text.replace(from, to)).expect("the config file");
+    node.wait_for_peer(name, "session", true)
 }
 
 #[test]
 fn one_address_server_relays_between_homes_behind_cgnat() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::new(&lab);
         let server = provider.rent(10, Addressing::OnLinkGateway);
@@ -64,38 +40,32 @@ fn one_address_server_relays_between_homes_behind_cgnat() {
         let (venus, _router) = behind_cgnat(&lab, &server, 2, "venus");
         let (pluto, _router) = behind_cgnat(&lab, &server, 3, "pluto");
         let mut nodes = [mars, venus, pluto];
-        nodes.iter_mut().for_each(Node::start);
-        wait_for_mesh(&nodes, TIMEOUT);
+        start_mesh(&mut nodes);
         let [mars, venus, pluto] = &nodes;
-        until(TIMEOUT, "the peer list shows the relay", || {
-            relay(venus, "pluto") == Ok(Some("mars".to_owned()))
-        });
+        venus.wait_for_peer("pluto", "relay", "mars");
         stream(venus, pluto, 2);
 
         // The server sees the home's address, and advertises only its own public ones.
         let seen = peer(mars, "venus")["endpoint"].to_string();
         assert!(seen.contains("192.168.77.202:"), "{seen}");
         let public = json!(["198.51.100.10:51820", "[2001:db8:100::10]:51820"]);
-        within(TIMEOUT, "venus knows both public endpoints", || {
-            let endpoints = peer(venus, "mars")["endpoints"].take();
-            (endpoints == public).then_some(()).ok_or(endpoints)
-        });
-        let status = wait_until_ready(mars);
+        venus.wait_for_peer("mars", "endpoints", public);
+        let status = mars.wait_until_ready();
         assert_eq!(status["network"]["uplink"]["kind"], "nat");
         assert_eq!(status["network"]["addresses"][0], "198.51.100.10/32");
         assert_eq!(status["network"]["nat"]["forwarded"], json!(["udp/51820"]));
         assert_eq!(status["mesh"]["anchors"][0]["state"], "is this node");
-        assert_eq!(status["problems"], json!([]));
+        mars.wait_for_field("/problems", json!([]));
 
-        assert!(nodes[0].stop(TIMEOUT).success());
+        nodes[0].shut_down();
         nodes[0].start();
-        wait_for_mesh(&nodes, seconds(45));
+        Node::wait_for_mesh(&nodes.each_ref(), Instant::now(), 2 * TIMEOUT);
     });
 }
 
 #[test]
 fn nodes_on_one_server_connect_and_leave_nothing_after_a_crash() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::new(&lab);
         let server = provider.rent(10, Addressing::SharedSubnet);
@@ -107,27 +77,21 @@ fn nodes_on_one_server_connect_and_leave_nothing_after_a_crash() {
         };
         let specs = [server.spec(&lab, "mars"), spec];
         let mut nodes = specs.map(|spec| lab.node(&server.home, spec));
-        nodes.iter_mut().for_each(Node::start);
-        wait_for_mesh(&nodes, TIMEOUT);
+        start_mesh(&mut nodes);
 
-        edit(
-            &nodes[0],
-            "[network]\n",
-            "[network]\nopen = [\"tcp/8080\"]\n",
-        );
-        assert_reloads(&nodes[0]);
-        let forwarded = &wait_until_ready(&nodes[0])["network"]["nat"]["forwarded"];
+        nodes[0].edit_config("[network]\n", "[network]\nopen = [\"tcp/8080\"]\n");
+        nodes[0].reload();
+        let forwarded = &nodes[0].wait_until_ready()["network"]["nat"]["forwarded"];
         assert_eq!(*forwarded, json!(["tcp/8080", "udp/51820"]));
         nodes[1].crash();
         nodes[1].start();
-        wait_for_mesh(&nodes, TIMEOUT);
+        wait_for_mesh(&nodes);
 
         for node in &mut nodes {
             node.crash();
-            let stopped = node.cli(&["stop"]);
-            assert!(stopped.status.success(), "{stopped:?}");
+            node.run(&["stop"]).success();
         }
-        assert_eq!(Inventory::of(&server.home).added_since(&before), [""; 0]);
+        before.assert_no_leaks(&server.home);
     });
 }
 
@@ -150,8 +114,7 @@ fn port_in_use_fails_preflight_and_the_first_start_but_not_a_later_one() {
         let host = server.home.space();
         let wireguard = host.run(|| UdpSocket::bind("0.0.0.0:51820").expect("the port is free"));
         let before = Inventory::of(&server.home);
-        let preflight =
-            |mars: &Node| String::from_utf8_lossy(&mars.cli(&["preflight"]).stdout).into_owned();
+        let preflight = |mars: &Node| mars.run(&["preflight"]).stdout;
         let report = preflight(&mars);
         let is_conflict =
             |line: &str| line.contains("E-NET-NAT-PORT") && line.contains("udp/51820");
@@ -159,7 +122,7 @@ fn port_in_use_fails_preflight_and_the_first_start_but_not_a_later_one() {
         mars.start();
         assert_eq!(mars.wait_for_exit(TIMEOUT).code(), Some(1));
         assert!(mars.log().contains("E-NET-NAT-PORT"), "{}", mars.log());
-        assert_eq!(Inventory::of(&server.home).added_since(&before), [""; 0]);
+        before.assert_no_leaks(&server.home);
 
         drop(wireguard);
         let report = preflight(&mars);
@@ -173,11 +136,11 @@ fn port_in_use_fails_preflight_and_the_first_start_but_not_a_later_one() {
         }
         assert!(!report.contains("W-PREFLIGHT-INTERNET"), "{report}");
         mars.start();
-        wait_until_ready(&mars);
-        assert!(mars.stop(TIMEOUT).success());
+        mars.wait_until_ready();
+        mars.shut_down();
         let _web_server = host.run(|| TcpListener::bind("0.0.0.0:80").expect("the port is free"));
         mars.start();
-        let status = wait_until_ready(&mars);
+        let status = mars.wait_until_ready();
         assert_eq!(status["problems"][0]["code"], "E-NET-NAT-PORT");
         assert_eq!(status["network"]["nat"]["forwarded"], json!(["udp/51820"]));
     });
@@ -197,11 +160,11 @@ fn additional_single_addresses_work_with_onlink_gateways() {
             ..server.spec(&lab, "mars")
         };
         let mars = lab.node(&server.home, spec);
-        edit(&mars, "/24", "/32");
-        edit(&mars, "/64", "/128");
+        mars.edit_config("/24", "/32");
+        mars.edit_config("/64", "/128");
         let [v4, v6] = server.gateways.map(|via| format!("\"{via}\""));
         let onlink = format!("[{{ via = {v4}, onlink = true }}, {{ via = {v6}, onlink = true }}]");
-        edit(&mars, &format!("[{v4}, {v6}]"), &onlink);
+        mars.edit_config(&format!("[{v4}, {v6}]"), &onlink);
         // One peer per family.
         let (venus, _router) = behind_cgnat(&lab, &server, 2, "venus");
         let (pluto, router) = behind_cgnat(&lab, &server, 3, "pluto");
@@ -209,13 +172,14 @@ fn additional_single_addresses_work_with_onlink_gateways() {
         router.drop_family("ip");
         let mut nodes = [mars, venus, pluto];
         for node in &nodes[1..] {
-            edit(node, "198.51.100.10", "198.51.100.11");
-            edit(node, "2001:db8:100::10", "2001:db8:100::11");
+            node.edit_config("198.51.100.10", "198.51.100.11");
+            node.edit_config("2001:db8:100::10", "2001:db8:100::11");
         }
         nodes.iter_mut().for_each(Node::start);
         let [mars, venus, pluto] = &nodes;
         assert_eq!(peer(venus, "mars")["endpoint"], "198.51.100.11:51820");
         assert_eq!(peer(pluto, "mars")["endpoint"], "[2001:db8:100::11]:51820");
-        assert_eq!(wait_until_ready(mars)["problems"], json!([]));
+        mars.wait_until_ready();
+        mars.wait_for_field("/problems", json!([]));
     });
 }

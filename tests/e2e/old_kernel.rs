@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use hepto_tests::isolated;
+use hepto_tests::{Outcome, isolated};
 
 use crate::{PROGRAM, new_lab};
 
@@ -26,20 +26,9 @@ fn older_kernel_is_rejected_by_version() {
         let run_on_2_6 = |args: &[&str]| {
             let mut command = Command::new("setarch");
             command.args(["--uname-2.6", PROGRAM]).args(args);
-            let output = command.arg("--config").arg(&node.config).output();
-            let output = output.expect("run setarch (util-linux)");
-            let text = [output.stdout, output.stderr].concat();
-            let text = String::from_utf8_lossy(&text).into_owned();
-            (output.status.code(), text)
+            Outcome::of(command.arg("--config").arg(&node.config))
         };
-        let (code, text) = run_on_2_6(&["run"]);
-        assert_eq!(code, Some(78), "{text}");
-        assert!(
-            text.contains("E-RUN-KERNEL") && text.contains("2.6."),
-            "{text}"
-        );
-        let (code, text) = run_on_2_6(&["preflight"]);
-        assert_eq!(code, Some(1), "{text}");
-        assert!(text.contains("E-PREFLIGHT-KERNEL"), "{text}");
+        run_on_2_6(&["run"]).assert(78, &["E-RUN-KERNEL", "2.6."]);
+        run_on_2_6(&["preflight"]).assert(1, &["E-PREFLIGHT-KERNEL"]);
     });
 }

@@ -4,15 +4,18 @@
 mod ingress;
 
 use std::fs;
-use std::net::IpAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 use hepto_lab::Namespaces;
-use hepto_tests::{Lab, Miniupnpd, Node, isolated_for, within};
+use hepto_tests::{
+    Lab, Miniupnpd, Node, Outcome, TIMEOUT, assert_contains, ensure, enter, isolated, shell,
+    wait_for_mesh, within,
+};
 use serde_json::Value;
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::timing::record_time;
+use crate::{new_lab, seconds};
 
 /// The routers' WAN addresses. miniupnpd requires public ones.
 const WAN: [&str; 2] = ["11.0.0.1", "11.0.0.2"];
@@ -48,11 +51,7 @@ fn homes() -> [Lab; 2] {
     here.join(("wan0", &net(0)), (there, "wan0", &net(1)))
         .expect("a link between the routers");
     for router in [here, there] {
-        let forward = || fs::write("/proc/sys/net/ipv4/ip_forward", "1");
-        router
-            .run(forward)
-            .expect("enter the namespace")
-            .expect("enable forwarding");
+        enter(router, || fs::write("/proc/sys/net/ipv4/ip_forward", "1"));
         load_rules(router, RULES);
     }
     labs
@@ -60,11 +59,7 @@ fn homes() -> [Lab; 2] {
 
 /// Loads additional nftables rules on a router.
 fn load_rules(router: &Namespaces, rules: &str) {
-    let status = router
-        .spawn(Command::new("nft").arg(rules))
-        .expect("spawn nft")
-        .wait();
-    assert!(status.expect("wait for nft").success());
+    Outcome::in_space(router, Command::new("nft").arg(rules)).success();
 }
 
 /// Starts miniupnpd on the lab's router, for both address families and in secure mode.
@@ -76,37 +71,19 @@ fn start_miniupnpd(lab: &Lab, options: &str) -> Miniupnpd {
 
 /// Lists the nftables rules that miniupnpd has added.
 fn mapping_rules(router: &Namespaces) -> String {
-    let mut text = String::new();
-    for chain in ["prerouting_miniupnpd", "miniupnpd"] {
-        let mut nft = Command::new("nft");
-        nft.args(["list", "chain", "inet", "filter", chain])
-            .stdout(Stdio::piped());
-        let output = router
-            .spawn(&mut nft)
-            .expect("spawn nft")
-            .wait_with_output();
-        text += &String::from_utf8_lossy(&output.expect("wait for nft").stdout);
-    }
-    text
+    let list = |chain| shell(router, &format!("nft list chain inet filter {chain}"));
+    ["prerouting_miniupnpd", "miniupnpd"].map(list).concat()
 }
 
 /// Returns the node's port mapping status for one address family.
 fn mapping(node: &Node, v6: bool) -> Result<Value, String> {
     let status = node.status()?;
-    let ports = status["mesh"]["open_port"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let is_match = |port: &Value| {
-        let address = port["address"]
-            .as_str()
-            .and_then(|text| text.parse::<IpAddr>().ok());
-        address.is_some_and(|address| address.is_ipv6() == v6)
-    };
-    ports
-        .into_iter()
-        .find(is_match)
-        .ok_or_else(|| status["mesh"].to_string())
+    let mut ports = status["mesh"]["open_port"].as_array().into_iter().flatten();
+    let found = ports.find(|port| {
+        let address = port["address"].as_str();
+        address.is_some_and(|address| address.contains(':') == v6)
+    });
+    found.cloned().ok_or_else(|| status["mesh"].to_string())
 }
 
 /// Waits until the IPv4 port mapping has this state and protocol.
@@ -120,9 +97,20 @@ fn wait_for_mapping(node: &Node, state: &str, protocol: Option<&str>) -> Value {
     within(TIMEOUT, &what, poll).0
 }
 
+/// Waits until the node in home 1 has opened the router's IPv6 firewall with this protocol.
+fn wait_for_pinhole(node: &Node, router: &Namespaces, protocol: &str) {
+    within(TIMEOUT, "the IPv6 pinhole is open", || {
+        let port = mapping(node, true)?;
+        let is_open = port["state"] == "open" && port["protocol"] == protocol;
+        ensure(is_open, port)
+    });
+    // nft prints the address in hex when it cannot infer the type.
+    assert_contains(mapping_rules(router), &["20010db8007700000000000000010001"]);
+}
+
 #[test]
 fn nat_mode_maps_the_port_for_the_hosts_address() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let [here, _there] = homes();
         let _daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
         let (home, mut spec) = (here.home(1), here.spec(1, "mars"));
@@ -135,7 +123,7 @@ fn nat_mode_maps_the_port_for_the_hosts_address() {
         let port = wait_for_mapping(&mars, "open", Some("PCP"));
         assert_eq!(port["address"], "192.168.77.1");
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
-        assert!(mars.stop(TIMEOUT).success());
+        mars.shut_down();
         let left = mapping_rules(here.internet.space());
         assert!(!left.contains("51820"), "{left}");
     });
@@ -143,38 +131,20 @@ fn nat_mode_maps_the_port_for_the_hosts_address() {
 
 #[test]
 fn home_without_manual_forwarding_can_be_an_anchor() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let [here, there] = homes();
         let router = here.internet.space();
         let _daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
         let mut mars = here.node(&here.home(1), here.spec(1, "mars"));
         let preflight = mars.cli(&["preflight"]);
         let preflight = String::from_utf8_lossy(&preflight.stdout);
-        assert!(
-            preflight.contains("forwards 11.0.0.1:51820 to this node (PCP)"),
-            "{preflight}"
-        );
+        assert_contains(&preflight, &["forwards 11.0.0.1:51820 to this node (PCP)"]);
         let left = mapping_rules(router);
         assert!(!left.contains("51820"), "leftover mapping: {left}");
         mars.start();
         let port = wait_for_mapping(&mars, "open", Some("PCP"));
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
-        let pinhole = || {
-            mapping(&mars, true).and_then(|port| match port["state"] == "open" {
-                true => Ok(port["protocol"].clone()),
-                false => Err(port.to_string()),
-            })
-        };
-        assert_eq!(
-            within(TIMEOUT, "the IPv6 pinhole is open", pinhole).0,
-            "PCP"
-        );
-        // nft prints the address in hex when it cannot infer the type.
-        let allowed = mapping_rules(router);
-        assert!(
-            allowed.contains("20010db8007700000000000000010001"),
-            "{allowed}"
-        );
+        wait_for_pinhole(&mars, router, "PCP");
 
         // The other home knows only the router's public address, and has no port forward itself.
         let mut spec = there.spec(2, "venus");
@@ -182,17 +152,14 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
         spec.cluster.clone_from(&mars.spec.cluster);
         let mut venus = there.node(&there.home(2), spec);
         venus.start();
-        Node::wait_for_mesh(&[&mars, &venus], Instant::now(), TIMEOUT);
+        wait_for_mesh([&mars, &venus]);
         let peers = venus.peers().expect("the node responds");
         let endpoints = peers[0]["endpoints"].to_string();
         assert!(endpoints.contains("11.0.0.1:51820"), "{endpoints}");
 
         let start = Instant::now();
-        assert!(mars.stop(TIMEOUT).success(), "{}", mars.log());
-        assert!(
-            start.elapsed() < seconds(5),
-            "the router must not delay shutdown"
-        );
+        mars.shut_down();
+        record_time("shutdown with a mapping", start.elapsed(), seconds(5));
         let left = mapping_rules(router);
         assert!(!left.contains("51820"), "leftover mapping: {left}");
     });
@@ -200,7 +167,7 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
 
 #[test]
 fn new_router_is_discovered_and_mapping_survives_reload_until_disabled() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let [here, _there] = homes();
         let router = here.internet.space();
         let home = here.home(1);
@@ -219,42 +186,20 @@ fn new_router_is_discovered_and_mapping_survives_reload_until_disabled() {
         here.internet.carrier(&home, true).expect("set the carrier");
         let port = wait_for_mapping(&mars, "open", Some("UPnP"));
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
-        assert!(
-            mapping_rules(router).contains("192.168.77.101"),
-            "{}",
-            mapping_rules(router)
-        );
+        assert_contains(mapping_rules(router), &["192.168.77.101"]);
 
-        let pinhole = || {
-            let port = mapping(&mars, true)?;
-            let is_match = port["state"] == "open" && port["protocol"] == "UPnP";
-            is_match.then_some(()).ok_or(port.to_string())
-        };
-        within(TIMEOUT, "the IPv6 pinhole is open", pinhole);
-        let allowed = mapping_rules(router);
-        assert!(
-            allowed.contains("20010db8007700000000000000010001"),
-            "{allowed}"
-        );
+        wait_for_pinhole(&mars, router, "UPnP");
 
-        let reload = |mars: &Node| {
-            let output = mars.cli(&["reload", "--wait"]);
-            assert!(output.status.success(), "{output:?}");
-        };
-        reload(&mars);
+        mars.reload();
         wait_for_mapping(&mars, "open", Some("UPnP"));
-        assert!(
-            mapping_rules(router).contains("51820"),
-            "{}",
-            mapping_rules(router)
-        );
+        assert_contains(mapping_rules(router), &["51820"]);
 
         let off = mars.spec.clone().with("mesh", "open_port = false");
         drop(here.node_at(&home, off, mars.config.clone()));
-        reload(&mars);
+        mars.reload();
         within(TIMEOUT, "the port is closed", || {
             let left = mapping_rules(router);
-            (!left.contains("51820")).then_some(()).ok_or(left)
+            ensure(!left.contains("51820"), left)
         });
         assert!(mapping(&mars, false).is_err(), "port mapping is disabled");
         drop(daemon);
@@ -263,7 +208,7 @@ fn new_router_is_discovered_and_mapping_survives_reload_until_disabled() {
 
 #[test]
 fn refused_mapping_is_reported() {
-    isolated_for(seconds(60), || {
+    isolated(|| {
         let [here, _there] = homes();
         let rules = "enable_upnp=yes\nenable_natpmp=no\ndeny 0-65535 0.0.0.0/0 0-65535";
         let _daemon = start_miniupnpd(&here, rules);
@@ -284,7 +229,7 @@ fn refused_mapping_is_reported() {
 
 #[test]
 fn router_daemon_restart_renews_the_mapping_immediately() {
-    isolated_for(seconds(60), || {
+    isolated(|| {
         let [here, _there] = homes();
         let router = here.internet.space();
         let options = "enable_upnp=yes\nenable_natpmp=yes";
@@ -299,7 +244,7 @@ fn router_daemon_restart_renews_the_mapping_immediately() {
         let _daemon = start_miniupnpd(&here, options);
         let (_, elapsed) = within(TIMEOUT, "the port is forwarded again", || {
             let rules = mapping_rules(router);
-            rules.contains("dnat").then_some(()).ok_or(rules)
+            ensure(rules.contains("dnat"), rules)
         });
         println!("open again after {elapsed:?}");
     });
@@ -307,43 +252,27 @@ fn router_daemon_restart_renews_the_mapping_immediately() {
 
 #[test]
 fn double_nat_is_reported_with_pcp() {
-    isolated_for(seconds(60), || {
+    isolated(|| {
         assert_double_nat_is_reported("enable_upnp=yes\nenable_natpmp=yes");
     });
 }
 
 #[test]
 fn double_nat_is_reported_with_upnp() {
-    isolated_for(seconds(60), || {
+    isolated(|| {
         assert_double_nat_is_reported("enable_upnp=yes\nenable_natpmp=no");
     });
 }
 
 fn assert_double_nat_is_reported(options: &str) {
     let [here, _there] = homes();
-    for command in [
-        "ip -4 address flush dev wan0",
-        "ip address add 192.168.0.7/24 dev wan0",
-    ] {
-        let child = here
-            .internet
-            .space()
-            .spawn(Command::new("sh").args(["-c", command]));
-        assert!(
-            child
-                .expect("spawn sh")
-                .wait()
-                .expect("wait for sh")
-                .success()
-        );
-    }
+    let renumber = "ip -4 address flush dev wan0; ip address add 192.168.0.7/24 dev wan0";
+    shell(here.internet.space(), renumber);
     let _daemon = start_miniupnpd(&here, options);
     let mut mars = here.node(&here.home(1), here.spec(1, "mars"));
     mars.start();
     within(TIMEOUT, "double NAT is reported", || {
         let port = mapping(&mars, false)?.to_string();
-        port.contains("behind another router")
-            .then_some(())
-            .ok_or(port)
+        ensure(port.contains("behind another router"), port)
     });
 }

@@ -1,13 +1,11 @@
 //! Nodes with different overlay keys.
 
-use std::time::Instant;
-
 use hepto_base::name::ClusterName;
 use hepto_mesh::key::OverlayKey;
-use hepto_tests::{Lab, Node, NodeSpec, isolated, until, within};
+use hepto_tests::{Lab, NodeSpec, TIMEOUT, isolated, until, wait_for_mesh};
 use serde_json::Value;
 
-use crate::{TIMEOUT, new_lab};
+use crate::start_cluster;
 
 #[test]
 fn node_with_wrong_key_is_rejected_and_reports_it() {
@@ -20,10 +18,7 @@ fn node_with_wrong_key_of_same_id_is_rejected_and_reports_it() {
 }
 
 fn assert_wrong_key_is_rejected(same_id: bool) {
-    let lab = new_lab();
-    let mut nodes = lab.nodes(&["mars", "venus"]);
-    nodes.iter_mut().for_each(Node::start);
-    Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+    let (lab, nodes) = start_cluster(&["mars", "venus"]);
     let pids = [nodes[0].pid(), nodes[1].pid()];
     let overlay_key = lab.secret("outsider.key", &other_key(&lab, same_id));
     let spec = NodeSpec {
@@ -34,21 +29,13 @@ fn assert_wrong_key_is_rejected(same_id: bool) {
     let mut outsider = lab.node(&lab.home(3), spec);
     outsider.start();
 
-    let (problem, _) = within(
-        TIMEOUT,
-        "the outsider reports that no anchor responds",
-        || anchors_diagnostic(&outsider),
-    );
+    let problem = outsider.wait_for_problem("E-MESH-ANCHORS", TIMEOUT);
     let fix = problem["fix"].as_str().unwrap_or_default();
     assert!(
         fix.contains("overlay_key_file"),
         "the fix names the likely causes: {problem}"
     );
-    let refused = || {
-        nodes[0]
-            .status()
-            .map_or(0, |status| total(&status["mesh"]["refused"]))
-    };
+    let refused = || total(&nodes[0].field("/mesh/refused"));
     until(TIMEOUT, "the anchor counts the rejection", || refused() > 0);
     // Retries are counted but not logged again.
     let counted = refused();
@@ -71,42 +58,23 @@ fn assert_wrong_key_is_rejected(same_id: bool) {
     );
     assert!(outsider.peers().expect("the node is running").is_empty());
     assert_eq!([nodes[0].pid(), nodes[1].pid()], pids);
-    Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+    wait_for_mesh([&nodes[0], &nodes[1]]);
 }
 
 /// The Ansible playbook and the guide's key change procedure rely on this.
 #[test]
 fn reload_applies_a_new_overlay_key() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus"]);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        let (lab, nodes) = start_cluster(&["mars", "venus"]);
         let pids = [nodes[0].pid(), nodes[1].pid()];
         lab.secret("overlay.key", &other_key(&lab, false));
 
-        let reload = |node: &Node| {
-            let output = node.cli(&["reload"]);
-            let stderr = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{stderr}");
-        };
-        reload(&nodes[0]);
-        until(TIMEOUT, "the key mismatch is logged", || {
-            nodes[0].log().contains("W-MESH-FOREIGN-KEY")
-        });
-        reload(&nodes[1]);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        nodes[0].run(&["reload"]).success();
+        nodes[0].wait_for_log("W-MESH-FOREIGN-KEY", TIMEOUT);
+        nodes[1].run(&["reload"]).success();
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         assert_eq!([nodes[0].pid(), nodes[1].pid()], pids);
     });
-}
-
-fn anchors_diagnostic(node: &Node) -> Result<Value, String> {
-    let status = node.status()?;
-    let problems = status["problems"].as_array().cloned().unwrap_or_default();
-    let found = problems
-        .into_iter()
-        .find(|problem| problem["code"] == "E-MESH-ANCHORS");
-    found.ok_or_else(|| status["problems"].to_string())
 }
 
 /// Sums a map of counters.

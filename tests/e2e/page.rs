@@ -3,30 +3,27 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Child, Stdio};
-use std::time::Instant;
 
-use hepto_tests::{Node, isolated, within};
+use hepto_tests::{Node, TIMEOUT, isolated, start_mesh, within};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
 
 /// Sends an HTTP request from the node's home to an address such as `127.0.0.1:9586`. Returns the
 /// head and body.
 pub fn browse(node: &Node, address: &str, request: &str) -> Result<(String, String), String> {
-    let (address, request) = (address.to_owned(), request.to_owned());
-    let exchange = move || {
-        let mut stream = TcpStream::connect(&address)?;
-        stream.set_read_timeout(Some(seconds(20)))?;
-        stream.write_all(request.as_bytes())?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text)?;
-        Ok::<_, std::io::Error>(text)
-    };
-    let text = node
-        .home()
-        .space()
-        .run(exchange)
-        .expect("enter the home's namespace");
-    let text = text.map_err(|error| error.to_string())?;
+    let stream = node.home().space().run(|| TcpStream::connect(address));
+    let stream = stream.expect("enter the home's namespace");
+    let stream = stream.map_err(|error| error.to_string())?;
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    exchange(stream, request)
+}
+
+/// Sends an HTTP request and reads until the server closes the stream. Returns the head and body.
+pub fn exchange(mut stream: impl Read + Write, request: &str) -> Result<(String, String), String> {
+    let mut text = String::new();
+    let sent = stream.write_all(request.as_bytes());
+    let received = sent.and_then(|()| stream.read_to_string(&mut text));
+    received.map_err(|error| error.to_string())?;
     let (head, body) = text.split_once("\r\n\r\n").ok_or("no response")?;
     Ok((head.to_owned(), body.to_owned()))
 }
@@ -44,7 +41,7 @@ fn serve(node: &Node) -> (Child, String) {
     let stdout = page.stdout.take().expect("a pipe");
     BufReader::new(stdout)
         .read_line(&mut line)
-        .expect("a WAN link");
+        .expect("the page's URL");
     let address = line.trim().strip_prefix("http://");
     let address = address.and_then(|rest| rest.strip_suffix('/'));
     let address = address.unwrap_or_else(|| panic!("{line:?} is not a page URL"));
@@ -53,11 +50,8 @@ fn serve(node: &Node) -> (Child, String) {
 
 /// Returns the longest part of a problem's English fix that the page shows without markup.
 fn fix_prose(node: &Node, code: &str) -> String {
-    let status = node.status().expect("the node is running");
-    let mut problems = status["problems"].as_array().expect("an array").iter();
-    let problem = problems.find(|problem| problem["code"] == code);
-    let fix = problem.and_then(|problem| problem["fix"].as_str());
-    let fix = fix.unwrap_or_else(|| panic!("no fix for {code}: {status}"));
+    let problem = node.problem(code).expect(code);
+    let fix = problem["fix"].as_str().expect("a fix");
     let longest = fix.split(['`', '\'', '"']).max_by_key(|part| part.len());
     longest.expect("at least one part").to_owned()
 }
@@ -72,8 +66,7 @@ fn page_shows_peers_and_diagnostics_in_the_browser_language() {
             lab.node(&lab.home(1), lab.spec(1, "mars")),
             lab.node(&lab.home(2), venus.with("metrics", listen)),
         ];
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
         let [mars, venus] = &nodes;
 
         let (mut page, address) = serve(mars);
@@ -121,9 +114,7 @@ fn page_shows_peers_and_diagnostics_in_the_browser_language() {
         page.wait().expect("wait for the server");
 
         // If the node serves the page itself, the command prints the URL and exits.
-        let output = venus.cli(&["page"]);
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.success(), "{output:?}");
+        let stdout = venus.run(&["page"]).success();
         assert_eq!(stdout, "http://127.0.0.1:9586/\n");
         let request = "GET /?lang=fr HTTP/1.1\r\nHost: 127.0.0.1:9586\r\n\r\n";
         let (_, body) = browse(venus, "127.0.0.1:9586", request).expect("a page");
@@ -147,8 +138,6 @@ fn page_shows_peers_and_diagnostics_in_the_browser_language() {
             );
             assert_eq!(body.contains("hepto_node_info"), status == 200, "{request}");
         }
-        for node in &mut nodes {
-            assert!(node.stop(TIMEOUT).success());
-        }
+        nodes.iter_mut().for_each(Node::shut_down);
     });
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hepto_tests::{Echo, Namespaces, Node, NodeSpec, echo, isolated, until, within};
+use hepto_tests::{Namespaces, Node, NodeSpec, TIMEOUT, enter, isolated, net, start_mesh, until};
 
-use crate::{TIMEOUT, new_lab};
+use crate::probes::{can_ping, pod, wait_for_addresses};
+use crate::{new_lab, start_cluster};
 
 #[test]
 fn only_icmp_responds_when_no_port_is_open() {
@@ -17,28 +18,15 @@ fn only_icmp_responds_when_no_port_is_open() {
         let home = lab.home(1);
         let mut node = lab.node(&home, lab.spec(1, "mars").with("network", "open = []"));
         node.start();
-        let inside = wait_for_uplink(&node);
+        let inside = wait_for_addresses(&node, node.spec.uplink);
         // Listen on a port, so that only the firewall can cause a timeout.
-        let listener = inside
-            .run(|| TcpListener::bind("[::]:8080"))
-            .expect("enter the node's namespace")
-            .expect("a free port");
+        let listener = enter(&inside, || TcpListener::bind("[::]:8080"));
         let neighbor = lab.home(9);
         for address in node.spec.uplink {
-            within(TIMEOUT, "ICMP responds", || {
-                let response = neighbor.space().run(|| echo(Echo::new(address)));
-                response.expect("enter the home's namespace")
+            until(TIMEOUT, "ICMP responds", || {
+                can_ping(neighbor.space(), address)
             });
-            assert_eq!(
-                scan_tcp(neighbor.space(), address),
-                BTreeSet::new(),
-                "TCP at {address}"
-            );
-            assert_eq!(
-                scan_udp(neighbor.space(), address),
-                Vec::<u16>::new(),
-                "UDP at {address}"
-            );
+            assert_no_port_responds(neighbor.space(), address);
         }
         for address in node.spec.uplink {
             let mesh = SocketAddr::new(address, 51820);
@@ -62,11 +50,8 @@ fn open_port_responds() {
             lab.spec(1, "mars").with("network", "open = [\"tcp/8080\"]"),
         );
         node.start();
-        let inside = wait_for_uplink(&node);
-        let _listener = inside
-            .run(|| TcpListener::bind("[::]:8080"))
-            .expect("enter the node's namespace")
-            .expect("a free port");
+        let inside = wait_for_addresses(&node, node.spec.uplink);
+        let _listener = enter(&inside, || TcpListener::bind("[::]:8080"));
         let neighbor = lab.home(9);
         for address in node.spec.uplink {
             let open = SocketAddr::new(address, 8080);
@@ -85,32 +70,17 @@ fn open_port_responds() {
 fn neighbor_cannot_route_into_the_cluster() {
     isolated(|| {
         let lab = new_lab();
-        let spec = |number, name: &str| {
-            let spec = NodeSpec {
-                master: "mars".to_owned(),
-                ..lab.spec(number, name)
-            };
-            spec.with("cluster", "ula = \"fd77:77:77::/48\"")
-        };
-        let mut nodes = [
-            lab.node(&lab.home(1), spec(1, "mars")),
-            lab.node(&lab.home(2), spec(2, "venus")),
-        ];
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        let _services = nodes.each_ref().map(add_cluster_addresses);
+        let with_ula = |spec: NodeSpec| spec.with("cluster", "ula = \"fd77:77:77::/48\"");
+        let mut nodes = lab.nodes_with(&["mars", "venus"], with_ula);
+        start_mesh(&mut nodes);
+        let _services: Vec<_> = nodes.iter().map(add_cluster_addresses).collect();
         let neighbor = lab.home(9);
         let [via_ipv4, via_ipv6] = nodes[0].spec.uplink;
-        for net in ["10.42.0.0/16", "10.43.0.0/16", "10.44.0.0/16"] {
-            neighbor
-                .space()
-                .route(net.parse().expect("a prefix"), via_ipv4, None)
-                .expect("a route");
+        let route = |to, via| neighbor.space().route(net(to), via, None).expect("a route");
+        for prefix in ["10.42.0.0/16", "10.43.0.0/16", "10.44.0.0/16"] {
+            route(prefix, via_ipv4);
         }
-        neighbor
-            .space()
-            .route("fd77:77:77::/48".parse().expect("a prefix"), via_ipv6, None)
-            .expect("a route");
+        route("fd77:77:77::/48", via_ipv6);
         let inner = [
             "10.42.0.1",
             "10.43.0.1",
@@ -118,27 +88,9 @@ fn neighbor_cannot_route_into_the_cluster() {
             "fd77:77:77:200::1",
         ];
         let inner = inner.map(|text| text.parse().expect("an address"));
-        for address in nodes[0]
-            .overlay()
-            .into_iter()
-            .chain(nodes[1].overlay())
-            .chain(inner)
-        {
-            let result = neighbor
-                .space()
-                .run(|| echo(short_echo(address)))
-                .expect("enter the home's namespace");
-            result.expect_err("ICMP is dropped too");
-            assert_eq!(
-                scan_tcp(neighbor.space(), address),
-                BTreeSet::new(),
-                "TCP at {address}"
-            );
-            assert_eq!(
-                scan_udp(neighbor.space(), address),
-                Vec::<u16>::new(),
-                "UDP at {address}"
-            );
+        for address in nodes.iter().flat_map(Node::overlay).chain(inner) {
+            assert!(!can_ping(neighbor.space(), address), "ICMP is dropped too");
+            assert_no_port_responds(neighbor.space(), address);
         }
     });
 }
@@ -146,18 +98,8 @@ fn neighbor_cannot_route_into_the_cluster() {
 #[test]
 fn gossip_port_is_reachable_only_by_nodes() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus"]);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        let pod = Namespaces::private().expect("a pod's namespaces");
-        let nets = ["10.42.0.1/24", "10.42.0.2/24"].map(|net| net.parse().expect("a prefix"));
-        let inside = nodes[0].netns().expect("the node is running");
-        inside
-            .join(("pod0", &nets[..1]), (&pod, "eth0", &nets[1..]))
-            .expect("a pod's link");
-        pod.route("0.0.0.0/0".parse().expect("a prefix"), nets[0].addr(), None)
-            .expect("a route");
+        let (_lab, nodes) = start_cluster(&["mars", "venus"]);
+        let (pod, inside) = (pod(&nodes[0], 0), nodes[0].space());
         for node in &nodes {
             let [address, _] = node.overlay();
             assert!(
@@ -175,13 +117,7 @@ fn gossip_port_is_reachable_only_by_nodes() {
 
 /// Sends a fake message of every WireGuard and rendezvous type. Returns the response, if any.
 fn probe_mesh_port(mesh: SocketAddr) -> Option<Vec<u8>> {
-    let any = if mesh.is_ipv4() {
-        "0.0.0.0:0"
-    } else {
-        "[::]:0"
-    };
-    let socket = UdpSocket::bind(any).expect("a socket");
-    socket.connect(mesh).expect("a route");
+    let socket = connect_udp(mesh);
     let headers = [
         ([1, 0, 0, 0], 148),
         ([2, 0, 0, 0], 92),
@@ -205,7 +141,7 @@ fn probe_mesh_port(mesh: SocketAddr) -> Option<Vec<u8>> {
 
 /// Adds addresses from the pod and service networks to a node, as k3s would.
 fn add_cluster_addresses(node: &Node) -> TcpListener {
-    let inside = node.netns().expect("the node is running");
+    let inside = node.space();
     let nets = [
         "10.42.0.1/24",
         "10.43.0.1/32",
@@ -214,32 +150,19 @@ fn add_cluster_addresses(node: &Node) -> TcpListener {
     ];
     let nets = nets.map(|net| net.parse().expect("a prefix"));
     inside.address("lo", &nets).expect("addresses");
-    inside
-        .run(|| TcpListener::bind("[::]:6443"))
-        .expect("enter the node's namespace")
-        .expect("a free port")
+    enter(&inside, || TcpListener::bind("[::]:6443"))
 }
 
-/// Waits until the node has its uplink addresses.
-fn wait_for_uplink(node: &Node) -> Namespaces {
-    for address in node.spec.uplink {
-        within(TIMEOUT, "the node has its uplink addresses", || {
-            let bound = node
-                .netns()?
-                .run(|| UdpSocket::bind(SocketAddr::new(address, 0)));
-            bound
-                .map_err(|error| error.to_string())?
-                .map_err(|error| error.to_string())
-        });
-    }
-    node.netns().expect("the node is running")
+fn connect_udp(to: SocketAddr) -> UdpSocket {
+    let any = if to.is_ipv4() { "0.0.0.0" } else { "::" };
+    let socket = UdpSocket::bind((any, 0)).expect("a socket");
+    socket.connect(to).expect("a route");
+    socket
 }
 
-fn short_echo(to: IpAddr) -> Echo {
-    Echo {
-        timeout: Duration::from_millis(300),
-        ..Echo::new(to)
-    }
+fn assert_no_port_responds(from: &Namespaces, address: IpAddr) {
+    assert_eq!(scan_tcp(from, address), BTreeSet::new(), "TCP at {address}");
+    assert_eq!(scan_udp(from, address), [0_u16; 0], "UDP at {address}");
 }
 
 /// Returns the ports to scan: all below 1024, and those of Kubernetes, gossip and the mesh.
@@ -292,15 +215,7 @@ fn scan_udp(from: &Namespaces, address: IpAddr) -> Vec<u16> {
         let sockets: Vec<(u16, UdpSocket)> = ports()
             .into_iter()
             .map(|port| {
-                let socket = UdpSocket::bind(if address.is_ipv4() {
-                    "0.0.0.0:0"
-                } else {
-                    "[::]:0"
-                })
-                .expect("a socket");
-                socket
-                    .connect(SocketAddr::new(address, port))
-                    .expect("a route");
+                let socket = connect_udp(SocketAddr::new(address, port));
                 socket.send(&[0; 64]).ok();
                 socket.set_nonblocking(true).expect("a socket option");
                 (port, socket)

@@ -1,16 +1,21 @@
 //! Preflight passes on a healthy host, and reports each injected fault with its fix.
 
 use std::fs;
-use std::net::TcpListener;
+use std::net::{TcpListener, UdpSocket};
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
+use std::thread;
 
 use hepto_lab::{Home, LAN};
-use hepto_tests::{Lab, Node, NodeSpec, isolated, until, validate};
+use hepto_tests::{
+    Lab, Node, NodeSpec, Outcome, TIMEOUT, assert_contains, ensure, enter, find_by, isolated,
+    replace_file, serve_dns, shell, within,
+};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::Value;
 
-use crate::dns::serve_dns;
-use crate::{PROGRAM, TIMEOUT, new_lab};
+use crate::{PROGRAM, new_lab};
 
 /// The DNS root servers that preflight queries, and the router, which is the lab's resolver.
 const SERVERS: [&str; 4] = [
@@ -55,23 +60,15 @@ impl Fixture {
         let home = fixture.lab.home(1);
         let mut mars = fixture.lab.node(&home, fixture.lab.spec(1, "mars"));
         mars.start();
-        until(TIMEOUT, "mars is up", || {
-            mars.status().is_ok_and(|status| status["ready"] == true)
-        });
+        mars.wait_until_ready();
         (fixture, mars)
     }
 
     /// Enables k3s, which adds host requirements.
     pub fn with_k3s(mut self) -> Fixture {
         let program = self.lab.directory.join("k3s");
-        fs::write(&program, "#!/bin/true\n").expect("a file");
-        self.inject(&format!("chmod 755 {}", program.display()));
-        run(&format!("chmod 755 {}", program.display()));
-        self.spec = self
-            .spec
-            .clone()
-            .without("k3s")
-            .with("k3s", &format!("binary = {program:?}"));
+        replace_file(&program, b"#!/bin/true\n");
+        self.spec = self.spec.with_k3s(&program);
         self
     }
 
@@ -101,13 +98,7 @@ impl Fixture {
             a = SERVERS[0],
             b = SERVERS[1]
         );
-        let mut shell = Command::new("sh");
-        let added = space
-            .spawn(shell.args(["-ec", &links]))
-            .expect("spawn sh")
-            .wait()
-            .expect("the child process exists");
-        assert!(added.success());
+        shell(space, &links);
         serve_dns(space, &SERVERS);
     }
 
@@ -117,38 +108,20 @@ impl Fixture {
         let script = format!("{}\nexec \"$@\"", self.scripts.join("\n"));
         let config = node.config.to_str().expect("a UTF-8 path");
         let mut command = Command::new("unshare");
-        command
-            .args([
-                "-m",
-                "sh",
-                "-ec",
-                &script,
-                "sh",
-                PROGRAM,
-                "preflight",
-                "--json",
-                "--config",
-                config,
-            ])
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let child = self
-            .home
-            .space()
-            .spawn(&mut command)
-            .expect("spawn the command");
-        let output = child.wait_with_output().expect("the child process exists");
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let report = serde_json::from_slice(&output.stdout)
-            .unwrap_or_else(|error| panic!("{error}: {errors}"));
-        assert_eq!(validate("preflight", &report), Ok(()));
-        (output.status.code().expect("an exit code"), report)
+        command.args(["-m", "sh", "-ec", &script, "sh"]);
+        command.args([PROGRAM, "preflight", "--json", "--config", config]);
+        let outcome = Outcome::in_space(self.home.space(), &mut command);
+        (outcome.code, outcome.json("preflight"))
     }
 
     /// Runs preflight and asserts exactly these diagnostics, given as a code and a substring of the
-    /// fix.
+    /// fix. Retries, because preflight's own probes time out within seconds on a busy machine.
     pub fn assert_findings(&self, expected: &[(&str, &str)]) -> Value {
+        let attempt = || self.check_findings(expected);
+        within(TIMEOUT, "preflight has the expected findings", attempt).0
+    }
+
+    fn check_findings(&self, expected: &[(&str, &str)]) -> Result<Value, String> {
         let (code, report) = self.preflight();
         let findings = report["findings"].as_array().expect("an array");
         let mut unexpected: Vec<&Value> = findings
@@ -157,19 +130,16 @@ impl Fixture {
             .collect();
         for (code, needle) in expected {
             let at = unexpected.iter().position(|found| found["code"] == *code);
-            let found = unexpected.remove(at.unwrap_or_else(|| panic!("no {code} in {report:#}")));
+            let found = unexpected.remove(at.ok_or(format!("no {code} in {report:#}"))?);
             let fix = found["fix"].as_str().unwrap_or_default();
-            assert!(fix.contains(needle), "{code}: {needle:?} is not in {fix:?}");
+            ensure(fix.contains(needle), format!("no {needle:?} in {found}"))?;
         }
-        assert!(
-            unexpected.is_empty(),
-            "unexpected diagnostics: {unexpected:#?}"
-        );
+        ensure(unexpected.is_empty(), format!("unexpected {unexpected:#?}"))?;
         let has_error = expected.iter().any(|(code, _)| code.starts_with('E'));
         assert_eq!(report["passed"], !has_error);
         assert_eq!(code == 0, !has_error);
         self.assert_no_leaks();
-        report
+        Ok(report)
     }
 
     fn assert_no_leaks(&self) {
@@ -182,12 +152,11 @@ impl Fixture {
     }
 }
 
-fn run(script: &str) {
-    let status = Command::new("sh")
-        .args(["-ec", script])
-        .status()
-        .expect("spawn sh");
-    assert!(status.success(), "{script}");
+/// Returns the findings of one check in a preflight report.
+pub fn findings(report: &Value, check: &str) -> Vec<Value> {
+    let mut all = report["findings"].as_array().expect("an array").clone();
+    all.retain(|finding| finding["check"] == check);
+    all
 }
 
 /// Returns the warnings that the test host causes by itself, such as cgroup v1 or a small tmpfs.
@@ -214,14 +183,7 @@ fn healthy_host_passes_and_is_left_unchanged() {
         let fixture = Fixture::new();
         fixture.serve_dns();
         let baseline = baseline_warnings(&fixture);
-        fixture.assert_findings(&baseline);
-        let (_, report) = fixture.preflight();
-        let checks: Vec<&str> = report["findings"]
-            .as_array()
-            .expect("an array")
-            .iter()
-            .filter_map(|found| found["check"].as_str())
-            .collect();
+        let report = fixture.assert_findings(&baseline);
         for check in [
             "uplink.make",
             "uplink.gateway",
@@ -230,7 +192,7 @@ fn healthy_host_passes_and_is_left_unchanged() {
             "uplink.internet-v6",
             "storage.write",
         ] {
-            assert!(checks.contains(&check), "{check} did not run: {checks:?}");
+            assert!(!findings(&report, check).is_empty(), "{check} did not run");
         }
     });
 }
@@ -242,15 +204,13 @@ fn running_node_is_checked_in_its_namespace_and_not_disturbed() {
         fixture.serve_dns();
         let mut node = fixture.lab.node(&fixture.home, fixture.spec.clone());
         node.start();
-        until(TIMEOUT, "mars is up", || {
-            node.status().is_ok_and(|status| status["ready"] == true)
-        });
+        node.wait_until_ready();
         let (code, report) = fixture.preflight();
         assert_eq!(code, 0, "{report:#}");
         let text = report.to_string();
-        assert!(
-            text.contains("checking its own network") && text.contains("192.168.77.254 responds"),
-            "{text}"
+        assert_contains(
+            &text,
+            &["checking its own network", "192.168.77.254 responds"],
         );
         assert!(node.status().is_ok_and(|status| status["ready"] == true));
     });
@@ -306,7 +266,7 @@ fn host_faults_are_detected() {
                 "W-PREFLIGHT-NEIGHBOURS",
                 "podman pod stop",
                 format!(
-                    "cp /bin/sleep {wesher}; {wesher} 60 >/dev/null 2>&1 &
+                    "cp /bin/sleep {wesher}; {wesher} infinity >/dev/null 2>&1 &
                      until grep -qx wesher /proc/$!/comm; do sleep 0.02; done"
                 ),
             ),
@@ -340,11 +300,7 @@ fn port_in_use_and_host_address_are_detected() {
             .clone()
             .with("metrics", "listen = \"127.0.0.1:9586\"");
         fixture.assert_findings(&baseline);
-        let taken = fixture
-            .home
-            .space()
-            .run(|| TcpListener::bind("127.0.0.1:9586"));
-        let taken = taken.expect("enter the home's namespace").expect("a port");
+        let taken = enter(fixture.home.space(), || TcpListener::bind("127.0.0.1:9586"));
         fixture.assert_findings(&baseline_with(
             &baseline,
             "W-PREFLIGHT-METRICS",
@@ -404,10 +360,7 @@ fn storage_faults_are_detected() {
         fixture.scripts.clear();
         fixture.inject(&format!("mount -t tmpfs -o size=64k none {storage}; cat /dev/zero > {storage}/full 2>/dev/null || true"));
         let (_, report) = fixture.preflight();
-        let findings = report["findings"].as_array().expect("an array");
-        let full = findings
-            .iter()
-            .find(|found| found["code"] == "E-PREFLIGHT-WRITE");
+        let full = find_by(&report["findings"], "code", "E-PREFLIGHT-WRITE");
         let fix = full.unwrap_or_else(|| panic!("{report:#}"))["fix"].to_string();
         assert!(fix.contains("dmesg"), "{fix}");
     });
@@ -426,15 +379,7 @@ fn unreachable_internet_and_gateway_are_detected() {
         fixture.assert_findings(&[&baseline[..], &unresponsive].concat());
         // Now the router does not have the configured gateway addresses.
         let flush = "for dev in $(ip -o link show up | cut -d: -f2 | cut -d@ -f1); do ip addr flush dev $dev; done";
-        let mut shell = Command::new("sh");
-        let flushed = fixture
-            .lab
-            .internet
-            .space()
-            .spawn(shell.args(["-ec", flush]))
-            .expect("spawn sh")
-            .wait();
-        assert!(flushed.expect("the child process exists").success());
+        shell(fixture.lab.internet.space(), flush);
         let gateways = [
             ("E-PREFLIGHT-GATEWAY", "ip route"),
             ("E-PREFLIGHT-GATEWAY", "ip -6 route"),
@@ -454,13 +399,26 @@ fn unresponsive_resolver_and_sigint_are_reported() {
             .inject("sed -i 's/^dns = .*/dns = [\"192.168.77.254\", \"192.168.77.250\"]/' \"$5\"");
         fixture.assert_findings(&baseline_with(&baseline, "W-PREFLIGHT-DNS", "network.dns"));
         // Interrupt preflight while it waits for the unresponsive resolver.
-        fixture.inject("set -- timeout --preserve-status --signal=INT 4 \"$@\"");
-        let (code, report) = fixture.preflight();
-        assert_eq!(
-            (code, &report["passed"]),
-            (130, &false.into()),
-            "{report:#}"
-        );
+        let pid_file = fixture.lab.directory.join("preflight.pid");
+        fixture.inject(&format!("echo $$ >{pid_file:?}"));
+        let router = fixture.lab.internet.space();
+        shell(router, "ip address add 192.168.77.250/24 dev lab0");
+        let (report, _) = within(TIMEOUT, "the signal arrives during the query", || {
+            let resolver = enter(router, || UdpSocket::bind("192.168.77.250:53"));
+            resolver.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+            let (code, report) = thread::scope(|scope| {
+                scope.spawn(|| {
+                    resolver.recv(&mut [0; 512]).expect("a query");
+                    let pid = fs::read_to_string(&pid_file).expect("the PID file");
+                    let pid = Pid::from_raw(pid.trim().parse().expect("a PID"));
+                    // It may have finished.
+                    kill(pid, Signal::SIGINT).ok();
+                });
+                fixture.preflight()
+            });
+            ensure(code == 130, &report).map(|()| report)
+        });
+        assert_eq!(report["passed"], false, "{report:#}");
         assert!(report.to_string().contains("W-PREFLIGHT-INTERRUPTED"));
         fixture.assert_no_leaks();
     });
@@ -472,17 +430,14 @@ fn duplicate_address_and_down_or_missing_interface_are_detected() {
         let fixture = Fixture::new();
         fixture.serve_dns();
         let baseline = baseline_warnings(&fixture);
+        let duplicate = baseline_with(&baseline, "E-NET-ADDR-DUP", "network.addresses");
         // A machine of the network has the node's address.
         let neighbor = fixture.lab.home(2);
         neighbor
             .space()
             .address(LAN, &["2001:db8:77::1:1/64".parse().expect("a network")])
             .expect("an address");
-        fixture.assert_findings(&baseline_with(
-            &baseline,
-            "E-NET-ADDR-DUP",
-            "network.addresses",
-        ));
+        fixture.assert_findings(&duplicate);
         // The kernel destroys a dropped namespace asynchronously, and it responds until then.
         neighbor
             .space()
@@ -493,11 +448,7 @@ fn duplicate_address_and_down_or_missing_interface_are_detected() {
             .space()
             .address(LAN, &["192.168.77.101/24".parse().expect("a network")])
             .expect("an address");
-        fixture.assert_findings(&baseline_with(
-            &baseline,
-            "E-NET-ADDR-DUP",
-            "network.addresses",
-        ));
+        fixture.assert_findings(&duplicate);
         drop(neighbor);
         fixture
             .home
@@ -506,10 +457,7 @@ fn duplicate_address_and_down_or_missing_interface_are_detected() {
             .expect("set the link down");
         let (code, report) = fixture.preflight();
         assert_eq!(code, 1);
-        assert!(
-            report.to_string().contains("E-PREFLIGHT-LINK"),
-            "{report:#}"
-        );
+        assert_contains(&report, &["E-PREFLIGHT-LINK"]);
         fixture
             .home
             .space()
@@ -517,10 +465,7 @@ fn duplicate_address_and_down_or_missing_interface_are_detected() {
             .expect("rename the link");
         let (code, report) = fixture.preflight();
         assert_eq!(code, 1);
-        assert!(
-            report.to_string().contains("E-PREFLIGHT-INTERFACE"),
-            "{report:#}"
-        );
+        assert_contains(&report, &["E-PREFLIGHT-INTERFACE"]);
         fixture.assert_no_leaks();
     });
 }

@@ -5,14 +5,14 @@ mod network_state;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::time::Instant;
 
-use hepto_tests::{LAN, Lab, Node, NodeSpec, isolated_for, until};
-use hepto_tests::{read_list, releases, releases_with, unpack_storage};
-use serde_json::Value;
+use hepto_tests::{
+    LAN, Lab, Node, NodeSpec, TIMEOUT, isolated, read_json, read_list, releases, releases_with,
+    start_mesh, unpack_storage, until,
+};
 
 use crate::membership::{lists, node_list};
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
 
 const NAMES: [&str; 3] = ["grumpy", "sleepy", "happy"];
 
@@ -53,17 +53,15 @@ fn identity(node: &Node) -> Vec<u8> {
 // One test covers all releases, because their clusters have the same name.
 #[test]
 fn storage_of_earlier_releases_loads_intact() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         for release in releases() {
             let lab = new_lab();
             clear_storage(&lab);
             let mut nodes = nodes(&lab, &release);
             let before: Vec<_> = nodes.iter().map(identity).collect();
-            nodes.iter_mut().for_each(Node::start);
-            Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+            start_mesh(&mut nodes);
 
-            let facts: Value =
-                serde_json::from_str(&read_list(&release, "facts.json").concat()).expect("JSON");
+            let facts = read_json(&release, "facts.json");
             for (node, before) in nodes.iter().zip(before) {
                 let expected = &facts[node.name()];
                 let expected = ["v4", "v6"].map(|family| {
@@ -83,9 +81,7 @@ fn storage_of_earlier_releases_loads_intact() {
                     "the running node holds its lock"
                 );
             }
-            for node in &mut nodes {
-                assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-            }
+            nodes.iter_mut().for_each(Node::shut_down);
         }
     });
 }
@@ -93,13 +89,12 @@ fn storage_of_earlier_releases_loads_intact() {
 /// The key files hold the first overlay key: the rotated one has to come from the peer store.
 #[test]
 fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         for release in releases_with("token.txt") {
             let lab = new_lab();
             clear_storage(&lab);
             let mut nodes = nodes(&lab, &release);
-            nodes.iter_mut().for_each(Node::start);
-            Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+            start_mesh(&mut nodes);
             let rotated = read_list(&release, "overlay.key").concat();
             let read_key = |path: &Path| fs::read_to_string(path).unwrap_or_default();
             until(TIMEOUT, "the key file has the rotated key", || {
@@ -119,9 +114,7 @@ fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
             let key = read_key(&machine.file("labo.overlay.key"));
             assert_eq!(key.trim(), rotated, "{}", joined.text);
             fs::remove_dir_all(lab.directory.join("bashful")).expect("remove the new node");
-            for node in &mut nodes {
-                assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-            }
+            nodes.iter_mut().for_each(Node::shut_down);
         }
     });
 }

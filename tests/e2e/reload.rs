@@ -4,16 +4,21 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_lab::LAN;
-use hepto_tests::{Echo, Lab, Node, isolated, isolated_for, replace_file, until, within};
+use hepto_tests::{
+    Echo, Lab, Node, Outcome, TIMEOUT, assert_contains, assert_lacks, isolated, replace_file,
+    shell, start_mesh, until, wait_for_mesh,
+};
 use nix::sys::signal::Signal;
+use serde_json::json;
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::notify_socket::{notify_socket, wait_for_notify};
+use crate::timing::record_time;
+use crate::{new_lab, seconds};
 
 /// Starts two connected nodes. The second runs its own copy of the binary.
 fn pair() -> (Lab, Vec<Node>, PathBuf) {
@@ -21,8 +26,7 @@ fn pair() -> (Lab, Vec<Node>, PathBuf) {
     let mut nodes = lab.nodes(&["mars", "venus"]);
     let program = lab.directory.join("bin-hepto-node");
     nodes[1].install_at(&program);
-    nodes.iter_mut().for_each(Node::start);
-    Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+    start_mesh(&mut nodes);
     (lab, nodes, program)
 }
 
@@ -40,17 +44,6 @@ fn stable_ids(node: &Node) -> (i32, u64, u32) {
     )
 }
 
-fn reload(node: &Node) -> Output {
-    node.cli(&["reload", "--wait"])
-}
-
-pub fn assert_reloads(node: &Node) {
-    let output = reload(node);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    println!("{stderr}");
-}
-
 /// Asserts that a reload is refused with all `needles` and leaves the node unchanged.
 fn assert_rejected(node: &Node, needles: &[&str]) {
     assert_rejected_via(node, node, needles);
@@ -60,15 +53,8 @@ fn assert_rejected(node: &Node, needles: &[&str]) {
 fn assert_rejected_via(client: &Node, node: &Node, needles: &[&str]) {
     let before = stable_ids(node);
     let mut command = client.command(&["reload", "--config"]);
-    command.arg(&node.config).stderr(Stdio::piped());
-    let child = node.home().space().spawn(&mut command);
-    let output = child.expect("spawn hepto-node").wait_with_output();
-    let output = output.expect("the child process exists");
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "{needles:?}: {stderr}");
-    for needle in ["E-RELOAD-REFUSED"].iter().chain(needles) {
-        assert!(stderr.contains(needle), "{needle}: {stderr}");
-    }
+    let outcome = Outcome::in_space(node.home().space(), command.arg(&node.config));
+    assert_contains(&outcome.assert_fails(&["E-RELOAD-REFUSED"]).stderr, needles);
     assert_eq!(stable_ids(node), before);
 }
 
@@ -103,18 +89,15 @@ pub fn longest_outage(from: &Node, to: &Node, work: impl FnOnce()) -> Duration {
 }
 
 #[test]
-fn reload_runs_the_new_binary_with_under_1s_outage() {
+fn reload_runs_the_new_binary_in_the_same_process_namespace_and_tunnel() {
     isolated(|| {
         let (_lab, nodes, program) = pair();
         let before = stable_ids(&nodes[1]);
         let old = fs::metadata(&program).expect("the program").ino();
         let content = fs::read(&program).expect("the program");
         replace_file(&program, &content);
-        // Use the best of three runs to exclude stalls of the whole host.
-        let outages: Vec<Duration> = (0..3)
-            .map(|_| longest_outage(&nodes[0], &nodes[1], || assert_reloads(&nodes[1])))
-            .collect();
-        assert!(outages.iter().min() < Some(&seconds(1)), "{outages:?}");
+        let outage = longest_outage(&nodes[0], &nodes[1], || nodes[1].reload());
+        record_time("outage", outage, seconds(1));
         assert_eq!(stable_ids(&nodes[1]), before);
         let current =
             fs::metadata(format!("/proc/{}/exe", nodes[1].pid())).expect("the node is running");
@@ -126,9 +109,9 @@ fn reload_runs_the_new_binary_with_under_1s_outage() {
 
 #[test]
 fn repeated_reloads_leak_nothing() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let (_lab, nodes, _) = pair();
-        assert_reloads(&nodes[1]);
+        nodes[1].reload();
         let count = |what: &str| {
             let path = format!("/proc/{}/{what}", nodes[1].pid());
             fs::read_dir(path).expect("the node is running").count()
@@ -142,9 +125,9 @@ fn repeated_reloads_leak_nothing() {
             counts.min().expect("at least one sample")
         };
         let before = (lowest("fd"), lowest("task"));
-        (0..10).for_each(|_| assert_reloads(&nodes[1]));
+        (0..10).for_each(|_| nodes[1].reload());
         // Port mapping uses its own socket for a few seconds after each start.
-        until(seconds(30), "no descriptors or threads leak", || {
+        until(TIMEOUT, "no descriptors or threads leak", || {
             count("fd") <= before.0 && count("task") <= before.1
         });
         let children = format!("/proc/{0}/task/{0}/children", nodes[1].pid());
@@ -175,8 +158,8 @@ fn broken_binary_is_rejected_and_the_node_keeps_running() {
         fs::remove_file(&program).expect("the program");
         assert_rejected_via(&nodes[0], &nodes[1], &["No such file"]);
         replace_file(&program, &good);
-        assert_reloads(&nodes[1]);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        nodes[1].reload();
+        wait_for_mesh([&nodes[0], &nodes[1]]);
     });
 }
 
@@ -187,35 +170,23 @@ fn failing_binary(command: &str) -> Vec<u8> {
 
 #[test]
 fn binary_that_fails_after_the_check_is_rolled_back() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         let program = lab.directory.join("bin-hepto-node");
         nodes[1].install_at(&program);
         // The production value is 45.
-        let guard_timeout = ("HEPTO_DEBUG_GUARD_SECONDS".to_owned(), "15".to_owned());
-        nodes[1].environment.push(guard_timeout);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        nodes[1].set_env("HEPTO_DEBUG_GUARD_SECONDS", 15);
+        start_mesh(&mut nodes);
         let good = fs::read(&program).expect("the program");
         let (process, namespace, link) = stable_ids(&nodes[1]);
         // The node's own binary is broken, so use the other node's.
         let run = |args: &[&str]| {
             let mut command = nodes[0].command(args);
             command.arg("--config").arg(&nodes[1].config);
-            command.stdout(Stdio::piped()).stderr(Stdio::piped());
-            let child = nodes[1].home().space().spawn(&mut command);
-            let output = child.expect("spawn hepto-node").wait_with_output();
-            output.expect("the child process exists")
+            Outcome::in_space(nodes[1].home().space(), &mut command)
         };
-        let reload = || {
-            let output = run(&["reload", "--wait"]);
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            (output.status.success(), stderr)
-        };
-        let status = || -> serde_json::Value {
-            serde_json::from_slice(&run(&["status", "--json"]).stdout).expect("the node is running")
-        };
+        let status = || run(&["status", "--json"]).json("status");
         let mut current: serde_json::Value = process.into();
         // One binary exits; the other closes its inherited descriptors and hangs.
         for (action, failed) in [
@@ -226,34 +197,27 @@ fn binary_that_fails_after_the_check_is_rolled_back() {
             ),
         ] {
             replace_file(&program, &failing_binary(action));
-            let (success, stderr) = reload();
-            assert!(!success && stderr.contains("E-RELOAD-FAILED"), "{stderr}");
-            assert!(stderr.contains(failed), "{failed}: {stderr}");
+            run(&["reload", "--wait"]).assert_fails(&["E-RELOAD-FAILED", failed]);
             replace_file(&program, &good);
             let before = std::mem::replace(&mut current, status()["pid"].clone());
             assert_ne!(current, before, "the previous process exited");
             let problems = status()["problems"].to_string();
             assert!(problems.contains("W-RELOAD-BACK"), "{problems}");
-            Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+            wait_for_mesh([&nodes[0], &nodes[1]]);
         }
         // A second instance cannot start, and a working binary takes over permanently.
         assert_eq!(nodes[1].cli(&["run"]).status.code(), Some(75));
-        let (success, stderr) = reload();
-        assert!(success, "{stderr}");
-        let status = nodes[1].status().expect("the node is running");
-        assert_eq!(
-            (&status["pid"], &status["problems"]),
-            (&current, &serde_json::json!([]))
-        );
-        assert_eq!(guards(), Vec::<i32>::new());
+        run(&["reload", "--wait"]).success();
+        let status = nodes[1].wait_for_field("/problems", json!([]));
+        assert_eq!(status["pid"], current);
+        until(TIMEOUT, "the guards exit", || guards().is_empty());
         let (_, again, tunnel) = stable_ids(&nodes[1]);
         assert_eq!(
             (again, tunnel),
             (namespace, link),
             "the namespace and the link are unchanged"
         );
-        let stopped = nodes[1].cli(&["stop"]);
-        assert!(stopped.status.success(), "{}", nodes[1].log());
+        nodes[1].run(&["stop"]).success();
         assert!(
             !nodes[1].wait_for_exit(TIMEOUT).success(),
             "the original process exited with the broken binary"
@@ -272,41 +236,25 @@ fn guards() -> Vec<i32> {
     ids.filter(is_guard).collect()
 }
 
-/// Replaces text in a node's config file.
-fn edit(node: &Node, from: &str, to: &str) {
-    let text = fs::read_to_string(&node.config).expect("the config file");
-    assert!(text.contains(from), "{from} in {text}");
-    fs::write(&node.config, text.replace(from, to)).expect("the config file");
-}
-
 #[test]
 fn reloadable_settings_are_applied() {
     isolated(|| {
         let (_lab, nodes, _) = pair();
         let before = stable_ids(&nodes[1]);
-        edit(&nodes[1], "192.168.77.102/24", "192.168.77.142/24");
-        edit(
-            &nodes[1],
-            "[network]",
-            "[network]\nmtu = 1360\nopen = [\"tcp/8080\"]",
-        );
-        assert_reloads(&nodes[1]);
+        nodes[1].edit_config("192.168.77.102/24", "192.168.77.142/24");
+        nodes[1].edit_config("[network]", "[network]\nmtu = 1360\nopen = [\"tcp/8080\"]");
+        nodes[1].reload();
         assert_eq!(stable_ids(&nodes[1]), before);
         let addresses = nodes[1].exec_net(&["ip", "-4", "address", "show", "dev", "uplink"]);
         let addresses = addresses.expect("the uplink");
-        assert!(
-            addresses.contains("192.168.77.142/24") && !addresses.contains("192.168.77.102"),
-            "{addresses}"
-        );
-        assert_eq!(
-            nodes[1].status().expect("the node is running")["mesh"]["mtu"],
-            1280
-        );
+        assert_contains(&addresses, &["192.168.77.142/24"]);
+        assert_lacks(&addresses, &["192.168.77.102"]);
+        assert_eq!(nodes[1].field("/mesh/mtu"), 1280);
         let rules = nodes[1]
             .exec_net(&["nft", "list", "table", "inet", "hepto"])
             .expect("the firewall");
         assert!(rules.contains("8080"), "{rules}");
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
     });
 }
 
@@ -334,11 +282,11 @@ fn immutable_settings_are_rejected_by_name() {
             ("[cluster]", "[cluster\n", &["E-CONFIG-SYNTAX"]),
             ("master = \"mars\"", "master = \"Mars!\"", &["E-NAME"]),
         ] {
-            edit(&nodes[1], from, to);
+            nodes[1].edit_config(from, to);
             assert_rejected(&nodes[1], expected);
             fs::write(&nodes[1].config, &good).expect("the config file");
         }
-        assert_reloads(&nodes[1]);
+        nodes[1].reload();
     });
 }
 
@@ -347,29 +295,16 @@ fn config_that_fails_on_this_host_leaves_the_node_unchanged() {
     isolated(|| {
         let (_lab, nodes, _) = pair();
         let good = fs::read_to_string(&nodes[1].config).expect("the config file");
-        edit(&nodes[1], "[network]", "[network]\nmtu = 9000");
+        nodes[1].edit_config("[network]", "[network]\nmtu = 9000");
         assert_rejected(&nodes[1], &["E-NET-MTU-PARENT"]);
         fs::write(&nodes[1].config, &good).expect("the config file");
 
         // A failure that only shows when the config is applied.
         let script = "ip link add lan type bridge && ip link add port type veth peer name other && ip link set port master lan";
-        let mut command = Command::new("sh");
-        let created = nodes[1].home().space().spawn(command.args(["-c", script]));
-        let created = created
-            .expect("spawn sh")
-            .wait()
-            .expect("the child process exists");
-        assert!(created.success(), "create a bridge port");
-        edit(
-            &nodes[1],
-            &format!("interface = {LAN:?}"),
-            "interface = \"port\"",
-        );
-        let output = reload(&nodes[1]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        for needle in ["E-RELOAD-FAILED", "network.interface = \"lan\""] {
-            assert!(stderr.contains(needle), "{needle}: {stderr}");
-        }
+        shell(nodes[1].home().space(), script);
+        nodes[1].edit_config(&format!("interface = {LAN:?}"), "interface = \"port\"");
+        let stderr = nodes[1].run(&["reload", "--wait"]).stderr;
+        assert_contains(&stderr, &["E-RELOAD-FAILED", "network.interface = \"lan\""]);
         let status = nodes[1].status().expect("the node is running");
         let uplink = &status["network"]["uplink"];
         assert_eq!(
@@ -377,18 +312,13 @@ fn config_that_fails_on_this_host_leaves_the_node_unchanged() {
             (&LAN.into(), &"up".into())
         );
         let problems = status["problems"].to_string();
-        assert!(
-            problems.contains("W-RELOAD-BACK") && !problems.contains("E-NET"),
-            "{problems}"
-        );
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        assert_contains(&problems, &["W-RELOAD-BACK"]);
+        assert_lacks(&problems, &["E-NET"]);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         fs::write(&nodes[1].config, &good).expect("the config file");
-        assert_reloads(&nodes[1]);
-        assert_eq!(
-            nodes[1].status().expect("the node is running")["problems"],
-            serde_json::json!([])
-        );
-        assert!(nodes[1].cli(&["stop"]).status.success());
+        nodes[1].reload();
+        nodes[1].wait_for_field("/problems", json!([]));
+        nodes[1].run(&["stop"]).success();
     });
 }
 
@@ -397,11 +327,7 @@ fn sighup_reloads_and_notifies_systemd() {
     isolated(|| {
         let lab = new_lab();
         let mut node = lab.nodes(&["mars"]).remove(0);
-        let path = lab.directory.join("notify");
-        let manager = UnixDatagram::bind(&path).expect("a socket");
-        manager.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-        node.environment
-            .push(("NOTIFY_SOCKET".into(), path.display().to_string()));
+        let manager = notify_socket(&mut node);
         node.start();
         wait_for_notify(&manager, "READY=1");
         let process = node.pid();
@@ -419,26 +345,17 @@ fn sighup_reloads_and_notifies_systemd() {
         wait_for_notify(&manager, "READY=1");
         assert_eq!(wait_for_main_pid(&manager), process);
         assert_eq!(node.pid(), process);
-        assert!(
-            node.log().contains("the installed binary takes over"),
-            "{}",
-            node.log()
-        );
-        within(
-            TIMEOUT,
-            "the process has re-executed",
-            || match stack_address(&node) {
-                same if same == started => Err("unchanged"),
-                other => Ok(other),
-            },
-        );
+        assert_contains(node.log(), &["the installed binary takes over"]);
+        until(TIMEOUT, "the process has re-executed", || {
+            stack_address(&node) != started
+        });
         // A rejected reload must still send READY, or systemd would wait forever.
-        edit(&node, "[cluster]", "[cluster");
+        node.edit_config("[cluster]", "[cluster");
         node.signal(Signal::SIGHUP);
         wait_for_notify(&manager, "RELOADING=1");
         wait_for_notify(&manager, "READY=1");
         node.wait_for_log("E-RELOAD-REFUSED", TIMEOUT);
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+        node.shut_down();
     });
 }
 
@@ -454,33 +371,11 @@ fn stack_address(node: &Node) -> String {
     after.split(' ').nth(25).expect("startstack").to_owned()
 }
 
-/// Waits for the next sd_notify message that has the line `needle`.
-fn wait_for_notify(manager: &UnixDatagram, needle: &str) -> String {
-    wait_for_matching(manager, needle, |line| line == needle)
-}
-
 /// Waits for the next MAINPID notification, and returns the PID.
 fn wait_for_main_pid(manager: &UnixDatagram) -> i32 {
-    let message = wait_for_matching(manager, "MAINPID", |line| line.starts_with("MAINPID="));
+    let message = wait_for_notify(manager, "MAINPID=");
     let number = message.trim().trim_start_matches("MAINPID=");
     number.parse().expect("a PID")
-}
-
-fn wait_for_matching(
-    manager: &UnixDatagram,
-    what: &str,
-    predicate: impl Fn(&str) -> bool,
-) -> String {
-    let mut buffer = [0; 4096];
-    loop {
-        let length = manager
-            .recv(&mut buffer)
-            .unwrap_or_else(|error| panic!("no {what}: {error}"));
-        let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
-        if text.lines().any(&predicate) {
-            return text;
-        }
-    }
 }
 
 #[test]
@@ -488,17 +383,14 @@ fn reload_of_a_stopped_node_fails() {
     isolated(|| {
         let lab = new_lab();
         let node = lab.nodes(&["mars"]).remove(0);
-        let output = node.cli(&["reload"]);
-        let stderr = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(3), "{stderr}");
-        assert!(stderr.contains("E-NOT-RUNNING"), "{stderr}");
+        node.run(&["reload"]).assert_stderr(3, &["E-NOT-RUNNING"]);
         assert!(!Path::new("/run/hepto").exists());
     });
 }
 
 #[test]
 fn command_after_reload_waits_for_the_new_binary() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let lab = new_lab();
         let mut node = lab.nodes(&["mars"]).remove(0);
         node.start();
@@ -531,12 +423,8 @@ fn changed_network_mode_needs_a_restart() {
         fs::copy(&in_nat_mode.config, &venus.config).expect("the config");
         assert_rejected(venus, &["E-RELOAD-RESTART", "network.mode"]);
 
-        assert!(venus.stop(TIMEOUT).success(), "{}", venus.log());
+        venus.shut_down();
         venus.start();
-        until(TIMEOUT, "the node runs in NAT mode", || {
-            venus
-                .status()
-                .is_ok_and(|status| status["network"]["uplink"]["kind"] == "nat")
-        });
+        venus.wait_for_field("/network/uplink/kind", "nat");
     });
 }

@@ -2,46 +2,36 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
-use std::process::Command;
+use std::net::Ipv6Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Lab, Node, advertise_prefix, isolated_for, within};
+use hepto_tests::{
+    Lab, Node, TIMEOUT, advertise_prefix, enable_forwarding, ensure, isolated, shell,
+    wait_for_mesh, within,
+};
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::probes::connect;
+use crate::{new_lab, seconds};
 
 #[test]
 fn tcp_stream_survives_prefix_changes() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         use_slaac(&nodes[1]);
         ip(&lab, "-6 address add 2001:db8:a::1/64 dev lab0 nodad");
-        on_router(&lab, || {
-            fs::write("/proc/sys/net/ipv6/conf/all/forwarding", "1")
-        })
-        .expect("enable forwarding");
+        enable_forwarding(lab.internet.space());
         nodes.iter_mut().for_each(Node::start);
         let first = wait_for_address(&lab, &nodes[1], "2001:db8:a::");
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
 
-        let at = SocketAddr::new(nodes[0].overlay()[1], 4711);
-        let mars = nodes[0].netns().expect("the node is running");
-        let listener = mars
-            .run(|| TcpListener::bind(at))
-            .expect("enter the namespace")
-            .expect("a port");
+        let [_, address] = nodes[0].overlay();
+        let [mut stream, mut server] = connect(&nodes[1].space(), &nodes[0].space(), address);
         let echo = thread::spawn(move || {
-            let (mut stream, _) = listener.accept().expect("a connection");
             let mut byte = [0];
-            while stream.read_exact(&mut byte).is_ok() && stream.write_all(&byte).is_ok() {}
+            while server.read_exact(&mut byte).is_ok() && server.write_all(&byte).is_ok() {}
         });
-        let venus = nodes[1].netns().expect("the node is running");
-        let mut stream = venus
-            .run(|| TcpStream::connect(at))
-            .expect("enter the namespace")
-            .expect("a connection");
         stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let mut round_trip = |byte: u8| {
             let mut reply = [0];
@@ -66,7 +56,7 @@ fn tcp_stream_survives_prefix_changes() {
             within(TIMEOUT, "mars knows the new address", || {
                 let endpoint = nodes[0].peers()?[0]["endpoint"].to_string();
                 let known = endpoint.contains(&address.to_string());
-                known.then_some(()).ok_or(endpoint)
+                ensure(known, endpoint)
             });
         };
         known(second);
@@ -81,7 +71,7 @@ fn tcp_stream_survives_prefix_changes() {
         drop(stream);
         echo.join().expect("join the echo thread");
 
-        assert!(nodes[1].stop(TIMEOUT).success());
+        nodes[1].shut_down();
         nodes[1].start();
         assert_eq!(
             wait_for_address(&lab, &nodes[1], "2001:db8:c::"),
@@ -93,27 +83,16 @@ fn tcp_stream_survives_prefix_changes() {
 
 #[test]
 fn missing_router_advertisement_is_reported_until_one_arrives() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         use_slaac(&nodes[1]);
+        let start = Instant::now();
         nodes[1].start();
-        let has_warning = || -> Result<bool, String> {
-            let status = nodes[1].status()?;
-            let problems = status["problems"].as_array().cloned().unwrap_or_default();
-            Ok(problems
-                .iter()
-                .any(|problem| problem["code"] == "W-NET-AUTO"))
-        };
-        assert!(
-            !within(TIMEOUT, "the node is running", has_warning).0,
-            "no warning during the first 10 s"
-        );
-        within(2 * TIMEOUT, "the missing advertisement is reported", || {
-            has_warning()?.then_some(()).ok_or_else(|| nodes[1].log())
-        });
+        nodes[1].wait_for_problem("W-NET-AUTO", TIMEOUT);
+        assert!(start.elapsed() > seconds(9), "the warning came too early");
         wait_for_address(&lab, &nodes[1], "2001:db8:a::");
-        assert_eq!(has_warning(), Ok(false), "the warning clears");
+        nodes[1].wait_for_no_problem("W-NET-AUTO", TIMEOUT);
     });
 }
 
@@ -152,18 +131,6 @@ fn wait_for_address(lab: &Lab, node: &Node, prefix: &str) -> Ipv6Addr {
     .0
 }
 
-fn on_router<T: Send>(lab: &Lab, work: impl FnOnce() -> T + Send) -> T {
-    lab.internet.space().run(work).expect("enter the namespace")
-}
-
 fn ip(lab: &Lab, args: &str) {
-    let mut command = Command::new("ip");
-    command.args(args.split(' '));
-    let child = lab
-        .internet
-        .space()
-        .spawn(&mut command)
-        .expect("spawn ip (iproute2)");
-    let output = child.wait_with_output().expect("wait for the command");
-    assert!(output.status.success(), "ip {args}");
+    shell(lab.internet.space(), &format!("ip {args}"));
 }

@@ -1,24 +1,18 @@
 //! Keys only move forward: late members get the current key, and a retired key is never reused.
 
 use std::fs;
-use std::time::Instant;
 
 use hepto_mesh::core::Saved;
-use hepto_tests::{Lab, Node, isolated_for, until};
+use hepto_tests::{Lab, Node, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh};
 
-use crate::key_rotation::{INITIAL_KEY, key, nodes, stop};
-use crate::membership::{admin, admin_ok, has_problem, lists, node_list};
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::key_rotation::{INITIAL_KEY, key, nodes};
+use crate::membership::{admin_ok, wait_for_applicant};
+use crate::{new_lab, seconds};
 
 fn start(lab: &Lab, names: &[&str]) -> Vec<Node> {
     let mut nodes = nodes(lab, names, None);
-    nodes.iter_mut().for_each(Node::start);
-    wait_for_mesh(&nodes);
+    start_mesh(&mut nodes);
     nodes
-}
-
-fn wait_for_mesh(nodes: &[Node]) {
-    Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), TIMEOUT);
 }
 
 fn wait_for_key(nodes: &[Node], expected: &str) {
@@ -40,13 +34,12 @@ fn rotate(master: &Node) -> String {
 /// Simulates an Ansible run with an outdated inventory.
 fn write_first_key(node: &Node) {
     fs::write(&node.spec.overlay_key, INITIAL_KEY).expect("the key file");
-    let output = node.cli(&["reload", "--wait"]);
-    assert!(output.status.success(), "{output:?}");
+    node.reload();
 }
 
 /// Ends every grace period, as if the node had run for that long.
 fn end_grace_periods(node: &mut Node) {
-    stop(node);
+    node.shut_down();
     let path = node.spec.storage.join(node.name()).join("mesh/book");
     let (bytes, cluster) = (
         fs::read(&path).expect("the peer store"),
@@ -60,14 +53,12 @@ fn end_grace_periods(node: &mut Node) {
 
 #[test]
 fn node_accepted_after_a_rotation_gets_the_key_and_keeps_it() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let lab = new_lab();
         let nodes = start(&lab, &["grumpy", "sleepy", "happy"]);
         admin_ok(&nodes[0], &["node", "revoke", "happy"]);
         let current = rotate(&nodes[0]);
-        until(TIMEOUT, "the node requests admission", || {
-            lists(&node_list(&nodes[0]), "applicants", "happy")
-        });
+        wait_for_applicant(&nodes[0], "happy");
         assert_eq!(key(&nodes[2]), INITIAL_KEY);
         admin_ok(&nodes[0], &["node", "accept", "happy"]);
         wait_for_key(&nodes, &current);
@@ -92,24 +83,21 @@ fn first_key_is_ignored_after_two_rotations_but_a_new_manual_key_is_used() {
         nodes.iter().for_each(write_first_key);
         wait_for_key(&nodes, &current);
         wait_for_mesh(&nodes);
-        assert!(
-            nodes
-                .iter()
-                .all(|node| has_problem(node, "W-MESH-KEY-IGNORED"))
-        );
+        for node in &nodes {
+            node.wait_for_problem("W-MESH-KEY-IGNORED", TIMEOUT);
+        }
 
         let manual = "KeyByHandKeyByHandKeyByHand01234";
-        nodes.iter_mut().for_each(stop);
+        nodes.iter_mut().for_each(Node::shut_down);
         for node in &mut nodes {
             fs::write(&node.spec.overlay_key, manual).expect("the key file");
             node.start();
         }
         wait_for_mesh(&nodes);
-        assert!(
-            nodes
-                .iter()
-                .all(|node| key(node) == manual && has_problem(node, "W-MESH-KEY-MANUAL"))
-        );
+        for node in &nodes {
+            node.wait_for_problem("W-MESH-KEY-MANUAL", TIMEOUT);
+            assert_eq!(key(node), manual);
+        }
     });
 }
 
@@ -125,7 +113,7 @@ fn commands<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
 
 #[test]
 fn ansible_guide_keeps_the_new_key_from_the_stolen_node() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let english = commands(
             include_str!("../../docs/guide/ansible.md"),
             "## Rotate the overlay key",
@@ -140,16 +128,14 @@ fn ansible_guide_keeps_the_new_key_from_the_stolen_node() {
         for command in english {
             let args: Vec<&str> = command.split(' ').collect();
             match command {
-                "node list" => assert!(admin(&nodes[0], &args).0),
+                "node list" => assert_eq!(nodes[0].run(&args).code, 0),
                 _ => admin_ok(&nodes[0], &args),
             }
         }
         until(TIMEOUT, "the members have a new key", || {
             key(&nodes[0]) != INITIAL_KEY && key(&nodes[1]) == key(&nodes[0])
         });
-        until(TIMEOUT, "the stolen node is refused", || {
-            has_problem(&nodes[2], "E-MESH-SHUT-OUT")
-        });
+        nodes[2].wait_for_problem("E-MESH-SHUT-OUT", TIMEOUT);
         assert_eq!(key(&nodes[2]), INITIAL_KEY);
     });
 }

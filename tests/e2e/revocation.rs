@@ -4,15 +4,15 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use hepto_tests::{Filter, Lab, Node, NodeSpec, isolated_for, until};
+use hepto_tests::{Filter, Lab, Node, NodeSpec, TIMEOUT, isolated, isolated_for, until};
 
-use crate::key_rotation::stop;
 use crate::membership::{
-    admin, admin_ok, has_peer, has_problem, lists, node_list, printed_command, wipe,
+    admin_ok, has_peer, lists, node_list, operator_key, printed_command, sign, wait_for_applicant,
+    wipe,
 };
 use crate::migration::{copy, restore_from};
 use crate::page::browse;
-use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
+use crate::{new_lab, seconds};
 
 const THREE: [&str; 3] = ["grumpy", "sleepy", "happy"];
 
@@ -67,58 +67,32 @@ fn wait_for_revoked<'a>(nodes: impl IntoIterator<Item = &'a Node>, revoked: &[&s
     }
 }
 
-/// Runs the command printed in `output`.
-fn run_printed(node: &Node, output: &str) -> (bool, String) {
-    let args = printed_command(output);
-    admin(node, &Vec::from_iter(args.iter().map(String::as_str)))
-}
-
-/// Runs a command that needs no node; returns its standard output.
-fn run_offline(args: &[&str]) -> String {
-    let output = Command::new(PROGRAM)
-        .args(args)
-        .output()
-        .expect("spawn the command");
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    String::from_utf8(output.stdout).expect("a string")
-}
-
 #[test]
 fn concurrent_revocations_both_apply_and_a_replay_is_rejected() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let lab = new_lab();
-        let key = lab.directory.join("operator.key").display().to_string();
-        run_offline(&["keys", "generate", "operator", "--out", &key]);
-        let setting = run_offline(&["keys", "fingerprint", &key]);
+        let (key, setting) = operator_key(&lab, "operator.key");
         let nodes = start(
             &lab,
             &["grumpy", "sleepy", "happy", "doc"],
             &["grumpy"],
-            setting.trim(),
+            &setting,
         );
         let signed = ["sleepy", "happy"].map(|name| {
-            let (_, output) = admin(&nodes[0], &["node", "revoke", name]);
-            run_offline(&["sign", "--key", &key, "--yes", &printed_command(&output)[3]])
+            let output = nodes[0].run(&["node", "revoke", name]).text;
+            sign(&key, &output)
         });
         for text in &signed {
-            let (success, output) = run_printed(&nodes[0], text);
-            assert!(
-                success && output.contains("enforced on this node and on: doc"),
-                "{output}"
-            );
+            let outcome = nodes[0].run(&printed_command(text));
+            outcome.assert(0, &["enforced on this node and on: doc"]);
         }
         wait_for_revoked([&nodes[0], &nodes[3]], &["sleepy", "happy"]);
 
-        until(TIMEOUT, "happy requests admission", || {
-            lists(&node_list(&nodes[0]), "applicants", "happy")
-        });
+        wait_for_applicant(&nodes[0], "happy");
         admin_ok(&nodes[0], &["node", "accept", "happy", "--key", &key]);
         wait_for_mesh([&nodes[0], &nodes[2], &nodes[3]]);
-        let (success, output) = run_printed(&nodes[0], &signed[1]);
-        assert!(
-            !success && output.contains("E-OPERATOR-REFUSED"),
-            "{output}"
-        );
+        let outcome = nodes[0].run(&printed_command(&signed[1]));
+        outcome.assert_fails(&["E-OPERATOR-REFUSED"]);
     });
 }
 
@@ -136,11 +110,8 @@ fn revocations_and_lock_from_both_sides_of_a_partition_apply() {
         until(3 * TIMEOUT, "grumpy sees sleepy as unreachable", || {
             node_list(&nodes[0]).to_string().contains("\"unreached\"")
         });
-        let (success, output) = admin(&nodes[0], &["node", "revoke", "doc", "--yes"]);
-        assert!(
-            success && output.contains("NOT YET enforced on: sleepy."),
-            "{output}"
-        );
+        let outcome = nodes[0].run(&["node", "revoke", "doc", "--yes"]);
+        outcome.assert(0, &["NOT YET enforced on: sleepy."]);
         admin_ok(&nodes[1], &["node", "revoke", "dopey"]);
         admin_ok(&nodes[1], &["cluster", "lock"]);
         drop(cut);
@@ -161,19 +132,15 @@ fn late_joiner_enforces_decisions_of_a_revoked_first_master() {
         );
         admin_ok(&nodes[0], &["node", "revoke", "dopey"]);
         for node in &mut nodes[..3] {
-            stop(node);
-            let config = fs::read_to_string(&node.config).expect("a config");
-            let config = config.replace("masters = [\"grumpy\"]", "masters = [\"happy\"]");
-            fs::write(&node.config, config).expect("a config");
+            node.shut_down();
+            node.edit_config("masters = [\"grumpy\"]", "masters = [\"happy\"]");
             node.start();
         }
         wait_for_mesh(&nodes[..3]);
         let join = |number, name| {
             let mut late = node(&lab, number, name, &["happy"], "");
             late.start();
-            until(TIMEOUT, "the node requests admission", || {
-                lists(&node_list(&nodes[1]), "applicants", name)
-            });
+            wait_for_applicant(&nodes[1], name);
             admin_ok(&nodes[1], &["node", "accept", name]);
             wait_for_mesh([&nodes[1], &nodes[2], &late]);
             late
@@ -198,36 +165,28 @@ fn mutual_revocation_excludes_both_masters_until_the_third_resolves_it() {
         drop(cut);
         wait_for_revoked(&nodes[2..], &["grumpy", "sleepy"]);
         for node in &nodes[2..] {
-            until(TIMEOUT, "the dispute is reported", || {
-                has_problem(node, "E-MESH-DISPUTE")
-            });
+            node.wait_for_problem("E-MESH-DISPUTE", TIMEOUT);
             let fix = node_list(node)["conflicts"][0]["fix"].to_string();
             assert!(fix.contains("hepto-node node accept grumpy"), "{fix}");
         }
         admin_ok(&nodes[2], &["node", "revoke", "sleepy"]);
-        until(TIMEOUT, "the dispute is resolved", || {
-            nodes[2..]
-                .iter()
-                .all(|it| !has_problem(it, "E-MESH-DISPUTE"))
-        });
-        until(3 * TIMEOUT, "grumpy requests admission", || {
-            lists(&node_list(&nodes[2]), "applicants", "grumpy")
-        });
+        for node in &nodes[2..] {
+            node.wait_for_no_problem("E-MESH-DISPUTE", TIMEOUT);
+        }
+        wait_for_applicant(&nodes[2], "grumpy");
         admin_ok(&nodes[2], &["node", "accept", "grumpy"]);
         let members = [&nodes[0], &nodes[2], &nodes[3]];
         wait_for_mesh(members);
         wait_for_revoked(members, &["sleepy"]);
-        until(TIMEOUT, "grumpy is a member again", || {
-            !has_problem(&nodes[0], "E-MESH-SHUT-OUT")
-        });
-        let (success, output) = admin(&nodes[1], &["cluster", "unlock", "--yes"]);
-        assert!(!success && output.contains("E-OPERATOR-NOT"), "{output}");
+        nodes[0].wait_for_no_problem("E-MESH-SHUT-OUT", TIMEOUT);
+        let outcome = nodes[1].run(&["cluster", "unlock", "--yes"]);
+        outcome.assert_fails(&["E-OPERATOR-NOT"]);
     });
 }
 
 #[test]
 fn revocation_that_cannot_be_stored_fails_and_can_be_retried() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let storage = lab.directory.join("storage1");
         fs::create_dir(&storage).expect("a directory");
@@ -237,48 +196,45 @@ fn revocation_that_cannot_be_stored_fails_and_can_be_retried() {
             .arg(&storage);
         assert!(mount.status().expect("mount").success());
         let mut nodes = start(&lab, &["grumpy", "doc"], &["grumpy"], "");
-        stop(&mut nodes[1]);
+        nodes[1].shut_down();
         let filler = storage.join("filler");
         fs::write(&filler, vec![0; 1 << 20]).expect_err("the disk is full");
-        let (success, output) = admin(&nodes[0], &["node", "revoke", "doc", "--yes"]);
-        assert!(!success && output.contains("E-OPERATOR-STORE"), "{output}");
+        let outcome = nodes[0].run(&["node", "revoke", "doc", "--yes"]);
+        outcome.assert_fails(&["E-OPERATOR-STORE"]);
         wait_for_revoked(&nodes[..1], &["doc"]);
 
         fs::remove_file(filler).expect("the file");
         admin_ok(&nodes[0], &["node", "revoke", "doc"]);
         nodes[0].crash();
         nodes[0].start();
-        until(TIMEOUT, "the node is running", || nodes[0].status().is_ok());
+        nodes[0].wait_until_running();
         wait_for_revoked(&nodes[..1], &["doc"]);
     });
 }
 
 #[test]
 fn output_names_a_reachable_node_that_does_not_recognize_the_signer() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = start(&lab, &["grumpy", "happy", "doc"], &["grumpy"], "");
         nodes.push(node(&lab, 4, "sleepy", &["happy"], ""));
         nodes[3].start();
         wait_for_mesh(&nodes);
-        let (success, output) = admin(&nodes[0], &["node", "revoke", "doc", "--yes"]);
-        assert!(
-            success && output.contains("enforced on this node and on: happy\n"),
-            "{output}"
-        );
+        let outcome = nodes[0].run(&["node", "revoke", "doc", "--yes"]);
+        let output = &outcome
+            .assert(0, &["enforced on this node and on: happy\n"])
+            .text;
         assert!(output.contains("NOT enforced on: sleepy."), "{output}");
     });
 }
 
 #[test]
 fn revoked_node_shows_it_on_its_page_and_others_stay_healthy() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let lab = new_lab();
         let nodes = start(&lab, &THREE, &["grumpy"], "");
         admin_ok(&nodes[0], &["node", "revoke", "happy"]);
-        until(TIMEOUT, "the revoked node has tried to rejoin", || {
-            has_problem(&nodes[1], "W-MESH-RETURNED")
-        });
+        nodes[1].wait_for_problem("W-MESH-RETURNED", TIMEOUT);
         let request = "GET / HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n";
         for (node, verdict) in [
             (1, "This node is healthy."),
@@ -294,35 +250,27 @@ fn revoked_node_shows_it_on_its_page_and_others_stay_healthy() {
 
 #[test]
 fn restored_master_does_not_make_a_rejoined_node_report_its_former_identity() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = start(&lab, &["grumpy", "sleepy"], &["grumpy"], "");
-        let (directory, snapshot) = (
-            nodes[0].spec.storage.join("grumpy"),
-            lab.directory.join("snapshot"),
-        );
-        nodes.iter_mut().for_each(stop);
-        copy(&directory, &snapshot);
+        let directory = nodes[0].spec.storage.join("grumpy");
+        let master_snapshot = lab.directory.join("master-snapshot");
+        nodes.iter_mut().for_each(Node::shut_down);
+        copy(&directory, &master_snapshot);
         wipe(&nodes[1]);
         nodes.iter_mut().for_each(Node::start);
-        until(TIMEOUT, "the node is rejected", || {
-            nodes[1].status().is_ok() && has_problem(&nodes[1], "E-MESH-NAME-TAKEN")
-        });
-        until(TIMEOUT, "the node requests admission", || {
-            lists(&node_list(&nodes[0]), "applicants", "sleepy")
-        });
+        nodes[1].wait_for_problem("E-MESH-NAME-TAKEN", TIMEOUT);
+        wait_for_applicant(&nodes[0], "sleepy");
         admin_ok(&nodes[0], &["node", "accept", "sleepy"]);
         wait_for_mesh(&nodes);
-        until(TIMEOUT, "the rejection clears", || {
-            !has_problem(&nodes[1], "E-MESH-NAME-TAKEN")
-        });
+        nodes[1].wait_for_no_problem("E-MESH-NAME-TAKEN", TIMEOUT);
 
-        stop(&mut nodes[0]);
+        nodes[0].shut_down();
         fs::remove_dir_all(&directory).expect("the storage directory");
-        restore_from(&snapshot, &nodes[0].spec);
+        restore_from(&master_snapshot, &nodes[0].spec);
         nodes[0].start();
         wait_for_mesh(&nodes);
-        assert!(!has_problem(&nodes[1], "E-MESH-NAME-TAKEN"));
-        assert!(!has_problem(&nodes[0], "E-MESH-IDENTITY"));
+        assert_eq!(nodes[1].problem("E-MESH-NAME-TAKEN"), None);
+        assert_eq!(nodes[0].problem("E-MESH-IDENTITY"), None);
     });
 }

@@ -1,11 +1,11 @@
 //! Host names in the config are resolved as written, regardless of the host's search domains.
 
-use hepto_tests::{isolated, until};
+use hepto_tests::{TIMEOUT, isolated, until};
 use serde_json::Value;
 
 use crate::dns::{bind_mount_file, serve_names};
+use crate::new_lab;
 use crate::preflight::Fixture;
-use crate::{TIMEOUT, new_lab};
 
 /// The home's resolver. Like some routers, it resolves every name under the search domain.
 const RESOLVER: &str = "192.168.77.1";

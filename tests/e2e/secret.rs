@@ -1,11 +1,24 @@
 //! Secrets stay in their files.
 
 use std::os::unix::fs::PermissionsExt;
-use std::time::Instant;
 
-use hepto_tests::{Node, isolated};
+use hepto_tests::{Lab, Node, Outcome, TIMEOUT, isolated, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab};
+use crate::new_lab;
+
+/// Returns the cluster's keys and the private keys of `nodes`.
+pub fn all_keys<'a>(lab: &Lab, nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
+    let read = |path| std::fs::read_to_string(path).expect("a key file");
+    let paths = ["overlay.key", "cluster.key"].map(|name| lab.directory.join(name));
+    let mut keys = paths.map(read).to_vec();
+    for node in nodes {
+        let directory = node.spec.storage.join(node.name());
+        let identity = read(directory.join("identity/node.key"));
+        let words = identity.split([' ', '=', ':', '\n', '"']);
+        keys.extend(words.filter(|word| word.len() >= 40).map(str::to_owned));
+    }
+    keys
+}
 
 #[test]
 fn secrets_are_absent_from_arguments_environment_logs_and_reports() {
@@ -13,11 +26,10 @@ fn secrets_are_absent_from_arguments_environment_logs_and_reports() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         for node in &mut nodes {
-            node.environment
-                .push(("RUST_LOG".to_owned(), "trace".to_owned()));
+            node.set_env("RUST_LOG", "trace");
             node.start();
         }
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         let mut public = vec![nodes[0].log(), nodes[1].log()];
         for file in ["cmdline", "environ"] {
             let read = std::fs::read(format!("/proc/{}/{file}", nodes[0].pid()))
@@ -29,22 +41,9 @@ fn secrets_are_absent_from_arguments_environment_logs_and_reports() {
             "{:?}",
             nodes[0].peers().expect("the node is running")
         ));
-        public.push(String::from_utf8_lossy(&config_show(&nodes[0])).into_owned());
-        let mut secrets: Vec<String> = ["overlay.key", "cluster.key"]
-            .iter()
-            .map(|name| lab.directory.join(name))
-            .map(|path| std::fs::read_to_string(path).expect("the lab's key"))
-            .collect();
-        for node in &nodes {
-            let identity = node
-                .spec
-                .storage
-                .join(node.name())
-                .join("identity/node.key");
-            let identity = std::fs::read_to_string(identity).expect("the node's keys");
-            let keys = identity.split([' ', '=', ':', '\n', '"']);
-            secrets.extend(keys.filter(|key| key.len() >= 40).map(str::to_owned));
-        }
+        let mut show = nodes[0].command(&["config", "show"]);
+        public.push(Outcome::of(show.arg(&nodes[0].config)).success());
+        let secrets = all_keys(&lab, &nodes);
         assert_eq!(secrets.len(), 6, "two cluster keys and two keys per node");
         for secret in secrets {
             let secret = secret.trim();
@@ -72,18 +71,4 @@ fn world_readable_secret_file_is_rejected() {
         nodes[0].wait_for_log("overlay.key", TIMEOUT);
         nodes[0].wait_for_log("0600", TIMEOUT);
     });
-}
-
-fn config_show(node: &Node) -> Vec<u8> {
-    let output = node
-        .command(&["config", "show"])
-        .arg(&node.config)
-        .output()
-        .expect("spawn hepto-node");
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    output.stdout
 }

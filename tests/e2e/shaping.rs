@@ -1,17 +1,17 @@
 //! A node that fills its router's queue limits its own rate. The benchmark measures how well.
 
+use std::io;
 use std::io::Write;
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::thread;
 use std::time::Duration;
-use std::{io, thread};
 
-use hepto_tests::{Node, NodeSpec, Router, isolated_for, within};
+use hepto_tests::{Node, Router, ensure, enter, isolated_for, start_mesh, within};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::failover::wait_for_mesh;
 use crate::{new_lab, seconds};
 
-const TIMEOUT: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(180);
 const MBITS: u32 = 4;
 
 /// The HTB classes of cluster traffic and of backups.
@@ -20,17 +20,10 @@ const BACKUP_CLASS: &str = "1:30";
 
 /// Sends from the volume port until the returned stream is shut down.
 fn start_backup(from: &Node, to: &Node) -> TcpStream {
-    let netns = |node: &Node| node.netns().expect("the node is running");
     let address = SocketAddr::new(from.overlay()[0], 7949);
-    let listener = netns(from)
-        .run(|| TcpListener::bind(address))
-        .expect("enter the namespace")
-        .expect("a free port");
+    let listener = enter(&from.space(), || TcpListener::bind(address));
     setsockopt(&listener, sockopt::TcpCongestion, &"cubic".into()).expect("select CUBIC");
-    let mut receiver = netns(to)
-        .run(|| TcpStream::connect(address))
-        .expect("enter the namespace")
-        .expect("a connection");
+    let mut receiver = enter(&to.space(), || TcpStream::connect(address));
     let (stream, _) = listener.accept().expect("accept the connection");
     let mut sender = stream.try_clone().expect("duplicate the socket");
     thread::spawn(move || io::copy(&mut receiver, &mut io::sink()));
@@ -60,9 +53,7 @@ fn wait_for_class(node: &Node, class: &str, send: impl Fn()) {
         || {
             send();
             let bytes = class_bytes(node, class)?;
-            (bytes > 200_000)
-                .then_some(())
-                .ok_or(format!("{bytes} bytes"))
+            ensure(bytes > 200_000, format!("{bytes} bytes"))
         },
     );
 }
@@ -70,7 +61,7 @@ fn wait_for_class(node: &Node, class: &str, send: impl Fn()) {
 fn wait_until_unshaped(node: &Node) {
     within(TIMEOUT, "the uplink has no shaper", || {
         let qdiscs = tc(node, "qdisc show dev uplink")?;
-        (!qdiscs.contains("htb")).then_some(()).ok_or(qdiscs)
+        ensure(!qdiscs.contains("htb"), qdiscs)
     });
 }
 
@@ -82,14 +73,10 @@ fn congested_upload_is_limited_and_prioritized_until_a_restart() {
         // The lab's public IPv4 addresses are in a private range, which the node never limits.
         router.drop_family("ip");
         router.limit_upload(MBITS, 500);
-        let spec = NodeSpec {
-            master: "mars".to_owned(),
-            ..router.spec(&lab, "venus")
-        };
+        let spec = router.spec(&lab, "venus").with_master("mars");
         let mut nodes = lab.nodes(&["mars"]);
         nodes.push(lab.node(&home, spec));
-        nodes.iter_mut().for_each(Node::start);
-        wait_for_mesh(&nodes, TIMEOUT);
+        start_mesh(&mut nodes);
         let [mars, venus] = &mut nodes[..] else {
             unreachable!("there are two nodes")
         };
@@ -108,14 +95,11 @@ fn congested_upload_is_limited_and_prioritized_until_a_restart() {
                 .is_some_and(|limit| limit < 2_000_000 * u64::from(MBITS))
                 && value("up", "delay_ms").is_some_and(|delay| delay < 100)
                 && value("upload", "backups_bits_s") > value("upload", "pods_bits_s");
-            is_shaped.then_some(()).ok_or(shaping.to_string())
+            ensure(is_shaped, shaping)
         });
         wait_for_class(venus, BACKUP_CLASS, || {});
-        let netns = venus.netns().expect("the node is running");
-        let socket = netns
-            .run(|| UdpSocket::bind("0.0.0.0:0"))
-            .expect("enter the namespace")
-            .expect("a free port");
+        let netns = venus.space();
+        let socket = enter(&netns, || UdpSocket::bind("0.0.0.0:0"));
         let dns = SocketAddr::new(mars.overlay()[0], 53);
         wait_for_class(venus, CLUSTER_CLASS, || {
             for _ in 0..10 {

@@ -1,32 +1,22 @@
 //! A node leaks nothing when it stops or fails to start.
 
-use std::os::unix::net::UnixDatagram;
 use std::path::Path;
-use std::process::Stdio;
-use std::time::Instant;
 
-use hepto_tests::{Inventory, Namespaces, Node, NodeSpec, isolated};
-use nix::mount::{MsFlags, mount};
+use hepto_tests::{Inventory, Namespaces, Node, Outcome, TIMEOUT, isolated, shell, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab};
-
-const NONE: Option<&str> = None;
+use crate::notify_socket::{notify_socket, wait_for_notify};
+use crate::{PROGRAM, new_lab};
 
 #[test]
 fn stop_by_signal_cleans_up() {
-    isolated(|| assert_clean_stop(|node| assert!(node.stop(TIMEOUT).success())));
+    isolated(|| assert_clean_stop(Node::shut_down));
 }
 
 #[test]
 fn stop_by_command_cleans_up() {
     isolated(|| {
         assert_clean_stop(|node| {
-            let stop = node.cli(&["stop"]);
-            assert!(
-                stop.status.success(),
-                "{}",
-                String::from_utf8_lossy(&stop.stderr)
-            );
+            node.run(&["stop"]).success();
             assert!(node.wait_for_exit(TIMEOUT).success());
         });
     });
@@ -37,12 +27,7 @@ fn stop_after_a_crash_cleans_up() {
     isolated(|| {
         assert_clean_stop(|node| {
             node.crash();
-            let stop = node.cli(&["stop"]);
-            assert!(
-                stop.status.success(),
-                "{}",
-                String::from_utf8_lossy(&stop.stderr)
-            );
+            node.run(&["stop"]).success();
         });
     });
 }
@@ -55,26 +40,11 @@ fn stop_finds_the_node_by_config_path_after_a_rename() {
         let mars = &mut nodes[0];
         mars.start();
         mars.overlay();
-        let text = std::fs::read_to_string(&mars.config).expect("the config file");
-        let renamed = text.replacen("name = \"mars\"", "name = \"pluto\"", 1);
-        assert_ne!(text, renamed);
-        std::fs::write(&mars.config, renamed).expect("the config file");
-        let uninstall = mars.cli(&["uninstall", "--yes"]);
-        let stderr = String::from_utf8_lossy(&uninstall.stderr);
-        assert_eq!(uninstall.status.code(), Some(78), "{stderr}");
-        for needle in ["E-TARGET-CONFIG", ".mars", ".pluto"] {
-            assert!(stderr.contains(needle), "{needle}: {stderr}");
-        }
-        let stop = || {
-            let output = mars.cli(&["stop"]);
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            (output.status.code(), stderr)
-        };
-        let (code, stderr) = stop();
-        assert_eq!(code, Some(0), "{stderr}");
-        let (code, stderr) = stop();
-        assert_eq!(code, Some(3), "the node is already stopped: {stderr}");
-        assert!(stderr.contains("E-NOT-RUNNING"), "{stderr}");
+        mars.edit_config("name = \"mars\"", "name = \"pluto\"");
+        let uninstall = mars.run(&["uninstall", "--yes"]);
+        uninstall.assert_stderr(78, &["E-TARGET-CONFIG", ".mars", ".pluto"]);
+        mars.run(&["stop"]).success();
+        mars.run(&["stop"]).assert_stderr(3, &["E-NOT-RUNNING"]);
         assert!(mars.wait_for_exit(TIMEOUT).success());
     });
 }
@@ -94,13 +64,10 @@ fn assert_clean_stop(stop: impl FnOnce(&mut Node)) {
         );
     }
     nodes[0].start();
-    Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+    wait_for_mesh([&nodes[0], &nodes[1]]);
     nodes[0].stop(TIMEOUT);
     stop(&mut nodes[1]);
-    assert_eq!(
-        Inventory::of(nodes[1].home()).added_since(&before),
-        Vec::<String>::new()
-    );
+    before.assert_no_leaks(nodes[1].home());
 }
 
 #[test]
@@ -154,19 +121,7 @@ fn partial_startup_is_cleaned_up() {
         let lab = new_lab();
         let home = lab.home(1);
         // Creating the namespace succeeds, but creating the TUN device in it fails.
-        let hide = || {
-            mount(
-                Some("/dev/null"),
-                "/dev/net/tun",
-                NONE,
-                MsFlags::MS_BIND,
-                NONE,
-            )
-        };
-        home.space()
-            .run(hide)
-            .expect("enter the home's namespace")
-            .expect("a bind mount");
+        shell(home.space(), "mount --bind /dev/null /dev/net/tun");
         let mut node = lab.node(&home, lab.spec(1, "mars"));
         assert_start_fails(&mut node, 1, "E-TUNNEL");
     });
@@ -180,22 +135,8 @@ fn foreign_namespace_is_rejected_and_not_modified() {
         let other = Namespaces::private().expect("a namespace");
         let netns_path = format!("/run/netns/hepto-{}.mars", lab.cluster);
         // Set up `/run/netns` as `ip netns add` does.
-        let create_netns_dir = || {
-            std::fs::create_dir("/run/netns")?;
-            mount(
-                Some("/run/netns"),
-                "/run/netns",
-                NONE,
-                MsFlags::MS_BIND,
-                NONE,
-            )?;
-            mount(NONE, "/run/netns", NONE, MsFlags::MS_SHARED, NONE).map_err(std::io::Error::from)
-        };
-        let created = home
-            .space()
-            .run(create_netns_dir)
-            .expect("enter the home's namespace");
-        created.expect("the home's /run");
+        let script = "d=/run/netns; mkdir $d; mount --bind $d $d; mount --make-shared $d";
+        shell(home.space(), script);
         home.space()
             .pin(&other, &netns_path)
             .expect("pin the namespace");
@@ -214,28 +155,10 @@ fn unprivileged_run_fails_without_leaks() {
         let node = lab.node(&home, lab.spec(1, "mars"));
         let before = Inventory::of(&home);
         let mut command = std::process::Command::new("setpriv");
-        command.args([
-            "--reuid=65534",
-            "--regid=65534",
-            "--clear-groups",
-            crate::PROGRAM,
-            "run",
-            "--config",
-        ]);
-        command.arg(&node.config).stderr(Stdio::piped());
-        let output = home
-            .space()
-            .spawn(&mut command)
-            .expect("spawn setpriv")
-            .wait_with_output()
-            .expect("wait for the command");
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(77), "{stderr}");
-        assert!(stderr.contains("E-RUN-ROOT"), "{stderr}");
-        assert_eq!(
-            Inventory::of(&home).added_since(&before),
-            Vec::<String>::new()
-        );
+        command.args(["--reuid=65534", "--regid=65534", "--clear-groups"]);
+        command.args([PROGRAM, "run", "--config"]).arg(&node.config);
+        Outcome::in_space(home.space(), &mut command).assert_stderr(77, &["E-RUN-ROOT"]);
+        before.assert_no_leaks(&home);
     });
 }
 
@@ -247,49 +170,23 @@ fn assert_start_fails(node: &mut Node, code: i32, needle: &str) {
     let log = node.log();
     assert_eq!(status.code(), Some(code), "{log}");
     assert!(log.contains(needle), "{log}");
-    assert_eq!(
-        Inventory::of(node.home()).added_since(&before),
-        Vec::<String>::new()
-    );
+    before.assert_no_leaks(node.home());
 }
 
 #[test]
 fn systemd_is_notified_of_ready_and_stopping() {
     isolated(|| {
         let lab = new_lab();
-        let spec = NodeSpec {
-            master: "venus".to_owned(),
-            ..lab.spec(1, "mars")
-        };
+        let spec = lab.spec(1, "mars").with_master("venus");
         let mut node = lab.node(&lab.home(1), spec);
-        let path = lab.directory.join("notify.sock");
-        let socket = UnixDatagram::bind(&path).expect("a socket");
-        socket
-            .set_read_timeout(Some(TIMEOUT))
-            .expect("a socket option");
-        node.environment.push((
-            "NOTIFY_SOCKET".to_owned(),
-            path.to_string_lossy().into_owned(),
-        ));
+        let socket = notify_socket(&mut node);
         node.start();
         wait_for_notify(&socket, "READY=1");
         node.status()
             .expect("the control socket responds after READY");
         node.netns().expect("the namespace exists after READY");
         wait_for_notify(&socket, "STATUS=");
-        assert!(node.stop(TIMEOUT).success());
+        node.shut_down();
         wait_for_notify(&socket, "STOPPING=1");
     });
-}
-
-fn wait_for_notify(socket: &UnixDatagram, needle: &str) {
-    let mut message = [0; 4096];
-    loop {
-        let length = socket
-            .recv(&mut message)
-            .unwrap_or_else(|error| panic!("waiting for {needle}: {error}"));
-        if String::from_utf8_lossy(&message[..length]).contains(needle) {
-            return;
-        }
-    }
 }

@@ -2,26 +2,19 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
-use hepto_tests::{Node, NodeSpec, isolated, until};
+use hepto_tests::{NodeSpec, Outcome, TIMEOUT, isolated, wait_for_mesh};
 
-use crate::{TIMEOUT, new_lab};
+use crate::new_lab;
 
 #[test]
 fn wait_can_start_before_the_node_and_exits_when_a_peer_connects() {
     isolated(|| {
         let lab = new_lab();
-        let mut nodes: Vec<Node> = (1..)
-            .zip(["mars", "venus"])
-            .map(|(number, name)| {
-                let spec = NodeSpec {
-                    anchors: vec!["192.168.77.101".to_owned(), "192.168.77.102".to_owned()],
-                    ..lab.spec(number, name)
-                };
-                lab.node(&lab.home(number), spec)
-            })
-            .collect();
+        let mut nodes = lab.nodes_with(&["mars", "venus"], |spec| NodeSpec {
+            anchors: vec!["192.168.77.101".to_owned(), "192.168.77.102".to_owned()],
+            ..spec
+        });
         let config = nodes[0].config.to_str().expect("a UTF-8 path").to_owned();
         let mut command = nodes[0].command(&["wait", "--for", "mesh", "--config", &config]);
         let mut waiting = nodes[0]
@@ -31,29 +24,15 @@ fn wait_can_start_before_the_node_and_exits_when_a_peer_connects() {
             .expect("spawn the command");
 
         nodes[0].start();
-        until(TIMEOUT, "mars is running", || nodes[0].status().is_ok());
+        nodes[0].wait_until_running();
         // There is another anchor, so the mesh is not up while this node is alone.
-        assert!(
-            waiting
-                .try_wait()
-                .expect("the child process exists")
-                .is_none()
-        );
-        let ready = nodes[0].cli(&["wait"]);
-        assert!(ready.status.success(), "a node without k3s is ready alone");
-        let timed_out = nodes[0].cli(&["wait", "--for", "mesh", "--timeout", "1s"]);
-        let stderr = String::from_utf8_lossy(&timed_out.stderr).into_owned();
-        assert_eq!(timed_out.status.code(), Some(3), "{stderr}");
-        assert!(stderr.contains("E-WAIT-TIMEOUT"), "{stderr}");
+        assert_eq!(waiting.try_wait().expect("the child process exists"), None);
+        nodes[0].run(&["wait"]).success();
+        let timed_out = nodes[0].run(&["wait", "--for", "mesh", "--timeout", "1s"]);
+        timed_out.assert_stderr(3, &["E-WAIT-TIMEOUT"]);
 
         nodes[1].start();
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
-        until(TIMEOUT, "wait exits", || {
-            waiting
-                .try_wait()
-                .expect("the child process exists")
-                .is_some()
-        });
+        wait_for_mesh([&nodes[0], &nodes[1]]);
         assert!(waiting.wait().expect("the child process exists").success());
         let without_k3s = nodes[0].cli(&["wait", "--for", "k3s"]);
         let stderr = String::from_utf8_lossy(&without_k3s.stderr).into_owned();
@@ -70,7 +49,7 @@ fn watch_without_a_terminal_prints_only_changes() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         nodes[0].start();
-        until(TIMEOUT, "mars is running", || nodes[0].status().is_ok());
+        nodes[0].wait_until_running();
         let config = nodes[0].config.to_str().expect("a UTF-8 path").to_owned();
         let mut command = nodes[0].command(&["status", "--watch", "--config", &config]);
         command.stdout(Stdio::piped());
@@ -111,7 +90,7 @@ fn non_root_commands_fail_immediately() {
         let mut nodes = lab.nodes(&["mars"]);
         let mars = &mut nodes[0];
         mars.start();
-        until(TIMEOUT, "mars is running", || mars.status().is_ok());
+        mars.wait_until_running();
         let config = mars.config.to_str().expect("a UTF-8 path");
         let nobody = "--reuid=65534 --regid=65534 --clear-groups";
         for (command, code) in [
@@ -124,12 +103,7 @@ fn non_root_commands_fail_immediately() {
             let mut setpriv = Command::new("setpriv");
             setpriv.args(nobody.split(' ')).arg(crate::PROGRAM);
             setpriv.args(command.split(' ')).args(["--config", config]);
-            setpriv.stdout(Stdio::piped()).stderr(Stdio::piped());
-            let child = mars.home().space().spawn(&mut setpriv).expect("setpriv");
-            let output = child.wait_with_output().expect("the child process exists");
-            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert_eq!(output.status.code(), Some(77), "{command}: {stderr}");
-            assert!(stderr.contains(code), "{command}: {stderr}");
+            Outcome::in_space(mars.home().space(), &mut setpriv).assert_stderr(77, &[code]);
         }
     });
 }

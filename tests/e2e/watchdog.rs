@@ -4,27 +4,24 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, isolated_for};
+use hepto_tests::{Node, TIMEOUT, isolated, until};
 use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::new_lab;
+use crate::notify_socket::notify_socket;
 
 /// The watchdog timeout (`WATCHDOG_USEC`).
 const PERIOD: Duration = Duration::from_secs(4);
 
 #[test]
 fn hung_thread_stops_watchdog_notifications() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let lab = new_lab();
         let mut node = lab.nodes(&["mars"]).remove(0);
-        let path = lab.directory.join("notify");
-        let manager = UnixDatagram::bind(&path).expect("a socket");
-        let usec = PERIOD.as_micros().to_string();
-        node.environment
-            .push(("NOTIFY_SOCKET".into(), path.display().to_string()));
-        node.environment.push(("WATCHDOG_USEC".into(), usec));
+        let manager = notify_socket(&mut node);
+        node.set_env("WATCHDOG_USEC", PERIOD.as_micros());
         node.start();
         for thread in [
             "hepto-node",
@@ -38,6 +35,11 @@ fn hung_thread_stops_watchdog_notifications() {
                 "{thread}: the watchdog is notified"
             );
             let stopped = StoppedThread::new(&node, thread);
+            // The main thread reports the others.
+            if thread != "hepto-node" {
+                let is_report = |line: &str| line.contains("E-RUN-HUNG") && line.contains(thread);
+                until(TIMEOUT, thread, || node.log().lines().any(is_report));
+            }
             // Drain notifications in flight, until none arrives for most of a period.
             let start = Instant::now();
             while is_notified(&manager, PERIOD * 3 / 4) {
@@ -49,11 +51,7 @@ fn hung_thread_stops_watchdog_notifications() {
             stopped.resume();
         }
         assert!(is_notified(&manager, TIMEOUT), "notifications resume");
-        assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-        for thread in ["hepto-mesh", "hepto-tx", "hepto-rx", "hepto-timer"] {
-            let named = |line: &str| line.contains("E-RUN-HUNG") && line.contains(thread);
-            assert!(node.log().lines().any(named), "{thread}: {}", node.log());
-        }
+        node.shut_down();
     });
 }
 

@@ -5,9 +5,12 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Inventory, Node, isolated, stand_in, until};
+use hepto_tests::{
+    Inventory, Node, TIMEOUT, assert_contains, assert_lacks, enter, isolated, stand_in, start_mesh,
+    until, within,
+};
 
-use crate::{PROGRAM, TIMEOUT, new_lab, seconds};
+use crate::{PROGRAM, new_lab};
 
 /// Returns the fields of `wg show hepto0 dump`: one line for the interface, then one per peer.
 fn dump(node: &Node) -> Vec<Vec<String>> {
@@ -19,14 +22,18 @@ fn dump(node: &Node) -> Vec<Vec<String>> {
         .collect()
 }
 
+fn wait_for_tunnel(node: &Node) {
+    let show = || node.exec_net(&["wg", "show", "hepto0"]);
+    within(TIMEOUT, "wg shows the tunnel", show);
+}
+
 #[test]
 fn wg_shows_the_tunnel_read_only_and_without_secrets() {
     isolated(|| {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus"]);
         let before = Inventory::of(nodes[0].home());
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
 
         let lines = dump(&nodes[0]);
         let [interface, peer] = &lines[..] else {
@@ -48,10 +55,7 @@ fn wg_shows_the_tunnel_read_only_and_without_secrets() {
         let pretty = nodes[0]
             .exec_net(&["wg"])
             .expect("wg works without an interface name");
-        assert!(
-            pretty.contains("interface: hepto0") && pretty.contains("latest handshake:"),
-            "{pretty}"
-        );
+        assert_contains(&pretty, &["interface: hepto0", "latest handshake:"]);
 
         let refused = nodes[0]
             .exec_net(&["wg", "set", "hepto0", "peer", &peer[0], "remove"])
@@ -67,11 +71,7 @@ fn wg_shows_the_tunnel_read_only_and_without_secrets() {
         assert_eq!(outside.expect("enter the home's namespace"), 0);
         nodes[0].stop(TIMEOUT);
         let left = Inventory::of(nodes[0].home()).added_since(&before);
-        let left: Vec<_> = left
-            .iter()
-            .filter(|item| item.contains("wireguard"))
-            .collect();
-        assert!(left.is_empty(), "{left:?}");
+        assert_lacks(left.join("\n"), &["wireguard"]);
     });
 }
 
@@ -79,17 +79,12 @@ fn wg_shows_the_tunnel_read_only_and_without_secrets() {
 fn wg_works_with_and_without_the_sandbox() {
     isolated(|| {
         let lab = new_lab();
-        let k3s = format!("binary = {:?}", stand_in(PROGRAM));
         let home = [lab.home(1), lab.home(2)];
         let mut nodes = [
-            lab.node(
-                &home[0],
-                lab.spec(1, "mars").without("k3s").with("k3s", &k3s),
-            ),
+            lab.node(&home[0], lab.spec(1, "mars").with_k3s(&stand_in(PROGRAM))),
             lab.node(&home[1], lab.spec(2, "venus")),
         ];
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&[&nodes[0], &nodes[1]], Instant::now(), TIMEOUT);
+        start_mesh(&mut nodes);
         for node in &nodes {
             let show = || node.exec(&["wg", "show", "hepto0", "latest-handshakes"]);
             until(TIMEOUT, "wg shows one peer", || {
@@ -103,9 +98,7 @@ fn wg_works_with_and_without_the_sandbox() {
             let output = nodes[0].exec(&["wg", "show", "hepto0", "listen-port"]);
             output.is_ok_and(|text| text == "51820\n")
         });
-        for node in &mut nodes {
-            assert!(node.stop(TIMEOUT).success());
-        }
+        nodes.iter_mut().for_each(Node::shut_down);
     });
 }
 
@@ -116,9 +109,7 @@ fn open_shell_sees_the_tunnel_after_a_supervisor_restart() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars"]);
         nodes[0].start();
-        until(TIMEOUT, "wg shows the tunnel", || {
-            nodes[0].exec_net(&["wg", "show", "hepto0"]).is_ok()
-        });
+        wait_for_tunnel(&nodes[0]);
         let mut shell = nodes[0].command(&["exec", "--config"]);
         shell.arg(&nodes[0].config).args([
             "--net",
@@ -140,7 +131,7 @@ fn open_shell_sees_the_tunnel_after_a_supervisor_restart() {
         });
         nodes[0].crash();
         nodes[0].start();
-        until(TIMEOUT, "the node is back", || nodes[0].status().is_ok());
+        nodes[0].wait_until_running();
         drop(shell.stdin.take());
         let output = shell.wait_with_output().expect("the child process exists");
         assert_eq!(String::from_utf8_lossy(&output.stdout), "51820\n");
@@ -153,23 +144,13 @@ fn slow_clients_do_not_block_the_node() {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars"]);
         nodes[0].start();
-        until(TIMEOUT, "wg shows the tunnel", || {
-            nodes[0].exec_net(&["wg", "show", "hepto0"]).is_ok()
-        });
+        wait_for_tunnel(&nodes[0]);
         let spec = &nodes[0].spec;
         let path = PathBuf::from(format!(
             "/run/hepto/{}.{}/wireguard/hepto0.sock",
             spec.cluster, spec.name
         ));
-        let connect = || {
-            let path = path.clone();
-            nodes[0]
-                .home()
-                .space()
-                .run(move || UnixStream::connect(path))
-                .expect("enter the home's namespace")
-                .expect("connect to the socket")
-        };
+        let connect = || enter(nodes[0].home().space(), || UnixStream::connect(&path));
         // Each client sends half a request and never reads.
         let start = Instant::now();
         let mut slow: Vec<UnixStream> = (0..40).map(|_| connect()).collect();
@@ -185,23 +166,17 @@ fn slow_clients_do_not_block_the_node() {
         // The first eight clients time out after 10 s. New clients are served once the backlog is
         // gone.
         let mut stream = slow.swap_remove(0);
-        stream
-            .set_read_timeout(Some(seconds(30)))
-            .expect("a timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
         let mut response = Vec::new();
         stream
             .read_to_end(&mut response)
             .expect("the server closes the connection");
         assert!(response.is_empty() && start.elapsed() >= Duration::from_secs(9));
         drop(slow);
-        until(TIMEOUT, "wg shows the tunnel", || {
-            nodes[0].exec_net(&["wg", "show", "hepto0"]).is_ok()
-        });
+        wait_for_tunnel(&nodes[0]);
         // A client that sends an endless request is disconnected too.
         let mut stream = connect();
-        stream
-            .set_write_timeout(Some(seconds(30)))
-            .expect("a timeout");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("a timeout");
         let line = [b'a'; 65_536];
         let disconnected = (0..64).any(|_| stream.write_all(&line).is_err());
         assert!(disconnected, "a 4 MB request is rejected");

@@ -2,17 +2,17 @@
 //! OVH, it has no IPv6 address.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_tests::{DesecLimits, Lab};
-use rustls::pki_types::PrivatePkcs8KeyDer;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use hepto_base::sync::lock;
+use hepto_tests::{
+    DesecLimits, HttpRequest, Lab, enter, self_signed_tls, serve_http, write_response,
+};
 
 use crate::dns::serve_names;
 
@@ -32,7 +32,8 @@ pub struct State {
     pub rejected: usize,
     /// Whether to accept connections and never respond.
     pub hangs: bool,
-    pub hanging: Vec<TcpStream>,
+    /// The number of requests that got no response.
+    pub hanging: usize,
 }
 
 impl State {
@@ -42,15 +43,12 @@ impl State {
     }
 
     /// Returns the status, further header lines and the body. Names get the source address.
-    fn respond(&mut self, head: &[String], source: Ipv4Addr) -> (u16, String, String) {
+    fn respond(&mut self, request: &HttpRequest, source: Ipv4Addr) -> (u16, String, String) {
         let plain = |status, body: &str| (status, String::new(), body.to_owned());
         if let Some(text) = self.error_text {
             return plain(200, text);
         }
-        let target = head
-            .first()
-            .and_then(|line| line.split(' ').nth(1))
-            .unwrap_or_default();
+        let target = request.target.as_str();
         let desec_names = target
             .strip_prefix("/?hostname=")
             .and_then(|rest| rest.strip_suffix("&myipv6="));
@@ -61,7 +59,7 @@ impl State {
         } else {
             return plain(400, "badsys");
         };
-        if !head.iter().any(|line| line.ends_with(&credentials)) {
+        if request.headers.get("authorization") != Some(&credentials) {
             self.rejected += 1;
             return plain(401, "badauth");
         }
@@ -91,61 +89,36 @@ impl Provider {
         let space = lab.internet.space();
         let network = format!("{ADDRESS}/24").parse().expect("a network");
         space.address("lab0", &[network]).expect("an address");
-        let identity = rcgen::generate_simple_self_signed([HOST.to_owned()]).expect("a key");
-        let key = PrivatePkcs8KeyDer::from(identity.signing_key.serialize_der());
-        let crypto = Arc::new(rustls::crypto::ring::default_provider());
-        let config = ServerConfig::builder_with_provider(crypto)
-            .with_safe_default_protocol_versions()
-            .expect("TLS versions")
-            .with_no_client_auth()
-            .with_single_cert(vec![identity.cert.der().clone()], key.into());
-        let config = Arc::new(config.expect("a TLS config"));
+        let (tls, certificate) = self_signed_tls(HOST);
         let state = Arc::new(Mutex::new(State::default()));
 
         let zone = state.clone();
         serve_names(space, &ADDRESS.to_string(), move |name| match name {
             HOST => Some(ADDRESS),
-            _ => zone.lock().expect("no panic").records.get(name).copied(),
+            _ => lock(&zone).records.get(name).copied(),
         });
-        let listener = space.run(|| TcpListener::bind((ADDRESS, 443)));
-        let listener = listener.expect("the namespace").expect("a port");
+        let listener = enter(space, || TcpListener::bind((ADDRESS, 443)));
         let shared = state.clone();
-        thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let (config, state) = (config.clone(), shared.clone());
-                thread::spawn(move || serve(stream, config, &state));
+        serve_http(listener, Some(tls), move |request, client, stream| {
+            if lock(&shared).hangs {
+                lock(&shared).hanging += 1;
+                loop {
+                    thread::park();
+                }
             }
+            let IpAddr::V4(source) = client.ip() else {
+                unreachable!("the listener is IPv4");
+            };
+            let (status, headers, body) = lock(&shared).respond(&request, source);
+            write_response(stream, status, &headers, &body)
         });
         Provider {
             state,
-            certificate: lab.secret("provider.pem", &identity.cert.pem()),
+            certificate: lab.secret("provider.pem", &certificate),
         }
     }
 
     pub fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic")
+        lock(&self.state)
     }
-}
-
-/// Handles one request.
-fn serve(stream: TcpStream, config: Arc<ServerConfig>, state: &Mutex<State>) -> io::Result<()> {
-    let state = || state.lock().expect("no panic");
-    if state().hangs {
-        state().hanging.push(stream);
-        return Ok(());
-    }
-    let IpAddr::V4(source) = stream.peer_addr()?.ip() else {
-        unreachable!("the listener is IPv4");
-    };
-    let connection = ServerConnection::new(config).map_err(io::Error::other)?;
-    let mut stream = StreamOwned::new(connection, stream);
-    let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
-    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let (status, headers, body) = state().respond(&head, source);
-    let length = body.len();
-    write!(
-        stream,
-        "HTTP/1.1 {status} -\r\n{headers}Content-Length: {length}\r\n\r\n{body}"
-    )?;
-    stream.flush()
 }

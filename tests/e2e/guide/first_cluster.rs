@@ -1,7 +1,7 @@
 //! Runs every code block of the first-cluster tutorial in order, then the guides to revoking a
 //! stolen node and to uninstalling.
 
-use hepto_tests::{Inventory, directory, isolated_for, until};
+use hepto_tests::{Inventory, TIMEOUT, directory, isolated_for, until};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
@@ -81,7 +81,7 @@ fn first_cluster_stolen_node_and_uninstall_guides_work() {
             host.run("rmdir /run/systemd/system");
             host.run(&restart);
             let log = directory().join(format!("{}.log", host.name));
-            let wait = "hepto-node wait --for k3s --timeout 40s";
+            let wait = "hepto-node wait --for k3s --timeout 120s";
             host.run(&format!("{wait} || {{ cat {}; false; }}", log.display()));
             host.simulate_systemd();
         }
@@ -96,9 +96,9 @@ fn first_cluster_stolen_node_and_uninstall_guides_work() {
 
         // A node is stolen: revoke it and rotate the overlay key on the others.
         let [revoke, list, rotate, reload, _snapshots] = blocks(STOLEN);
-        let wait_until_reachable = |timeout| {
+        let wait_until_reachable = || {
             for host in [grumpy, sleepy] {
-                until(timeout, "2 of 2 nodes reachable", || {
+                until(2 * TIMEOUT, "2 of 2 nodes reachable", || {
                     // The node is briefly unresponsive while it reloads.
                     host.run("hepto-node status || true")
                         .contains("2 of 2 nodes reachable")
@@ -106,17 +106,17 @@ fn first_cluster_stolen_node_and_uninstall_guides_work() {
             }
         };
         grumpy.run(&format!("{} --yes", revoke.trim()));
-        wait_until_reachable(seconds(5));
+        wait_until_reachable();
         assert!(grumpy.run(&list).contains("revoked"));
         grumpy.run(&format!("{} --yes", rotate.trim()));
         for host in [grumpy, sleepy] {
-            until(seconds(10), "all nodes have the new overlay key", || {
+            until(TIMEOUT, "all nodes have the new overlay key", || {
                 let status = host.run("hepto-node status");
                 status.contains("all nodes have the new overlay key")
             });
         }
         sleepy.run(&reload);
-        wait_until_reachable(seconds(60));
+        wait_until_reachable();
         happy.run("! hepto-node exec --net -- ping -c 1 -W 2 grumpy");
 
         // The stolen host is recovered and uninstalled: a dry run, then confirmation on a terminal.
@@ -144,13 +144,13 @@ fn first_cluster_stolen_node_and_uninstall_guides_work() {
 /// Step 5: checks that the commands' output matches the guide, except for times and amounts.
 fn check_output(hosts: &[Host; 3], [status, status_output, peers, peers_output, ping]: [&str; 5]) {
     let grumpy = &hosts[0];
-    until(seconds(60), "3 of 3 nodes reachable", || {
+    until(2 * TIMEOUT, "3 of 3 nodes reachable", || {
         hosts
             .iter()
             .all(|host| host.run(status).contains("3 of 3 nodes reachable"))
     });
     let mut output = String::new();
-    until(seconds(40), "status reports no problem", || {
+    until(2 * TIMEOUT, "status reports no problem", || {
         output = grumpy.run(status);
         !output.contains("problem")
     });

@@ -2,20 +2,18 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use hepto_lab::{Home, Internet, LAN, Namespaces};
-use hepto_tests::{directory, until};
+use hepto_tests::{
+    DNS_ROOTS, Outcome, TIMEOUT, directory, enable_forwarding, enter, net, serve_dns, until,
+};
 use ipnet::IpNet;
 
-use crate::dns::serve_dns;
-use crate::{PROGRAM, TIMEOUT};
+use crate::PROGRAM;
 
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
 const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// DNS root servers that preflight queries. The first is also every home's resolver.
-const DNS_ROOTS: [&str; 2] = ["193.0.14.129", "2001:7fd::1"];
 
 /// Mock `systemctl`: starts nodes with the installed unit's `ExecStart`, and stops them.
 const SYSTEMCTL: &str = r#"#!/bin/sh
@@ -67,16 +65,9 @@ pub fn shell(space: &Namespaces, script: &str) -> String {
     command
         .args(["-euc", script])
         .current_dir(REPOSITORY)
-        .env("PATH", PATH)
-        .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    let child = space.spawn(&mut command).expect("spawn sh");
-    let output = child.wait_with_output().expect("wait for the process");
-    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{script}\n{stdout}{stderr}");
-    stdout
+        .env("PATH", PATH);
+    let outcome = Outcome::in_space(space, &mut command);
+    outcome.into_result().expect(script)
 }
 
 /// Creates the simulated Internet, which routes between homes and hosts the DNS root servers.
@@ -91,13 +82,6 @@ pub fn internet() -> Namespaces {
     enable_forwarding(&space);
     serve_dns(&space, &DNS_ROOTS);
     space
-}
-
-fn enable_forwarding(space: &Namespaces) {
-    shell(
-        space,
-        "echo 1 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv6/conf/all/forwarding",
-    );
 }
 
 /// A host with interface `ens1` and its own files, behind a router that masquerades IPv4 and drops
@@ -334,10 +318,7 @@ impl Host {
     /// Writes a file in this host's mount namespace.
     pub fn write(&self, path: &str, text: &str) {
         let space = self.machine.space();
-        space
-            .run(|| fs::write(path, text))
-            .expect("enter the namespace")
-            .expect("write the file");
+        enter(space, || fs::write(path, text));
     }
 
     /// Writes this host's config to `/etc/hepto`.
@@ -378,10 +359,6 @@ impl Host {
             shell(self.machine.space(), &status).contains(" of acides: ")
         });
     }
-}
-
-fn net(text: &str) -> IpNet {
-    text.parse().expect("valid CIDR address")
 }
 
 fn ip(text: &str) -> IpAddr {

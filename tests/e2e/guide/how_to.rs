@@ -1,14 +1,13 @@
 //! The how-to guides: adding a node, replacing a router, running two nodes on one host, and
 //! migrating from hepto on Podman.
 
-use hepto_tests::{isolated_for, until};
+use hepto_tests::{TIMEOUT, assert_contains, ensure, isolated, until, within};
 
 use super::host::{Host, internet};
 use super::page::{
     ADD_A_NODE, FIRST_CLUSTER, FROM_PODMAN, MANUAL_SETUP, REPLACE_ROUTER, SEVERAL_NODES, SYSTEMD,
     blocks,
 };
-use crate::seconds;
 
 /// Code blocks shared by these tests: the tutorial's installation step and the manual setup guide.
 struct SetupBlocks {
@@ -54,7 +53,7 @@ fn setup_blocks() -> SetupBlocks {
 fn wait_until_reachable(hosts: &[&Host], count: usize) {
     let expected = format!("{count} of {count} nodes reachable");
     for host in hosts {
-        until(seconds(60), &expected, || {
+        until(2 * TIMEOUT, &expected, || {
             host.run("hepto-node status").contains(&expected)
         });
     }
@@ -68,7 +67,7 @@ fn stop(hosts: &[&Host]) {
 
 #[test]
 fn add_node_and_replace_router_guides_work() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let internet = internet();
         let [mut grumpy, sleepy, bashful] = [("grumpy", 1), ("sleepy", 2), ("bashful", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));
@@ -109,11 +108,14 @@ fn add_node_and_replace_router_guides_work() {
         );
         bashful.run(&setup.preflight);
         bashful.run(&setup.start);
+        bashful.wait_until_up();
         wait_until_reachable(&[&grumpy, &sleepy, &bashful], 3);
         let (local, shared) = show_page.split_once('\n').expect("two commands");
         assert_eq!(bashful.run(local), "http://127.0.0.1:9586/\n");
-        let output = bashful.run(&format!("(timeout 3 {shared}) || true"));
-        assert!(output.contains("http://192.168."), "{output}");
+        within(TIMEOUT, "the page is served on the LAN", || {
+            let output = bashful.run(&format!("(timeout 3 {shared}) || true"));
+            ensure(output.contains("http://192.168."), output)
+        });
 
         let [apply] = blocks(REPLACE_ROUTER);
         grumpy.replace_router(9, &internet);
@@ -121,13 +123,10 @@ fn add_node_and_replace_router_guides_work() {
             "sed -i 's/2001:db8:1::10\\/64/2001:db8:9::10\\/64/; s/192\\.168\\.1\\./192.168.9./g' /etc/hepto/grumpy.toml",
         );
         let output = grumpy.run(&apply);
-        assert!(
-            output.contains("2001:db8:9::10/64, 192.168.9.123/24"),
-            "{output}"
-        );
+        assert_contains(&output, &["2001:db8:9::10/64, 192.168.9.123/24"]);
         wait_until_reachable(&[&grumpy, &sleepy, &bashful], 3);
         for host in [&sleepy, &bashful] {
-            until(seconds(60), "peers learn the new address", || {
+            until(2 * TIMEOUT, "peers learn the new address", || {
                 host.run("hepto-node peers")
                     .contains("[2001:db8:9::10]:51820")
             });
@@ -138,7 +137,7 @@ fn add_node_and_replace_router_guides_work() {
 
 #[test]
 fn several_nodes_guide_works() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let internet = internet();
         let host = Host::new("grumpy", 1, &internet);
         let setup = setup_blocks();
@@ -154,7 +153,7 @@ fn several_nodes_guide_works() {
         let [start, query] = blocks(SEVERAL_NODES);
         host.run(&start);
         host.wait_until_up();
-        until(seconds(60), "both nodes reach each other", || {
+        until(2 * TIMEOUT, "both nodes reach each other", || {
             ["grumpy", "sleepy"].iter().all(|name| {
                 let status = host.run(&format!("hepto-node status --node {name} || true"));
                 status.contains("2 of 2 nodes reachable")
@@ -173,7 +172,7 @@ fn several_nodes_guide_works() {
 
 #[test]
 fn podman_migration_guide_works_including_rollback() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let internet = internet();
         let host = Host::new("grumpy", 1, &internet);
         // The blocks that use kubectl are skipped: they need two Kubernetes clusters.

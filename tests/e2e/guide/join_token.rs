@@ -1,13 +1,12 @@
 //! Creating a three-home cluster with join tokens, including truncated, reused and wrapped ones.
 
-use hepto_tests::isolated_for;
+use hepto_tests::{assert_contains, isolated};
 
 use super::host::{Host, internet};
-use crate::seconds;
 
 #[test]
 fn three_homes_form_a_cluster_with_join_tokens() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let internet = internet();
         let hosts = [("grumpy", 1), ("sleepy", 2), ("happy", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));
@@ -29,9 +28,9 @@ fn three_homes_form_a_cluster_with_join_tokens() {
         let truncated = sleepy.run(&format!("! {} --yes 2>&1", &join[..60]));
         assert!(truncated.contains("E-JOIN-LINE-CUT"), "{truncated}");
         let output = sleepy.run(&format!("{} --yes 2>&1", join.trim()));
-        assert!(
-            output.contains("sleepy is a node of acides: 2 of 2 nodes reachable"),
-            "{output}"
+        assert_contains(
+            &output,
+            &["sleepy is a node of acides: 2 of 2 nodes reachable"],
         );
 
         // A second host cannot reuse the token.

@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 
 use hepto_lab::Namespaces;
-use hepto_tests::{DNS_ROOTS, Identity, Mirror, directory, sha256, stand_in};
+use hepto_tests::{DNS_ROOTS, Identity, Mirror, directory, enter, sha256, stand_in};
 
 use crate::PROGRAM;
 
@@ -12,8 +12,7 @@ use crate::PROGRAM;
 /// that select the mirror.
 pub fn publish(internet: &Namespaces, block: &str) -> String {
     let version = block.split('"').nth(1).expect("a quoted version");
-    let listener = internet.run(|| TcpListener::bind((DNS_ROOTS[0], 0)));
-    let listener = listener.expect("enter the namespace").expect("bind a port");
+    let listener = enter(internet, || TcpListener::bind((DNS_ROOTS[0], 0)));
     let mirror = Mirror::start(listener, Identity::Valid);
     let [binary, checksums] = match cfg!(target_arch = "aarch64") {
         true => ["k3s-arm64", "sha256sum-arm64.txt"],

@@ -1,17 +1,16 @@
 //! Runs the README's `node.toml` in the foreground, then with the systemd unit's command.
 
-use hepto_tests::{isolated, within};
+use hepto_tests::{TIMEOUT, isolated, within};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
 use super::page::blocks;
-use crate::seconds;
 
 const README: &str = include_str!("../../../README.md");
 const FRENCH_README: &str = include_str!("../../../docs/README.fr.md");
 
 fn wait_for_k3s(host: &Host) {
-    within(seconds(60), "k3s is ready", || {
+    within(2 * TIMEOUT, "k3s is ready", || {
         let output = host.run("hepto-node status --json 2>&1 || true");
         let status: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
         let is_ready = status["k3s"]["state"] == "ready";

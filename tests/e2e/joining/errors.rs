@@ -1,9 +1,8 @@
 //! `invite` warns about a token that will not work, and `join` reports the true cause.
 
-use hepto_tests::{Families, Lan, isolated_for, until};
+use hepto_tests::{Families, Lan, TIMEOUT, isolated_for};
 
 use super::{FORWARDED, Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
-use crate::seconds;
 
 #[test]
 fn each_obstacle_to_an_ipv4_only_home_is_named_until_it_joins() {
@@ -24,7 +23,7 @@ fn each_obstacle_to_an_ipv4_only_home_is_named_until_it_joins() {
         // The administrator declares the public address, but has not forwarded the port yet.
         let endpoint = "[mesh]\nendpoints = [\"11.0.1.2:51820\"]\n[k3s]";
         mars.machine.edit("mars", "[k3s]", endpoint);
-        assert!(mars.node.cli(&["reload", "--wait"]).status.success());
+        mars.node.reload();
         mars.lan.add_rule("input", "udp dport 51820 reject");
         let token = invite().token();
         // Each address is listed with its own outcome.
@@ -70,15 +69,11 @@ fn anchor_error_about_the_masters_own_address_ends_once_a_peer_observes_it() {
         );
         // A config that an earlier release wrote has no endpoint.
         mars.machine.edit("mars", "endpoints = [", "# [");
-        assert!(mars.node.cli(&["reload", "--wait"]).status.success());
-        let has_error = || {
-            let status = mars.node.status().expect("it runs");
-            status["problems"].to_string().contains("E-MESH-ANCHORS")
-        };
-        until(seconds(90), "the master reports its own address", has_error);
+        mars.node.reload();
+        mars.node.wait_for_problem("E-MESH-ANCHORS", 3 * TIMEOUT);
         let lan = Lan::new(lab, 2, "192.168.2");
         let _venus = mars.add(&lan.machine(lab, 2, Families::Ipv4), "venus", &[]);
-        until(seconds(30), "the error is gone", || !has_error());
+        mars.node.wait_for_no_problem("E-MESH-ANCHORS", TIMEOUT);
     });
 }
 
@@ -91,7 +86,7 @@ fn master_known_only_by_a_dns_name_or_not_at_all_is_created() {
         let invited = mars.machine.invite(&mars.node, &["venus"]);
         invited.assert(0, &["W-INVITE-LOCAL"]);
 
-        assert!(mars.node.stop(crate::TIMEOUT).success());
+        mars.node.shut_down();
         let create = || {
             mars.machine
                 .create("mars", &["--no-k3s", "--anchor=mars.example.org"])

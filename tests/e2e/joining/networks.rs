@@ -1,9 +1,10 @@
 //! Machines that are not in a private LAN with SLAAC.
 
-use hepto_tests::{Addressing, Families, LAN, Lan, Machine, Provider, isolated_for, within};
+use hepto_tests::{
+    Addressing, Families, LAN, Lan, Machine, Provider, assert_contains, assert_lacks, isolated_for,
+};
 
 use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
-use crate::seconds;
 
 #[test]
 fn one_address_server_creates_a_cluster_for_homes_behind_cgnat() {
@@ -27,10 +28,8 @@ fn one_address_server_creates_a_cluster_for_homes_behind_cgnat() {
             machine.join(&invited.token(), &[]).assert(0, &[]);
             (machine.start(name), lan)
         });
-        within(seconds(30), "the server relays", || {
-            let pluto = wait_for_peer(&homes[0].0, "pluto");
-            (pluto["relay"] == "mars").then_some(()).ok_or(pluto)
-        });
+        wait_for_peer(&homes[0].0, "pluto");
+        homes[0].0.wait_for_peer("pluto", "relay", "mars");
     });
 }
 
@@ -44,10 +43,8 @@ fn server_in_a_shared_subnet_takes_no_other_customers_address() {
         let server = Machine::new(lab, "server", server.home);
         mars.add(&server, "venus", &[]);
         let config = server.config("venus");
-        assert!(
-            config.contains("mode = \"nat\"") && !config.contains("addresses"),
-            "{config}"
-        );
+        assert_contains(&config, &["mode = \"nat\""]);
+        assert_lacks(&config, &["addresses"]);
     });
 }
 
@@ -98,15 +95,9 @@ fn dhcpv6_without_slaac_gives_an_anchor_that_the_node_has() {
             machine.run(&format!("ip route add default via fe80::1 dev {LAN}"));
             machine.create("mars", &["--no-k3s"]).assert(0, &[]);
             let mut node = machine.start("mars");
-            within(seconds(20), "the node has its anchor's address", || {
-                let anchor = node.status()?["mesh"]["anchors"][0].clone();
-                let is_ipv6 = anchor["anchor"]
-                    .as_str()
-                    .is_some_and(|it| it.starts_with('['));
-                let is_own = is_ipv6 && anchor["state"] == "is this node";
-                is_own.then_some(()).ok_or(anchor.to_string())
-            });
-            assert!(node.stop(crate::TIMEOUT).success());
+            node.wait_for_field("/mesh/anchors/0/state", "is this node");
+            assert_contains(node.field("/mesh/anchors/0/anchor"), &["[2001:db8:"]);
+            node.shut_down();
         }
     });
 }

@@ -2,10 +2,11 @@
 
 use std::fs;
 
-use hepto_tests::{Families, Lan, isolated_for, stand_in, until};
+use hepto_tests::{Families, Lan, TIMEOUT, assert_contains, isolated_for, stand_in, until};
+use serde_json::json;
 
 use super::{FORWARDED, Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
-use crate::{PROGRAM, TIMEOUT, seconds};
+use crate::PROGRAM;
 
 #[test]
 fn joins_from_the_masters_lan_and_machine_without_hairpinning() {
@@ -13,10 +14,8 @@ fn joins_from_the_masters_lan_and_machine_without_hairpinning() {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         // It recognizes its public address before any peer could report it.
-        until(TIMEOUT, "the anchor is this node", || {
-            let status = mars.node.status().expect("it runs");
-            status["mesh"]["anchors"][0]["state"] == "is this node"
-        });
+        mars.node
+            .wait_for_field("/mesh/anchors/0/state", "is this node");
 
         let neighbor = mars.lan.machine(lab, 3, Families::Ipv4);
         let venus = mars.add(&neighbor, "venus", &[]);
@@ -24,8 +23,7 @@ fn joins_from_the_masters_lan_and_machine_without_hairpinning() {
         assert!(neighbor.config("venus").contains(&anchors));
         let _pluto = mars.add(&mars.machine, "pluto", &[]);
         wait_for_peer(&venus, "pluto");
-        let status = mars.node.status().expect("it runs");
-        assert_eq!(status["problems"], serde_json::json!([]));
+        mars.node.wait_for_field("/problems", json!([]));
     });
 }
 
@@ -43,7 +41,7 @@ fn member_that_responds_replaces_an_offline_anchor() {
         until(TIMEOUT, "venus knows the invitation", || {
             second.invite(&venus, &["--list"]).text.contains("pluto")
         });
-        assert!(mars.node.stop(TIMEOUT).success());
+        mars.node.shut_down();
 
         third.join(&token, &[]).assert(0, &[]);
         wait_for_peer(&third.start("pluto"), "venus");
@@ -58,7 +56,7 @@ fn joins_a_master_whose_prefix_has_changed_with_a_legacy_token() {
         // The anchor of an earlier prefix is still in its config.
         let (current, earlier) = ("anchors = [\"2001:db8:1::", "anchors = [\"2001:db8:9::");
         mars.machine.edit("mars", current, earlier);
-        assert!(mars.node.cli(&["reload", "--wait"]).status.success());
+        mars.node.reload();
         let lan = Lan::new(lab, 2, "192.168.1");
         let machine = lan.machine(lab, 2, Families::Ipv6);
         let invited = mars
@@ -77,10 +75,7 @@ fn ipv4_only_home_joins_a_dual_stack_master_through_its_port_mapping() {
         lan.enable_upnp(lab);
         let mars = Master::create(lab, lan, Families::Both, &[]);
         let config = mars.machine.config("mars");
-        assert!(
-            config.contains("[\"2001:db8:1:") && config.contains("\"11.0.1.2\"]"),
-            "{config}"
-        );
+        assert_contains(&config, &["[\"2001:db8:1:", "\"11.0.1.2\"]"]);
         let lan = Lan::new(lab, 2, "192.168.1");
         mars.add(&lan.machine(lab, 2, Families::Ipv4), "venus", &[]);
     });
@@ -102,11 +97,8 @@ fn rejoin_sends_the_agent_key_to_a_running_node_that_lacks_it() {
         }
         let k3s = format!("binary = {:?}", stand_in(PROGRAM));
         machine.edit("venus", "enabled = false", &k3s);
-        let refused = String::from_utf8(venus.cli(&["reload"]).stderr).expect("text");
-        assert!(
-            refused.contains("E-CONFIG-MISSING") && refused.contains("--rejoin"),
-            "{refused}"
-        );
+        let refused = venus.run(&["reload"]).stderr;
+        assert_contains(&refused, &["E-CONFIG-MISSING", "--rejoin"]);
 
         wait_for_peer(&mars.node, "venus");
         let invite = |arguments| mars.machine.invite(&mars.node, arguments);
@@ -115,14 +107,12 @@ fn rejoin_sends_the_agent_key_to_a_running_node_that_lacks_it() {
         machine.join(&token, &[]).assert(0, &["Restart the node"]);
         mars.machine.edit("mars", "enabled = false", &k3s);
         for node in [&mut mars.node, &mut venus] {
-            assert!(node.stop(TIMEOUT).success());
+            node.shut_down();
             node.start();
         }
-        until(seconds(60), "the agent's k3s is ready", || {
-            venus.status().is_ok_and(|it| it["k3s"]["ready"] == true)
-        });
+        venus.wait_for_field("/k3s/ready", true);
         for node in [&mut venus, &mut mars.node] {
-            assert!(node.stop(seconds(90)).success());
+            node.shut_down();
         }
     });
 }

@@ -2,11 +2,9 @@
 
 use std::fs;
 
-use hepto_tests::{Families, Lan, isolated_for, within};
+use hepto_tests::{Families, Lan, TIMEOUT, ensure, isolated_for, within};
 
 use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
-use crate::membership::admin;
-use crate::seconds;
 
 #[test]
 fn keys_are_withheld_until_the_member_can_save_the_claim() {
@@ -17,8 +15,8 @@ fn keys_are_withheld_until_the_member_can_save_the_claim() {
         let machine = lan.machine(lab, 2, Families::Ipv4);
         let token = mars.invite("venus");
         // A directory in place of the temporary file fails every write of the peer store.
-        let obstacle = mars.node.spec.storage.join("mars/mesh/book.new");
-        within(seconds(30), "no write is in progress", || {
+        let obstacle = mars.node.spec.storage.join("mars/mesh/.book.new");
+        within(TIMEOUT, "no write is in progress", || {
             fs::create_dir(&obstacle)
         });
         machine.join(&token, &[]).assert(1, &["E-JOIN-NOT-SAVED"]);
@@ -42,22 +40,17 @@ fn revocation_cancels_the_invitation_of_a_replacement() {
         let [old, new] = [&lan, &other_lan].map(|lan| lan.machine(lab, 2, Families::Ipv4));
         old.join(&mars.invite("sleepy"), &[]).assert(0, &[]);
         let token = mars.invite("sleepy");
-        let (success, text) = admin(&mars.node, &["node", "revoke", "sleepy", "--yes"]);
-        assert!(
-            success && text.contains("hepto-node invite sleepy"),
-            "{text}"
-        );
+        let outcome = mars.node.run(&["node", "revoke", "sleepy", "--yes"]);
+        outcome.assert(0, &["hepto-node invite sleepy"]);
 
         let _revoked = old.start("sleepy");
         within(
-            seconds(60),
+            2 * TIMEOUT,
             "the old machine is listed once, as revoked",
             || {
-                let (_, list) = admin(&mars.node, &["node", "list"]);
+                let list = mars.node.run(&["node", "list"]).text;
                 let is_listed = list.contains("revoked, tried to connect");
-                (is_listed && list.matches("sleepy").count() == 1)
-                    .then_some(())
-                    .ok_or(list)
+                ensure(is_listed && list.matches("sleepy").count() == 1, list)
             },
         );
         new.join(&token, &[]).assert(1, &["E-JOIN-CANCELLED"]);

@@ -3,13 +3,13 @@
 use std::fs;
 
 use hepto_tests::{
-    Addressing, DNS_ROOTS, Families, Inventory, Lan, Machine, Provider, isolated_for, until, within,
+    Addressing, DNS_ROOTS, Families, Inventory, Lan, Machine, Provider, TIMEOUT, isolated_for,
+    until, within,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
-use crate::TIMEOUT;
 
 #[test]
 fn failed_check_spends_no_invitation_and_a_rerun_keeps_the_edits() {
@@ -35,7 +35,7 @@ fn failed_check_spends_no_invitation_and_a_rerun_keeps_the_edits() {
         assert!(!other.file("venus.toml").exists());
 
         // Once redeemed, the invitation is not needed again, even if the data moves elsewhere.
-        assert!(mars.node.stop(TIMEOUT).success());
+        mars.node.shut_down();
         let disk = lab.directory.join("disk");
         fs::create_dir(&disk).expect("a directory");
         machine.edit("venus", "storage = ", &format!("storage = {disk:?} # was "));
@@ -59,7 +59,7 @@ fn home_inside_the_pod_network_is_refused_first_and_the_advised_edit_is_kept() {
 
         let pods = "[cluster]\npod_cidrs = [\"10.52.0.0/16\", \"fd52::/56\"]\n";
         mars.machine.edit("mars", "[cluster]\n", pods);
-        assert!(mars.node.stop(TIMEOUT).success());
+        mars.node.shut_down();
         mars.node.start();
         machine.edit("venus", "[cluster]\n", pods);
         machine.join(&token, &[]).assert(0, &[]);
@@ -98,7 +98,7 @@ fn new_token_gives_a_running_node_the_masters_new_address() {
         let machine = lan.machine(lab, 2, Families::Ipv6);
         let first = mars.invite("venus");
         machine.join(&first, &[]).assert(0, &[]);
-        assert!(mars.node.stop(TIMEOUT).success());
+        mars.node.shut_down();
         mars.machine.edit("mars", "1::10/64", "1::11/64");
         mars.node = mars.machine.start("mars");
 

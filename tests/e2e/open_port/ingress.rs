@@ -2,15 +2,17 @@
 //! listener in the node's namespace stands in for the ingress controller.
 
 use std::fs;
-use std::net::{IpAddr, TcpListener, TcpStream};
-use std::process::{Output, Stdio};
+use std::net::{IpAddr, TcpStream};
 
 use hepto_lab::Namespaces;
-use hepto_tests::{Addressing, Lab, Node, NodeSpec, Provider, Router, isolated_for, until, within};
+use hepto_tests::{
+    Addressing, Lab, Node, NodeSpec, Provider, Router, TIMEOUT, isolated, shell, until, within,
+};
 use serde_json::json;
 
 use super::{WAN, homes, load_rules, mapping_rules, start_miniupnpd, wait_for_mapping};
-use crate::{TIMEOUT, new_lab, seconds};
+use crate::probes::listen;
+use crate::{new_lab, seconds};
 
 const ALL_PROTOCOLS: &str = "enable_upnp=yes\nenable_natpmp=yes";
 const OPENED: &str = "the router has opened TCP ports 80 and 443";
@@ -22,28 +24,14 @@ fn ingress_node(lab: &Lab, number: u8, spec: NodeSpec) -> Node {
     node
 }
 
-fn ingress(node: &Node, subcommand: &str) -> Output {
-    let mut command = node.command(&["ingress", subcommand, "--config"]);
-    command.arg(&node.config).stderr(Stdio::piped());
-    let child = node.home().space().spawn(&mut command);
-    let output = child.expect("spawn hepto-node").wait_with_output();
-    output.expect("the child process exists")
-}
-
 fn assert_succeeds(node: &Node, command: &str) {
-    let output = ingress(node, command);
-    assert!(output.status.success(), "{output:?}");
-}
-
-fn listen(space: &Namespaces, port: u16) -> TcpListener {
-    let listener = space.run(move || TcpListener::bind(("::", port)));
-    listener.expect("enter the namespace").expect("a free port")
+    node.run(&["ingress", command]).success();
 }
 
 /// Connects to both web ports at `address`, and checks that the node sees the address `source`.
 fn assert_visits(visitor: &Namespaces, source: &str, address: IpAddr, node: &Node) {
     for port in [80, 443] {
-        let listener = listen(&node.netns().expect("the node is running"), port);
+        let listener = listen(&node.space(), port);
         let connect = move || TcpStream::connect_timeout(&(address, port).into(), seconds(2));
         let attempt = || visitor.run(connect).expect("enter the namespace");
         let stream = within(TIMEOUT, "the visitor connects", attempt);
@@ -66,15 +54,9 @@ fn web_forwards(router: &Namespaces) -> Vec<String> {
     rules.lines().filter(is_web).map(str::to_owned).collect()
 }
 
-fn wait_until_ready(node: &Node) {
-    until(TIMEOUT, "the node is ready", || {
-        node.status().is_ok_and(|status| status["ready"] == true)
-    });
-}
-
 #[test]
 fn pcp_mappings_survive_a_router_restart_and_end_with_the_opt_out_after_a_crash() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let [here, there] = homes();
         let (router, visitor) = (here.internet.space(), there.internet.space());
         let daemon = start_miniupnpd(&here, ALL_PROTOCOLS);
@@ -104,7 +86,7 @@ fn pcp_mappings_survive_a_router_restart_and_end_with_the_opt_out_after_a_crash(
 
 #[test]
 fn second_node_in_a_home_reports_the_first_and_stop_closes_the_ports() {
-    isolated_for(seconds(120), || {
+    isolated(|| {
         let [here, there] = homes();
         let router = here.internet.space();
         let _daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=no");
@@ -118,16 +100,16 @@ fn second_node_in_a_home_reports_the_first_and_stop_closes_the_ports() {
         venus.start();
         let cluster = &mars.spec.cluster;
         venus.wait_for_log(&format!("TCP port 80 to {cluster}.mars"), TIMEOUT);
-        assert!(venus.stop(TIMEOUT).success());
+        venus.shut_down();
         assert_visits(there.internet.space(), WAN[1], public_address(), &mars);
-        assert!(mars.stop(TIMEOUT).success());
+        mars.shut_down();
         assert_eq!(web_forwards(router), [""; 0]);
     });
 }
 
 #[test]
 fn router_that_forbids_low_ports_is_reported_and_still_maps_the_mesh() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let [here, _there] = homes();
         let rules = "allow 1024-65535 0.0.0.0/0 1024-65535\ndeny 0-65535 0.0.0.0/0 0-65535";
         let _daemon = start_miniupnpd(&here, &format!("{ALL_PROTOCOLS}\n{rules}"));
@@ -141,7 +123,7 @@ fn router_that_forbids_low_ports_is_reported_and_still_maps_the_mesh() {
 
 #[test]
 fn router_does_not_publish_a_web_server_of_the_host() {
-    isolated_for(seconds(90), || {
+    isolated(|| {
         let [here, _there] = homes();
         let _daemon = start_miniupnpd(&here, ALL_PROTOCOLS);
         let (home, mut spec) = (here.home(1), here.spec(1, "mars"));
@@ -154,7 +136,7 @@ fn router_does_not_publish_a_web_server_of_the_host() {
         mars.start();
         mars.wait_for_log(OPENED, TIMEOUT);
         // The crash leaves the mappings in the router, and frees the host's ports.
-        wait_until_ready(&mars);
+        mars.wait_until_ready();
         mars.crash();
         let _web_server = listen(home.space(), 443);
         mars.start();
@@ -167,30 +149,23 @@ fn router_does_not_publish_a_web_server_of_the_host() {
 
 #[test]
 fn one_address_server_opts_in_once_its_web_server_has_stopped() {
-    isolated_for(seconds(180), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::new(&lab);
         let server = provider.rent(10, Addressing::OnLinkGateway);
         let (router, visitor) = Router::create(&lab, 2);
-        for (default, gateway) in ["0.0.0.0/0", "::/0"]
-            .into_iter()
-            .zip(router.spec(&lab, "visitor").gateways)
-        {
-            let default = default.parse().expect("a network");
-            visitor
-                .space()
-                .route(default, gateway, None)
-                .expect("a default route");
+        for gateway in router.spec(&lab, "visitor").gateways {
+            shell(
+                visitor.space(),
+                &format!("ip route add default via {gateway}"),
+            );
         }
         let mut mars = lab.node(&server.home, server.spec(&lab, "mars"));
         let web_server = listen(server.home.space(), 80);
         mars.start();
-        wait_until_ready(&mars);
+        mars.wait_until_ready();
         let config = fs::read_to_string(&mars.config).expect("the config");
-        let refused = ingress(&mars, "opt-in");
-        let message = String::from_utf8_lossy(&refused.stderr);
-        assert!(!refused.status.success(), "{message}");
-        assert!(message.contains("tcp/80"), "{message}");
+        mars.run(&["ingress", "opt-in"]).assert_fails(&["tcp/80"]);
         assert_eq!(
             fs::read_to_string(&mars.config).expect("the config"),
             config
@@ -198,7 +173,7 @@ fn one_address_server_opts_in_once_its_web_server_has_stopped() {
 
         drop(web_server);
         assert_succeeds(&mars, "opt-in");
-        let forwarded = || mars.status().expect("a status")["network"]["nat"]["forwarded"].clone();
+        let forwarded = || mars.field("/network/nat/forwarded");
         assert_eq!(forwarded(), json!(["tcp/80", "tcp/443", "udp/51820"]));
         let sources = ["192.168.77.202", "2001:db8:2::1"];
         for (source, address) in sources.into_iter().zip(server.addresses) {

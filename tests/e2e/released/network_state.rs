@@ -3,18 +3,17 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use hepto_tests::{
-    Addressing, Home, Inventory, LAN, Node, NodeSpec, Provider, assert_preserved, isolated,
-    read_json, releases_with, stdout, until, within,
+    Addressing, Home, Inventory, LAN, Node, NodeSpec, Provider, TIMEOUT, assert_contains,
+    assert_lacks, assert_preserved, isolated, read_json, releases_with, shell,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::ddns::node_behind_nat;
-use crate::{TIMEOUT, new_lab};
+use crate::new_lab;
 
 /// The settings with which `ddns.json` was written.
 const DDNS: &str = r#"name = "mars.provider.example"
@@ -37,7 +36,7 @@ fn dynamic_dns_and_ingress_files_are_read_without_loss() {
         let read = |name| read_json(&release.join("stored"), name);
         assert_round_trips::<Vec<hepto_ddns::State>>(&read("ddns.json")["states"]);
         assert_round_trips::<hepto_ingress_failover::State>(&read("ingress.json")["state"]);
-        assert_round_trips::<hepto_kube::ingress::Setup>(&read("ingress-setup.json"));
+        assert_round_trips::<hepto_ingress::Setup>(&read("ingress-setup.json"));
     }
 }
 
@@ -50,12 +49,12 @@ fn run_until_reported(node: &mut Node, release: &Path, files: &[&str], pointer: 
         fs::copy(release.join("stored").join(name), target).expect("copy the fixture");
     }
     node.start();
-    let (status, _) = within(TIMEOUT, pointer, || {
-        let status = node.status()?;
-        let found = status.pointer(pointer).filter(|value| !value.is_null());
-        found.map(|_| status.clone()).ok_or(status.to_string())
+    let status = node.wait_for_status(TIMEOUT, pointer, |status| {
+        status
+            .pointer(pointer)
+            .is_some_and(|value| !value.is_null())
     });
-    assert!(node.stop(TIMEOUT).success(), "{}", node.log());
+    node.shut_down();
     status
 }
 
@@ -101,13 +100,6 @@ fn ingress_node_remembers_its_setup_and_its_takeover() {
     });
 }
 
-fn shell(home: &Home, script: &str) -> String {
-    let output = home
-        .space()
-        .run(|| stdout(Command::new("sh").args(["-ec", script])));
-    output.expect("enter the home").expect(script)
-}
-
 /// Recreates the registry and the rules of a NAT node. The fixture's interface had the index 2.
 fn load_nat_state(home: &Home, fixture: &Path) {
     let script = format!(
@@ -119,7 +111,7 @@ fn load_nat_state(home: &Home, fixture: &Path) {
             sed "s/ipv4-2/ipv4-$index/" $name >/run/hepto.nat/$(echo $name | sed "s/ipv4-2/ipv4-$index/")
         done"#
     );
-    shell(home, &script);
+    shell(home.space(), &script);
 }
 
 #[test]
@@ -138,25 +130,24 @@ fn nat_state_is_adopted_and_removed() {
             "/proc/sys/net/ipv4/conf/{LAN}/forwarding /proc/sys/net/ipv6/conf/all/forwarding"
         );
         // A new namespace inherits this from the machine.
-        shell(home, "echo 0 >/proc/sys/net/ipv4/ip_forward");
+        shell(home.space(), "echo 0 >/proc/sys/net/ipv4/ip_forward");
         let before = Inventory::of(home);
         for release in releases_with("nat") {
             load_nat_state(home, &release.join("nat"));
-            shell(home, &format!("echo 1 | tee {forwarding}"));
-            shell(home, "echo 0 >/proc/sys/net/ipv6/conf/default/forwarding");
-            node.start();
-            until(TIMEOUT, "the node is ready", || {
-                node.status().is_ok_and(|status| status["ready"] == true)
-            });
-            // The release also forwarded a port that this config does not open.
-            let rules = shell(home, "nft list ruleset");
-            assert!(
-                rules.contains("dport 51820") && !rules.contains("dport 80 "),
-                "{rules}"
+            shell(home.space(), &format!("echo 1 | tee {forwarding}"));
+            shell(
+                home.space(),
+                "echo 0 >/proc/sys/net/ipv6/conf/default/forwarding",
             );
-            assert!(node.stop(TIMEOUT).success(), "{}", node.log());
-            assert_eq!(shell(home, &format!("cat {forwarding}")), "0\n0\n");
-            assert_eq!(Inventory::of(home).added_since(&before), [""; 0]);
+            node.start();
+            node.wait_until_ready();
+            // The release also forwarded a port that this config does not open.
+            let rules = shell(home.space(), "nft list ruleset");
+            assert_contains(&rules, &["dport 51820"]);
+            assert_lacks(&rules, &["dport 80 "]);
+            node.shut_down();
+            assert_eq!(shell(home.space(), &format!("cat {forwarding}")), "0\n0\n");
+            before.assert_no_leaks(home);
         }
     });
 }

@@ -1,13 +1,13 @@
-//! The snapshot port accepts connections only from the master.
+//! The port for master snapshots accepts connections only from the master.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use hepto_tests::{Namespaces, Node, isolated, until};
+use hepto_tests::{Namespaces, TIMEOUT, isolated, until};
 
-use crate::flood::pod;
-use crate::{TIMEOUT, new_lab};
+use crate::probes::pod;
+use crate::start_cluster;
 
 const PORT: u16 = 7948;
 /// Long enough for a local response. Each dropped connection attempt takes this long.
@@ -42,20 +42,16 @@ fn send_offer(from: &Namespaces, to: SocketAddr, timeout: Duration) -> Option<St
 #[test]
 fn only_the_master_can_send_snapshots() {
     isolated(|| {
-        let lab = new_lab();
-        let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
-        nodes.iter_mut().for_each(Node::start);
-        Node::wait_for_mesh(&nodes.iter().collect::<Vec<_>>(), Instant::now(), TIMEOUT);
+        let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let [ipv4, ipv6] = nodes[1].overlay();
         let venus = SocketAddr::new(ipv6, PORT);
-        let inside = |node: &Node| node.netns().expect("the node is running");
 
         // The node accepts the master's offer and requests the data, which the test never sends.
         until(TIMEOUT, "venus accepts the master's offer", || {
-            send_offer(&inside(&nodes[0]), venus, TIMEOUT)
+            send_offer(&nodes[0].space(), venus, TIMEOUT)
                 .is_some_and(|response| response.starts_with("{\"from\":0}"))
         });
-        let member = send_offer(&inside(&nodes[2]), venus, TIMEOUT);
+        let member = send_offer(&nodes[2].space(), venus, TIMEOUT);
         assert_eq!(member.as_deref(), Some(""), "a non-master is disconnected");
         let rejected = || {
             let status = nodes[1].status().unwrap_or_default();
@@ -65,7 +61,7 @@ fn only_the_master_can_send_snapshots() {
             rejected() == Some(1)
         });
 
-        let pod = pod(&nodes[0]);
+        let pod = pod(&nodes[0], 9);
         assert_eq!(
             send_offer(&pod, SocketAddr::new(ipv4, PORT), CONNECT_TIMEOUT),
             None,
@@ -86,7 +82,7 @@ fn only_the_master_can_send_snapshots() {
             Some(1),
             "the firewall dropped these connections"
         );
-        let kept = nodes[1].status().expect("the node is running")["snapshot"]["kept"].clone();
+        let kept = nodes[1].field("/snapshot/kept");
         assert_eq!(kept, 0);
     });
 }
