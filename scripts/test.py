@@ -7,6 +7,7 @@ Each test program runs as cargo would run it. What it says is printed whole once
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -19,20 +20,12 @@ AS_BUILDER = sys.argv[1:]
 # They take minutes, so they start first.
 LONG = ["e2e", "k3s"]
 
-# Tests of e2e that hold nodes to a time: they run before the others, which would keep the processor from them.
-TIMED = [
-    "first_packet::",
-    "mesh::single_master_has_overlay_addresses_within_1s",
-    "mesh::three_nodes_connect_by_address_and_name_within_5s",
-    "reload::reload_runs_the_new_binary_with_under_1s_outage",
-]
-
 # Tests that only wait, for a minute and more: they do so beside the others.
 WAITS = [
     "connectivity::unreachable_peer_has_a_reason_and_downtime_survives_restart",
     "joining::",
 ]
-SKIPS = [word for test in [*WAITS, *TIMED] for word in ("--skip", test)]
+SKIPS = [word for test in WAITS for word in ("--skip", test)]
 
 # The programs that have them.
 WAITING = ["e2e"]
@@ -54,8 +47,8 @@ def programs() -> list[tuple[str, str, Path]]:
     return sorted(found, key=lambda program: rank.get(program[0], len(LONG)))
 
 
-def run(title: str, command: list[str], folder: Path, idle: bool = False) -> bool:
-    """Runs a command to its end, prints what it said, and tells whether it was content."""
+def run(title: str, command: list[str], folder: Path, idle: bool = False) -> list[str]:
+    """Runs a command and prints its output. Returns its lines for the list of failures."""
 
     def begin() -> None:
         # A session has a scheduling group of its own, within which alone nice counts (sched(7)): so the group is told too.
@@ -72,7 +65,14 @@ def run(title: str, command: list[str], folder: Path, idle: bool = False) -> boo
     print(f"{title}: begins", flush=True)
     said, _ = process.communicate()
     print(f"\n{title}:\n{said}", end="", flush=True)
-    return process.returncode == 0
+    if process.returncode == 0:
+        return []
+    return [f"{title}: exit status {process.returncode}", *(f"    {name}" for name in failed_tests(said))]
+
+
+def failed_tests(output: str) -> list[str]:
+    """The names of the failed tests in libtest's output, including that of a program that crashed later."""
+    return sorted(set(re.findall(r"^test (\S+) (?:- should panic )?\.\.\. FAILED", output, re.MULTILINE)))
 
 
 def has_ipvlan() -> bool:
@@ -94,11 +94,6 @@ def main() -> int:
     found = programs()
     for end in (signal.SIGINT, signal.SIGTERM):
         signal.signal(end, lambda number, _: sys.exit(128 + number))
-    results = [
-        run(f"{folder.name}, {name}, timed", [program, *TIMED, "--test-threads=1"], folder)
-        for name, program, folder in found
-        if name == "e2e"
-    ]
     with ThreadPoolExecutor(2) as tests, ThreadPoolExecutor() as beside:
         try:
             jobs = [
@@ -118,13 +113,14 @@ def main() -> int:
                     if name == "network" and has_ipvlan()
                 ),
             ]
-            results += [job.result() for job in jobs]
+            failures = [line for job in jobs for line in job.result()]
         finally:
             tests.shutdown(wait=False, cancel_futures=True)
             for process in running:
                 if process.poll() is None:
                     os.killpg(process.pid, signal.SIGTERM)
-    return 0 if all(results) else 1
+    print("\nFailed:" if failures else "\nAll tests and lints passed.", *failures, sep="\n")
+    return 1 if failures else 0
 
 
 if __name__ == "__main__":
