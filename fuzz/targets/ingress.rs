@@ -8,26 +8,26 @@ use hepto_ingress_failover::{Action, Admission, CheckResult, Checker, Ingress, I
 use hepto_ingress_failover::{Member, Message, Setup, State};
 use libfuzzer_sys::fuzz_target;
 
-const PEER: &str = "venus";
 const PEER_ADDRESS: [u8; 4] = [192, 0, 2, 2];
 const MAX_DATAGRAMS: usize = 16;
 const SECONDS_PER_DATAGRAM: u64 = 10;
 
 fuzz_target!(|data: &[u8]| {
     let (inputs, mut checker) = (inputs(), Checker::default());
-    let mut ingress = Ingress::new("mars", &setup(), State::default(), 0);
+    let (own, peer) = ("mars".parse().expect("a name"), &inputs.members[0].name);
+    let mut ingress = Ingress::new(&own, &setup(), State::default(), 0);
     let datagrams = data.split(|byte| *byte == b'\n').take(MAX_DATAGRAMS);
-    for (message, step) in datagrams.filter_map(Message::decode).zip(0..) {
-        assert_eq!(Message::decode(&message.encode()).as_ref(), Some(&message));
+    let messages = datagrams.filter_map(|datagram| serde_json::from_slice(datagram).ok());
+    for (message, step) in messages.filter(Message::is_valid).zip(0..) {
         let start = step * SECONDS_PER_DATAGRAM;
-        if let Message::Request { address, check_id } = &message {
-            let admission = checker.on_request(PEER, *address, check_id, &inputs.members, start);
+        if let Message::Request(request) = &message {
+            let admission = checker.on_request(peer, request, &inputs.members, start);
             assert!(
                 admission == Admission::Declined
-                    || *address == std::net::IpAddr::from(PEER_ADDRESS)
+                    || request.address == std::net::IpAddr::from(PEER_ADDRESS)
             );
         }
-        ingress.on_message(PEER, message, start);
+        ingress.on_message(peer, message, start);
         for now in start..start + SECONDS_PER_DATAGRAM {
             for action in ingress.poll(&inputs, now) {
                 perform(&mut ingress, action, now);
@@ -39,7 +39,7 @@ fuzz_target!(|data: &[u8]| {
 
 fn perform(ingress: &mut Ingress, action: Action, now: u64) {
     match action {
-        Action::Send(_, message) => assert!(Message::decode(&message.encode()).is_some()),
+        Action::Send(_, message) => assert!(message.is_valid()),
         Action::CheckLocal => ingress.on_local_check(CheckResult::Reachable, now),
         Action::Check(address) => ingress.on_check(address, CheckResult::Closed(80)),
         Action::CheckProvider => ingress.on_provider_check(true),
@@ -82,7 +82,7 @@ fn inputs() -> Inputs {
         is_behind_cgnat: false,
         node_name: None,
         members: vec![Member {
-            name: PEER.into(),
+            name: "venus".parse().expect("a name"),
             is_live: true,
             home: Some(1),
             addresses: vec![PEER_ADDRESS.into()],
