@@ -4,9 +4,9 @@ use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
 use crate::check::wait_for;
-use crate::cluster::{Cluster, json as get};
+use crate::cluster::Cluster;
 use crate::node::{run_cli, wait_for_state};
-use crate::objects::deployment_of;
+use crate::objects::{deployment_of, get};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 

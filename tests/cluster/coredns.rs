@@ -4,8 +4,8 @@ use hepto_tests::Node;
 use serde_json::{Value, json};
 
 use crate::check::{retry, wait_for};
-use crate::cluster::{Cluster, K3S_IMAGES_ENV, json as get};
-use crate::objects::elements;
+use crate::cluster::{Cluster, K3S_IMAGES_ENV};
+use crate::objects::{elements, get};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 

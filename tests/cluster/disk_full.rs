@@ -7,9 +7,10 @@ use std::path::PathBuf;
 use hepto_tests::{Node, ensure};
 
 use crate::check::{retry, wait_for};
-use crate::cluster::{Cluster, json as get};
+use crate::cluster::Cluster;
 use crate::lifecycle::assert_undisturbed;
 use crate::node::{data_dir, replace_config_line, set_config, stop, wait_for_state};
+use crate::objects::get;
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 

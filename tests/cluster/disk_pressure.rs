@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use crate::TIMEOUT;
 use crate::check::{retry, wait_for};
-use crate::cluster::{Cluster, json as get};
+use crate::cluster::Cluster;
 use crate::node::{k3s_pid, reload, set_config, wait_for_state};
-use crate::objects::elements;
+use crate::objects::{elements, get};
 use crate::pods::{self, PodState};
 use crate::report::Report;
 

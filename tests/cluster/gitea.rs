@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::check::eventually;
 use crate::cluster::Cluster;
 use crate::node::data_dir;
-use crate::objects::{elements, get, has_condition, kubectl};
+use crate::objects::{elements, has_condition, kubectl};
 use crate::pods::write_file;
 use crate::replication::homes;
 

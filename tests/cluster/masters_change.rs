@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::TIMEOUT;
 use crate::check::{retry, wait_for};
-use crate::cluster::{Cluster, check_same_cluster, cluster_id, install_images, next_k3s};
+use crate::cluster::{Cluster, check_same_cluster, cluster_id, install_images, next_k3s, with_k3s};
 use crate::lifecycle::{assert_undisturbed, wait_for_response};
 use crate::masters_reset::three_masters_and_an_agent;
 use crate::node::{

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::TIMEOUT;
 use crate::check::{seconds_since, wait_for};
-use crate::cluster::{Cluster, json, ready_nodes};
+use crate::cluster::{Cluster, ready_nodes};
 use crate::lifecycle::{assert_undisturbed, restart, wait_for_response};
 use crate::node::{
     data_dir, generate_operator_key, k3s_pids, reload, restore_master, set_config, stop,

@@ -4,9 +4,9 @@ use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
 use crate::check::{retry, time_until, wait_for};
-use crate::cluster::{Cluster, json as get};
+use crate::cluster::Cluster;
 use crate::node::wait_for_state;
-use crate::objects::{deployment_of, has_condition, kubectl, local_volume};
+use crate::objects::{deployment_of, get, has_condition, kubectl, local_volume};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 

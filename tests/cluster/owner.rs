@@ -8,10 +8,10 @@ use hepto_tests::{Echo, Node, stored_path};
 use serde_json::{Value, json};
 
 use crate::check::wait_for;
-use crate::cluster::{Cluster, json as get, next_k3s};
+use crate::cluster::{Cluster, next_k3s};
 use crate::lifecycle::{assert_undisturbed, wait_for_response};
 use crate::node::{run_cli, wait_for_state};
-use crate::objects::deployment_of;
+use crate::objects::{deployment_of, get};
 use crate::pods::{self, DATA, PodState};
 use crate::report::Report;
 

@@ -9,9 +9,9 @@ use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
 use crate::check::{retry, seconds, wait_for};
-use crate::cluster::{Cluster, json as get};
+use crate::cluster::Cluster;
 use crate::masters::NAMES;
-use crate::objects::kubectl;
+use crate::objects::{get, kubectl};
 use crate::report::Report;
 use crate::{lifecycle, pods};
 

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::TIMEOUT;
 use crate::check::{retry, seconds, verdict, wait_for};
-use crate::cluster::{Cluster, json as get};
-use crate::objects::deployment_of;
+use crate::cluster::Cluster;
+use crate::objects::{deployment_of, get};
 use crate::pods::{self, PodState};
 use crate::report::Report;
 

@@ -7,9 +7,9 @@ use hepto_tests::ensure;
 use serde_json::{Value, json};
 
 use crate::check::{retry, retry_or_panic, seconds_since, time_until, wait_for};
-use crate::cluster::{Cluster, install_images, json as kubectl};
+use crate::cluster::{Cluster, install_images};
 use crate::node::{agent_token, is_ready, k3s_pid, run_confirmed, run_with_config, wait_for_state};
-use crate::objects::{elements, get};
+use crate::objects::{elements, get, kubectl};
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
 

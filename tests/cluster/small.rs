@@ -11,12 +11,13 @@ use serde_json::{Value, json};
 
 use crate::TIMEOUT;
 use crate::check::{retry, seconds_since, verdict, wait_for};
-use crate::cluster::{Cluster, json as get, next_k3s, this_k3s};
+use crate::cluster::{Cluster, next_k3s, this_k3s};
 use crate::lifecycle::assert_undisturbed;
 use crate::node::{
     config_line, data_dir, k3s_log_tail, k3s_pid, reload, set_config, sigkill, stop,
     wait_for_diagnostic, wait_for_state,
 };
+use crate::objects::get;
 use crate::pods::{self, DATA};
 use crate::process::run;
 use crate::report::Report;

@@ -11,7 +11,7 @@ use hepto_tests::{Node, ensure, replace_file, sha256, stored_path};
 use serde_json::json;
 
 use crate::check::wait_for;
-use crate::cluster::{Cluster, json, next_k3s};
+use crate::cluster::{Cluster, next_k3s};
 use crate::lifecycle::assert_undisturbed;
 use crate::node::{
     data_dir, k3s_log_tail, k3s_pid, parent, reload, set_config, wait_for_new_k3s, wait_for_state,

@@ -22,7 +22,7 @@ use crate::apps::images::{Images, K3S};
 use crate::check::{retry, seconds_since, verdict, wait_for};
 use crate::cluster::{Cluster, install_images, program_under_test, this_k3s};
 use crate::node::{run_cli, run_with_config};
-use crate::process::{on_terminal, output, run};
+use crate::process::{on_terminal, output};
 use crate::report::Report;
 
 const PAGE: &str = include_str!("../../../docs/guide/first-website.md");

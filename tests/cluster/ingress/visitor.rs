@@ -9,7 +9,6 @@ use hepto_tests::{Families, Home, Lab, Lan, Namespaces, ensure};
 
 use super::services::CA_BUNDLE;
 use crate::check::retry;
-use crate::objects::get;
 use crate::process::output;
 
 /// A request that takes longer has failed.

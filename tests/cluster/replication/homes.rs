@@ -6,8 +6,9 @@ use std::process::Command;
 use hepto_tests::{Node, NodeSpec, stdout};
 
 use crate::check::retry_or_panic;
-use crate::cluster::{Cluster, K3S_IMAGES_ENV, json as get};
+use crate::cluster::{Cluster, K3S_IMAGES_ENV};
 use crate::node::{generate_operator_key, wait_for_state};
+use crate::objects::get;
 
 const LAYOUT: [(u8, &str); 3] = [(1, "mars"), (2, "venus"), (3, "pluto")];
 const UNUSED_ADD_ONS: &str = "traefik,servicelb,coredns,metrics-server";

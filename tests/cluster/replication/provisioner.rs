@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use hepto_tests::{ensure, shell};
+use hepto_tests::ensure;
 use serde_json::{Value, json};
 
 use super::homes::{self, Provisioner};

@@ -15,10 +15,9 @@ use super::database::{DATABASES, Database};
 use super::shop::{FILES, Shop, Size};
 use crate::TIMEOUT;
 use crate::check::{retry, seconds, seconds_since, wait_for};
-use crate::cluster::json as get;
 use crate::masters::env_number;
 use crate::node::wait_for_state;
-use crate::objects::elements;
+use crate::objects::{elements, get};
 use crate::report::Report;
 
 /// Each takes its own snapshot, with its own freeze.
