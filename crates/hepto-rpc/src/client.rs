@@ -36,15 +36,14 @@ impl Route {
 
     /// Sends a request, and returns the response with the stream that follows it.
     pub fn open<R: Request>(self, request: &R) -> Result<(R::Response, Connection), Error> {
-        let open = |port| {
-            let mut connection = Connection::connect(self.source, (self.target, port).into())?;
-            connection.send_first(R::RULE, R::RULE.name, request)?;
-            Ok::<_, Error>((connection.receive_response(R::RULE)?, connection))
+        let port = if R::RULE == compat::LINE_RULE {
+            compat::LINE_PORT
+        } else {
+            STREAM_PORT
         };
-        match open(STREAM_PORT) {
-            Err(error) if compat::should_try_lines(R::RULE, &error) => open(compat::LINE_PORT),
-            result => result,
-        }
+        let mut connection = Connection::connect(self.source, (self.target, port).into())?;
+        connection.send_first(R::RULE, R::RULE.name, request)?;
+        Ok((connection.receive_response(R::RULE)?, connection))
     }
 
     async fn exchange(self, request: &[u8], timeout: Duration) -> Result<Envelope, Error> {

@@ -9,6 +9,8 @@ use crate::access::{self, Rule};
 use crate::{Error, Reason};
 
 /// The TCP port on which they exchange [`LINE_RULE`]: JSON lines, and data without frames.
+/// Current nodes use it too. The oldest firewalls let pods reach the service's port with their
+/// node's address, so a pod on such a master could replace the stored snapshots there.
 pub const LINE_PORT: u16 = 7948;
 pub const LINE_RULE: Rule = access::MASTER_SNAPSHOT;
 /// The data on such a connection is read in pieces of this size, each with a deadline.
@@ -25,17 +27,6 @@ pub fn response_key(rule: Rule) -> Option<&'static str> {
         access::VOLUME_RENEW => Some("grants"),
         _ => None,
     }
-}
-
-/// Whether to repeat a failed request on [`LINE_PORT`]. On their nodes, another program may listen
-/// on the service's port.
-pub fn should_try_lines(rule: Rule, error: &Error) -> bool {
-    let is_final = match error {
-        Error::Rejected(rejection) => rejection.reason != Reason::Unsupported,
-        Error::Io(error) => error.kind() == ErrorKind::TimedOut,
-        _ => false,
-    };
-    rule == LINE_RULE && !is_final
 }
 
 /// A rejection as a JSON line.

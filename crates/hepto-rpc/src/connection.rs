@@ -45,7 +45,7 @@ pub struct Connection {
     /// The longest silence within the current frame.
     read_timeout: Duration,
     last_keepalive: Instant,
-    /// The peer runs an earlier release, and uses JSON lines in place of frames.
+    /// JSON lines replace frames; see [`compat::LINE_PORT`].
     uses_lines: bool,
 }
 
@@ -210,7 +210,13 @@ impl Connection {
                 _ if header.length as usize > max_bytes => {
                     return Err(Error::Invalid("the request is too large".into()));
                 }
-                Kind::Control => return self.receive_payload(header),
+                Kind::Control => {
+                    let request: Envelope = self.receive_payload(header)?;
+                    if request.name == compat::LINE_RULE.name {
+                        return Err(Error::Invalid("this request has a port of its own".into()));
+                    }
+                    return Ok(request);
+                }
                 Kind::Stream => (compat::BARE_RULE, self.receive_payload(header)?),
                 _ => return Err(Error::Invalid("unexpected first frame".into())),
             }

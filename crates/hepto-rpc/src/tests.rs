@@ -51,6 +51,7 @@ fn start() -> Loopback {
     network.server.handle(echo::<OF_MASTERS>);
     network.server.handle(echo::<BARE>);
     network.server.handle(echo::<LINES>);
+    network.wait_for(STREAM_PORT);
     network.wait_for(LINE_PORT);
     network
 }
@@ -108,6 +109,7 @@ fn released_wire_formats_are_served_and_garbage_is_rejected() {
         assert!(framed('\x01', json).contains("[invalid]"), "{json}");
     }
     assert!(exchange(STREAM_PORT, "\x01\x01\0\x3f\0\0").contains("too large"));
+    assert!(framed('\x01', r#"{"master_snapshot":"a"}"#).contains("[invalid]"));
     let line = |request| exchange(LINE_PORT, request);
     assert_eq!(line("\"a\"\n"), "\"master a\"\n");
     assert_eq!(line("\"missing\"\n"), "{\"refused\":\"gone\"}\n");

@@ -30,7 +30,7 @@ type Bound<S> = Option<(SocketAddr, S)>;
 pub fn run(service: &Arc<Service>, link: &str) {
     let (mut streams, mut lines, mut datagrams) = (None, None, None);
     while !lock(&service.state).is_stopping {
-        if !lock(&service.streams).is_empty() {
+        if (lock(&service.streams).keys()).any(|name| *name != LINE_RULE.name) {
             bind(service, &mut streams, STREAM_PORT, listen);
         }
         if lock(&service.streams).contains_key(LINE_RULE.name) {
