@@ -8,11 +8,11 @@ use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
+use hepto_base::name::ClusterName;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::Settings;
 use hepto_mesh::identity::Identity;
 use hepto_mesh::key::OverlayKey;
-use hepto_base::name::ClusterName;
 
 mod memory;
 

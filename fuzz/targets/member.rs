@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use hepto_fuzz::{cluster, identity, settings};
 use hepto_mesh::core::{
-    Core, Effect, Input, NAMES_MAX, Output, PeerChange, Saved, SavedMember, Session, Update,
+    Core, Effect, Input, MAX_NODES, Output, PeerChange, Saved, SavedMember, Session, Update,
 };
 use hepto_mesh::decision;
 use hepto_mesh::identity::digest;
@@ -305,7 +305,7 @@ impl Harness {
         }
         let report = self.node.report(self.now);
         assert_eq!(report.own.name.as_str(), "mars");
-        assert!(report.members.len() < NAMES_MAX);
+        assert!(report.members.len() < MAX_NODES);
         assert!(report.applicants.len() <= 16);
         let pinned = report
             .members

@@ -4,8 +4,8 @@
 //! The first byte selects the decoder.
 #![no_main]
 
-use hepto_restic::{decode_catalog, format, is_file_cache, is_key_file, is_master_key};
 use hepto_fuzz as _;
+use hepto_restic::{decode_catalog, format, is_file_cache, is_key_file, is_master_key};
 use libfuzzer_sys::fuzz_target;
 
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -26,7 +26,8 @@ fuzz_target!(|data: &[u8]| {
         Err(Error::Rejected(rejection)) => {
             let encoded = frame::encode(Kind::Error, &rejection).expect("every rejection fits");
             let (header, payload) = encoded.split_first_chunk().expect("a header");
-            let decoded = Header::decode(*header).and_then(|header| frame::decode::<()>(header, payload));
+            let decoded =
+                Header::decode(*header).and_then(|header| frame::decode::<()>(header, payload));
             assert!(decoded.is_err_and(|error| error.is(rejection.reason)));
         }
         Err(_) => {}

@@ -6,11 +6,11 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use hepto_fuzz as _;
 use hepto_volume::core::node::{Node, Saved};
-use hepto_volume::message::{RenewRequest, RestoreCheck, SyncResponse};
 use hepto_volume::model::{Now, Snapshot};
 use hepto_volume::repository::message as repository;
-use serde_json::from_slice;
+use hepto_volume::requests::{RenewRequest, RestoreCheck, SyncResponse};
 use libfuzzer_sys::fuzz_target;
+use serde_json::from_slice;
 
 const NOW: Now = Now {
     boot: Duration::from_secs(1000),

@@ -65,7 +65,7 @@ pub fn explained_codes() -> Vec<String> {
 #[test]
 fn configuration_reference_lists_every_setting() {
     let page = read(&root().join("docs/reference/configuration.md"));
-    let default = read(&root().join("crates/hepto-config/src/default.toml"));
+    let default = read(&root().join("crates/hepto-config/src/template.toml"));
     let keys: Vec<&str> = default
         .lines()
         .filter_map(|line| line.trim_start_matches('#').split_once(" = "))

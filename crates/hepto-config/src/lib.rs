@@ -6,12 +6,13 @@
 //! the key files that a config names, [`text_file`] decodes hand-edited files, and [`paths`]
 //! locates a node's files on its host.
 //!
-//! Start reading at [`Config`] and `default.toml`, then `check/mod.rs`.
+//! Start reading at [`Config`] and `template.toml`, then `check/mod.rs`.
 
 mod anchor;
 mod check;
 mod config_path;
 mod ddns;
+mod defaults;
 mod diagnostic;
 mod difference;
 mod file;
@@ -44,12 +45,10 @@ use ipnet::IpNet;
 use crate::paths::RunDirectory;
 
 pub use anchor::{anchor_text, literal_anchor};
-pub use check::{
-    DEFAULT_STORAGE, check_portable, check_portable_with, default_ipv4_networks,
-    describe_interfaces,
-};
+pub use check::{check_portable, check_portable_with, default_ipv4_networks, describe_interfaces};
 pub use config_path::{config_path, is_same_file};
 pub use ddns::Ddns;
+pub use defaults::{DEFAULT_PORT, DEFAULT_STORAGE};
 pub use diagnostic::{Report, Severity, Source, SpannedDiagnostic};
 pub use difference::{ComparedNode, Comparison};
 pub use file::File;
@@ -68,16 +67,12 @@ pub use text::{masters_in, read as read_text, read_table};
 /// The output of `config default`: every key with a description. It is a valid config apart from
 /// its placeholders.
 pub static DEFAULT: LazyLock<String> =
-    LazyLock::new(|| include_str!("default.toml").replace("K3S_VERSION", default_k3s()));
+    LazyLock::new(|| include_str!("template.toml").replace("K3S_VERSION", default_k3s()));
 
 /// The k3s release of a new cluster.
 pub fn default_k3s() -> &'static str {
     hepto_k3s_settings::pins::get("K3S")
 }
-
-/// The default of `mesh.port`, and the port of an anchor that has no explicit one. For an anchor,
-/// this node's own port is never used instead.
-pub const DEFAULT_PORT: u16 = 51820;
 
 /// The gossip port inside the overlay, TCP and UDP. It is fixed because all nodes must agree on it.
 pub const GOSSIP_PORT: u16 = 7947;

@@ -10,9 +10,9 @@ use hepto_http::client::{self, Resolver};
 use ureq::tls::RootCerts;
 
 use crate::address::Update;
-use crate::failure::Failure;
 use crate::request::{Request, exchange};
 use crate::response::{Receipt, Response, parse_retry_after};
+use crate::retry::Failure;
 use crate::settings::Settings;
 
 /// Limit for one request, from connecting to the end of the response.
@@ -153,7 +153,7 @@ mod tests {
 
     use super::*;
     use crate::address::{Ipv4, Target};
-    use crate::settings::Provider;
+    use crate::provider::Provider;
 
     const TOKEN: &str = "s3cret-t0ken";
     const LONG: Duration = Duration::from_secs(60);

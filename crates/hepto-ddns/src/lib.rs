@@ -9,22 +9,24 @@
 
 mod address;
 mod client;
-mod failure;
 mod own_name;
+mod provider;
 mod request;
 mod response;
+mod retry;
 mod settings;
+mod shared_rate_limit;
 pub mod store;
 mod tasks;
 mod updater;
-mod usage;
 
 pub use address::{Families, Ipv4, Network, Record, Target, Update};
 pub use client::{Client, lookup, send_update};
-pub use failure::{Failure, next_delay};
 pub use own_name::OwnName;
+pub use provider::Provider;
 pub use response::Receipt;
-pub use settings::{Provider, Settings, check_url, is_valid_name, is_valid_token};
+pub use retry::{Failure, next_delay};
+pub use settings::{Settings, check_url, is_valid_name, is_valid_token};
+pub use shared_rate_limit::Usage;
 pub use tasks::Tasks;
 pub use updater::{Action, State, Updater};
-pub use usage::Usage;

@@ -2,8 +2,8 @@
 
 use crate::address::Network;
 use crate::settings::Settings;
+use crate::shared_rate_limit::Usage;
 use crate::updater::{Action, State, Updater};
-use crate::usage::Usage;
 
 /// The name in `[ddns]`. Ingress names have priority in a zone that it shares with them.
 #[derive(Debug)]

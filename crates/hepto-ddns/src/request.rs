@@ -8,9 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
 use crate::address::{Ipv4, Target, Update};
-use crate::failure::Failure;
+use crate::provider::Provider;
 use crate::response::{Receipt, Response, interpret};
-use crate::settings::{Provider, Settings};
+use crate::retry::Failure;
+use crate::settings::Settings;
 
 /// A GET request. It has no `Debug`, because the URL or the header contains the token.
 pub(crate) struct Request {

@@ -6,8 +6,8 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::Failure;
-use crate::settings::Provider;
+use crate::provider::Provider;
+use crate::retry::Failure;
 
 /// The dyndns2 return codes after which a client must not retry by itself.
 const FATAL_CODES: [&str; 9] = [

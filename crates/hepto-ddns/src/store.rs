@@ -36,11 +36,15 @@ impl<T: PartialEq + Serialize + DeserializeOwned> Store<T> {
     /// Reads the file, and ignores one that is damaged. `describe` explains a failed write.
     pub fn open(path: PathBuf, describe: fn(&Path, io::Error) -> Diagnostic) -> Self {
         let file = StateFile::<Saved<T>>::new(path);
-        let saved = file.load().ok().flatten();
+        let saved = match file.read() {
+            Err(hepto_base::state_file::LoadError::Newer(_)) => file.load(),
+            // A damaged file is not set aside, since it would keep an old token.
+            result => result,
+        };
         Store {
             clock: None,
             file,
-            saved,
+            saved: saved.ok().flatten(),
             was_set: false,
             describe,
             failure: None,

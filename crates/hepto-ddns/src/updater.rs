@@ -19,9 +19,10 @@ use hepto_base::Backoff;
 use serde::{Deserialize, Serialize};
 
 use crate::address::{Families, Ipv4, Network, Record, Target, Update};
-use crate::failure::{Failure, next_delay};
+use crate::provider::Provider;
 use crate::response::Receipt;
-use crate::settings::{Provider, Settings};
+use crate::retry::{Failure, next_delay};
+use crate::settings::Settings;
 use rate_limit::SharedLimit;
 use verification::LOOKUP_INTERVAL;
 

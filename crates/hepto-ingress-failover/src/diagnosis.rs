@@ -6,10 +6,10 @@ use std::time::Duration;
 use hepto_ddns::Failure;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use crate::dns_records::{Name, Names, Slot};
 use crate::failover::Failover;
 use crate::health::{Health, Offer};
 use crate::message::CheckResult;
-use crate::names::{Name, Names, Slot};
 use crate::reachability::Reachability;
 use crate::status::{DnsNameStatus, FamilyState, ReachabilityStatus};
 

@@ -11,7 +11,7 @@
 //! - For the same reason, a standby that can serve none of the sites waits until it can. Visitors
 //!   would gain nothing after an outage, and would lose the sites in a partition.
 
-mod monitor;
+mod outage_detection;
 mod tenure;
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -21,12 +21,12 @@ use hepto_base::name::NodeName;
 use hepto_ddns::{Record, Target, next_delay};
 use serde::{Deserialize, Serialize};
 
+use crate::announcements::Peers;
+use crate::check_round::Check;
+use crate::checker_selection::Member;
 use crate::health::Offer;
-use crate::member::Member;
 use crate::message::Announcement;
-use crate::peers::Peers;
-use crate::round::Check;
-use monitor::Monitor;
+use outage_detection::Monitor;
 use tenure::{Tenure, is_same_home};
 
 /// With a TTL of 60 s, visitors are back within 150 s even if two better standbys do not act.

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 
 use hepto_ddns::{Families, Ipv4, Network};
 
-use crate::member::Member;
+use crate::check_round::Check;
+use crate::checker_selection::Member;
 use crate::message::CheckResult;
 use crate::reachability::{Reachability, Verdict};
-use crate::round::Check;
 
 const LOCAL_CHECK_INTERVAL: u64 = 10;
 /// Consecutive failed local checks after which the controller counts as down.

@@ -8,17 +8,17 @@ use hepto_ddns::{Failure, Network, Receipt, Settings, Update, Usage};
 use hepto_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
+use crate::announcements::Peers;
+use crate::check_round::Check;
+use crate::checker_selection::Member;
 use crate::diagnosis;
+use crate::dns_records::{Lookup, Names};
 use crate::failover::{self, Context, Failover, points_to};
 use crate::health::{Health, Offer};
-use crate::member::Member;
 use crate::message::{
     Announcement, CheckRequest, CheckResponse, CheckResult, MAX_ANNOUNCED_ADDRESSES, Message,
 };
-use crate::names::{Lookup, Names};
-use crate::peers::Peers;
 use crate::reachability::Verdict;
-use crate::round::Check;
 use crate::status::{DnsNameStatus, DnsRole, ReachabilityStatus};
 
 /// The cluster's ingress settings. Contains no secret.

@@ -7,24 +7,24 @@
 //! All times are seconds on a clock that never goes back, also across restarts. Clocks of different
 //! nodes are never compared.
 
-mod checker;
+mod announcements;
+mod check_admission;
+mod check_round;
+mod checker_selection;
 mod diagnosis;
+mod dns_records;
 mod failover;
 mod health;
 mod ingress;
-mod member;
 mod message;
-mod names;
-mod peers;
 mod reachability;
-mod round;
 #[cfg(test)]
 mod simulation;
 mod status;
 
-pub use checker::{Admission, Checker};
+pub use check_admission::{Admission, Checker};
+pub use checker_selection::Member;
+pub use dns_records::Lookup;
 pub use ingress::{Action, Ingress, Inputs, Setup, State};
-pub use member::Member;
 pub use message::{Announcement, CheckRequest, CheckResponse, CheckResult, Message, is_check_id};
-pub use names::Lookup;
 pub use status::{DnsNameStatus, DnsRole, FamilyState, ReachabilityStatus};

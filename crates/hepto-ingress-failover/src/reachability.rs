@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use hepto_base::name::NodeName;
 use serde::{Deserialize, Serialize};
 
-use crate::member::{Member, Selector};
+use crate::check_round::{Check, Round};
+use crate::checker_selection::{Member, Selector};
 use crate::message::CheckResult;
-use crate::round::{Check, Round};
 
 const CHECK_INTERVAL: u64 = 20;
 /// Interval after a round that neither succeeded nor confirmed a known failure.

@@ -1,9 +1,9 @@
 //! The reconcilers, and what the node learns from them.
 
 mod approved_nodes;
+mod certificate_retry;
 mod certificates;
 mod charts;
-mod issuance;
 mod own_node;
 mod solvers;
 pub mod state;
@@ -13,7 +13,7 @@ use hepto_kube::feature::{self, Context, Reconciler, State};
 
 use self::certificates::IngressCertificates;
 use self::state::StateExt;
-use crate::model::certificate::HostCertificate;
+use crate::model::certificate_expiry::HostCertificate;
 use crate::model::setup::Delivery;
 use crate::model::site_hosts;
 
@@ -23,7 +23,7 @@ pub async fn run(context: Context) {
         // On the leader.
         feature::run::<approved_nodes::ApprovedNodes>(&context),
         feature::run::<charts::IngressCharts>(&context),
-        feature::run::<issuance::IngressIssuance>(&context),
+        feature::run::<certificate_retry::IngressIssuance>(&context),
         feature::run::<solvers::IngressSolvers>(&context),
         // On every master.
         feature::run::<IngressCertificates>(&context),

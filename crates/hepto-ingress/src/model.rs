@@ -1,6 +1,6 @@
 //! The data that ingress nodes, masters and the `ingress` commands exchange through Kubernetes.
 
-pub mod certificate;
+pub mod certificate_expiry;
 pub mod chart;
 pub mod node_status;
 pub mod object_names;

@@ -4,7 +4,7 @@ pub use hepto_ingress_failover::{DnsNameStatus, DnsRole, FamilyState, Reachabili
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use crate::model::certificate::{CertificateState, HostCertificate};
+pub use crate::model::certificate_expiry::{CertificateState, HostCertificate};
 
 /// What visitors of the cluster's websites get from this node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]

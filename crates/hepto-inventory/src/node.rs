@@ -7,7 +7,7 @@ use std::path::Path;
 use blake2::{Blake2s256, Digest};
 use hepto_config::SpannedDiagnostic;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
-use hepto_mesh::core::NAMES_MAX;
+use hepto_mesh::core::MAX_NODES;
 use hepto_mesh::key::{ClusterKey, OverlayKey};
 use ipnet::IpNet;
 use zeroize::Zeroizing;
@@ -98,8 +98,8 @@ pub struct Keys {
 pub fn nodes(inventory: &Inventory, key_dir: &Path) -> (Option<Nodes>, Vec<SpannedDiagnostic>) {
     let mut diagnostics = Vec::new();
     let names = members(inventory, &mut diagnostics);
-    if let Some(last) = names.get(NAMES_MAX) {
-        let error = diagnostic!(E_INV_NODES, max = NAMES_MAX, count = names.len());
+    if let Some(last) = names.get(MAX_NODES) {
+        let error = diagnostic!(E_INV_NODES, max = MAX_NODES, count = names.len());
         diagnostics.push(SpannedDiagnostic::new(error).at(inventory.location(last)));
         return (None, diagnostics);
     }

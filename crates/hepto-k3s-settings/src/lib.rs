@@ -5,12 +5,12 @@
 pub mod argument;
 pub mod compression;
 pub mod digest;
+pub mod download_url;
 pub mod extra_args;
 mod known_flags;
 mod kubernetes_version;
 pub mod pins;
 mod refused_flags;
-pub mod release;
 mod role;
 pub mod server_settings;
 pub mod source;

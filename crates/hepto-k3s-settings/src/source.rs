@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use derive_more::Display;
 
-use crate::release::Release;
+use crate::download_url::Release;
 
 /// The configured source of k3s. It displays as the name shown to the operator.
 #[derive(Debug, Clone, PartialEq, Eq, Display)]

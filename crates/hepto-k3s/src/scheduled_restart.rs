@@ -7,7 +7,7 @@ mod certificate_renewal;
 use std::time::{Duration, Instant, SystemTime};
 
 use self::certificate_renewal::renewal;
-use crate::certificates::{Certificates, DAY};
+use crate::certificate_expiry::{Certificates, DAY};
 use crate::datastore_size::DatastoreSize;
 
 /// Minimum interval between restarts of a ready node, if the first did not help.
@@ -123,7 +123,7 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     use super::*;
-    use crate::certificates::Expiry;
+    use crate::certificate_expiry::Expiry;
 
     const HOUR: Duration = Duration::from_secs(3600);
     const HEALTHY: Conditions = Conditions {

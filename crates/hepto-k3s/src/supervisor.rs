@@ -33,7 +33,7 @@ use super::upgrade::Attempt;
 use super::version::KubernetesVersion;
 use super::{
     Error, LOG_PATH, PROGRAM_ID, Role, Secret, Settings, api_target, cluster_reset, config_files,
-    exit_reason, ha, log_error,
+    exit_reason, ha, last_logged_error,
 };
 
 /// Maximum wait for a running init process to replay the state of its programs. A slower one is
@@ -90,7 +90,7 @@ pub struct Supervisor {
     /// Host PID of the last started k3s.
     host_pid: Option<i32>,
     /// End of k3s's log at its last start.
-    log_start: Option<log_error::Position>,
+    log_start: Option<last_logged_error::Position>,
     /// The warnings about missing host features have been logged.
     host_warnings_logged: bool,
     /// Writes the first heartbeats of the running k3s.
@@ -360,7 +360,7 @@ impl Supervisor {
         let directory = &self.settings.directory;
         let log = host_path(directory, LOG_PATH);
         if !config_files::was_reset(directory)
-            || !log_error::has_cluster_reset(&log, self.log_start)
+            || !last_logged_error::has_cluster_reset(&log, self.log_start)
         {
             return None;
         }
@@ -380,7 +380,7 @@ impl Supervisor {
     /// Returns the last error that the last started k3s logged.
     fn last_error(&self) -> Option<String> {
         let log = host_path(&self.settings.directory, LOG_PATH);
-        log_error::last_error(&log, self.log_start)
+        last_logged_error::last_error(&log, self.log_start)
     }
 
     /// Translates a sandbox event into lifecycle events.

@@ -21,8 +21,8 @@ use crate::state::SharedState;
 use crate::storage::{Offer, Storage};
 use crate::task::Updates;
 use crate::{
-    Credentials, K3sState, MeshView, Report, Target, Task, cache, controllers, election, heartbeat,
-    monitor,
+    Credentials, K3sState, MeshView, Report, Target, Task, api_server_selection, cache,
+    controllers, election, startup_heartbeat,
 };
 
 /// Moves the calling thread permanently into the node's network namespace.
@@ -160,8 +160,8 @@ impl Kube {
     /// the kubelet's `/healthz`.
     pub fn send_heartbeats(&self, kubelet: SocketAddr) -> Task<()> {
         self.spawn(|context, updates| async move {
-            let is_alive = || heartbeat::is_kubelet_healthy(kubelet);
-            let heartbeats = heartbeat::run(&context, is_alive);
+            let is_alive = || startup_heartbeat::is_kubelet_healthy(kubelet);
+            let heartbeats = startup_heartbeat::run(&context, is_alive);
             updates.until_cancelled(heartbeats).await;
         })
     }
@@ -237,7 +237,7 @@ pub(crate) async fn run_jobs(context: &Context, mut view: watch::Receiver<MeshVi
     };
     tokio::join!(
         forward_view,
-        monitor::run(context),
+        api_server_selection::run(context),
         cache::run(context),
         election::run(context),
         controllers::run(context),

@@ -2,7 +2,7 @@
 //!
 //! [`Kube`] owns one thread in the node's network namespace. The caller publishes a [`MeshView`]
 //! and the [`K3sState`], and reads a [`Report`]. The thread keeps one connection to an API server
-//! (`monitor`), one cache of Nodes (`cache`), and runs each job in `controllers` as a reconciler.
+//! (`api_server_selection`), one cache of Nodes (`cache`), and runs each job in `controllers` as a reconciler.
 //! On masters, `election` decides who runs the cluster-wide ones.
 //!
 //! Jobs with a beginning and an end, such as a [`drain`] or the masters' restart lock ([`ha`]), are
@@ -12,6 +12,7 @@
 //!
 //! Start reading in `handle.rs`, then `state.rs` and `reconciler.rs`.
 
+mod api_server_selection;
 mod backoff;
 mod backup_offer;
 pub mod blocking;
@@ -25,15 +26,14 @@ mod error;
 pub mod feature;
 pub mod ha;
 mod handle;
-mod heartbeat;
 mod input;
 mod lease;
-mod monitor;
 mod node;
 pub mod node_local_volumes;
 mod pod;
 mod reconciler;
 mod report;
+mod startup_heartbeat;
 mod state;
 pub mod storage;
 mod task;

@@ -6,6 +6,8 @@
 //! between are the cluster's keys, the node's config for reference, and under `node/` the required
 //! parts of `<storage>/<node>`. The layout is documented in `docs/reference/snapshots.md`.
 
+mod included_files;
+
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -24,6 +26,8 @@ use sha2::Sha256;
 use tar::{Archive, Builder, EntryType, Header};
 use zeroize::Zeroizing;
 
+use included_files::INCLUDED_PATHS;
+
 const METADATA_ENTRY: &str = "hepto-snapshot.json";
 const OVERLAY_KEY: &str = "keys/overlay.key";
 const CLUSTER_KEY: &str = "keys/cluster.key";
@@ -33,26 +37,6 @@ const MAC_ENTRY: &str = "proof";
 const NODE: &str = "node";
 /// The datastore's directory, relative to `<storage>/<node>`.
 const DATASTORE: &str = "rancher/server/db";
-/// The parts of `<storage>/<node>` that are archived, besides the datastore. k3s regenerates the
-/// rest: the API server and kubelet certificates are issued by the CAs in `tls`, the keys for
-/// encrypted Secrets are in `cred`, and `etc-rancher` has the node password, the tokens and the
-/// bootstrap settings.
-const INCLUDED_PATHS: [&str; 11] = [
-    "cluster",
-    // Records who drained the node. Without it, the stop before a move would leave it cordoned
-    // forever.
-    "drained",
-    "identity",
-    "mesh/book",
-    "etc-rancher",
-    "rancher/server/token",
-    "rancher/server/agent-token",
-    "rancher/server/node-token",
-    "rancher/server/tls",
-    "rancher/server/cred",
-    // Manifests that the operator added for k3s to deploy.
-    "rancher/server/manifests",
-];
 /// Files up to this size are read at once, because k3s may rewrite them. Larger ones are streamed.
 const MAX_BUFFERED_BYTES: u64 = 16 << 20;
 /// The maximum length of an entry name, in bytes.

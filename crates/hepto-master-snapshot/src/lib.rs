@@ -2,7 +2,7 @@
 //! They are encrypted to the snapshot key, rotated, and replicated to a few nodes over the mesh.
 //!
 //! [`archive`] defines the content and `hepto-age` the encryption. `store` manages the files,
-//! `transfer` sends them, and `schedule` (pure) decides when. `create` takes a snapshot and
+//! `transfer` sends them, and `schedule_and_placement` (pure) decides when. `create` takes a snapshot and
 //! [`restore`] turns one into a node's storage. In a running node, `producer` creates and sends a
 //! master's own snapshots on the `hepto-snapshot` thread, and `receiver` handles the requests of
 //! other masters. They never block the main loop, and nothing depends on them.
@@ -14,7 +14,7 @@ mod create;
 mod producer;
 mod receiver;
 pub mod restore;
-mod schedule;
+mod schedule_and_placement;
 mod status;
 mod store;
 mod transfer;

@@ -9,7 +9,7 @@ use hepto_diagnostic::{Code, Diagnostic, text};
 use hepto_rpc::Route;
 
 use super::create::Job;
-use super::schedule::{Action, Outcome, Schedule};
+use super::schedule_and_placement::{Action, Outcome, Schedule};
 use super::store::MasterSnapshotStore;
 use super::transfer::{self, CopyState, Offer, SendError};
 use super::{Report, Shared};

@@ -88,7 +88,10 @@ impl Receiver {
         let (master, stream) = (&call.peer, &mut call.connection);
         if offer.check {
             let is_intact = self.is_intact(offer, master, Instant::now());
-            self.publish_stored();
+            // A transfer in progress publishes a newer list when it ends.
+            if let Ok(_idle) = self.transfer.try_lock() {
+                self.publish_stored();
+            }
             return stream.respond::<Offer>(&Response::Intact(is_intact));
         }
         let _transfer = lock(&self.transfer);

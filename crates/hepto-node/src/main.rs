@@ -21,8 +21,8 @@ mod status;
 // Interfaces to a running node.
 mod control;
 mod metrics;
+mod node_selection;
 mod page;
-mod target;
 
 // The node runtime.
 mod node;

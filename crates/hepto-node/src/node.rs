@@ -6,13 +6,11 @@
 //! [`core`] makes its decisions.
 
 mod anchor_addresses;
-pub mod cluster_key;
 mod core;
 mod ddns;
 pub mod egress;
 mod event_loop;
 mod ha_state;
-mod history;
 mod homes;
 mod host;
 mod ingress;
@@ -26,11 +24,13 @@ mod pause;
 pub mod port_mapping;
 mod reload;
 pub mod reload_guard;
+pub mod replaced_key_check;
 pub mod resolvers;
 mod server_settings;
 mod service_manager;
 pub mod settings;
 mod shaping;
+mod status_history;
 mod successor;
 mod traffic_classes;
 mod watchdog;

@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use crate::mapping::{Conflict, MapResult, Mapping, Outcome, Protocol, Route, State};
+use crate::mapping::{Conflict, MapResult, Mapping, Outcome, Route, State};
 use crate::port::Port;
+use crate::protocol::Protocol;
 use crate::timers::{
     ANNOUNCEMENT_INTERVAL, BACKOFF, CONFLICT_BACKOFF, DELETE_RETRY_INTERVAL, LEASE,
     MAX_DELETE_ATTEMPTS, MAX_RENEWAL_INTERVAL, MAX_UNANSWERED_ROUNDS, MIN_RENEWAL_INTERVAL,

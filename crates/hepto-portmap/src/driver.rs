@@ -17,9 +17,10 @@ use hepto_diagnostic::{diagnostic, log};
 use tokio::sync::{oneshot, watch};
 
 use crate::core::{Request, Step};
-use crate::mapping::{MapResult, Mapping, Outcome, Protocol, Route, is_public};
+use crate::mapping::{MapResult, Mapping, Outcome, Route, is_public};
 use crate::pcp::Nonce;
 use crate::port_set::{PortSet, WebOutcome};
+use crate::protocol::Protocol;
 use crate::udp::Shutdown;
 use crate::upnp::Upnp;
 use crate::{announcement, nat_pmp, pcp, store};

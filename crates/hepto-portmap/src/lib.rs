@@ -19,14 +19,16 @@ mod nat_pmp;
 mod pcp;
 mod port;
 mod port_set;
+mod protocol;
 mod store;
 mod timers;
 mod udp;
 mod upnp;
 
 pub use driver::{EnterNetns, PortMapper, Settings, Uplink};
-pub use mapping::{Conflict, Outcome, Protocol, Route, State, is_public};
+pub use mapping::{Conflict, Outcome, Route, State, is_public};
 pub use pcp::Nonce;
 pub use port::{Port, Transport};
 pub use port_set::WebOutcome;
+pub use protocol::Protocol;
 pub use upnp::{DESCRIPTION_PREFIX, SEARCH_PORT};

@@ -1,43 +1,12 @@
 //! Routes, mappings and the results of requests.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use crate::port::{Port, Transport};
-
-/// A port mapping protocol.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Protocol {
-    /// Port Control Protocol, RFC 6887.
-    Pcp,
-    /// NAT Port Mapping Protocol, RFC 6886.
-    NatPmp,
-    /// Internet Gateway Device of the UPnP forum.
-    Upnp,
-}
-
-impl Protocol {
-    /// Returns the protocols that support this address family, cheapest first.
-    pub(crate) fn for_family(address: IpAddr) -> &'static [Protocol] {
-        match address {
-            IpAddr::V4(_) => &[Protocol::Pcp, Protocol::NatPmp, Protocol::Upnp],
-            IpAddr::V6(_) => &[Protocol::Pcp, Protocol::Upnp],
-        }
-    }
-}
-
-impl fmt::Display for Protocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Protocol::Pcp => "PCP",
-            Protocol::NatPmp => "NAT-PMP",
-            Protocol::Upnp => "UPnP",
-        })
-    }
-}
+use crate::protocol::Protocol;
 
 /// A local address and the router that its traffic goes through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

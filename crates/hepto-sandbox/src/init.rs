@@ -25,8 +25,8 @@ use rustix::thread::set_thread_groups;
 
 use entry::{Entry, Output, notify_path, notify_socket};
 
+use super::log_rotation::LogFile;
 use super::messages::{self, ProgramInfo, Request, Response, VERSION};
-use super::program_log::LogFile;
 use super::{Error, Event, Program, Status, cgroup, disk, launch, mount, mountpoint};
 
 mod entry;

@@ -26,12 +26,12 @@ mod inherited_fds;
 mod init;
 mod launch;
 pub mod limits;
+mod log_rotation;
 mod messages;
 mod mount;
 mod mountpoint;
 mod network;
 mod node_cgroups;
-mod program_log;
 mod teardown;
 pub mod wg_folder;
 

@@ -6,20 +6,20 @@
 //! is removed once it is no longer needed.
 //!
 //! The crate is a pure state machine: byte counts, samples and the time go in, and limits come out.
-//! `reflector` turns samples into delays, `limiter` turns delays into a rate, and `controller`
+//! `queueing_delay` turns samples into delays, `limiter` turns delays into a rate, and `probing`
 //! connects them. Rates are in bits per second, and times count from an arbitrary start. Values
 //! for both directions are arrays that are indexed by [`UP`] and [`DOWN`].
 
-mod controller;
 mod limiter;
 mod meter;
-mod reflector;
+mod probing;
+mod queueing_delay;
 #[cfg(test)]
 mod simulation;
 
-pub use controller::{Controller, Estimate, PROBE_INTERVAL, Peer, Traffic};
 pub use meter::Meter;
-pub use reflector::Sample;
+pub use probing::{Controller, Estimate, PROBE_INTERVAL, Peer, Traffic};
+pub use queueing_delay::Sample;
 
 /// The index of the upload direction.
 pub const UP: usize = 0;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::reflector::Signal;
+use crate::queueing_delay::Signal;
 
 /// The lowest limit of each direction, which keeps a node in its cluster. Downlinks are faster, so
 /// limiting a small download would not help the household.

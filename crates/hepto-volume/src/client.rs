@@ -3,7 +3,7 @@
 use hepto_rpc::{Error, Members, Request};
 
 use crate::clock;
-use crate::message::{SyncRequest, SyncResponse};
+use crate::requests::{SyncRequest, SyncResponse};
 
 /// Sends one request. It times out by itself, and is cancel-safe.
 pub async fn call<R: Request>(

@@ -14,8 +14,8 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{CLOCK_TOLERANCE, CatalogEntry, ordered_times};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::message::MasterTime;
 use crate::model::Now;
+use crate::requests::MasterTime;
 
 /// Three of the longest poll intervals. The node's clock may have been set since.
 const MAX_SAMPLE_AGE: Duration = Duration::from_secs(900);

@@ -22,7 +22,7 @@ use crate::core::checks::Pods;
 use crate::core::controller::{Controller, Effect, Plan, Poll};
 use crate::core::view::View;
 use crate::keys::Keys;
-use crate::message::SyncResponse;
+use crate::requests::SyncResponse;
 use crate::status::{self, Status};
 use crate::system::{now, random};
 

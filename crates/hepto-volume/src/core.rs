@@ -10,11 +10,11 @@
 //! - The record may come from an old snapshot. So a controller reopens a volume, or lifts a fence,
 //!   only after it has received reports from nodes that would know of a later switch.
 
+pub(crate) mod backup_policy;
 pub(crate) mod checks;
 pub(crate) mod controller;
 pub mod node;
 pub(crate) mod peers;
 pub(crate) mod placement;
-pub(crate) mod policy;
 pub(crate) mod readiness;
 pub(crate) mod view;

@@ -13,13 +13,13 @@ pub mod clock;
 pub mod controller;
 pub mod core;
 mod directory_identity;
-mod guard;
+mod fence;
 pub mod history;
 mod keys;
 mod launcher;
-pub mod message;
 pub mod model;
 pub mod repository;
+pub mod requests;
 mod sandbox;
 pub mod service;
 #[cfg(test)]

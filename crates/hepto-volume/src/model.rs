@@ -4,16 +4,18 @@
 pub(crate) mod any_path;
 mod assignment;
 mod compat;
+mod fencing_timeouts;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod record;
 mod report;
+mod unused_retention;
 mod volume;
 
-pub(crate) use self::assignment::UNUSED_RETENTION;
 pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };
+pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::record::{
     Cancel, Entry, ExpectedPods, Finished, Operation, OperationKind, RECORD_FORMAT, Record,
     RestorePoint, RestorePoints, Step, UnreadyPods,
@@ -21,6 +23,7 @@ pub use self::record::{
 pub use self::report::{
     Facts, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts, VolumeReport,
 };
+pub(crate) use self::unused_retention::UNUSED_RETENTION;
 pub use self::volume::{
     Branch, Epoch, Now, Snapshot, SnapshotKind, Source, TaskId, Volume, VolumeId,
 };

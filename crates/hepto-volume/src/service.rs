@@ -40,7 +40,7 @@ use self::controller::Controller;
 use self::settings::Settings;
 use self::shared::Shared;
 pub use self::state_file::state_directory;
-use crate::guard;
+use crate::fence;
 use crate::model::Report;
 use crate::sandbox::Sandbox;
 use crate::status::{self, Status};
@@ -154,14 +154,14 @@ impl Drop for Volumes {
 /// Hides the volumes whose lease has expired. Call it after the sandbox has started and before k3s
 /// does: after a reboot, no lease is valid until it is renewed.
 pub fn enforce_fences(run_directory: &Path) {
-    if guard::read_table(run_directory).is_ok_and(|table| table.is_empty()) {
+    if fence::read_table(run_directory).is_ok_and(|table| table.is_empty()) {
         return;
     }
     let Some(sandbox) = Sandbox::find(run_directory, None) else {
         return;
     };
-    let lock = guard::Lock::acquire(run_directory);
-    if let Err(error) = lock.and_then(|lock| guard::enforce(&lock, &sandbox)) {
+    let lock = fence::Lock::acquire(run_directory);
+    if let Err(error) = lock.and_then(|lock| fence::enforce(&lock, &sandbox)) {
         log!(ERROR, diagnostic!(E_BACKUP_FENCE::enforce, error));
     }
 }

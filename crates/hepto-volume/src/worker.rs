@@ -2,10 +2,10 @@
 //! cannot hurt the mesh. A worker runs one [`Task`] and dies with the thread that started it.
 
 pub mod backup;
-pub mod freeze;
+mod priority;
 pub mod restore;
 pub mod store;
-mod sys;
+pub mod thaw_watchdog;
 
 use std::ffi::CStr;
 use std::fmt::Display;
@@ -19,8 +19,8 @@ use hepto_restic::{remove_tree, with_depth_resources};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 
-pub use self::sys::Priority;
-use crate::guard;
+pub use self::priority::Priority;
+use crate::fence;
 use crate::launcher::{Launcher, WORKER_NAME};
 use crate::model::{JobError, Progress};
 use crate::sandbox::Sandbox;
@@ -43,7 +43,7 @@ pub enum Role {
     GuardLauncher(Settings, Sandbox),
     /// Responds with `null` once it is running. The path is the node's run directory.
     Guard(PathBuf, Sandbox),
-    Watchdog(freeze::Watchdog),
+    Watchdog(thaw_watchdog::Watchdog),
 }
 
 /// What every worker needs.
@@ -106,7 +106,7 @@ impl Context {
 /// Runs `hepto-node volume-worker`. Standard input is the socket to the parent process. Call it
 /// before the process opens a file or starts a thread.
 pub fn worker_main() -> ExitCode {
-    sys::close_inherited_descriptors();
+    priority::close_inherited_descriptors();
     match run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::FAILURE,
@@ -123,7 +123,7 @@ fn run() -> io::Result<()> {
         }
         Role::Guard(run_directory, sandbox) => {
             protect(c"hepto-fence");
-            guard::run(&run_directory, &sandbox, move || drop(parent.send(&())))
+            fence::run(&run_directory, &sandbox, move || drop(parent.send(&())))
         }
         Role::Watchdog(watchdog) => {
             protect(c"hepto-thaw");
@@ -134,8 +134,8 @@ fn run() -> io::Result<()> {
 
 fn protect(name: &CStr) {
     let _ = rustix::thread::set_name(name);
-    sys::set_oom_score(&PROTECTED_OOM_SCORES);
-    sys::set_priority(Priority::High);
+    priority::set_oom_score(&PROTECTED_OOM_SCORES);
+    priority::set_priority(Priority::High);
 }
 
 fn launch_guard(settings: Settings, sandbox: Sandbox) -> Result<(), Failure> {
@@ -152,8 +152,8 @@ fn work(context: Context, task: &Task) -> io::Result<()> {
     // This fails if the parent died before the signal was requested.
     context.report(Progress::default());
     // The OOM killer takes a worker before any pod.
-    sys::set_oom_score(&["1000"]);
-    sys::set_priority(context.settings.priority);
+    priority::set_oom_score(&["1000"]);
+    priority::set_priority(context.settings.priority);
     let panics = Channel::to_parent()?;
     std::panic::set_hook(Box::new(move |panic| {
         let error = JobError::Transient(format!("the worker {panic}"));

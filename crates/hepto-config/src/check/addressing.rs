@@ -8,10 +8,9 @@ use ipnet::{IpNet, Ipv4Net};
 
 use super::Checker;
 use super::network::one_of;
+use crate::defaults::DEFAULT_IPV4;
 use crate::file::{MeshSection, NodeSection, Spanned};
 
-/// The default IPv4 overlay prefix.
-const DEFAULT_IPV4: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 44, 0, 0), 16);
 /// The default of wesher's `--overlay-net`.
 const WESHER_DEFAULT_IPV4: Ipv4Net = Ipv4Net::new_assert(std::net::Ipv4Addr::new(10, 0, 0, 0), 8);
 

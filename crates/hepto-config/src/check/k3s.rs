@@ -10,18 +10,13 @@ use hepto_k3s_settings::{Role, extra_args};
 
 use super::units::explain;
 use super::{Checker, k3s_source};
+use crate::defaults::{DEFAULT_DRAIN, DEFAULT_UPGRADE_TIMEOUT};
 use crate::file::{K3sSection, Text};
 use crate::{ClusterSecret, K3s};
-
-/// The default timeout for evicting pods when the node stops.
-pub const DEFAULT_DRAIN: Duration = Duration::from_secs(60);
 
 /// The systemd unit allows 180 s for a stop, and k3s needs part of that.
 const MAX_DRAIN: Duration = Duration::from_secs(120);
 
-/// The default time for a new k3s version to become ready, including image pulls over a home
-/// connection.
-const DEFAULT_UPGRADE_TIMEOUT: Duration = Duration::from_secs(600);
 const MIN_UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_UPGRADE_TIMEOUT: Duration = Duration::from_secs(7200);
 

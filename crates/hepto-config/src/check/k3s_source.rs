@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_k3s_settings::digest::Digest;
-use hepto_k3s_settings::release::{DEFAULT_MIRROR, Release, Version};
+use hepto_k3s_settings::download_url::{DEFAULT_MIRROR, Release, Version};
 use hepto_k3s_settings::source::{ARCHIVE_EXTENSIONS, Archive, Embedded, Source};
 
 use super::{Checker, SpannedDiagnostic};

@@ -9,18 +9,14 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Checker;
 use super::units::explain;
 use crate::MasterSnapshotSettings;
+use crate::defaults::{
+    DEFAULT_MASTER_SNAPSHOT_AGENTS, DEFAULT_MASTER_SNAPSHOT_INTERVAL, DEFAULT_MASTER_SNAPSHOT_KEEP,
+    DEFAULT_MASTER_SNAPSHOT_RATE, DEFAULT_MASTER_SNAPSHOT_SPACE,
+};
 use crate::file::{MasterSnapshotSection, Text};
 
-/// Four snapshots per day.
-const DEFAULT_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 /// A datastore of a few MB is copied in a second; a shorter interval would only wear the disk.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
-/// Two days at the default interval.
-const DEFAULT_KEEP: usize = 8;
-const DEFAULT_SPACE: u64 = 1 << 30;
-const DEFAULT_AGENTS: usize = 2;
-/// About 4 Mbit/s, which a home uplink can spare.
-const DEFAULT_RATE: u64 = 512 << 10;
 const MIN_RATE: u64 = 1 << 10;
 const MAX_KEEP: usize = 1000;
 const MAX_AGENTS: usize = 50;
@@ -40,12 +36,12 @@ pub(super) fn settings(
     });
     let key = file.recipient.as_ref();
     MasterSnapshotSettings {
-        every: every.unwrap_or(Some(DEFAULT_INTERVAL)),
+        every: every.unwrap_or(Some(DEFAULT_MASTER_SNAPSHOT_INTERVAL)),
         recipient: key.and_then(|text| recipient(text, checker)),
-        keep: keep.unwrap_or(DEFAULT_KEEP),
-        space: space.unwrap_or(DEFAULT_SPACE),
-        agents: agents.unwrap_or(DEFAULT_AGENTS),
-        rate: rate.unwrap_or(DEFAULT_RATE),
+        keep: keep.unwrap_or(DEFAULT_MASTER_SNAPSHOT_KEEP),
+        space: space.unwrap_or(DEFAULT_MASTER_SNAPSHOT_SPACE),
+        agents: agents.unwrap_or(DEFAULT_MASTER_SNAPSHOT_AGENTS),
+        rate: rate.unwrap_or(DEFAULT_MASTER_SNAPSHOT_RATE),
     }
 }
 

@@ -3,6 +3,7 @@
 mod addressing;
 mod backup;
 mod cluster;
+mod cluster_networks;
 mod ddns;
 mod gateway;
 mod ingress;
@@ -37,9 +38,8 @@ use super::file::{File, Spanned, Text};
 use super::mention::{Mention, render_mentions};
 use super::{Config, FirewallMode, example, example_line, syntax};
 
-pub use mesh::default_ipv4_networks;
+pub use cluster_networks::default_ipv4_networks;
 pub use network::describe_interfaces;
-pub use node::DEFAULT_STORAGE;
 pub use shared_settings::shared;
 
 /// Whether the key files that a config names must exist.
@@ -109,7 +109,7 @@ fn config(path: &Path, file: &File, checker: &mut Checker<'_>) -> Option<Config>
     let node = node::node(&file.node, checker);
     let network = network::network(&file.network, checker);
     let identity = cluster::identity(&file.cluster, checker);
-    let plan = mesh::plan(&file.cluster, &file.mesh, identity.as_ref(), checker);
+    let plan = cluster_networks::plan(&file.cluster, &file.mesh, identity.as_ref(), checker);
     let mesh = mesh::mesh(&file.mesh, checker);
     if let Some(plan) = &plan
         && plan.disjoint(&file.network, checker)

@@ -9,13 +9,11 @@ use ipnet::IpNet;
 use super::gateway::gateways;
 use super::resolver::resolvers;
 use super::{Checker, SpannedDiagnostic, nat};
+use crate::defaults::DEFAULT_MTU;
 use crate::file::{AUTO, NetworkSection, Spanned, Text};
 use crate::{
     Bursts, FirewallMode, GOSSIP_PORT, LINE_PORT, Mode, Network, OpenPort, Protocol, STREAM_PORT,
 };
-
-/// The path MTU that the original hepto guide assumes between any two nodes, in bytes.
-pub const DEFAULT_MTU: u16 = 1400;
 
 /// The largest MTU of common Ethernet hardware, in bytes.
 const MAX_MTU: u16 = 9216;

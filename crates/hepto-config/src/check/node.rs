@@ -12,15 +12,13 @@ use rustix::io::Errno;
 use super::Checker;
 use super::cluster::Keys;
 use crate::Node;
+use crate::defaults::DEFAULT_STORAGE;
 use crate::file::{NodeSection, Text};
 use crate::paths::CLUSTER_FILE;
 use crate::secret::quote;
 
 /// The maximum name length that the original hepto guide recommends.
 const RECOMMENDED_NAME_LEN: usize = 10;
-
-/// The storage directory of the original hepto guide.
-pub const DEFAULT_STORAGE: &str = "/srv";
 
 /// System directories, which cannot be used as `storage` because the sandbox mounts over all of it.
 const SYSTEM_DIRS: &[&str] = &[

@@ -10,7 +10,7 @@ use hepto_mesh::identity::format_fingerprint;
 use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use ipnet::IpNet;
 
-use super::{Checker, Report, cluster, k3s, mesh, network, node, validate};
+use super::{Checker, Report, cluster, cluster_networks, k3s, network, node, validate};
 use crate::file::{ClusterSection, File, Text};
 use crate::secret;
 use crate::shared_settings::{SERVER_ARGS, SharedSettings};
@@ -33,7 +33,7 @@ fn extract(file: &File, mut checker: Checker<'_>) -> Option<SharedSettings> {
     let node = node::node(&file.node, &mut checker)?;
     let network = network::network(&file.network, &mut checker)?;
     let identity = cluster::identity(&file.cluster, &mut checker)?;
-    let plan = mesh::plan(&file.cluster, &file.mesh, Some(&identity), &mut checker)?;
+    let plan = cluster_networks::plan(&file.cluster, &file.mesh, Some(&identity), &mut checker)?;
     let texts = |nets: &[IpNet]| {
         let texts: Vec<String> = nets.iter().map(ToString::to_string).collect();
         texts.join(", ")

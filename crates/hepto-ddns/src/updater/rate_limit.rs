@@ -6,9 +6,9 @@
 //! for a takeover.
 
 use super::{SETTLE_TIME, Updater};
-use crate::failure::Failure;
+use crate::retry::Failure;
 use crate::settings::{Settings, is_in_zone};
-use crate::usage::Usage;
+use crate::shared_rate_limit::Usage;
 
 /// At most two updates start within this window.
 const RATE_WINDOW: u64 = 125;

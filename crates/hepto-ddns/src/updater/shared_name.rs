@@ -2,7 +2,7 @@
 
 use super::Updater;
 use crate::address::{Record, Update};
-use crate::failure::Failure;
+use crate::retry::Failure;
 
 impl Updater {
     /// Forgets what was published, because another node has written `record` since. The next

@@ -7,8 +7,8 @@ use hepto_kube::Error;
 use kube::Client;
 use serde_json::Value;
 
-use super::issuance::{self, Managed};
-use crate::model::certificate::{CertificateState, HostCertificate, inspect, secret_pem};
+use super::certificate_retry::{self, Managed};
+use crate::model::certificate_expiry::{CertificateState, HostCertificate, inspect, secret_pem};
 use crate::model::node_status::IngressNode;
 use crate::model::object_names::TRAEFIK;
 use crate::model::setup::Settings;
@@ -25,7 +25,7 @@ pub async fn list(
     nodes: &[IngressNode],
 ) -> Result<Vec<HostCertificate>, Error> {
     let ingresses = rest::INGRESS.list(client).await?.unwrap_or_default();
-    let managed = issuance::list(client, settings, nodes).await?;
+    let managed = certificate_retry::list(client, settings, nodes).await?;
     let mut hosts = BTreeMap::<String, HostCertificate>::new();
     for ingress in &ingresses {
         if !ingress["metadata"]["labels"][SOLVER_LABEL].is_null() {

@@ -19,7 +19,7 @@ use crate::cluster::install::{self, Pending, api_error};
 use crate::cluster::installed::{self, InstalledChart};
 use crate::cluster::manifests::SECRET;
 use crate::cluster::{certificates, detect};
-use crate::model::certificate::HostCertificate;
+use crate::model::certificate_expiry::HostCertificate;
 use crate::model::node_status::IngressNode;
 use crate::model::setup::{Settings, Setup};
 use crate::rest::is_managed;

@@ -14,7 +14,7 @@ use serde::Serialize;
 use super::admin::Overview;
 use crate::cluster::install::Pending;
 use crate::cluster::installed::InstalledChart;
-use crate::model::certificate::{CertificateState, HostCertificate, rfc3339};
+use crate::model::certificate_expiry::{CertificateState, HostCertificate, rfc3339};
 use crate::model::chart::Chart;
 use crate::model::node_status::IngressNode;
 use crate::model::object_names::ISSUER;

@@ -3,7 +3,7 @@
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::feature::{SharedState, State};
 
-use crate::model::certificate::HostCertificate;
+use crate::model::certificate_expiry::HostCertificate;
 use crate::model::node_status::{IngressNode, NodeStatus, revision};
 use crate::model::setup::Delivery;
 

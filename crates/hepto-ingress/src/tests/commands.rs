@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::model::certificate::tests::certificate;
+use crate::model::certificate_expiry::tests::certificate;
 
 fn start() -> Cluster {
     let cluster = cluster("mars");

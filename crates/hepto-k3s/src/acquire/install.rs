@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use hepto_diagnostic::{Code, diagnostic};
 
+use super::download_url::{self, Assets};
 use super::http_download::{self, Download};
 use super::lock_file::LockFile;
-use super::release::{self, Assets};
 use super::store::Locked;
 use super::{
     AcquireRequest, Acquired, Archive, Cancel, Digest, Error, Images, PROGRAM, Release, Stage,
@@ -170,7 +170,7 @@ impl<'a> Fetch<'a> {
             .lock_file(locked.store())?
             .digest(&self.release.version, file);
         let text = download.text(&url, MAX_CHECKSUMS_BYTES)?;
-        match (release::checksum(&text, file), recorded) {
+        match (download_url::checksum(&text, file), recorded) {
             (None, _) => Err(Error::Persistent(diagnostic!(E_K3S_CHECKSUM, url, file))),
             (Some(published), Some(recorded)) if published != recorded => {
                 let changed = diagnostic!(E_K3S_CHANGED, url, file, published, recorded);

@@ -34,7 +34,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
 pub use hepto_k3s_settings::digest::Digest;
-use hepto_k3s_settings::release::{self, Release, Version};
+use hepto_k3s_settings::download_url::{self, Release, Version};
 pub use hepto_k3s_settings::source::{Archive, EMBEDDED, Embedded, Source};
 
 pub use self::acquisition::{Acquisition, Failure};

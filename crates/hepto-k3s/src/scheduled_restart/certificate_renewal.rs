@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::{Observation, Urgency};
-use crate::certificates::DAY;
+use crate::certificate_expiry::DAY;
 
 /// Certificates are renewed with this much left. It must be below 90 days, or an older k3s would
 /// keep them.

@@ -8,7 +8,7 @@ use super::Supervisor;
 use crate::lifecycle::{Lifecycle, State};
 use crate::paths::host_path;
 use crate::readiness_probe::NotReady;
-use crate::{Arguments, LOG_PATH, config_files, log_error};
+use crate::{Arguments, LOG_PATH, config_files, last_logged_error};
 
 /// A master that starts at the same time as its agents is reachable within this time.
 const MASTER_WARNING_DELAY: Duration = Duration::from_secs(30);
@@ -132,7 +132,7 @@ impl Supervisor {
         let log = host_path(&self.settings.directory, LOG_PATH);
         let is_rejected = state == State::Joining
             && since >= LOG_CHECK_DELAY
-            && log_error::has_password_rejected(&log, self.log_start);
+            && last_logged_error::has_password_rejected(&log, self.log_start);
         let Arguments { node, .. } = &self.settings.arguments;
         is_rejected.then(|| {
             let master = config_files::last_join_target(&self.settings.directory);
@@ -180,7 +180,7 @@ fn fix_for_exit(reason: &str) -> Text {
     if reason.contains("duplicate node name found") {
         return text!(k3s_fix_duplicate_member);
     }
-    if log_error::is_data_too_new(reason) {
+    if last_logged_error::is_data_too_new(reason) {
         return text!(k3s_fix_data_too_new);
     }
     // Message of `ErrDifferentToken` in k3s's pkg/cluster: the data is encrypted with the token,

@@ -3,7 +3,7 @@
 use hepto_diagnostic::{diagnostic, log, text};
 
 use crate::lifecycle::Lifecycle;
-use crate::{Join, Supervisor, ha, old_versions};
+use crate::{Join, Supervisor, ha, prune_unpacked};
 
 impl Supervisor {
     /// Starts the tasks that follow each transition to READY.
@@ -22,7 +22,7 @@ impl Supervisor {
     /// Removes the unpacked files of old versions in the background.
     fn prune(&self) {
         let directory = self.settings.directory.clone();
-        tokio::task::spawn_blocking(move || match old_versions::prune(&directory) {
+        tokio::task::spawn_blocking(move || match prune_unpacked::prune(&directory) {
             Ok(removed) if removed.is_empty() => {}
             Ok(removed) => {
                 tracing::info!(gone = ?removed, "removed the files unpacked by earlier versions of k3s")

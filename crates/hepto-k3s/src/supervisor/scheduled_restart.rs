@@ -6,10 +6,10 @@ use hepto_diagnostic::{Code, Diagnostic};
 
 use super::{LOG_PATH, Supervisor, host_path};
 use crate::Role;
-use crate::certificates::Certificates;
+use crate::certificate_expiry::Certificates;
 use crate::datastore_size::DatastoreSize;
+use crate::last_logged_error;
 use crate::lifecycle::{Event, Lifecycle, State};
-use crate::log_error;
 use crate::scheduled_restart::{Conditions, Maintenance, Observation};
 
 /// Interval between reads of the disk. It is also read whenever k3s changes its state.
@@ -66,7 +66,8 @@ impl Supervisor {
             return None;
         }
         let log = host_path(&self.settings.directory, LOG_PATH);
-        self.monitor.is_rejection_reported = log_error::has_data_too_new(&log, self.log_start);
+        self.monitor.is_rejection_reported =
+            last_logged_error::has_data_too_new(&log, self.log_start);
         self.monitor
             .is_rejection_reported
             .then_some(Event::DataTooNew)

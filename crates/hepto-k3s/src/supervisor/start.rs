@@ -15,7 +15,7 @@ use crate::upgrade::{Attempt, Plan, Stage, progress_file};
 use crate::version::{self, KubernetesVersion};
 use crate::{
     Error, Join, LOG_PATH, PROGRAM_ID, Role, Supervisor, argument, cluster_reset, config_files,
-    containerd, ha, log_error, no_proxy, repair,
+    containerd, ha, last_logged_error, no_proxy, repair,
 };
 
 /// The requests of a drain may outlast its timeout by this much, if no API server responds.
@@ -101,7 +101,8 @@ impl Supervisor {
         }?;
         self.record_maintenance();
         let program = self.program(binary);
-        self.log_start = log_error::Position::end(&host_path(&self.settings.directory, LOG_PATH));
+        self.log_start =
+            last_logged_error::Position::end(&host_path(&self.settings.directory, LOG_PATH));
         Ok(self.sandbox.spawn(&program).await?)
     }
 

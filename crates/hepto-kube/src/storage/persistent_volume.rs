@@ -8,8 +8,8 @@ use kube::api::{ObjectMeta, PostParams};
 use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, from_value, json};
 
-use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use super::objects::{LocalVolume, NewClaim};
+use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::{Error, client};
 
 const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";

@@ -4,9 +4,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DeleteParams, ObjectMeta, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 
+use super::objects::StoredRecord;
 use crate::Error;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
-use super::objects::StoredRecord;
 
 /// Every record has this label.
 pub const LABEL: &str = "hepto-node/volumes";

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use serde_json::json;
 
 use super::fixture::{TestNode, api, cluster, label, name, pass};
-use crate::{K3sState, PathMetrics, heartbeat};
+use crate::{K3sState, PathMetrics, startup_heartbeat};
 
 #[tokio::test(start_paused = true)]
 async fn path_labels_are_written_only_when_they_change() {
@@ -52,7 +52,7 @@ async fn master_sees_a_pause_until_the_node_is_healthy() {
 async fn heartbeats_need_a_pod_network_and_a_live_kubelet() {
     let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
     let run = async |is_alive| {
-        let heartbeats = heartbeat::run(&agent.context, || ready(is_alive));
+        let heartbeats = startup_heartbeat::run(&agent.context, || ready(is_alive));
         let _ = tokio::time::timeout(Duration::from_secs(600), heartbeats).await;
         cluster.count("PATCH /api/v1/nodes/pluto/status")
     };

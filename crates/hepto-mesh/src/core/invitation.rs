@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use rand_core::Rng;
 
-use super::admission::Verdict;
 use super::peer_store_format::MIN_VALID_CLOCK;
+use super::unauthenticated_limits::Verdict;
 use super::{Core, Output};
 use crate::invitation::wire::{self, Body, Envelope, EphemeralKey, Message, Reason};
 use crate::seal::token::NONE;

@@ -5,22 +5,24 @@
 //! core has no socket, file, clock or randomness: time is an argument, and nonces come from the
 //! seed given at construction. The same seed and inputs always give the same outputs.
 //!
-//! A message passes through `receive` and `admission`, which requires a token. `probe` responds to
-//! path probes, and `exchange` synchronizes peer stores. New records go into `peer_store`, and
+//! A message passes through `receive` and `unauthenticated_limits`, which requires a token. `path_probe_responder` responds to
+//! path probes, and `anti_entropy` synchronizes peer stores. New records go into `peer_store`, and
 //! `membership` turns them into tunnel peers. `handshake` decides which side initiates a session,
-//! and `schedule` decides when to retry.
+//! and `timers` decides when to retry.
 
 mod address_conflict;
-mod admission;
 mod anchor;
+mod anti_entropy;
 mod applicant;
+mod cluster_size;
 mod conflict;
 mod current_key;
 mod endpoint;
 mod event;
-mod exchange;
 mod facts;
+mod fallback_port;
 mod handshake;
+mod hole_punching;
 mod invitation;
 mod keyring;
 mod membership;
@@ -28,10 +30,10 @@ mod notice;
 mod offline_timeout;
 mod operator;
 mod own_record;
+mod path_probe_responder;
 mod peer_store;
 mod peer_store_format;
 mod pending_hello;
-mod probe;
 mod receive;
 mod refusal;
 mod relay;
@@ -39,14 +41,14 @@ mod relay_state;
 mod report;
 mod roster;
 mod rotation;
-mod schedule;
 mod source_limit;
-mod source_port;
 mod stopwatch;
 mod sync_batch;
 #[cfg(test)]
 pub(crate) mod testing;
+mod timers;
 mod trust;
+mod unauthenticated_limits;
 mod unreachable;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -61,34 +63,35 @@ use rand_core::{Rng, SeedableRng};
 
 pub use crate::anchor::Anchor;
 pub use applicant::Applicant;
+pub use cluster_size::MAX_NODES;
 pub use conflict::Conflict;
 pub use event::{Effect, GossipState, Input, Output, Peer, PeerChange, Session, Settings, Update};
 pub use notice::Notice;
 pub use peer_store_format::{
     CorruptState, EarlierKey, KeyHistory, LoggedStatement, Saved, SavedMember,
 };
-pub use refusal::{NAMES_MAX, Refusal};
+pub use refusal::Refusal;
 pub use report::{AnchorReport, AnchorState, Counters, Enforcement, Member, Report};
 pub use roster::Roster;
 pub use rotation::Rotation;
 pub use trust::Holder;
 pub use unreachable::{Unreachable, UnreachableReason};
 
-use admission::Admission;
 use anchor::Anchors;
+use anti_entropy::Exchanges;
 use applicant::Applicants;
 use current_key::KeyState;
 use endpoint::{Change, Endpoints};
-use exchange::Exchanges;
+use fallback_port::SourcePort;
 use keyring::Keyring;
 use membership::Membership;
 use operator::Enforced;
 use own_record::{SEQUENCE_ADVANCE_BURST, SEQUENCE_ADVANCE_INTERVAL, sequence_after};
 use peer_store::{PeerStore, RecordOutcome};
 use pending_hello::PendingHellos;
-use schedule::Schedule;
-use source_port::SourcePort;
+use timers::Schedule;
 use trust::{Authorities, StatementOutcome, Trust};
+use unauthenticated_limits::Admission;
 
 use crate::identity::{Identity, fingerprint};
 use crate::key::OverlayKey;

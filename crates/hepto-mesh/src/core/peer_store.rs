@@ -11,8 +11,9 @@ use std::time::{Duration, Instant};
 use blake2::{Blake2s256, Digest};
 use hepto_base::TokenBucket;
 
+use super::cluster_size::MAX_NODES;
 use super::peer_store_format::SavedMember;
-use super::refusal::{NAMES_MAX, Refusal};
+use super::refusal::Refusal;
 use super::roster::Roster;
 use super::stopwatch::Stopwatch;
 use super::trust::{StatementOutcome, Trust};
@@ -205,7 +206,7 @@ impl PeerStore {
         let members = members
             .into_iter()
             .filter(|member| member.record.name() != own.name())
-            .take(NAMES_MAX - 1);
+            .take(MAX_NODES - 1);
         let entries = members
             .map(|member| (member.record.name().clone(), entry(member)))
             .collect();
@@ -364,7 +365,7 @@ impl PeerStore {
         if self.sequence(KIND_RECORD, hash).is_some() {
             return Err(Refusal::Hash { name });
         }
-        if self.entries.len() + 1 >= NAMES_MAX {
+        if self.entries.len() + 1 >= MAX_NODES {
             return Err(Refusal::Full { name });
         }
         if !self.new_peer_limit.take(now) {

@@ -3,11 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use super::admission::Verdict;
+use super::anti_entropy::{Exchange, Rejected};
 use super::event::GossipState;
-use super::exchange::{Exchange, Rejected};
 use super::membership::DeferredHello;
 use super::refusal::Refusal;
+use super::unauthenticated_limits::Verdict;
 use super::{BootId, Core, Notice};
 use crate::record::{RecordError, Unverified};
 use crate::seal::DATAGRAM_MAX;

@@ -1,10 +1,8 @@
 //! Reasons for the peer store to refuse a record.
 
+use super::cluster_size::MAX_NODES;
 use crate::record::RecordError;
 use hepto_base::name::NodeName;
-
-/// Maximum number of names, including our own.
-pub const NAMES_MAX: usize = 256;
 
 /// The reason why a record was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,8 +40,8 @@ pub enum Refusal {
         /// Node that already uses the key.
         holder: NodeName,
     },
-    /// The store has reached [`NAMES_MAX`].
-    #[error("{name} is refused: {NAMES_MAX} names are known already")]
+    /// The store has reached [`MAX_NODES`].
+    #[error("{name} is refused: {MAX_NODES} names are known already")]
     Full {
         /// Name in the refused record.
         name: NodeName,

@@ -7,7 +7,7 @@ use super::endpoint::is_private;
 use super::event::GossipState;
 use super::membership::PeerState;
 use super::peer_store::Entry;
-use super::schedule::ANCHOR_TIMEOUT;
+use super::timers::ANCHOR_TIMEOUT;
 use super::{Core, Effect, Output};
 use crate::record::Endpoint;
 use crate::seal::relay::RelayStatus;

@@ -15,9 +15,9 @@ use hepto_kube::drain::{Drained, Uncordoned};
 use hepto_sandbox as sandbox;
 
 use super::{Target, accepts_outage};
+use crate::node_selection;
 use crate::state::RunRecord;
 use crate::status::{FirewallState, Role};
-use crate::target;
 use crate::volumes::{self, Outage};
 
 /// Arguments of `drain`.
@@ -89,8 +89,8 @@ fn enter(run: &RunDirectory) -> Result<(), Diagnostic> {
 
 /// Finds the node and its API server.
 fn find(target: &Target) -> anyhow::Result<(RunDirectory, hepto_kube::Target)> {
-    let run = target::resolve(target)?;
-    let status = target::status(&run)?;
+    let run = node_selection::resolve(target)?;
+    let status = node_selection::status(&run)?;
     if status.k3s.is_none() {
         bail!(diagnostic!(E_DRAIN_ABSENT::no_k3s, node = run.name()).with_exit(Exit::NotReady));
     }

@@ -11,7 +11,7 @@ use hepto_sandbox as sandbox;
 use nix::sys::signal::{SigHandler, Signal, signal};
 
 use super::Target;
-use crate::target;
+use crate::node_selection;
 
 /// Arguments of `exec`.
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ pub struct ExecArgs {
 
 /// Runs a command in the node's namespaces and returns its exit code.
 pub fn run(args: ExecArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     let (program, arguments) = args
         .command
         .split_first()
@@ -44,7 +44,7 @@ pub fn run(args: ExecArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns whether the node is running with k3s disabled. It then has only a network namespace.
 fn is_mesh_only(node: &RunDirectory) -> bool {
-    target::status(node).is_ok_and(|status| status.k3s.is_none())
+    node_selection::status(node).is_ok_and(|status| status.k3s.is_none())
 }
 
 /// Replaces this process with the command, in the node's network namespace.

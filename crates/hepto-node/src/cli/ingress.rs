@@ -19,9 +19,9 @@ use rand_core::Rng;
 
 use super::exec::sandbox_error;
 use super::{opt_in, print_report};
+use crate::node_selection::{self, Target};
 use crate::state::RunRecord;
 use crate::status::Role;
-use crate::target::{self, Target};
 pub use args::IngressCommand;
 use args::{CommonArgs, DisableArgs, EnableArgs};
 
@@ -124,8 +124,8 @@ fn on_master<T: Send>(
     target: &Target,
     requests: impl AsyncFnOnce(Admin) -> Result<T, Diagnostic> + Send,
 ) -> anyhow::Result<T> {
-    let run = target::resolve(target)?;
-    let status = target::status(&run)?;
+    let run = node_selection::resolve(target)?;
+    let status = node_selection::status(&run)?;
     let node = run.name();
     if status.role != Role::Master {
         return Err(diagnostic!(E_INGRESS_COMMAND::agent, node).into());

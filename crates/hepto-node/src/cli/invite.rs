@@ -25,11 +25,11 @@ use super::membership::{print_signing_request, report_enforcement};
 use super::{Target, keys, print};
 use crate::control::MembershipState;
 use crate::join_token::{Format, InheritedSettings, JoinToken};
-use crate::node::cluster_key;
+use crate::node::replaced_key_check;
+use crate::node_selection;
 use crate::operator;
 use crate::state::{self, RunRecord};
 use crate::status::format::duration;
-use crate::target;
 
 /// 2025-01-01, which is before the first release. An earlier time means that the clock is not set.
 const EARLIEST_PLAUSIBLE_TIME: u64 = 1_735_689_600;
@@ -64,8 +64,8 @@ pub struct InviteArgs {
 
 /// Prints an invitation, lists them, or takes one back.
 pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     if args.list {
         print(list(&membership).as_bytes())?;
@@ -90,7 +90,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     };
     let (config, settings) = running_config(&node)?;
-    cluster_key::check(&config)?;
+    replaced_key_check::check(&config)?;
     if !args.rejoin {
         expect_free(&membership, &name)?;
     }

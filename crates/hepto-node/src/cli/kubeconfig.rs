@@ -15,11 +15,11 @@ use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::api_target;
 use hepto_k3s::argument::API_PORT;
-use hepto_k3s::certificates::{DAY, Expiry};
+use hepto_k3s::certificate_expiry::{DAY, Expiry};
 
 use super::{Target, expect_root, kubectl, print};
+use crate::node_selection;
 use crate::state::RunRecord;
-use crate::target;
 
 /// Arguments of `kubeconfig`.
 #[derive(Debug, Args)]
@@ -107,7 +107,7 @@ impl Display for Server {
 /// Prints the kubeconfig to stdout, and its expiry to stderr.
 pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
     expect_root(diagnostic!(E_KUBECONFIG_ROOT))?;
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     // Fails on an agent, with an error that names a master.
     kubectl::server(&node)?;
     let credentials = Credentials::read(&node)?;

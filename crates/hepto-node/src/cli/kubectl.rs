@@ -12,9 +12,9 @@ use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_sandbox as sandbox;
 
 use super::{Target, exec};
+use crate::node_selection;
 use crate::state::RunRecord;
 use crate::status::{K3sStatus, Role, Status};
-use crate::target;
 
 /// The path of a k3s server's kubeconfig, inside the sandbox.
 const KUBECONFIG: &str = "/etc/rancher/k3s/k3s.yaml";
@@ -39,7 +39,7 @@ pub struct KubectlArgs {
 /// Replaces this process with the node's `k3s kubectl`. It runs in the node's network namespace,
 /// with the caller's files, environment and terminal.
 pub fn run(args: KubectlArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     let binary = server(&node)?;
     sandbox::enter_kubectl_view(&node.namespace(), &node.path).map_err(exec::sandbox_error)?;
     match std::fs::read_to_string(KUBECONFIG) {
@@ -84,7 +84,7 @@ pub(super) fn server(node: &RunDirectory) -> Result<String, Diagnostic> {
 /// Explains why the API server is not available on this node.
 fn unavailable_error(node: &RunDirectory) -> Diagnostic {
     let name = node.name();
-    let mut client = match target::connect(node) {
+    let mut client = match node_selection::connect(node) {
         Ok(client) => client,
         // The node is not running, and its supervisor left no sandbox behind.
         Err(error) if !sandbox::is_running(&node.path) => return error,

@@ -15,8 +15,8 @@ use serde::Serialize;
 
 use super::{ReportArgs, Target, create_private_file, print, print_report};
 use crate::control::Client;
+use crate::node_selection;
 use crate::state::{self, RunRecord};
-use crate::target;
 
 /// Long enough for a large datastore on a slow SD card.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -66,8 +66,8 @@ fn now(args: NowArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns a control client and the node's directory, or `None` if the node is not running.
 fn connect_if_running(target: &Target) -> Result<Option<(Client, PathBuf)>, Diagnostic> {
-    let node = target::resolve(target)?;
-    match target::connect(&node) {
+    let node = node_selection::resolve(target)?;
+    match node_selection::connect(&node) {
         Ok(client) => Ok(RunRecord::read(&node.path).map(|record| (client, record.directory))),
         Err(error) if error.exit() == Exit::NotReady => Ok(None),
         Err(error) => Err(error),

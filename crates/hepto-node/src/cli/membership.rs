@@ -10,8 +10,8 @@ use hepto_mesh::statement::Content;
 
 use super::{Target, confirmed, print};
 use crate::control::{Client, MembershipState};
+use crate::node_selection;
 use crate::operator::{self, ANY_MASTER, Signer, enforcement};
-use crate::target;
 
 /// Arguments shared by all membership commands.
 #[derive(Debug, Args)]
@@ -49,8 +49,8 @@ pub fn run_decision(
     args: &DecisionArgs,
     decide: impl FnOnce(&MembershipState, u64) -> Result<Decision, Diagnostic>,
 ) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     let signer = operator::signer(&membership, &node, args.key.as_deref());
     let any_master = || Signer::Offline(ANY_MASTER);
@@ -84,7 +84,7 @@ pub fn run_decision(
         return Ok(Exit::Failed.into());
     }
     // Reconnect: the connection may have timed out during the prompt.
-    let mut client = target::connect(&node)?;
+    let mut client = node_selection::connect(&node)?;
     match operator::sign_and_submit(&mut client, &signer, &membership.facts, decision.contents)? {
         None => report_enforcement(
             &mut client,

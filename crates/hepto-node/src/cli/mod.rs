@@ -52,7 +52,7 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hepto_diagnostic::{Diagnostic, Exit};
 use serde::Serialize;
 
-use crate::target::Target;
+use crate::node_selection::Target;
 
 /// Run a node of a home-hosted Kubernetes cluster: network namespace, WireGuard mesh, supervised
 /// k3s.

@@ -9,9 +9,9 @@ use hepto_diagnostic::{Exit, diagnostic};
 
 use super::{Target, ping, print_report, status};
 use crate::control::Client;
+use crate::node_selection;
 use crate::path_mtu::{PathMeasurement, PathMtuSurvey, measure_all};
 use crate::state::RunRecord;
-use crate::target;
 
 /// Arguments of `mtu`.
 #[derive(Debug, Args)]
@@ -31,7 +31,7 @@ pub struct MtuArgs {
 /// # Errors
 /// `E-PING-NAME`, `E-MTU-ALONE` (exit code 3), `E-MTU-SILENT`, or a config error.
 pub fn run(args: MtuArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     let mut peers = status::request_with_retry(&args.target, Client::peers)?;
     for name in &args.names {
         if !peers.iter().any(|peer| peer.name == *name) {

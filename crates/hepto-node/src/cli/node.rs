@@ -15,7 +15,7 @@ use crate::control::{self, MembershipState};
 use crate::operator::offline_signing::{SignedStatements, SigningRequest};
 use crate::operator::{self, ANY_MASTER};
 use crate::status::{ListedNode, MemberState};
-use crate::{target, volumes};
+use crate::{node_selection, volumes};
 
 /// Subcommands of `node`.
 #[derive(Debug, Subcommand)]
@@ -102,7 +102,7 @@ fn invitation_warning(membership: &MembershipState, name: &NodeName) -> Option<S
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let mut client = target::connect(&target::resolve(&args.target)?)?;
+    let mut client = node_selection::connect(&node_selection::resolve(&args.target)?)?;
     let list = operator::query_membership(&mut client)?.list;
     print_report(args.json, &list, || list.text())?;
     Ok(ExitCode::SUCCESS)
@@ -110,8 +110,8 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
 
 fn apply(args: ApplyArgs) -> anyhow::Result<ExitCode> {
     let text = argument_or_stdin(args.text)?;
-    let node = target::resolve(&args.target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     if membership.facts.log.is_none() {
         return Err(control::unsupported_request().into());
@@ -128,7 +128,7 @@ fn apply(args: ApplyArgs) -> anyhow::Result<ExitCode> {
         _ => SignedStatements::decode(&text)?,
     };
     expect_cluster(&membership, &signed.cluster)?;
-    let mut client = target::connect(&node)?;
+    let mut client = node_selection::connect(&node)?;
     operator::submit(&mut client, &signed.statements)?;
     report_enforcement(&mut client, "it is done", None)?;
     Ok(ExitCode::SUCCESS)

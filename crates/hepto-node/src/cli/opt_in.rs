@@ -11,9 +11,9 @@ use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use toml::{Table, Value};
 
 use super::reload::{self, ReloadArgs};
+use crate::node_selection::{self, Target};
 use crate::setup::apply_changes;
 use crate::state::RunRecord;
-use crate::target::{self, Target};
 
 /// Arguments of `ingress opt-in` and `ingress opt-out`.
 #[derive(Debug, Args)]
@@ -25,8 +25,8 @@ pub struct OptInArgs {
 /// Sets `ingress.enabled`, and reloads the node if it is running. If the node does not accept the
 /// change, the file is restored.
 pub fn run(args: &OptInArgs, enabled: bool) -> anyhow::Result<ExitCode> {
-    let run_directory = target::resolve(&args.target)?;
-    let not_running = match target::connect(&run_directory) {
+    let run_directory = node_selection::resolve(&args.target)?;
+    let not_running = match node_selection::connect(&run_directory) {
         Ok(_) => None,
         Err(error) if error.code() == Code::E_NOT_RUNNING => Some(error),
         Err(error) => return Err(error.into()),

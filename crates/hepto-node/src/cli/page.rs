@@ -16,7 +16,7 @@ use nix::ifaddrs::getifaddrs;
 use super::{Target, print};
 use crate::control;
 use crate::metrics::SOCKET;
-use crate::target;
+use crate::node_selection;
 
 /// The preferred port, the same as `metrics.listen` in the guide.
 const DEFAULT_PORT: u16 = 9586;
@@ -35,8 +35,8 @@ pub struct PageArgs {
 
 /// Prints the page's URL. If the node does not serve the page over TCP, proxies it until Ctrl-C.
 pub fn run(args: PageArgs) -> anyhow::Result<ExitCode> {
-    let run_directory = target::resolve(&args.target)?;
-    let status = target::status(&run_directory)?;
+    let run_directory = node_selection::resolve(&args.target)?;
+    let status = node_selection::status(&run_directory)?;
     if let Some(address) = status.page.filter(|_| !args.share) {
         print(format!("http://{}/\n", local_address(address)).as_bytes())?;
         return Ok(ExitCode::SUCCESS);

@@ -8,8 +8,8 @@ use hepto_diagnostic::Exit;
 
 use super::{Target, accepts_outage};
 use crate::control::{Request, Response};
+use crate::node_selection;
 use crate::state::RunRecord;
-use crate::target;
 use crate::volumes::{self, Outage};
 
 /// Longer than any drain and the shutdown that follows it.
@@ -27,8 +27,8 @@ pub struct PauseArgs {
 
 /// Stops k3s and its pods until `resume`.
 pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&node)?;
     if let Some(record) = RunRecord::read(&node.path) {
         let warning = volumes::outage_warning(&node, &record.directory, Outage::Pause);
         if !accepts_outage(&warning, &node.name(), args.yes)? {
@@ -48,8 +48,8 @@ pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
 
 /// Lets k3s start again.
 pub fn resume(target: Target) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&target)?;
-    match target::connect(&node)?.request(Request::Resume)? {
+    let node = node_selection::resolve(&target)?;
+    match node_selection::connect(&node)?.request(Request::Resume)? {
         Response::Resumed => eprintln!(
             "{} is resuming; hepto-node wait reports when it is ready",
             node.name()

@@ -16,8 +16,8 @@ use serde::Serialize;
 
 use super::{Target, print, print_report, status};
 use crate::control::Client;
+use crate::node_selection;
 use crate::status::PeerStatus;
-use crate::target;
 
 /// Time between the starts of two rounds.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -82,7 +82,7 @@ pub struct AddressStats {
 /// # Errors
 /// `E-PING-NAME`, `E-PING-SESSION` (exit code 3) or `E-PING-SILENT`.
 pub fn run(args: PingArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     let mut peer = find_peer(&args, &node)?;
     let entry = network_entry(&node)?;
     let mut times: Vec<(IpAddr, Vec<Option<Duration>>)> =

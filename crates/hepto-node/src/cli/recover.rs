@@ -7,7 +7,7 @@ use hepto_diagnostic::{Exit, diagnostic};
 
 use super::{Target, confirmed};
 use crate::control::{Request, Response};
-use crate::target;
+use crate::node_selection;
 
 /// Arguments of `recover`.
 #[derive(Debug, Args)]
@@ -21,8 +21,8 @@ pub struct RecoverArgs {
 
 /// Warns about the data loss, prompts for confirmation, and requests a cluster reset.
 pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
-    let node = target::resolve(&args.target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&node)?;
     eprintln!(
         "{}: the cluster continues with this master's data. Anything that the other masters \
          wrote since it was last in contact with them is lost.\nWhen they return, they move \

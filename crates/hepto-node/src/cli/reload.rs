@@ -15,9 +15,9 @@ use hepto_diagnostic::{Code, Diagnostic, Severity, Text, diagnostic, text};
 use super::Target;
 use crate::control::{Client, Request, Response};
 use crate::node::new_masters;
+use crate::node_selection;
 use crate::state::{MASTERS_KEY, RunRecord};
 use crate::status::LinkState;
-use crate::target;
 
 /// Longer than the new binary may take to check the config.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(90);
@@ -43,8 +43,8 @@ pub struct ReloadArgs {
 
 /// Requests a reload with the installed binary, and optionally waits for it to complete.
 pub fn run(args: ReloadArgs) -> anyhow::Result<ExitCode> {
-    let run_directory = target::resolve(&args.target)?;
-    let mut client = target::connect(&run_directory)?;
+    let run_directory = node_selection::resolve(&args.target)?;
+    let mut client = node_selection::connect(&run_directory)?;
     let process = client.process()?;
     let before = NodeState::query(&mut client)?;
     let record = RunRecord::read(&run_directory.path);

@@ -14,9 +14,9 @@ use hepto_master_snapshot::restore;
 
 use super::expect_root;
 use crate::control::Client;
+use crate::node_selection;
 use crate::state::{self, RunRecord};
 use crate::status::Gossip;
-use crate::target;
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
@@ -127,7 +127,7 @@ fn find_witness(config: &Config) -> Option<String> {
     };
     let in_cluster = |run: &RunDirectory| run.cluster == config.cluster.name.as_str();
     // `restore` runs as root, which can see all nodes.
-    let nodes = target::running_nodes().unwrap_or_default();
+    let nodes = node_selection::running_nodes().unwrap_or_default();
     nodes
         .iter()
         .filter(|run| in_cluster(run))

@@ -10,8 +10,8 @@ use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
 
 use super::{ReportArgs, Target, print, print_report};
 use crate::control::Client;
+use crate::node_selection;
 use crate::status::{LimitsStatus, Status, VolumeState, peers_text};
-use crate::target;
 
 /// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,7 +75,7 @@ fn has_problem(status: &Status) -> bool {
 /// may come back.
 fn watch(target: &Target) -> anyhow::Result<ExitCode> {
     // Fail immediately if the node does not exist.
-    target::resolve(target)?;
+    node_selection::resolve(target)?;
     let is_terminal = io::stdout().is_terminal();
     let mut previous = String::new();
     loop {
@@ -154,11 +154,11 @@ pub(super) fn request_with_retry<T>(
     target: &Target,
     request: fn(&mut Client) -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let node = target::resolve(target)?;
-    let mut client = target::connect(&node)?;
+    let node = node_selection::resolve(target)?;
+    let mut client = node_selection::connect(&node)?;
     let result = request(&mut client);
     if result.is_err() && client.wait_for_exit(Duration::from_millis(1)) {
-        return request(&mut target::connect(&node)?);
+        return request(&mut node_selection::connect(&node)?);
     }
     result
 }

@@ -10,8 +10,8 @@ use hepto_sandbox as sandbox;
 
 use super::Target;
 use crate::control::Request;
+use crate::node_selection;
 use crate::state::{self, RunRecord};
-use crate::target;
 use crate::volumes::{self, Outage};
 
 /// Longer than any drain may take.
@@ -21,7 +21,7 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Stops the node and waits for it to exit, or cleans up after a crash.
 pub fn run(target: Target) -> anyhow::Result<ExitCode> {
-    let run_directory = target::resolve(&target)?;
+    let run_directory = node_selection::resolve(&target)?;
     if let Some(record) = RunRecord::read(&run_directory.path) {
         let warning = volumes::outage_warning(&run_directory, &record.directory, Outage::Stop);
         eprint!("{warning}");
@@ -39,7 +39,7 @@ pub fn run(target: Target) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// `E-NOT-RUNNING` (exit code 3) if there is nothing to stop or clean up.
 pub(super) fn stop(run_directory: &RunDirectory) -> anyhow::Result<()> {
-    match target::connect(run_directory) {
+    match node_selection::connect(run_directory) {
         Ok(mut client) => {
             client.request(Request::Stop)?;
             eprintln!("{} is stopping", run_directory.name());

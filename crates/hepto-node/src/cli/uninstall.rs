@@ -8,8 +8,8 @@ use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
 use super::{Target, confirmed, expect_root, print, stop};
+use crate::node_selection;
 use crate::state::RunRecord;
-use crate::target;
 use crate::uninstall::{NodeInfo, Options, Plan, plan};
 use crate::volumes::{self, Outage};
 
@@ -35,7 +35,7 @@ pub struct UninstallArgs {
 /// Prints the plan, prompts for confirmation, and removes the node.
 pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     expect_root(diagnostic!(E_UNINSTALL_ROOT))?;
-    let node = target::resolve(&args.target)?;
+    let node = node_selection::resolve(&args.target)?;
     let info = NodeInfo::read(&config_file(args.target, &node)?)?;
     if (&info.cluster, &info.node) != (&node.cluster, &node.node) {
         return Err(renamed_error(&info, &node).into());

@@ -9,8 +9,8 @@ use hepto_base::units::parse_duration;
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text, diagnostic, text};
 
 use super::Target;
+use crate::node_selection;
 use crate::status::{AnchorStatus, MeshStatus, Role, Status};
-use crate::target;
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -83,7 +83,8 @@ pub(super) fn wait(
 
 /// Polls once. Does not wait for a node that is starting, so that the caller's timeout holds.
 fn status(target: &Target) -> anyhow::Result<Status> {
-    let mut client = target::connect_within(&target::resolve(target)?, Duration::ZERO)?;
+    let mut client =
+        node_selection::connect_within(&node_selection::resolve(target)?, Duration::ZERO)?;
     client.status()
 }
 

@@ -13,8 +13,8 @@ use hepto_config::EffectiveConfig;
 use hepto_config::paths::RunDirectory;
 
 use super::Section;
+use crate::node_selection;
 use crate::status::peers_text;
-use crate::target;
 use crate::uninstall::NodeInfo;
 
 /// Timeout for each external command.
@@ -54,7 +54,7 @@ pub fn program() -> Section {
 /// Reports the node's status and peers.
 pub fn control(node: &RunDirectory) -> Section {
     let request = || {
-        let mut client = target::connect(node)?;
+        let mut client = node_selection::connect(node)?;
         let status = client.status()?.text();
         anyhow::Ok(format!("{status}\n{}", peers_text(&client.peers()?)))
     };

@@ -13,8 +13,8 @@ use std::fmt::Write as _;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::Diagnostic;
 
+use crate::node_selection::{self, Target};
 use crate::state::RunRecord;
-use crate::target::{self, Target};
 use crate::uninstall::NodeInfo;
 use redact::{SecretLocations, Secrets};
 
@@ -41,7 +41,7 @@ impl Section {
 /// # Errors
 /// Fails if the arguments do not identify a node.
 pub fn report(target: &Target) -> Result<String, Diagnostic> {
-    let node = target::resolve(target)?;
+    let node = node_selection::resolve(target)?;
     let config = match &target.config {
         Some(config) => Some(config.clone()),
         None => RunRecord::read(&node.path).map(|record| record.config),

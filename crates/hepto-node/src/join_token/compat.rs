@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use hepto_base::ByteReader;
 use toml::Value;
 
-use super::body::Body;
+use super::encoding::Body;
 use super::settings::InheritedSettings;
 use super::value;
 

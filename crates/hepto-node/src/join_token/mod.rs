@@ -1,11 +1,11 @@
 //! The join token that `invite` prints and `join` reads. No I/O happens here.
 //!
-//! `token` is the envelope, `body` and `compat` its payloads, `settings` the config keys
+//! `token` is the envelope, `encoding` and `compat` its payloads, `settings` the config keys
 //! that it carries, `value` their binary encoding, and `base62` the text encoding.
 
 pub mod base62;
-mod body;
 mod compat;
+mod encoding;
 mod settings;
 mod token;
 mod value;

@@ -23,7 +23,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic, impl_error};
 use hepto_mesh::invitation::{SIGNER_TAG_LENGTH, Secret};
 
 use super::settings::InheritedSettings;
-use super::{base62, body, compat};
+use super::{base62, compat, encoding};
 
 /// Version and length.
 const HEADER_LENGTH: usize = 3;
@@ -122,7 +122,7 @@ impl JoinToken {
             1 => (reader.take(DIGEST_LENGTH)?, compat::decode_v1(&mut reader)?),
             2 => (
                 reader.take(SIGNER_TAG_LENGTH)?,
-                body::decode_v2(&mut reader)?,
+                encoding::decode_v2(&mut reader)?,
             ),
             _ => return None,
         };
@@ -153,7 +153,7 @@ impl JoinToken {
             }
             Format::V2 => {
                 bytes.extend(self.secret.signer_tag(signer));
-                body::encode_v2(&mut bytes, &members, &self.settings)?;
+                encoding::encode_v2(&mut bytes, &members, &self.settings)?;
             }
         }
         let length = Some(bytes.len() + CHECKSUM_LENGTH).filter(|it| *it <= MAX_LENGTH)?;

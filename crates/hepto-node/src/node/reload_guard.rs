@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+pub use probation::PROBATION_PERIOD;
 pub use process::run_guard;
 pub use socket::inherit;
 

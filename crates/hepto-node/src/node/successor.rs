@@ -23,7 +23,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::service_manager::handled_signals;
-use super::{cluster_key, new_masters, server_settings};
+use super::{new_masters, replaced_key_check, server_settings};
 use crate::state::compat::running_settings;
 use crate::state::{Change, State, changes, immutable};
 
@@ -191,7 +191,8 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Di
         return Err(changes_error(&changes).with_exit(Exit::BadConfig));
     }
     new_masters::check_datastore(config).map_err(|error| error.with_exit(Exit::BadConfig))?;
-    cluster_key::check_before_reload(config).map_err(|error| error.with_exit(Exit::BadConfig))?;
+    replaced_key_check::check_before_reload(config)
+        .map_err(|error| error.with_exit(Exit::BadConfig))?;
     server_settings::check_before_reload(config, run_directory)
         .map_err(|error| error.with_exit(Exit::BadConfig))?;
     sandbox::check_protocol_version(run_directory)?;

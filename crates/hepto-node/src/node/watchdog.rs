@@ -68,8 +68,9 @@ impl Watchdog {
         let Some(watch) = &mut self.0 else { return };
         watch.ping_mesh(mesh);
         watch.checks += 1;
-        let heartbeat = |&(thread, has_failed)| (thread, if has_failed { 0 } else { watch.checks });
-        let others = failures.iter().map(heartbeat);
+        // The counter of a failed thread stops. The first check registers every thread.
+        let alive = (failures.iter()).filter(|(_, has_failed)| !has_failed || watch.checks == 1);
+        let others = alive.map(|&(thread, _)| (thread, watch.checks));
         let others = others.chain([(MESH_THREAD, watch.responses)]);
         let counters = tunnel.heartbeats().into_iter().chain(others);
         match watch.heartbeats.stalled(counters, Instant::now()) {

@@ -9,7 +9,7 @@ mod driver;
 mod external_addresses;
 mod k3s_status;
 mod pausing;
-mod recovery;
+mod quorum_recovery;
 mod settings;
 
 use std::collections::BTreeSet;
@@ -38,7 +38,7 @@ use self::disk::Disk;
 pub use self::driver::Step;
 pub use self::settings::acquire_request;
 use self::settings::{k3s_secret, k3s_settings, role, sandbox_settings};
-use super::{cluster_key, log_leftovers, new_masters, pause};
+use super::{log_leftovers, new_masters, pause, replaced_key_check};
 
 /// Grace period for stopping a sandbox that this process never adopted.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -215,7 +215,7 @@ impl Workload {
             return Ok(());
         };
         new_masters::check_datastore(config)?;
-        cluster_key::check(config)?;
+        replaced_key_check::check(config)?;
         self.disk.check_ready()?;
         // The store is mounted from the start, so a later k3s binary needs no new sandbox.
         Store::of(&config.node.storage).create_dir()?;

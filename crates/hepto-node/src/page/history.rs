@@ -1,7 +1,7 @@
 //! The history section: the last 24 hours as a timeline and as a list of incidents.
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 use crate::status::{QUARTER, QUARTERS, SpanState, SpanStatus};
 
 /// The timeline's width, in quarters of an hour.

@@ -4,8 +4,8 @@ use hepto_ingress::status::{
     DnsNameStatus, DnsRole, FamilyState, IngressStatus, ReachabilityStatus,
 };
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 
 /// Renders the body of the section.
 pub fn ingress(status: &IngressStatus, language: Language) -> Markup {

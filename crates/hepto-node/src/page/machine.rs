@@ -1,7 +1,7 @@
 //! The resource section: the usage of k3s and its pods, compared with the owner's limits.
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 use super::shaping;
 use crate::status::{LimitStatus, LimitsStatus, PeerStatus};
 

@@ -2,14 +2,14 @@
 //! needs no JavaScript.
 //!
 //! `health` selects the headline, and each section has its own module. All text is in `strings` and
-//! the message catalog. Input from peers, routers and logs is escaped by `markup`.
+//! the message catalog. Input from peers, routers and logs is escaped by `html_escaping`.
 
 mod health;
 mod history;
+mod html_escaping;
 mod ingress;
 mod language;
 mod machine;
-mod markup;
 mod nodes;
 mod problems;
 mod shaping;
@@ -28,9 +28,9 @@ use sha2::{Digest, Sha256};
 
 use crate::status::{PeerStatus, Status};
 use health::Health;
+use html_escaping::{Markup, tag, void};
 pub use language::Language;
 use language::fill;
-use markup::{Markup, tag, void};
 
 const STYLE: &str = include_str!("page.css");
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 use crate::status::{Cause, PeerStatus, Status, UnreachableStatus};
 
 /// Lower packet loss is treated as noise and not shown.

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Diagnostic, Text};
 
+use super::html_escaping::{Markup, tag};
 use super::language::Language;
-use super::markup::{Markup, tag};
 
 /// Renders a list of problems. `names` are the node names, which must not be capitalized.
 pub fn problems<'a>(

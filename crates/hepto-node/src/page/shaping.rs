@@ -1,7 +1,7 @@
 //! The rows of the resource section that describe the Internet connection.
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 use crate::status::{DirectionStatus, ShapingStatus};
 
 /// Renders a row for each direction with a measurement, and one for the users of a busy upload.

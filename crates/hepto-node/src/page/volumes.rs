@@ -1,7 +1,7 @@
 //! The volume section: each volume's last backup, and the space used for other nodes' backups.
 
+use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::markup::{Markup, tag};
 use crate::status::{VolumeState, VolumeStatus, VolumesStatus};
 
 /// Renders the body of the section; `None` if there is nothing to show.

@@ -9,8 +9,8 @@ use hepto_config::{DEFAULT_PORT, Mode, is_same_file, read_table};
 use ipnet::IpNet;
 use toml::{Table, Value};
 
+use crate::node_selection;
 use crate::state::RunRecord;
-use crate::target;
 
 /// The configs of the machine's other nodes, whether they run or not.
 #[derive(Debug, Default)]
@@ -22,7 +22,9 @@ impl LocalNodes {
         let entries = fs::read_dir(folder).into_iter().flatten().flatten();
         let here = entries.map(|entry| entry.path());
         let here = here.filter(|path| path.extension().is_some_and(|found| found == "toml"));
-        let runs = target::running_nodes().unwrap_or_default().into_iter();
+        let runs = node_selection::running_nodes()
+            .unwrap_or_default()
+            .into_iter();
         let running = runs.filter_map(|run| Some(RunRecord::read(&run.path)?.config));
         let others: BTreeSet<_> = here.chain(running).collect();
         let others = others.into_iter().filter(|path| !is_same_file(path, own));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_base::Timestamp;
-use hepto_k3s::certificates::{self, Expiry};
+use hepto_k3s::certificate_expiry::{self, Expiry};
 use hepto_k3s::datastore_size::DatastoreSize;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -92,7 +92,7 @@ pub struct CertificateStatus {
 
 impl CertificateStatus {
     fn date(&self) -> String {
-        certificates::date(UNIX_EPOCH + Duration::from_secs(self.expires))
+        certificate_expiry::date(UNIX_EPOCH + Duration::from_secs(self.expires))
     }
 }
 

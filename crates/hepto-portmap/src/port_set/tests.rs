@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::*;
-use crate::mapping::{Conflict, Protocol};
+use crate::mapping::Conflict;
+use crate::protocol::Protocol;
 use crate::timers::LEASE;
 
 const PUBLIC: [u8; 4] = [203, 0, 113, 5];

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
 
-use super::super::program_log::LogFile;
+use super::super::log_rotation::LogFile;
 use super::super::{Event, Program, Status};
 use super::NOTIFY_DIR;
 

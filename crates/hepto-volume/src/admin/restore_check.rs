@@ -6,7 +6,7 @@ use hepto_rpc::{Members, Reason};
 use super::command::Command;
 use crate::client;
 use crate::core::placement::World;
-use crate::message::RestoreCheck;
+use crate::requests::RestoreCheck;
 
 /// Returns whether the command is a restore that would change nothing.
 pub async fn run(

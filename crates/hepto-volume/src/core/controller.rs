@@ -6,9 +6,9 @@
 mod adoption;
 mod automatic_failover;
 mod context;
-mod deleted;
 mod operation;
 mod polling;
+mod record_size;
 mod repair;
 mod steady;
 mod steps;

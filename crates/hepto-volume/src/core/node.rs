@@ -12,7 +12,7 @@
 
 mod failures;
 mod job;
-mod lease;
+mod lease_renewal;
 mod plan;
 mod progress;
 mod state;
@@ -29,11 +29,11 @@ pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
-use crate::message::{Delivery, SyncRequest, SyncResponse, Token};
 use crate::model::{
     Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress, Report,
     SnapshotKind, VolumeId, VolumeReport,
 };
+use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
 
 /// The decisions of one node. It does no I/O and reads no clock.
 #[derive(Debug)]
@@ -160,7 +160,7 @@ impl Node {
         entry.or_insert_with(|| Entry::new(assignment));
     }
 
-    /// Handles [`crate::message::SyncRequest`]. The caller has verified that a master sent it.
+    /// Handles [`crate::requests::SyncRequest`]. The caller has verified that a master sent it.
     pub fn sync(&mut self, request: SyncRequest, now: Now) -> SyncResponse {
         for delivery in request.deliveries {
             self.accept(delivery, now);
@@ -215,7 +215,7 @@ impl Node {
             facts.sent.clear();
         }
         if is_newer {
-            lease::carry_over(entry, old.as_ref(), new, now);
+            lease_renewal::carry_over(entry, old.as_ref(), new, now);
             advance(entry, new.clone(), &self.name, &mut self.saved.last_copy);
         }
         entry.recovery_key = delivery.recovery_key.or(entry.recovery_key.take());

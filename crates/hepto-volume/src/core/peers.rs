@@ -6,8 +6,8 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 
 use crate::history;
-use crate::message::{SyncResponse, Token};
 use crate::model::{Assignment, LocalState, Report, Snapshot, VolumeFacts, VolumeId, VolumeReport};
+use crate::requests::{SyncResponse, Token};
 
 /// One node. Times are by the master's `CLOCK_BOOTTIME`.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ pub struct Peer {
 pub struct Peers(pub BTreeMap<String, Peer>);
 
 impl Peers {
-    /// Records the result of a [`crate::message::SyncRequest`] that was sent at `sent`.
+    /// Records the result of a [`crate::requests::SyncRequest`] that was sent at `sent`.
     pub fn update(
         &mut self,
         node: &str,

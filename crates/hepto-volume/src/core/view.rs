@@ -6,7 +6,7 @@ use std::sync::Arc;
 use hepto_diagnostic::diagnostic;
 use hepto_kube::storage::{Claim, Cluster, LocalVolume};
 
-use super::policy::Policy;
+use super::backup_policy::Policy;
 use crate::model::{Assignment, Operation, RECORD_FORMAT, Record, Source, Volume, VolumeId};
 
 /// Limits the size of a record, since a node writes its own annotations.

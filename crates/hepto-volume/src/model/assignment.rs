@@ -7,10 +7,9 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::fencing_timeouts::lease_time;
+use super::unused_retention::UNUSED_RETENTION;
 use super::volume::{Branch, Epoch, SnapshotKind, TaskId, Volume, VolumeId};
-
-/// How long a history is kept once it is no longer used, in seconds.
-pub(crate) const UNUSED_RETENTION: u64 = 30 * 24 * 3600;
 
 /// The state of an epoch. It only advances: a primary writes again only in a new epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -191,7 +190,7 @@ impl Assignment {
 
     /// Returns how long one grant lets the primary write, if it needs a lease.
     pub fn lease(&self) -> Option<Duration> {
-        self.failover_delay.map(|delay| delay / 5 * 3)
+        self.failover_delay.map(lease_time)
     }
 
     /// Returns whether `node` is one of the backup nodes.

@@ -10,7 +10,7 @@ use super::state::Subject;
 use super::worker_runner::Runner;
 use super::{jobs, repositories, repository_session};
 use crate::clock;
-use crate::message::{
+use crate::requests::{
     HistoryRequest, RenewRequest, RestoreCheck, RestorePreview, SyncRequest, SyncResponse,
 };
 use crate::system::now;

@@ -16,7 +16,7 @@ use crate::core::node::{Capture, Job, Outcome, REPORTED_FAILURES};
 use crate::model::{JobError, Now, Snapshot, SnapshotKind};
 use crate::system::now;
 use crate::worker::backup::BackupOutput;
-use crate::{clock, guard};
+use crate::{clock, fence};
 
 /// Workers that an operation waits for.
 const MAX_URGENT: usize = 4;
@@ -117,7 +117,7 @@ impl JobQueue {
         due.extend(captures.into_iter().map(|(next, _)| Work::Scheduled(next)));
 
         let can_guard = state.sandbox.is_some() && now.boot >= self.next_guard_start;
-        if !state.needs_guard || guard::is_running(&shared.settings.run_directory) {
+        if !state.needs_guard || fence::is_running(&shared.settings.run_directory) {
             state.set_problem(Subject::Guard, None);
         } else if can_guard {
             self.next_guard_start = now.boot + GUARD_RETRY_INTERVAL;

@@ -18,7 +18,7 @@ use super::shared::Shared;
 use super::state::{Running, Work};
 use super::worker_runner::{Runner, poll_until};
 use crate::core::node::{Capture, CopyId, Job, Outcome};
-use crate::guard::{self, hide, pods};
+use crate::fence::{self, hide, pods};
 use crate::model::{Branch, JobError, Progress, SnapshotKind, Volume, VolumeId};
 use crate::sandbox::Sandbox;
 use crate::worker::backup::BackupOutput;
@@ -144,9 +144,9 @@ impl Context<'_> {
         password.ok_or(Error::NoPassword)
     }
 
-    fn lock(&self) -> Result<guard::Lock> {
+    fn lock(&self) -> Result<fence::Lock> {
         let directory = &self.0.shared.settings.run_directory;
-        guard::Lock::acquire(directory).map_err(failed("lock the fences in", directory))
+        fence::Lock::acquire(directory).map_err(failed("lock the fences in", directory))
     }
 
     fn remove(&self, paths: Vec<PathBuf>) -> Result<()> {
@@ -182,7 +182,7 @@ impl Context<'_> {
             let lock = self.lock()?;
             let move_and_kill = || {
                 // This records the frozen pods, so that their cgroups are thawed in the end.
-                let _ = guard::enforce(&lock, &sandbox);
+                let _ = fence::enforce(&lock, &sandbox);
                 hide::set_aside(&paths.marked.directory, &target)?;
                 let users = pods::users(&sandbox, &directories)?;
                 users.pods.iter().try_for_each(|pod| pods::kill(pod))

@@ -10,10 +10,10 @@ use super::shared::Shared;
 use super::state::State;
 use super::{handlers, repositories, store_monitor};
 use crate::clock::boot_time;
-use crate::guard::pods;
+use crate::fence::pods;
 use crate::launcher;
-use crate::message::{Lease, RenewRequest};
 use crate::model::Assignment;
+use crate::requests::{Lease, RenewRequest};
 use crate::system::now;
 
 /// The interval while something is retried, or the guard is supervised.

@@ -17,7 +17,7 @@ use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
 use crate::core::node::{Access, Capture, Denied, Gate, Job, Node};
 use crate::directory_identity::create_private_directory;
-use crate::guard::{self, Rule, Table};
+use crate::fence::{self, Rule, Table};
 use crate::model::{Lifecycle, Now, Phase, VolumeFacts, VolumeId};
 use crate::sandbox::Sandbox;
 use crate::system::{now, random};
@@ -137,7 +137,7 @@ impl State {
         for (id, sent) in stored.sent {
             node.facts.volumes.entry(id).or_default().sent = sent;
         }
-        let table = guard::read_table(&settings.run_directory).unwrap_or_default();
+        let table = fence::read_table(&settings.run_directory).unwrap_or_default();
         let mut state = State {
             node,
             schedule: stored.schedule,
@@ -354,12 +354,12 @@ impl State {
             return Ok(false);
         }
         self.has_table = true;
-        let lock = guard::Lock::acquire(&settings.run_directory)?;
+        let lock = fence::Lock::acquire(&settings.run_directory)?;
         lock.write(&table)?;
         let Some(sandbox) = &self.sandbox else {
             return Ok(table.values().any(|rule| *rule != Rule::Open));
         };
-        let needs_guard = guard::enforce(&lock, sandbox)?;
+        let needs_guard = fence::enforce(&lock, sandbox)?;
         self.has_table = !table.is_empty();
         Ok(needs_guard)
     }

@@ -21,11 +21,11 @@ use tempfile::TempDir;
 use super::Volumes;
 use super::settings::Settings;
 use crate::launcher::Launcher;
-use crate::message::{Delivery, HistoryRequest, SyncRequest};
 use crate::model::{
     Assignment, BackupTask, LocalState, Phase, Snapshot, SnapshotKind, TaskId, VolumeReport,
     fixtures,
 };
+use crate::requests::{Delivery, HistoryRequest, SyncRequest};
 use crate::sandbox::Sandbox;
 use crate::worker::store::StoreSettings;
 
@@ -233,7 +233,7 @@ impl Cluster {
 
     fn history(&self, node: &str) -> Vec<Snapshot> {
         let request = HistoryRequest(self.assignment.id());
-        self.call("master", node, &request).unwrap()
+        wait_for("a history", || self.call("master", node, &request).ok())
     }
 }
 

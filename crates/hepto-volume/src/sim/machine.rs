@@ -7,8 +7,8 @@ use super::api::{CLAIMS, volume_ids};
 use super::{NAMES, Random, SECOND, World, index};
 use crate::core::controller::Effect;
 use crate::core::node::{CopyId, Gate, Job, Node, Saved};
-use crate::message::{RenewRequest, SyncRequest};
 use crate::model::{Destination, JobError, Now, Repository, Snapshot, SnapshotKind, VolumeId};
+use crate::requests::{RenewRequest, SyncRequest};
 
 /// The guard freezes the pods this long after the lease has ended.
 const GUARD_LATENCY: Duration = Duration::from_secs(1);

@@ -15,8 +15,8 @@ use crate::core::peers::Peers;
 use crate::core::placement;
 use crate::core::view::View;
 use crate::keys::Keys;
-use crate::message::SyncRequest;
 use crate::model::{Record, TaskId};
+use crate::requests::SyncRequest;
 use crate::status::{self, Status};
 
 pub struct Master {

@@ -15,8 +15,8 @@ use super::{NAMES, SECOND, World, index};
 use crate::admin::Command;
 use crate::core::controller::Effect;
 use crate::core::node::{Access, Denied};
-use crate::message::{Delivery, SyncRequest};
 use crate::model::{Lifecycle, RestorePoint, SnapshotKind, Step};
+use crate::requests::{Delivery, SyncRequest};
 use crate::status::Protection;
 
 const CERES: usize = 2;

@@ -8,10 +8,10 @@ use hepto_restic::{CaptureLimits, CaptureRequest, Consistency, LiveReason, Sourc
 use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
 
-use super::freeze::PodFreeze;
+use super::thaw_watchdog::PodFreeze;
 use super::{Context, Failure};
 use crate::directory_identity::{Marked, create_private_directory};
-use crate::guard::hide;
+use crate::fence::hide;
 use crate::model::{Progress, Snapshot, VolumeId};
 use crate::repository::client::Remote;
 use crate::repository::message::{Append, Commit, Open};

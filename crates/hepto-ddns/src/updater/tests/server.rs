@@ -3,8 +3,8 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use crate::address::Record;
+use crate::provider::Provider;
 use crate::response::Response;
-use crate::settings::Provider;
 
 #[derive(Default)]
 pub struct Server {

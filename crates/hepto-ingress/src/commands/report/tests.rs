@@ -4,7 +4,7 @@ use hepto_ingress_failover::FamilyState::*;
 
 use super::*;
 use crate::Dns;
-use crate::model::certificate::{Failure, Issuance};
+use crate::model::certificate_expiry::{Failure, Issuance};
 use crate::model::node_status::{NodeStatus, Problem};
 
 const EXPIRY: u64 = 1_900_000_000;

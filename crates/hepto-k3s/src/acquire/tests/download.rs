@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hepto_tests::{Fault, Identity, Mirror, Request};
 
-use super::super::release::Assets;
+use super::super::download_url::Assets;
 use super::*;
 
 const VERSION: &str = "v1.33.4+k3s1";

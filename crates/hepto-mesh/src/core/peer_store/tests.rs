@@ -152,7 +152,7 @@ fn names_are_limited_in_rate_and_number_and_none_is_evicted() {
     now += Duration::from_secs(100);
     assert_eq!(admitted(&mut store, now), 10);
     now += Duration::from_secs(100_000);
-    assert_eq!(admitted(&mut store, now), NAMES_MAX - 1 - 138);
+    assert_eq!(admitted(&mut store, now), MAX_NODES - 1 - 138);
     now += Duration::from_secs(100_000);
     assert_eq!(
         offer(&mut store, &record("n299", 1, &[]), now),

@@ -10,8 +10,8 @@ use super::{print, print_diagnostics};
 use crate::cli::{Target, print_report, status};
 use crate::control::Client;
 use crate::node::new_masters;
+use crate::node_selection;
 use crate::state::{MASTERS_KEY, RunRecord};
-use crate::target;
 
 /// Prints the fingerprint that other owners can compare their config with.
 pub fn fingerprint(file: &Path) -> anyhow::Result<ExitCode> {
@@ -84,7 +84,7 @@ fn compare_with_running(file: &Path, local: &SharedSettings) -> anyhow::Result<C
     if let Some(k3s) = &status.k3s {
         comparison.compare_server_settings(local, &k3s.server_settings);
     }
-    let record = RunRecord::read(&target::resolve(&target)?.path);
+    let record = RunRecord::read(&node_selection::resolve(&target)?.path);
     if let (Some(record), Some(masters)) = (record, local.settings.get(MASTERS_KEY)) {
         comparison.effects = new_masters::consequences(&record, masters);
     }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use hepto_ddns::Provider;
 
 use crate::cli::opt_in::OptInArgs;
-use crate::target::Target;
+use crate::node_selection::Target;
 
 /// Subcommands of `ingress`.
 #[derive(Debug, Subcommand)]

@@ -6,7 +6,7 @@ use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValuePar
 use clap::{Args, Subcommand};
 
 use super::time;
-use crate::target::Target;
+use crate::node_selection::Target;
 
 /// Subcommands of `volume`.
 #[derive(Debug, Subcommand)]

@@ -18,9 +18,9 @@ use tokio::runtime::Runtime;
 use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
+use crate::node_selection::{self, Target};
 use crate::state::RunRecord;
 use crate::status::{Role, Status, VolumeStatus, VolumesStatus};
-use crate::target::{self, Target};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a command waits for an API server that has stopped responding, such as for a restart.
@@ -41,8 +41,8 @@ pub struct LocalNode {
 impl LocalNode {
     /// Queries the node's status.
     pub fn find(target: &Target) -> anyhow::Result<LocalNode> {
-        let run = target::resolve(target)?;
-        let mut status = target::status(&run)?;
+        let run = node_selection::resolve(target)?;
+        let mut status = node_selection::status(&run)?;
         let volumes = status.volumes.take().ok_or_else(|| no_service(&run))?;
         Ok(LocalNode {
             run,
@@ -57,7 +57,7 @@ impl LocalNode {
 
     /// Returns the overlay addresses of all members, starting with this node's.
     fn members(&self) -> anyhow::Result<Vec<(NodeName, Vec<IpAddr>)>> {
-        let peers = target::connect(&self.run)?.peers()?;
+        let peers = node_selection::connect(&self.run)?.peers()?;
         let own = (self.status.node.clone(), self.status.mesh.addresses.clone());
         let peers = peers.into_iter().map(|peer| (peer.name, peer.addresses));
         let members = std::iter::once(own).chain(peers);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
+use crate::node::reload_guard::PROBATION_PERIOD;
+
 /// Resolution of the schedule.
 const TICK: Duration = Duration::from_secs(1);
 
@@ -50,8 +52,7 @@ pub(super) enum Job {
 const JOBS: [(Job, u64, Option<u64>); 16] = [
     // First, because later jobs read which nodes are live.
     (Job::Sessions, 0, Some(1)),
-    // Long enough for the first packets and for adopting k3s.
-    (Job::EndProbation, 3, None),
+    (Job::EndProbation, PROBATION_PERIOD.as_secs(), None),
     (Job::ServerSettings, 0, Some(1)),
     (Job::Maintenance, 0, Some(1)),
     (Job::Kubernetes, 0, Some(1)),

@@ -5,6 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::guard_message;
 
+/// The time for which a new binary must run: enough for the first packets and for adopting k3s.
+pub const PROBATION_PERIOD: Duration = Duration::from_secs(3);
+
 /// Time allowed for taking over after the exec, and again for passing probation. A loaded machine
 /// reads a binary slowly.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(45);

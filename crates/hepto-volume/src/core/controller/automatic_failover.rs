@@ -8,18 +8,12 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::context::{Context, TargetCheck};
 use crate::core::checks::{Group, Points, by_primary};
 use crate::core::placement::World;
-use crate::model::{Assignment, Lifecycle, OperationKind, Step};
+use crate::model::{Assignment, Lifecycle, OperationKind, Step, fence_time};
 
 /// Between checks of the targets, unless the failover delay is shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// The same after a check has failed, so that the warning ends soon after its cause.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Returns how long after the last grant a primary is certainly fenced: the lease time, with
-/// margins for a slower clock and for the time that freezing takes.
-pub fn fence_time(lease: Duration) -> Duration {
-    lease + lease / 10 + Duration::from_secs(2)
-}
 
 /// Returns whether a backup is from before `oldest`.
 pub fn is_too_old(points: &Points, oldest: Option<Timestamp>) -> bool {

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::core::view::View;
-use crate::message::{Delivery, Lease, SyncRequest, SyncResponse};
 use crate::model::{Assignment, LocalState, Now, Phase, Version, VolumeId};
+use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATION_INTERVAL: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hepto_diagnostic::diagnostic;
 
 use super::context::Context;
-use super::{automatic_failover, deleted, repair};
+use super::{automatic_failover, record_size, repair};
 use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
@@ -52,7 +52,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
             assignment.recipient = recipient.map(str::to_owned);
         }
     }
-    deleted::purge(&mut context.record, world);
+    record_size::purge(&mut context.record, world);
     let is_gone = |it: &Assignment| it.is_purged() && world.peers.holders(it.id()).next().is_none();
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);
     context.record.volumes.retain(|id, entry| {

@@ -6,11 +6,11 @@ use hepto_kube::storage::{Claim, Cluster, LocalVolume, StoredRecord};
 
 use super::*;
 use crate::core::node::{Node, Saved};
-use crate::message::{Delivery, SyncRequest};
 use crate::model::{
     Assignment, Cancel, Entry, Lifecycle, Operation, OperationKind, RestorePoint, Step, TaskId,
     Volume, VolumeId, fixtures,
 };
+use crate::requests::{Delivery, SyncRequest};
 
 /// Returns the record that follows one with this volume and operation.
 fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Record {
@@ -148,7 +148,7 @@ fn deleted_claim_expires_early_only_if_it_certainly_has_no_backup() {
 
 #[test]
 fn oldest_deleted_claim_above_the_limit_is_discarded() {
-    let ages = (0..=deleted::MAX_DELETED as u64).map(|index| 600 + 600 * index);
+    let ages = (0..=record_size::MAX_DELETED as u64).map(|index| 600 + 600 * index);
     let entries = ages.map(|age| deleted_entry(&age.to_string(), age, true));
     let entries: Vec<_> = entries.collect();
     let oldest = entries.last().unwrap().assignment.volume.name();

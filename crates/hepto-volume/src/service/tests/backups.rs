@@ -220,7 +220,7 @@ fn directory_that_cannot_be_checked_counts_as_missing() {
     let nodes = BOTH.map(|node| cluster.start(node));
     first_backup(&mut cluster);
     // A symbolic link to itself makes the check fail with ELOOP, while the directory stays intact.
-    let hidden = crate::guard::hide::hidden_path(&cluster.data("sleepy"));
+    let hidden = crate::fence::hide::hidden_path(&cluster.data("sleepy"));
     std::os::unix::fs::symlink(&hidden, &hidden).unwrap();
     cluster.wait_for_report("sleepy", |report| {
         report.state == LocalState::Missing && report.facts.is_unreadable

@@ -6,8 +6,8 @@ use hepto_restic::{Cgroup, Freeze};
 
 use super::*;
 use crate::clock::boot_time;
-use crate::guard::{self, Lock, Rule, Table};
-use crate::worker::freeze::{PodFreeze, Watchdog};
+use crate::fence::{self, Lock, Rule, Table};
+use crate::worker::thaw_watchdog::{PodFreeze, Watchdog};
 use crate::worker::{Priority, Role};
 
 #[test]
@@ -18,7 +18,7 @@ fn guard_fences_without_the_service_and_a_backup_node_lifts_the_fence() {
     let delay = |seconds| Some(Duration::from_secs(seconds));
     cluster.assign(&["sleepy"], |new| new.failover_delay = delay(3600));
     cluster.wait_for_state("sleepy", LocalState::Open);
-    wait_until("the guard starts", || guard::is_running(&run));
+    wait_until("the guard starts", || fence::is_running(&run));
 
     // A restart keeps the lease.
     stop(sleepy);
@@ -39,7 +39,7 @@ fn guard_fences_without_the_service_and_a_backup_node_lifts_the_fence() {
     cluster.assign(&["happy"], |_| ());
     wait_until("the lease is renewed", || data.is_dir());
     cluster.assign(&["sleepy"], |new| new.failover_delay = None);
-    wait_until("the guard exits", || !guard::is_running(&run));
+    wait_until("the guard exits", || !fence::is_running(&run));
     assert_eq!(read(&data), "first");
     [sleepy, happy].into_iter().for_each(stop);
 }
@@ -105,7 +105,7 @@ impl Pod {
     fn enforce(&self, rule: Rule) -> Lock {
         let lock = Lock::acquire(self.run()).unwrap();
         lock.write(&Table::from([(self.data(), rule)])).unwrap();
-        guard::enforce(&lock, &self.sandbox).unwrap();
+        fence::enforce(&lock, &self.sandbox).unwrap();
         lock
     }
 
@@ -198,10 +198,10 @@ fn as_root_guard_freezes_while_the_service_hangs_with_the_lock() {
 #[test]
 fn as_root_process_that_uses_a_volume_is_named() {
     Pod::in_each_hierarchy(|pod| {
-        let users = guard::pods::users(&pod.sandbox, &[pod.data()]).unwrap();
+        let users = fence::pods::users(&pod.sandbox, &[pod.data()]).unwrap();
         let start = format!("process {} (sleep) of the pod", pod.process.id());
         wait_until("the description", || {
-            let text = guard::pods::describe_process(users.pods.first().unwrap()).unwrap();
+            let text = fence::pods::describe_process(users.pods.first().unwrap()).unwrap();
             text.starts_with(&start) && text.ends_with("with UID 1")
         });
     });

@@ -4,8 +4,8 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
 use crate::core::checks;
-use crate::core::controller::automatic_failover::{fence_time, is_too_old};
-use crate::model::{OperationKind, RestorePoint, RestorePoints, Step};
+use crate::core::controller::automatic_failover::is_too_old;
+use crate::model::{OperationKind, RestorePoint, RestorePoints, Step, fence_time};
 
 impl<'a> Run<'_, 'a> {
     /// Returns the target, whether the failover is forced, and whether it is automatic.

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use hepto_diagnostic::{Code, Diagnostic};
 
 use super::*;
-use crate::message::RestoreCheck;
+use crate::requests::RestoreCheck;
 
 fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> RestoreCheck {
     RestoreCheck {

@@ -3,9 +3,9 @@
 
 use std::net::IpAddr;
 
-use crate::member::{Member, Selector};
+use crate::check_round::{Check, Round};
+use crate::checker_selection::{Member, Selector};
 use crate::message::CheckResult;
-use crate::round::{Check, Round};
 
 /// Slightly more than the interval between announcements.
 const FIRST_ROUND_DELAY: u64 = 12;

@@ -11,7 +11,7 @@ use hepto_kube::feature::{
 
 use super::own_node::read_setup;
 use super::state::StateExt;
-use crate::cluster::issuance;
+use crate::cluster::certificate_retry;
 use crate::rest::{self, Object, text};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ impl Reconciler for IngressIssuance {
         let client = &context.client;
         let settings = read_setup(client).await?.settings;
         let nodes = context.state.read(State::ingress_nodes);
-        for managed in issuance::list(client, &settings, &nodes).await? {
+        for managed in certificate_retry::list(client, &settings, &nodes).await? {
             self.replaced
                 .retain(|(server, _)| *server == managed.server);
             let certificate = &managed.certificate;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::limiter::{Limiter, MAX_RATE, MIN_RATES, Observation};
 use crate::meter::Meter;
-use crate::reflector::{Reflector, Sample, Signal};
+use crate::queueing_delay::{Reflector, Sample, Signal};
 use crate::{DOWN, UP};
 
 /// Time between calls of [`Controller::tick`] while it requests probes. Otherwise once per second

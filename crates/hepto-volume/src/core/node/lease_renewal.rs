@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::Node;
 use super::state::Entry;
-use crate::message::Lease;
 use crate::model::{Assignment, Now, Phase};
+use crate::requests::Lease;
 
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -33,7 +33,7 @@ pub(super) fn carry_over(entry: &mut Entry, old: Option<&Assignment>, new: &Assi
 }
 
 impl Node {
-    /// Returns the [`crate::message::RenewRequest`] requests that are due, by backup node. Send
+    /// Returns the [`crate::requests::RenewRequest`] requests that are due, by backup node. Send
     /// them concurrently.
     pub fn renewal_requests(&mut self, now: Now) -> BTreeMap<String, Vec<Lease>> {
         let mut requests = BTreeMap::<String, Vec<Lease>>::new();
@@ -74,7 +74,7 @@ impl Node {
         Some(times.min()?.max(self.next_renewal))
     }
 
-    /// Handles [`crate::message::RenewRequest`] from `peer`, and returns the grants.
+    /// Handles [`crate::requests::RenewRequest`] from `peer`, and returns the grants.
     pub fn renew(&mut self, peer: &str, mut requests: Vec<Lease>, now: Now) -> Vec<Lease> {
         requests.retain(|request| {
             self.assignment(request.volume).is_some_and(|it| {

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
-use super::admission::Verdict;
+use super::unauthenticated_limits::Verdict;
 use super::{Core, Output};
 use crate::seal::message::{Header, Kind};
 use crate::seal::probe::{FLAG_DIALLED, FLAG_LIMITED, Probe, ProbeResponse, REQUEST_MIN};

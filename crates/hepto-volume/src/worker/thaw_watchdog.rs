@@ -16,9 +16,9 @@ use hepto_restic::{Cgroup, Error, Freeze, freeze_all, mapped_inodes, thaw_all};
 use serde::{Deserialize, Serialize};
 
 use super::Role;
-use super::sys::{self, Priority};
+use super::priority::{self, Priority};
 use crate::clock::boot_time;
-use crate::guard::{Lock, hide, pods};
+use crate::fence::{Lock, hide, pods};
 use crate::launcher::Launcher;
 use crate::sandbox::Sandbox;
 
@@ -133,7 +133,7 @@ impl Freeze for PodFreeze {
         if pods.is_empty() {
             return Ok(());
         }
-        sys::set_priority(Priority::High);
+        priority::set_priority(Priority::High);
         let started = self.start_watchdog(pods, timeout);
         let frozen = started.map_err(Error::io("start a watchdog in", &self.run_directory))?;
         freeze_all(&self.frozen.insert(frozen).pods, timeout)
@@ -151,7 +151,7 @@ impl Freeze for PodFreeze {
             let _ = frozen.watchdog.wait();
             thawed.map(|()| is_in_time)
         });
-        sys::set_priority(self.priority);
+        priority::set_priority(self.priority);
         result
     }
 }

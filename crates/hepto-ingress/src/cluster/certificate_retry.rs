@@ -15,7 +15,7 @@ use kube::Client;
 use serde_json::{Value, json};
 
 use super::manifests::{CLUSTER_ISSUER, account_condition};
-use crate::model::certificate::{Failure, Issuance, is_staging, secret_pem};
+use crate::model::certificate_expiry::{Failure, Issuance, is_staging, secret_pem};
 use crate::model::node_status::IngressNode;
 use crate::model::object_names::ISSUER;
 use crate::model::setup::Settings;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::name::NodeName;
 
-use crate::member::Member;
+use crate::checker_selection::Member;
 use crate::message::CheckRequest;
 
 const MAX_RUNNING: usize = 16;

@@ -1,0 +1,4 @@
+//! The limit on the number of nodes.
+
+/// Maximum number of names, including our own.
+pub const MAX_NODES: usize = 256;
