@@ -12,7 +12,7 @@ use hepto_base::name::ClusterName;
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::Settings;
 use hepto_mesh::identity::Identity;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 
 mod memory;
 

@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use hepto_age as age;
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_fuzz as _;
 use hepto_master_snapshot::archive;
 use libfuzzer_sys::fuzz_target;

@@ -10,12 +10,12 @@ use hepto_fuzz::{cluster, identity, settings};
 use hepto_mesh::core::{
     Core, Effect, Input, MAX_NODES, Output, PeerChange, Saved, SavedMember, Session, Update,
 };
-use hepto_mesh::decision;
 use hepto_mesh::identity::digest;
 use hepto_mesh::internals::{Body, Envelope, Message};
 use hepto_mesh::invitation::Secret;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use hepto_mesh::record::{Content, Record, Sequence, Unverified};
+use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::seal::message::{HELLO_MIN, Header, Kind, Part, Sync, SyncWriter, TokenReply};
 use hepto_mesh::seal::{BODY_MAX, DATAGRAM_MAX, OVERHEAD, PROBE_MAX, Seal};
 use hepto_mesh::sealed_keys::Keys;
@@ -105,7 +105,7 @@ impl Harness {
         };
         let facts = node.report(now).facts;
         let name = "guest".parse().expect("a name");
-        let invited = decision::invite(&facts, 1 << 8, &name, &guest, &keys, CLOCK + 60);
+        let invited = revoke_accept_lock::invite(&facts, 1 << 8, &name, &guest, &keys, CLOCK + 60);
         let operator_statements: Vec<Statement> = invited
             .expect("the keys fit")
             .into_iter()

@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use hepto_fuzz::{cluster, identity};
 use hepto_mesh::core::{Core, Input, Saved};
-use hepto_mesh::decision;
 use hepto_mesh::identity::digest;
+use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::statement::{STATEMENT_MAX, Statement};
 use libfuzzer_sys::fuzz_target;
 
@@ -52,7 +52,7 @@ fuzz_target!(|data: &[u8]| {
     // A sequence that would make the clock overflow does not advance it.
     let is_huge = statement.content().sequence >= 1 << 62;
     assert!(is_huge || next > statement.content().sequence);
-    decision::close(&facts, next);
+    revoke_accept_lock::close(&facts, next);
     let saved = core.saved(now);
     assert_eq!(Saved::decode(&saved.encode(), &cluster()), Ok(saved));
 });

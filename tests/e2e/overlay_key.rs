@@ -1,7 +1,7 @@
 //! Nodes with different overlay keys.
 
 use hepto_base::name::ClusterName;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use hepto_tests::{Lab, NodeSpec, TIMEOUT, isolated, until, wait_for_mesh};
 use serde_json::Value;
 

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-use crate::secret;
+use crate::secret_file;
 
 /// A DNS name that the node keeps pointing to its public addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,16 +20,20 @@ pub struct Ddns {
 }
 
 impl Ddns {
-    /// Reads the token. Like [`secret::read_lenient`], returns a wrong mode or owner with it.
+    /// Reads the token. Like [`secret_file::read_lenient`], returns a wrong mode or owner with it.
     ///
     /// # Errors
     /// The file is missing or unreadable, or is not a single line of text.
-    pub fn read_token(&self) -> Result<(Zeroizing<String>, Option<secret::Error>), Diagnostic> {
+    pub fn read_token(
+        &self,
+    ) -> Result<(Zeroizing<String>, Option<secret_file::Error>), Diagnostic> {
         let path = self.token_file.display();
-        match secret::read_lenient(&self.token_file) {
+        match secret_file::read_lenient(&self.token_file) {
             Ok((token, exposed)) if is_valid_token(&token) => Ok((token, exposed)),
-            Ok(_) | Err(secret::Error::Content(_)) => Err(diagnostic!(E_DDNS_TOKEN::content, path)),
-            Err(secret::Error::Absent(_) | secret::Error::Empty(_)) => {
+            Ok(_) | Err(secret_file::Error::Content(_)) => {
+                Err(diagnostic!(E_DDNS_TOKEN::content, path))
+            }
+            Err(secret_file::Error::Absent(_) | secret_file::Error::Empty(_)) => {
                 Err(diagnostic!(E_DDNS_TOKEN::missing, path))
             }
             Err(error) => Err(error.into()),

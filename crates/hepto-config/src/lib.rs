@@ -2,7 +2,7 @@
 //!
 //! `load` reads the file and `file` defines its raw structure. `syntax` reports syntax and type
 //! errors, and `check` semantic errors. `diagnostic` renders both, and `mention` formats the
-//! settings that they refer to. No unvalidated value leaves this crate. [`secret`] reads and writes
+//! settings that they refer to. No unvalidated value leaves this crate. [`secret_file`] reads and writes
 //! the key files that a config names, [`text_file`] decodes hand-edited files, and [`paths`]
 //! locates a node's files on its host.
 //!
@@ -22,7 +22,7 @@ mod mention;
 mod network;
 mod owner_settings;
 pub mod paths;
-pub mod secret;
+pub mod secret_file;
 mod shared_settings;
 mod show;
 mod syntax;
@@ -39,7 +39,7 @@ use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::units;
 use hepto_k3s_settings::source;
 use hepto_mesh::address::Prefixes;
-use hepto_mesh::key::{AgentKey, ClusterKey, OverlayKey};
+use hepto_mesh::key_derivation::{AgentKey, ClusterKey, OverlayKey};
 use ipnet::IpNet;
 
 use crate::paths::RunDirectory;

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hepto_config::SpannedDiagnostic;
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_config::text_file;
 use hepto_diagnostic::{Text, diagnostic, text};
 

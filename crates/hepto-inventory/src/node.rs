@@ -8,7 +8,7 @@ use blake2::{Blake2s256, Digest};
 use hepto_config::SpannedDiagnostic;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use hepto_mesh::core::MAX_NODES;
-use hepto_mesh::key::{ClusterKey, OverlayKey};
+use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use ipnet::IpNet;
 use zeroize::Zeroizing;
 

@@ -18,7 +18,7 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use hepto_base::Timestamp;
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
@@ -248,7 +248,7 @@ pub(crate) fn write<W: Write>(
     };
     let metadata = serde_json::to_vec_pretty(&inputs.metadata)?;
     packer.buffer(METADATA_ENTRY, 0o600, &metadata)?;
-    let key = hepto_config::secret::read(inputs.overlay_key).map_err(io::Error::other)?;
+    let key = hepto_config::secret_file::read(inputs.overlay_key).map_err(io::Error::other)?;
     packer.buffer(OVERLAY_KEY, 0o600, key.as_bytes())?;
     packer.buffer(CLUSTER_KEY, 0o600, inputs.cluster_key.as_bytes())?;
     packer.buffer(CONFIG, 0o600, &fs::read(inputs.config)?)?;

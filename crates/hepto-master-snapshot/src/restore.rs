@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::Timestamp;
 use hepto_base::atomic_file;
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::{cluster_reset, datastore, etcd_snapshot};
@@ -46,7 +46,7 @@ pub struct Restored {
 /// # Errors
 /// `E-KEY-…` if the file is readable by others or contains no age key.
 pub fn operator_keys(path: &Path) -> Result<Vec<hepto_age::Identity>, Diagnostic> {
-    operator_keys_in(&hepto_config::secret::read(path)?, path)
+    operator_keys_in(&hepto_config::secret_file::read(path)?, path)
 }
 
 /// Like [`operator_keys`], for text that was read from `path`.

@@ -18,7 +18,7 @@ use rand_core::CryptoRng;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use crate::key::{base32, from_base32, hmac};
+use crate::key_derivation::{base32, from_base32, hmac};
 
 const FILE: &str = "node.key";
 

@@ -26,7 +26,7 @@ pub(crate) use redeem::{Guest, Response};
 pub use redeem::{Redeem, RedeemError, Redeemed, redeem};
 
 use crate::identity::Identity;
-use crate::key::{hmac, message};
+use crate::key_derivation::{hmac, message};
 use hepto_base::name::ClusterName;
 
 /// Whether a datagram has the header and size of a guest's request.

@@ -10,15 +10,15 @@
 pub mod address;
 mod anchor;
 pub mod core;
-pub mod decision;
 pub mod identity;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
 pub mod invitation;
-pub mod key;
+pub mod key_derivation;
 pub mod path_query;
 pub mod record;
+pub mod revoke_accept_lock;
 pub mod rotation;
 pub mod seal;
 pub mod sealed_keys;

@@ -11,7 +11,7 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 
 use crate::core::BootId;
-use crate::key::DerivedKeys;
+use crate::key_derivation::DerivedKeys;
 use crate::seal::message::{Header, Hello, Kind, TokenReply};
 use crate::seal::probe::{FLAG_DIALLED, Probe};
 use crate::seal::token::{NONE, Token};

@@ -12,9 +12,9 @@ use std::time::Duration;
 use rand_core::CryptoRng;
 use zeroize::Zeroizing;
 
-use crate::decision::{Facts, Node, node_statement, withdraw};
 use crate::identity::Identity;
-use crate::key::{OverlayKey, hmac};
+use crate::key_derivation::{OverlayKey, hmac};
+use crate::revoke_accept_lock::{Facts, Node, node_statement, withdraw};
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, REPLACED_MAX, StatementKind, Tail};
 use hepto_base::name::NodeName;
@@ -127,7 +127,7 @@ fn share_secret(own: &Identity, other: &[u8; 32]) -> Option<Zeroizing<[u8; 32]>>
 mod tests {
     use super::*;
     use crate::core::testing;
-    use crate::decision::{KeyInfo, LogFacts};
+    use crate::revoke_accept_lock::{KeyInfo, LogFacts};
     use crate::statement::NOBODY;
     use rand_chacha::ChaCha20Rng;
     use rand_core::SeedableRng;

@@ -14,7 +14,7 @@ pub mod token;
 use chacha20poly1305::aead::{Aead, Payload};
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 
-use crate::key::DerivedKeys;
+use crate::key_derivation::DerivedKeys;
 
 /// Maximum datagram size in bytes.
 pub const DATAGRAM_MAX: usize = 1200;
@@ -116,7 +116,7 @@ impl Seal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::key::OverlayKey;
+    use crate::key_derivation::OverlayKey;
 
     fn keys(text: &str) -> DerivedKeys {
         let key: OverlayKey = text.parse().expect("valid key");

@@ -7,7 +7,7 @@
 
 use zeroize::Zeroizing;
 
-use crate::key::{AgentKey, OverlayKey, hmac};
+use crate::key_derivation::{AgentKey, OverlayKey, hmac};
 
 /// Size of the ciphertext in bytes.
 pub const LENGTH: usize = 32 + 20;
@@ -77,7 +77,7 @@ mod tests {
         let overlay: OverlayKey = "abcdefghijklmnopqrstuvwxyz012345"
             .parse()
             .expect("valid key");
-        let cluster: crate::key::ClusterKey = "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345"
+        let cluster: crate::key_derivation::ClusterKey = "ABCDEFGHIJKLMNOPQRSTUVWXYZ012345"
             .parse()
             .expect("valid key");
         for agent in [None, Some(cluster.agent(&testing::cluster()))] {

@@ -205,7 +205,7 @@ pub struct Tail {
     /// The ephemeral X25519 public key that sealed the shares.
     pub sealer: Option<[u8; 32]>,
     /// Overlay keys that are replaced, each by the start of its
-    /// [digest](crate::key::OverlayKey::digest); at most [`REPLACED_MAX`].
+    /// [digest](crate::key_derivation::OverlayKey::digest); at most [`REPLACED_MAX`].
     pub replaced: Vec<[u8; 4]>,
     /// Prefix of the identity of the node that prepared the decision. It keeps concurrent decisions
     /// distinct. Releases that merge statements by sequence alone do not write it.

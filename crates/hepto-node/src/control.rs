@@ -17,7 +17,7 @@ use hepto_base::process::Process;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::MasterSnapshot;
 use hepto_mesh::core::Enforcement;
-use hepto_mesh::decision::Facts;
+use hepto_mesh::revoke_accept_lock::Facts;
 use rustix::net::sockopt::socket_peercred;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader as AsyncBufReader};

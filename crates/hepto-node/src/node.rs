@@ -43,7 +43,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::sync::Arc;
 
-use hepto_config::{Config, FirewallMode, secret};
+use hepto_config::{Config, FirewallMode, secret_file};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, log};
 use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh::identity::{Identity, IdentityError};
@@ -341,7 +341,7 @@ pub fn has_run(config: &Config) -> bool {
 /// Loads or creates the node's keys. Wrong permissions, which are common after copying a storage
 /// directory, are repaired automatically: the parent directory is accessible only to root.
 fn load_identity(directory: &Path) -> Result<Identity, IdentityError> {
-    let load = || Identity::load_or_create(directory, &mut secret::SystemRandom);
+    let load = || Identity::load_or_create(directory, &mut secret_file::SystemRandom);
     match load() {
         Err(IdentityError::Exposed { path, mode }) => {
             let repaired = chown(&path, Some(geteuid().as_raw()), None)

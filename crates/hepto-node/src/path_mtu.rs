@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use hepto_mesh::core::BootId;
-use hepto_mesh::key::DerivedKeys;
+use hepto_mesh::key_derivation::DerivedKeys;
 use hepto_net::Netns;
 use schemars::JsonSchema;
 use serde::Serialize;

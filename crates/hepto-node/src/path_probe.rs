@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use derive_more::Display;
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_mesh::core::BootId;
-use hepto_mesh::key::DerivedKeys;
+use hepto_mesh::key_derivation::DerivedKeys;
 use hepto_mesh::path_query::{PathQuery, PathResponse};
 use hepto_mesh::seal::MAGIC;
 use hepto_mesh::seal::probe::REQUEST_MIN;

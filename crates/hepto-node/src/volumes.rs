@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow};
 use hepto_config::paths::RunDirectory;
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_k3s::api_target;
 use hepto_kube::node_local_volumes::{self, Volume, Volumes};
 use hepto_kube::{Role, blocking};

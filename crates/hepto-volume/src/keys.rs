@@ -4,7 +4,7 @@
 
 use std::io::Write;
 
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_restic::Password;
 use hmac::{KeyInit, Mac, SimpleHmac};
 use sha2::Sha256;

@@ -10,7 +10,7 @@ use super::node::{is_system_directory, overlap, resolve};
 use super::units::explain;
 use crate::file::{BackupSection, Text};
 use crate::paths::BACKUP_DIRECTORY;
-use crate::secret::quote;
+use crate::secret_file::quote;
 use crate::{Backup, Node};
 
 /// The reason why a node does not run the volume service.

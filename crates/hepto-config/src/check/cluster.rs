@@ -7,14 +7,14 @@ use std::str::FromStr;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_mesh::identity::parse_fingerprint;
-use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
+use hepto_mesh::key_derivation::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use zeroize::Zeroizing;
 
 use super::network::is_reachable;
 use super::{Checker, KeyFilePolicy, SpannedDiagnostic, k3s};
 use crate::DEFAULT_PORT;
 use crate::file::{ClusterSection, File, Text};
-use crate::secret::{self, SystemRandom, quote};
+use crate::secret_file::{self, SystemRandom, quote};
 use crate::{Anchor, ClusterSecret, KeyFiles, Masters};
 
 /// The maximum length of a DNS name (RFC 1035 §3.1), in bytes.
@@ -291,7 +291,7 @@ fn key_file(
         return checker.reject(text, diagnostic);
     }
     checker.host_interfaces?;
-    match secret::read_lenient(path) {
+    match secret_file::read_lenient(path) {
         Ok((key, exposed)) => {
             // Not fatal: a node that has run before has already used this key.
             if let Some(error) = exposed {
@@ -299,7 +299,7 @@ fn key_file(
             }
             Some((path.to_owned(), key))
         }
-        Err(secret::Error::Absent(_) | secret::Error::Empty(_))
+        Err(secret_file::Error::Absent(_) | secret_file::Error::Empty(_))
             if checker.key_files == KeyFilePolicy::Pending =>
         {
             // This is 32 letters and digits, which is a valid key of any kind.
@@ -312,12 +312,12 @@ fn key_file(
     }
 }
 
-fn key_file_error(error: &secret::Error, purpose: &str) -> SpannedDiagnostic {
+fn key_file_error(error: &secret_file::Error, purpose: &str) -> SpannedDiagnostic {
     let mut diagnostic = error.diagnostic();
-    if let secret::Error::Absent(path) | secret::Error::Empty(path) = error {
+    if let secret_file::Error::Absent(path) | secret_file::Error::Empty(path) = error {
         let path = quote(path);
         let mut command = format!("hepto-node keys generate {purpose} --out {path}");
-        if matches!(error, secret::Error::Empty(_)) {
+        if matches!(error, secret_file::Error::Empty(_)) {
             // `keys generate` never overwrites a file.
             command = format!("rm {path}; {command}");
         }
@@ -330,7 +330,7 @@ fn key_file_error(error: &secret::Error, purpose: &str) -> SpannedDiagnostic {
     }
     let diagnostic = SpannedDiagnostic::new(diagnostic);
     match error {
-        secret::Error::Content(_) | secret::Error::Empty(_) => diagnostic,
+        secret_file::Error::Content(_) | secret_file::Error::Empty(_) => diagnostic,
         _ => diagnostic.caused_by_host(),
     }
 }

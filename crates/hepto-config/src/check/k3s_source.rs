@@ -13,7 +13,7 @@ use hepto_k3s_settings::source::{ARCHIVE_EXTENSIONS, Archive, Embedded, Source};
 use super::{Checker, SpannedDiagnostic};
 use crate::default_k3s;
 use crate::file::{K3sSection, Text};
-use crate::secret::quote;
+use crate::secret_file::quote;
 
 /// Returns the configured source. `embedded` is the binary in this build, if any.
 pub(super) fn source(

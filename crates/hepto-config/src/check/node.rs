@@ -15,7 +15,7 @@ use crate::Node;
 use crate::defaults::DEFAULT_STORAGE;
 use crate::file::{NodeSection, Text};
 use crate::paths::CLUSTER_FILE;
-use crate::secret::quote;
+use crate::secret_file::quote;
 
 /// The maximum name length that the original hepto guide recommends.
 const RECOMMENDED_NAME_LEN: usize = 10;

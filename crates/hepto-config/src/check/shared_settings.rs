@@ -7,12 +7,12 @@ use anyhow::anyhow;
 use hepto_base::name::ClusterName;
 use hepto_k3s_settings::server_settings::ServerSettings;
 use hepto_mesh::identity::format_fingerprint;
-use hepto_mesh::key::{AgentKey, ClusterKey, KeyError, OverlayKey};
+use hepto_mesh::key_derivation::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use ipnet::IpNet;
 
 use super::{Checker, Report, cluster, cluster_networks, k3s, network, node, validate};
 use crate::file::{ClusterSection, File, Text};
-use crate::secret;
+use crate::secret_file;
 use crate::shared_settings::{SERVER_ARGS, SharedSettings};
 
 /// Extracts the settings from a config's text. Accesses nothing on this host except the key files,
@@ -106,7 +106,7 @@ fn agent(file: &ClusterSection, cluster: &ClusterName) -> Option<anyhow::Result<
 }
 
 fn read<T: std::str::FromStr<Err = KeyError>>(file: &Text) -> anyhow::Result<T> {
-    let key = secret::read(Path::new(file.get_ref()))?;
+    let key = secret_file::read(Path::new(file.get_ref()))?;
     key.parse()
         .map_err(|error: KeyError| anyhow!("{error}; {}", error.diagnostic().fix_or_default()))
 }

@@ -1,4 +1,4 @@
-//! Timeouts and intervals of the lifecycle.
+//! Timeouts and intervals of the lifecycle. The config key `k3s.upgrade_timeout` overrides `upgrade`.
 
 use std::time::Duration;
 

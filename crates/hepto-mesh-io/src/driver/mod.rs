@@ -29,7 +29,7 @@ use hepto_base::name::{ClusterName, NodeName};
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::{self, Anchor, Core, Effect, Saved, Update};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use peer_store_file::PeerStoreFile;
 
 /// Capacity of the event channel. Further events go to the driver's backlog; when that is full too,

@@ -9,7 +9,7 @@ use super::keyring::Keyring;
 use super::operator::BATCH_TIMEOUT;
 use super::peer_store_format::{EarlierKey, KeyHistory};
 use super::{Core, Notice, Output};
-use crate::key::OverlayKey;
+use crate::key_derivation::OverlayKey;
 use crate::rotation;
 use crate::statement::Content;
 use hepto_base::name::NodeName;

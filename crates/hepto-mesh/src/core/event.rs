@@ -10,7 +10,7 @@ use super::notice::Notice;
 use super::offline_timeout::{LIVENESS_TIMEOUT, SESSION_LIFETIME};
 use crate::address::Prefixes;
 use crate::anchor::Anchor;
-use crate::key::DerivedKeys;
+use crate::key_derivation::DerivedKeys;
 use crate::record::Datastore;
 use hepto_base::name::{ClusterName, NodeName};
 

@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use super::Core;
 use super::trust::Holder;
-use crate::decision::{Facts, Invitation, LogFacts, Node};
-use crate::key::short_digest;
+use crate::key_derivation::short_digest;
 use crate::record::Record;
+use crate::revoke_accept_lock::{Facts, Invitation, LogFacts, Node};
 use crate::statement::Content;
 
 impl Core {

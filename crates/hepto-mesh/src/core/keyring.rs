@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::decision::KeyInfo;
-use crate::key::{DerivedKeys, OverlayKey};
+use crate::key_derivation::{DerivedKeys, OverlayKey};
+use crate::revoke_accept_lock::KeyInfo;
 use crate::seal::Seal;
 
 /// Max keys that are accepted at once.

@@ -94,7 +94,7 @@ use trust::{Authorities, StatementOutcome, Trust};
 use unauthenticated_limits::Admission;
 
 use crate::identity::{Identity, fingerprint};
-use crate::key::OverlayKey;
+use crate::key_derivation::OverlayKey;
 use crate::record::{
     Content, Datastore, Endpoint, EndpointKind, Record, RecordError, Unverified, tail,
 };

@@ -22,7 +22,7 @@ use blake2::{Blake2s256, Digest};
 use hepto_base::ByteReader;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 
-use crate::key::OverlayKey;
+use crate::key_derivation::OverlayKey;
 use crate::record::{Record, Unverified};
 use crate::statement::Statement;
 use hepto_base::name::{ClusterName, NodeName};

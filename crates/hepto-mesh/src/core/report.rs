@@ -12,9 +12,9 @@ use super::trust::Holder;
 use super::unreachable::Unreachable;
 use super::{Core, peer_store};
 use crate::anchor::Anchor;
-use crate::decision::Facts;
 use crate::identity::fingerprint;
 use crate::record::{Content, Endpoint};
+use crate::revoke_accept_lock::Facts;
 use hepto_base::name::NodeName;
 
 /// A copy of the core's state.

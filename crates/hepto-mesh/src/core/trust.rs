@@ -26,9 +26,9 @@ use merge::View;
 
 use super::peer_store_format::LoggedStatement;
 use super::refusal::Refusal;
-use crate::decision::Revocation;
-use crate::key::{OverlayKey, short_digest};
+use crate::key_derivation::{OverlayKey, short_digest};
 use crate::record::Content as Record;
+use crate::revoke_accept_lock::Revocation;
 use crate::statement::StatementKind::{Accept, Invite, Keys, Lock, Revoke, Rotate};
 use crate::statement::{CLOSED, Content, DecisionId, NOBODY, Statement, StatementKind};
 use hepto_base::name::NodeName;

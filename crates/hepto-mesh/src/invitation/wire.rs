@@ -20,7 +20,7 @@ use rand_core::CryptoRng;
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
 
-use crate::key::hmac;
+use crate::key_derivation::hmac;
 use crate::seal::token::Token;
 use crate::statement::STATEMENT_MAX;
 

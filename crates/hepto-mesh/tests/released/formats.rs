@@ -11,7 +11,7 @@ use hepto_base::name::ClusterName;
 use hepto_mesh::address::{Addressing, Prefixes};
 use hepto_mesh::core::{Saved, SavedMember};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::key::{ClusterKey, DerivedKeys, OverlayKey};
+use hepto_mesh::key_derivation::{ClusterKey, DerivedKeys, OverlayKey};
 use hepto_mesh::record::{Content, Endpoint, EndpointKind, FLAG_SETTLED, Record, Sequence};
 use hepto_mesh::seal::Seal;
 use hepto_mesh::seal::message::{Header, Hello, Item, Kind, Part, Sync, SyncWriter, TokenReply};

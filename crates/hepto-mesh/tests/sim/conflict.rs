@@ -3,8 +3,8 @@
 
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{Conflict, Holder, Input};
-use hepto_mesh::decision;
 use hepto_mesh::identity::{Identity, digest};
+use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::statement::Statement;
 
 use crate::rotation::restart;
@@ -42,13 +42,13 @@ pub fn conflicts(world: &World, node: usize) -> Vec<Conflict> {
 
 fn revoke_at(world: &mut World, master: usize, node: &str) {
     decide_at(world, master, |facts, sequence| {
-        decision::revoke(facts, sequence, &name(node)).expect("the revocation fits")
+        revoke_accept_lock::revoke(facts, sequence, &name(node)).expect("the revocation fits")
     });
 }
 
 fn accept_at(world: &mut World, master: usize, node: &str) {
     decide_at(world, master, |facts, sequence| {
-        decision::accept(facts, sequence, &name(node)).expect("the acceptance fits")
+        revoke_accept_lock::accept(facts, sequence, &name(node)).expect("the acceptance fits")
     });
 }
 
@@ -61,7 +61,7 @@ fn set_masters(world: &mut World, node: usize, masters: &[&str]) {
 fn dispute(seed: u64) -> World {
     let mut world = masters(seed, 5, 3);
     if seed >= 3 {
-        decide(&mut world, decision::close);
+        decide(&mut world, revoke_accept_lock::close);
         world.advance(seconds(10));
     }
     split(&mut world, &[1, 4]);
@@ -176,7 +176,7 @@ fn new_master_that_missed_a_revocation_adopts_it_and_a_member_has_the_rest_confi
             conflicts(&world, 1)[0],
             Conflict::Disagreement { .. }
         ));
-        let contents = decision::confirm(&world.nodes[2].report(world.now).facts);
+        let contents = revoke_accept_lock::confirm(&world.nodes[2].report(world.now).facts);
         decide_at(&mut world, 1, |_, _| contents);
         assert_resolved(&mut world, &[1, 2], &[3]);
         assert!(world.nodes[1].report(world.now).closed);
@@ -210,11 +210,13 @@ fn operator_key_settles_a_dispute_that_an_offline_master_has_confirmed() {
         for is_accept in [true, false] {
             let facts = world.nodes[3].report(world.now).facts;
             let contents = match is_accept {
-                true => {
-                    decision::accept(&facts, facts.next_sequence(&operator.public()), &name("n0"))
-                        .unwrap()
-                }
-                false => decision::confirm(&facts),
+                true => revoke_accept_lock::accept(
+                    &facts,
+                    facts.next_sequence(&operator.public()),
+                    &name("n0"),
+                )
+                .unwrap(),
+                false => revoke_accept_lock::confirm(&facts),
             };
             for content in contents {
                 world.input(
@@ -234,8 +236,8 @@ fn accept_does_not_restore_a_revoked_master_that_has_not_applied() {
     revoke(&mut world, "n1");
     let facts = world.nodes[0].report(world.now).facts;
     assert_eq!(
-        decision::accept(&facts, 512, &name("n1")),
-        Err(decision::DecisionError::NoApplicant(name("n1")))
+        revoke_accept_lock::accept(&facts, 512, &name("n1")),
+        Err(revoke_accept_lock::DecisionError::NoApplicant(name("n1")))
     );
 }
 
@@ -245,10 +247,10 @@ fn each_of_two_revocations_signed_together_locks_the_cluster() {
     let facts = world.nodes[0].report(world.now).facts;
     for node in ["n2", "n3"] {
         decide(&mut world, |_, _| {
-            decision::revoke(&facts, 256, &name(node)).unwrap()
+            revoke_accept_lock::revoke(&facts, 256, &name(node)).unwrap()
         });
         assert!(world.nodes[0].report(world.now).closed);
-        decide(&mut world, decision::open);
+        decide(&mut world, revoke_accept_lock::open);
     }
 }
 
@@ -260,7 +262,7 @@ fn node_that_joined_during_a_lock_is_dropped_everywhere() {
         split(&mut world, &[0]);
         world.boot(late);
         world.wait_connected(seconds(20), "it joins", &[1, 2, 3, 4]);
-        decide(&mut world, decision::close);
+        decide(&mut world, revoke_accept_lock::close);
         world.blackholed.clear();
         assert_resolved(&mut world, &[0, 1, 2, 3], &[late]);
     });
@@ -313,7 +315,7 @@ fn flood_of_statements_neither_blocks_nor_hides_a_revocation() {
     let mut world = masters(1, 4, 2);
     let flooder = world.nodes[1].identity.clone();
     let flood: Vec<Vec<u8>> = (0..2100)
-        .flat_map(|number| decision::withdraw(256 + number, &name("guest")))
+        .flat_map(|number| revoke_accept_lock::withdraw(256 + number, &name("guest")))
         .map(|content| {
             Statement::sign(content, &cluster(), &flooder)
                 .raw()

@@ -120,8 +120,9 @@ fn a_node_with_a_wrong_key_never_appears_and_disturbs_nobody() {
         // First a wrong key with another key ID, then one whose ID collides.
         let keys =
             (0..10_000).map(|number| format!("wrong{number:027}").parse().expect("valid key"));
-        let mut derived =
-            keys.map(|key: hepto_mesh::key::OverlayKey| key.derive(&crate::world::cluster()));
+        let mut derived = keys.map(|key: hepto_mesh::key_derivation::OverlayKey| {
+            key.derive(&crate::world::cluster())
+        });
         world.nodes[2].settings.keys = derived
             .find(|keys| (keys.key_id == own) == same_id)
             .expect("one in 256");

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{Holder, Input, Notice};
-use hepto_mesh::decision::{self, Facts};
 use hepto_mesh::identity::{Identity, digest};
 use hepto_mesh::invitation::Secret;
 use hepto_mesh::record::Record;
+use hepto_mesh::revoke_accept_lock::{self, Facts};
 use hepto_mesh::seal::message::{FLAG_REFUSED, Part};
 use hepto_mesh::sealed_keys::Keys;
 use hepto_mesh::statement::{CLOSED, Content, NOBODY, Statement, StatementKind, Tail};
@@ -111,22 +111,24 @@ impl Scenario {
         let about = name(&format!("n{node}"));
         let guest = name("guest");
         match self.world.random_below(6) {
-            0 => drop(self.decide(decision::close)),
-            1 => drop(self.decide(decision::open)),
+            0 => drop(self.decide(revoke_accept_lock::close)),
+            1 => drop(self.decide(revoke_accept_lock::open)),
             2 if self.revoked.contains(&node) => {
-                let build = |facts: &Facts, sequence| decision::accept(facts, sequence, &about);
+                let build =
+                    |facts: &Facts, sequence| revoke_accept_lock::accept(facts, sequence, &about);
                 if self.decide(|facts, sequence| build(facts, sequence).unwrap_or_default()) {
                     self.revoked.remove(&node);
                 }
             }
             2 | 3 if self.members().len() > 3 => {
-                let build = |facts: &Facts, sequence| decision::revoke(facts, sequence, &about);
+                let build =
+                    |facts: &Facts, sequence| revoke_accept_lock::revoke(facts, sequence, &about);
                 if self.decide(|facts, sequence| build(facts, sequence).unwrap_or_default()) {
                     self.revoked.insert(node);
                     self.ever_revoked.insert(node);
                 }
             }
-            4 => drop(self.decide(|_, sequence| decision::withdraw(sequence, &guest))),
+            4 => drop(self.decide(|_, sequence| revoke_accept_lock::withdraw(sequence, &guest))),
             _ => {
                 let secret = Secret::generate(&mut self.world.rng);
                 self.decide(|facts, sequence| invitation(facts, sequence, &secret));
@@ -282,7 +284,7 @@ fn invitation(facts: &Facts, sequence: u64, secret: &Secret) -> Vec<Content> {
         agent: None,
     };
     let until = 2_000_000_000;
-    let invited = decision::invite(facts, sequence, &name("guest"), secret, &keys, until);
+    let invited = revoke_accept_lock::invite(facts, sequence, &name("guest"), secret, &keys, until);
     invited.expect("the keys have room")
 }
 
@@ -290,7 +292,7 @@ fn invitation(facts: &Facts, sequence: u64, secret: &Secret) -> Vec<Content> {
 fn forged_statements_are_never_stored() {
     seeds(60, |seed| {
         let mut scenario = Scenario::new(seed);
-        scenario.decide(decision::open);
+        scenario.decide(revoke_accept_lock::open);
         scenario.attack(1);
         let counters = scenario.world.nodes[1].report(scenario.world.now).counters;
         assert!(counters.statements_refused > 0, "{counters:?}");

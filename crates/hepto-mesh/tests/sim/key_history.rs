@@ -3,8 +3,8 @@
 
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{Conflict, Input};
-use hepto_mesh::decision;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
+use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::statement::Statement;
 use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
@@ -31,7 +31,7 @@ fn node_accepted_after_a_rotation_gets_the_key_from_a_peer() {
         world.advance(seconds(100));
         assert!(!have_new_key(&world, &[3]), "it is revoked");
         decide(&mut world, |facts, sequence| {
-            decision::accept(facts, sequence, &name("n3")).unwrap()
+            revoke_accept_lock::accept(facts, sequence, &name("n3")).unwrap()
         });
         world.wait_until(seconds(30), "n3 has the key", |world| {
             have_new_key(world, &[0, 1, 2, 3])
@@ -46,7 +46,7 @@ fn node_accepted_after_a_rotation_gets_the_key_from_a_peer() {
 fn rotation_that_overtakes_a_revocation_does_not_leak_the_key() {
     seeds(5, |seed| {
         let mut world = masters(seed, 4, 1);
-        decide(&mut world, decision::close);
+        decide(&mut world, revoke_accept_lock::close);
         world.advance(seconds(10));
         split(&mut world, &[0]);
         revoke(&mut world, "n3");

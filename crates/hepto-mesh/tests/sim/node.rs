@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use hepto_base::name::NodeName;
 use hepto_mesh::core::{Core, Notice, Report, Settings};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 
 use crate::tunnel::Tunnel;
 

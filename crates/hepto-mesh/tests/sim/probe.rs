@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use hepto_mesh::path_query::{PathQuery, PathResponse};
 use hepto_mesh::seal::Seal;
 use hepto_mesh::seal::message::{Header, Kind};

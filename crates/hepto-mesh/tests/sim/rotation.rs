@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use hepto_diagnostic::Code;
-use hepto_mesh::decision::Facts;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
+use hepto_mesh::revoke_accept_lock::Facts;
 use hepto_mesh::rotation;
 use hepto_mesh::statement::{Content, StatementKind};
 use rand_chacha::ChaCha20Rng;

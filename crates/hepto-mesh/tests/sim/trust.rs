@@ -3,8 +3,8 @@
 
 use hepto_diagnostic::Code;
 use hepto_mesh::core::{Input, Notice};
-use hepto_mesh::decision::{self, Facts};
 use hepto_mesh::identity::Identity;
+use hepto_mesh::revoke_accept_lock::{self, Facts};
 use hepto_mesh::statement::{Content, Statement};
 
 use crate::lifecycle::connected_cluster;
@@ -33,7 +33,7 @@ pub fn decide_at(
 
 pub fn revoke(world: &mut World, node: &str) {
     decide(world, |facts, sequence| {
-        decision::revoke(facts, sequence, &name(node)).expect("node exists")
+        revoke_accept_lock::revoke(facts, sequence, &name(node)).expect("node exists")
     });
 }
 
@@ -135,7 +135,7 @@ fn accept_gives_the_name_to_the_applicant() {
             "the name is another identity's"
         );
         decide(&mut world, |facts, sequence| {
-            decision::accept(facts, sequence, &name("n3")).expect("node has applied")
+            revoke_accept_lock::accept(facts, sequence, &name("n3")).expect("node has applied")
         });
         world.wait_connected(seconds(20), "it is a member", &[0, 1, 2, 3]);
         let found = world.nodes[1].report(world.now).members;
@@ -150,7 +150,7 @@ fn closed_cluster_admits_accepted_nodes_and_keeps_offline_members() {
         let mut world = connected_cluster(seed, 4);
         world.advance(seconds(60));
         world.kill(2);
-        decide(&mut world, decision::close);
+        decide(&mut world, revoke_accept_lock::close);
         let late = world.add(world.settings("late", &[World::address(0)]));
         world.boot(late);
         world.advance(seconds(30));
@@ -159,10 +159,10 @@ fn closed_cluster_admits_accepted_nodes_and_keeps_offline_members() {
         world.boot(2);
         world.wait_connected(seconds(20), "n2 is back", &[0, 1, 2, 3]);
         decide(&mut world, |facts, sequence| {
-            decision::accept(facts, sequence, &name("late")).expect("node has applied")
+            revoke_accept_lock::accept(facts, sequence, &name("late")).expect("node has applied")
         });
         world.wait_connected(seconds(30), "it is admitted", &[0, 1, 2, 3, 4]);
-        decide(&mut world, decision::open);
+        decide(&mut world, revoke_accept_lock::open);
         let later = world.add(world.settings("later", &[World::address(0)]));
         world.advance(seconds(10));
         world.boot(later);
@@ -182,7 +182,7 @@ fn forgotten_node_is_removed_and_rejoins_as_new() {
         world.kill(3);
         world.advance(seconds(30));
         decide(&mut world, |facts, sequence| {
-            decision::forget(facts, sequence, &name("n3")).expect("node exists")
+            revoke_accept_lock::forget(facts, sequence, &name("n3")).expect("node exists")
         });
         world.wait_until(seconds(20), "all forget it", |world| {
             is_excluded(world, &[0, 1, 2], 3)

@@ -10,7 +10,7 @@ use hepto_base::name::{ClusterName, NodeName};
 use hepto_mesh::address::Prefixes;
 use hepto_mesh::core::{Anchor, Core, Input, Saved, Settings, Update};
 use hepto_mesh::identity::Identity;
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use rand_chacha::ChaCha20Rng;
 use rand_core::{Rng, SeedableRng};
 

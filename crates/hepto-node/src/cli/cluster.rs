@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
-use hepto_mesh::decision;
+use hepto_mesh::revoke_accept_lock;
 
 use super::membership::{Decision, DecisionArgs, run_decision};
 use crate::operator::describe;
@@ -30,7 +30,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
                     membership.list.names()
                 ),
                 name: cluster.clone(),
-                contents: decision::close(&membership.facts, sequence),
+                contents: revoke_accept_lock::close(&membership.facts, sequence),
                 affected_node: None,
                 success_message: format!("{cluster} is locked"),
                 needs_local_state: false,
@@ -39,7 +39,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
         ClusterCommand::Confirm(args) => run_decision(&args, |membership, _| {
             let (cluster, contents) = (
                 &membership.list.cluster,
-                decision::confirm(&membership.facts),
+                revoke_accept_lock::confirm(&membership.facts),
             );
             let decisions: String = contents
                 .iter()
@@ -63,7 +63,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
                     "{cluster} admits every new node that has the overlay key. Revoked nodes remain excluded by their identity and name; anyone who has their key can join under another name."
                 ),
                 name: cluster.clone(),
-                contents: decision::open(&membership.facts, sequence),
+                contents: revoke_accept_lock::open(&membership.facts, sequence),
                 affected_node: None,
                 success_message: format!("{cluster} is unlocked"),
                 needs_local_state: false,

@@ -8,9 +8,9 @@ use anyhow::bail;
 use clap::Args;
 use hepto_age::Recipient;
 use hepto_base::name::{ClusterName, NodeName};
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_mesh::key::{ClusterKey, OverlayKey};
+use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use rustix::system::uname;
 
 use super::new_node::{NewNode, Request, SetupArgs};

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use hepto_base::atomic_file;
-use hepto_config::secret;
+use hepto_config::secret_file;
 use hepto_config::text_file;
 use hepto_config::{Report, Source};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
@@ -91,7 +91,7 @@ fn read(path: &Path) -> Result<Zeroizing<String>, Diagnostic> {
         true => io::stdin().read_to_end(&mut bytes),
         false => fs::File::open(path).and_then(|mut file| file.read_to_end(&mut bytes)),
     };
-    let (quoted_path, path) = (secret::quote(path), path.display());
+    let (quoted_path, path) = (secret_file::quote(path), path.display());
     let unsupported =
         |reason: &dyn Display| diagnostic!(E_INV_READ::unsupported, path, reason, quoted_path);
     let text = match read {
@@ -158,7 +158,7 @@ fn check_no_conflicts(files: &BTreeMap<PathBuf, Contents>) -> anyhow::Result<()>
             Contents::Config(text) => {
                 fs::read_to_string(path).is_ok_and(|existing| existing == *text)
             }
-            Contents::Key(key) => *secret::read(path).map_err(Diagnostic::from)? == **key,
+            Contents::Key(key) => *secret_file::read(path).map_err(Diagnostic::from)? == **key,
         };
         if !same {
             return Err(diagnostic!(E_INV_EXISTS, path = path.display()).into());
@@ -169,7 +169,7 @@ fn check_no_conflicts(files: &BTreeMap<PathBuf, Contents>) -> anyhow::Result<()>
 
 fn write(path: &Path, contents: &Contents) -> anyhow::Result<()> {
     match contents {
-        Contents::Key(key) => secret::write_new(path, key).map_err(Diagnostic::from)?,
+        Contents::Key(key) => secret_file::write_new(path, key).map_err(Diagnostic::from)?,
         Contents::Config(text) => atomic_file::write(path, 0o644, text.as_bytes())?,
     }
     Ok(())

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_ingress::Setup;
 pub use hepto_ingress::commands::IngressReport;

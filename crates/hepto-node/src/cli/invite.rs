@@ -13,12 +13,12 @@ use hepto_base::name::NodeName;
 use hepto_base::table;
 use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
-use hepto_config::secret::{self, SystemRandom};
+use hepto_config::secret_file::{self, SystemRandom};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_mesh::decision;
 use hepto_mesh::invitation::Secret;
-use hepto_mesh::key::{AgentKey, ClusterKey};
+use hepto_mesh::key_derivation::{AgentKey, ClusterKey};
+use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::sealed_keys::Keys;
 
 use super::membership::{print_signing_request, report_enforcement};
@@ -78,7 +78,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
         if !membership.list.is_invited(name) {
             bail!(diagnostic!(E_INVITE_NONE, name));
         }
-        let withdrawn = decision::withdraw(sequence, name);
+        let withdrawn = revoke_accept_lock::withdraw(sequence, name);
         match operator::sign_and_submit(&mut client, &signer, facts, withdrawn)? {
             None => report_enforcement(
                 &mut client,
@@ -114,7 +114,7 @@ pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
     let text =
         text.context("the cluster's settings do not fit in a join token: use fewer anchors")?;
     let status = client.status()?;
-    let order = decision::invite(
+    let order = revoke_accept_lock::invite(
         facts,
         sequence,
         &token.node,
@@ -216,7 +216,7 @@ fn cluster_keys(config: &Config) -> Keys {
 /// The agent key of a node on which k3s is disabled. The new node needs it once k3s is enabled.
 fn unused_agent_key(config: &Config) -> Option<AgentKey> {
     let files = &config.cluster.key_files;
-    let read = |path: &Option<PathBuf>| secret::read(path.as_ref()?).ok();
+    let read = |path: &Option<PathBuf>| secret_file::read(path.as_ref()?).ok();
     if let Some(text) = read(&files.cluster) {
         return Some(text.parse::<ClusterKey>().ok()?.agent(&config.cluster.name));
     }

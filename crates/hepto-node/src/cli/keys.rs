@@ -9,9 +9,9 @@ use anyhow::anyhow;
 use clap::{Subcommand, ValueEnum};
 use hepto_age::Identity;
 use hepto_base::name::{ClusterName, NameError};
-use hepto_config::secret::{self, SystemRandom};
+use hepto_config::secret_file::{self, SystemRandom};
 use hepto_diagnostic::Diagnostic;
-use hepto_mesh::key::{ClusterKey, OverlayKey};
+use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use zeroize::Zeroizing;
 
 use super::print;
@@ -79,7 +79,7 @@ pub fn run(command: KeysCommand) -> anyhow::Result<ExitCode> {
         }
         KeysCommand::Rotate(args) => rotate::run(&args),
         KeysCommand::DeriveAgent { cluster, from, out } => {
-            let key = secret::read(&from).map_err(Diagnostic::from)?;
+            let key = secret_file::read(&from).map_err(Diagnostic::from)?;
             let key: ClusterKey = key.parse().map_err(Diagnostic::from)?;
             write_key(key.agent(&cluster).expose(), out)
         }
@@ -113,7 +113,7 @@ fn generate_operator_key(out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
 
 fn write_key(key: &str, out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
     match out {
-        Some(path) => secret::write_new(&path, key).map_err(Diagnostic::from)?,
+        Some(path) => secret_file::write_new(&path, key).map_err(Diagnostic::from)?,
         None => writeln!(io::stdout(), "{key}")?,
     }
     Ok(ExitCode::SUCCESS)

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, text};
-use hepto_mesh::decision;
 use hepto_mesh::identity::fingerprint;
+use hepto_mesh::revoke_accept_lock;
 
 use super::membership::{Decision, DecisionArgs, report_enforcement, run_decision};
 use super::sign::{argument_or_stdin, confirm_and_sign};
@@ -166,7 +166,7 @@ fn unknown_node_error(membership: &MembershipState, name: &NodeName) -> Diagnost
         .iter()
         .map(|node| &*node.name)
         .collect();
-    let error = operator::decision_error(decision::DecisionError::Unknown(name.clone()));
+    let error = operator::decision_error(revoke_accept_lock::DecisionError::Unknown(name.clone()));
     match hepto_base::nearest(name.as_str(), &known) {
         Some(suggestion) => error.with_fix(text!(operator_name_suggestion, suggestion)),
         None => error,
@@ -213,7 +213,8 @@ fn revoke(
     Ok(Decision {
         consequences,
         name: name.to_string(),
-        contents: decision::revoke(facts, sequence, name).map_err(operator::decision_error)?,
+        contents: revoke_accept_lock::revoke(facts, sequence, name)
+            .map_err(operator::decision_error)?,
         affected_node: Some(name.to_string()),
         success_message: format!("{name} is revoked"),
         needs_local_state: false,
@@ -226,7 +227,8 @@ fn accept(
     name: &NodeName,
 ) -> Result<Decision, Diagnostic> {
     let (list, facts) = (&membership.list, &membership.facts);
-    let contents = decision::accept(facts, sequence, name).map_err(operator::decision_error)?;
+    let contents =
+        revoke_accept_lock::accept(facts, sequence, name).map_err(operator::decision_error)?;
     let candidate = facts.candidate(name).unwrap_or_default();
     let identity = fingerprint(&candidate);
     let applicant = list.applicants.iter().find(|it| it.name == name.as_str());
@@ -292,7 +294,7 @@ fn forget(
     Ok(Decision {
         consequences,
         name: name.to_string(),
-        contents: decision::forget(&membership.facts, sequence, name)
+        contents: revoke_accept_lock::forget(&membership.facts, sequence, name)
             .map_err(operator::decision_error)?,
         affected_node: Some(name.to_string()),
         success_message: format!("{name} is forgotten"),

@@ -8,7 +8,7 @@ use clap::Args;
 use hepto_age::Identity;
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
-use hepto_config::secret;
+use hepto_config::secret_file;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::restore;
 
@@ -100,7 +100,7 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
     }
     eprintln!(
         "next: make sure that the old machine never starts it again; then hepto-node run --config {}",
-        secret::quote(&args.config)
+        secret_file::quote(&args.config)
     );
     Ok(ExitCode::SUCCESS)
 }
@@ -154,7 +154,7 @@ fn extract_missing_keys(
         (cluster, contents.cluster_key),
     ] {
         let Some(path) = path else { continue };
-        if let Err(error) = secret::write_new(&path, &text) {
+        if let Err(error) = secret_file::write_new(&path, &text) {
             for path in written {
                 // Best-effort cleanup: the first error is the one to report.
                 let _ = fs::remove_file::<PathBuf>(path);

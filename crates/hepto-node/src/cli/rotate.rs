@@ -7,7 +7,7 @@ use anyhow::ensure;
 use clap::Args;
 use hepto_base::name::NodeName;
 use hepto_base::units::parse_duration;
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::rotation;
 

@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use hepto_base::name::ClusterName;
 use hepto_config::text_file;
-use hepto_mesh::key::{ClusterKey, OverlayKey};
+use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use hepto_sandbox as sandbox;
 use serde_json::Value;
 use zeroize::Zeroizing;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use hepto_base::PersistentClock;
 use hepto_config::Config;
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_ddns::store::Store;
 use hepto_ddns::{Action, Client, Failure, OwnName, Record, Tasks, Update, Updater, Usage};
 use hepto_diagnostic::{Diagnostic, diagnostic};

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use hepto_config::Config;
-use hepto_config::secret::{self, quote};
+use hepto_config::secret_file::{self, quote};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use tokio::time::{Instant, sleep_until};
 
 /// Delay before a failed write is retried.
@@ -24,7 +24,7 @@ impl KeyFile {
     /// Writes the key that the mesh now uses.
     pub fn store(&mut self, config: &Config, key: OverlayKey) {
         let path = &config.cluster.key_files.overlay;
-        let Err(error) = secret::replace(path, &key.expose()) else {
+        let Err(error) = secret_file::replace(path, &key.expose()) else {
             return *self = KeyFile::default();
         };
         let problem = diagnostic!(W_KEY_FILE, path = quote(path), error);

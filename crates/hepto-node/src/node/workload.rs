@@ -28,7 +28,7 @@ use hepto_k3s::upgrade::PersistedState;
 use hepto_k3s::{self as k3s, Lifecycle, State, Supervisor, cluster_reset, ha, unpacking};
 use hepto_kube::drain::{self, Initiator};
 use hepto_kube::{Enter, Kube, MeshView};
-use hepto_mesh::key::OverlayKey;
+use hepto_mesh::key_derivation::OverlayKey;
 use hepto_mesh::record::Datastore;
 use hepto_net::Netns;
 use hepto_sandbox::{self as sandbox, Sandbox};

@@ -1,7 +1,7 @@
 //! Membership decisions. The command signs them and submits them to the running node, which
 //! propagates them to its peers.
 //!
-//! `hepto_mesh::decision` determines the statements that a decision needs. They are signed with the
+//! `hepto_mesh::revoke_accept_lock` determines the statements that a decision needs. They are signed with the
 //! operator's identity: a master's own identity or, if `cluster.operator` is set, the one derived
 //! from that `key`. The key can be passed to the command, or stay on another computer, in which
 //! case `offline_signing` carries the statements there and back.
@@ -17,8 +17,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, text};
-use hepto_mesh::decision::{DecisionError, Facts};
 use hepto_mesh::identity::{Identity, digest, format_fingerprint, parse_fingerprint};
+use hepto_mesh::revoke_accept_lock::{DecisionError, Facts};
 use hepto_mesh::statement::{Content, Statement};
 
 use crate::control::{self, Client, MembershipState, Request, Response};

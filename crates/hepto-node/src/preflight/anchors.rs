@@ -10,7 +10,7 @@ use hepto_base::host_name::absolute;
 use hepto_config::Config;
 use hepto_diagnostic::{Text, diagnostic, text};
 use hepto_mesh::core::Anchor;
-use hepto_mesh::key::DerivedKeys;
+use hepto_mesh::key_derivation::DerivedKeys;
 use hepto_net::Netns;
 use hepto_net::egress::UdpEgress;
 use tokio::net::lookup_host;

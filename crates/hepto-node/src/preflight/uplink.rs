@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_config::{Config, Mode};
 use hepto_diagnostic::{Code, diagnostic};
 use hepto_net::{Event, HostLink, MIN_UNFRAGMENTED_MTU, Netns, Network, UplinkState, arp};

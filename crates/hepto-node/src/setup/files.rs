@@ -9,7 +9,7 @@ use hepto_base::atomic_file;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::DEFAULT_STORAGE;
 use hepto_config::paths::CLUSTER_FILE;
-use hepto_config::secret::{self, quote};
+use hepto_config::secret_file::{self, quote};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use toml::Table;
 
@@ -186,7 +186,7 @@ impl Files {
 
     /// Whether a key file exists and is readable.
     pub fn has_key(&self, path: &Path) -> bool {
-        secret::read(path).is_ok()
+        secret_file::read(path).is_ok()
     }
 
     /// Whether all keys that the config names exist.
@@ -203,18 +203,18 @@ impl Files {
         let folder = atomic_file::folder(path);
         let made = DirBuilder::new().recursive(true).mode(0o700).create(folder);
         made.map_err(|error| write_error(path, &error))?;
-        match secret::read(path) {
+        match secret_file::read(path) {
             Ok(there) if *there == *key => Ok(()),
             Ok(_) => {
                 let error = diagnostic!(E_SETUP_KEY, path = path.display(), file = quote(path));
                 Err(error.with_exit(Exit::BadConfig))
             }
             // Left behind by a full disk.
-            Err(secret::Error::Empty(_)) => {
+            Err(secret_file::Error::Empty(_)) => {
                 atomic_file::remove(path).map_err(|error| write_error(path, &error))?;
-                Ok(secret::write_new(path, key)?)
+                Ok(secret_file::write_new(path, key)?)
             }
-            Err(secret::Error::Absent(_)) => Ok(secret::write_new(path, key)?),
+            Err(secret_file::Error::Absent(_)) => Ok(secret_file::write_new(path, key)?),
             Err(error) => Err(error.into()),
         }
     }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use hepto_base::atomic_file;
 use hepto_config::Config;
 use hepto_config::paths::CLUSTER_FILE;
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, log, text};
 use hepto_k3s::config_files::last_node_name;
 use hepto_mesh::identity::{self, Identity, IdentityError};

@@ -10,13 +10,13 @@ mod k3s;
 mod limits;
 mod master_snapshot;
 mod mesh;
-mod network;
 mod node_list;
 mod peer;
 mod port;
 mod rotation;
 mod shaping;
 mod unreachable;
+mod uplink;
 mod volumes;
 
 use std::iter;
@@ -35,15 +35,15 @@ pub use history::{QUARTER, QUARTERS, SpanState, SpanStatus};
 pub use k3s::{CertificateStatus, DatastoreStatus, Download, K3sStatus};
 pub use limits::{LimitStatus, LimitsStatus, RateStatus};
 pub use mesh::{AnchorContact, AnchorStatus, MeshStatus, RelayedStatus};
-pub use network::{
-    FirewallState, HostLinkStatus, LinkState, NatStatus, NetworkStatus, UplinkStatus,
-};
 pub use node_list::{ListedNode, MemberState, NodeList, removed_nodes};
 pub use peer::{Gossip, PeerStatus, peers_text};
 pub use port::{PortState, PortStatus};
 pub use rotation::RotationStatus;
 pub use shaping::{DirectionStatus, ShapingStatus, UploadStatus};
 pub use unreachable::{Cause, UnreachableStatus, add_connectivity_problems};
+pub use uplink::{
+    FirewallState, HostLinkStatus, LinkState, NatStatus, NetworkStatus, UplinkStatus,
+};
 pub use volumes::{FailoverMode, StoreStatus, VolumeState, VolumeStatus, VolumesStatus};
 
 /// The output of `hepto-node status --json`.

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::state_file::LoadError;
 use hepto_base::{StateFile, mountinfo};
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::StoreError;
 use rustix::fs::{StatVfsMountFlags, statvfs};

@@ -181,7 +181,7 @@ fn keys_by_role() {
     );
 
     let config = agent("cluster_key_file").config();
-    let key: hepto_mesh::key::ClusterKey = OTHER_KEY.parse().expect("a key");
+    let key: hepto_mesh::key_derivation::ClusterKey = OTHER_KEY.parse().expect("a key");
     match config.k3s.expect("k3s").secret {
         crate::ClusterSecret::Agent(agent) => {
             assert_eq!(agent, key.agent(&config.cluster.name))

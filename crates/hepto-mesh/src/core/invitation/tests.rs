@@ -4,10 +4,10 @@ use rand_chacha::ChaCha20Rng;
 use rand_core::SeedableRng;
 
 use crate::core::{Applicant, Core, Input, Output, Saved, Settings, testing};
-use crate::decision;
 use crate::identity::{Identity, digest};
 use crate::invitation::{Guest, Redeem, RedeemError, Response, Secret};
-use crate::key::{ClusterKey, OverlayKey};
+use crate::key_derivation::{ClusterKey, OverlayKey};
+use crate::revoke_accept_lock;
 use crate::sealed_keys::Keys;
 use crate::statement::{Content, Statement};
 use hepto_base::name::NodeName;
@@ -65,7 +65,7 @@ impl Fixture {
         };
         let until = NOW + 3600;
         fixture.sign_and_apply(|fixture, facts, sequence| {
-            decision::invite(
+            revoke_accept_lock::invite(
                 facts,
                 sequence,
                 &mars(),
@@ -82,7 +82,7 @@ impl Fixture {
     fn invite(&mut self) -> Secret {
         let secret = Secret::generate(&mut self.rng);
         self.sign_and_apply(|fixture, facts, sequence| {
-            decision::invite(facts, sequence, &mars(), &secret, &fixture.keys, NOW + 60)
+            revoke_accept_lock::invite(facts, sequence, &mars(), &secret, &fixture.keys, NOW + 60)
                 .expect("an invitation")
         });
         secret
@@ -91,7 +91,7 @@ impl Fixture {
     /// Signs statements as the master and applies them.
     fn sign_and_apply(
         &mut self,
-        decide: impl FnOnce(&Self, &decision::Facts, u64) -> Vec<Content>,
+        decide: impl FnOnce(&Self, &revoke_accept_lock::Facts, u64) -> Vec<Content>,
     ) {
         let identity = testing::identity_of("self");
         let facts = self.core.facts(self.now);
@@ -175,7 +175,7 @@ fn only_the_first_machine_can_redeem_and_may_retry() {
     };
     fixture.core.applicants.insert(applicant, fixture.now);
     fixture.sign_and_apply(|_, facts, sequence| {
-        decision::accept(facts, sequence, &mars()).expect("an applicant")
+        revoke_accept_lock::accept(facts, sequence, &mars()).expect("an applicant")
     });
     assert!(matches!(
         fixture.redeem(&secret, &second, NOW),
@@ -202,7 +202,7 @@ fn expired_withdrawn_or_unknown_invitation_yields_no_keys() {
     );
     let guessed = Secret::generate(&mut fixture.rng);
     assert!(fixture.redeem(&guessed, &machine, NOW).is_none());
-    fixture.sign_and_apply(|_, _, sequence| decision::withdraw(sequence, &mars()));
+    fixture.sign_and_apply(|_, _, sequence| revoke_accept_lock::withdraw(sequence, &mars()));
     assert!(fixture.redeem(&secret, &machine, NOW).is_none());
 }
 
@@ -213,7 +213,7 @@ fn newer_invitation_replaces_the_old_one() {
     let new = Secret::generate(&mut fixture.rng);
     fixture.secret = new.clone();
     fixture.sign_and_apply(|fixture, facts, sequence| {
-        decision::invite(
+        revoke_accept_lock::invite(
             facts,
             sequence,
             &mars(),
@@ -241,7 +241,7 @@ fn invitation_does_not_lift_a_revocation_and_is_not_spent_by_the_attempt() {
         Some(Response::Keys(_))
     ));
     fixture.sign_and_apply(|_, facts, sequence| {
-        decision::revoke(facts, sequence, &mars()).expect("it is accepted")
+        revoke_accept_lock::revoke(facts, sequence, &mars()).expect("it is accepted")
     });
     let secret = fixture.invite();
     let refused = fixture.redeem(&secret, &stolen, NOW);
@@ -274,7 +274,7 @@ fn retries_get_no_keys_until_the_claim_is_saved() {
 
 #[test]
 fn removing_a_node_cancels_the_invitation_of_its_replacement() {
-    for remove in [decision::revoke, decision::forget] {
+    for remove in [revoke_accept_lock::revoke, revoke_accept_lock::forget] {
         let mut fixture = Fixture::new();
         let [old, replacement] = [11, 12].map(testing::identity);
         fixture.redeem(&fixture.secret.clone(), &old, NOW);
@@ -300,7 +300,7 @@ fn stolen_token_is_reported_as_used_after_the_thief_is_revoked() {
     let secret = fixture.secret.clone();
     fixture.redeem(&secret, &thief, NOW);
     fixture.sign_and_apply(|_, facts, sequence| {
-        decision::revoke(facts, sequence, &mars()).expect("a member")
+        revoke_accept_lock::revoke(facts, sequence, &mars()).expect("a member")
     });
     let response = fixture.redeem(&secret, &invited, NOW);
     assert!(matches!(

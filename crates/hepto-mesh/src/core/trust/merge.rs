@@ -11,7 +11,7 @@ use blake2::{Blake2s256, Digest};
 use super::compat;
 use super::log::{Decision, Key, Log, Role};
 use super::vote;
-use crate::key::short_digest;
+use crate::key_derivation::short_digest;
 use crate::statement::StatementKind::{Accept, Invite, Lock, Revoke, Rotate};
 use crate::statement::{CLOSED, DecisionId, StatementKind};
 use hepto_base::name::NodeName;

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::log::{Key, Log, Role};
-use crate::key::short_digest;
+use crate::key_derivation::short_digest;
 use crate::statement::{DecisionId, StatementKind};
 
 #[derive(Debug, Default)]

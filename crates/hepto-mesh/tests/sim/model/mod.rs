@@ -9,9 +9,9 @@ use std::time::Duration;
 use hepto_base::name::NodeName;
 use hepto_mesh::core::Input;
 use hepto_mesh::identity::{Identity, digest};
-use hepto_mesh::key::{DerivedKeys, OverlayKey};
+use hepto_mesh::key_derivation::{DerivedKeys, OverlayKey};
 use hepto_mesh::statement::Statement;
-use hepto_mesh::{decision, rotation};
+use hepto_mesh::{revoke_accept_lock, rotation};
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest};
 
@@ -50,25 +50,28 @@ impl Cluster {
         let signer = self.operator.as_ref().unwrap_or(&node.identity).clone();
         let facts = node.report(self.world.now).facts;
         let sequence = facts.next_sequence(&signer.public());
-        let contents =
-            match command {
-                Command::Revoke(target) => decision::revoke(&facts, sequence, &node_name(target))
-                    .expect("the revocation fits"),
-                Command::Accept(target) => decision::accept(&facts, sequence, &node_name(target))
-                    .expect("the acceptance fits"),
-                Command::Lock => decision::close(&facts, sequence),
-                Command::Unlock => decision::open(&facts, sequence),
-                Command::Rotate => {
-                    let id = |key: &OverlayKey| key.derive(&cluster()).key_id;
-                    // One operator key on both sides of a split can pick the same key ID twice.
-                    let key =
-                        std::iter::repeat_with(|| rotation::generate(&facts, &mut self.world.rng))
-                            .find(|key| self.keys.iter().all(|other| id(other) != id(key)))
-                            .expect("the iterator is endless");
-                    self.keys.push(key.clone());
-                    rotation::statements(&facts, sequence, &key, GRACE, &[], &mut self.world.rng)
-                }
-            };
+        let contents = match command {
+            Command::Revoke(target) => {
+                revoke_accept_lock::revoke(&facts, sequence, &node_name(target))
+                    .expect("the revocation fits")
+            }
+            Command::Accept(target) => {
+                revoke_accept_lock::accept(&facts, sequence, &node_name(target))
+                    .expect("the acceptance fits")
+            }
+            Command::Lock => revoke_accept_lock::close(&facts, sequence),
+            Command::Unlock => revoke_accept_lock::open(&facts, sequence),
+            Command::Rotate => {
+                let id = |key: &OverlayKey| key.derive(&cluster()).key_id;
+                // One operator key on both sides of a split can pick the same key ID twice.
+                let key =
+                    std::iter::repeat_with(|| rotation::generate(&facts, &mut self.world.rng))
+                        .find(|key| self.keys.iter().all(|other| id(other) != id(key)))
+                        .expect("the iterator is endless");
+                self.keys.push(key.clone());
+                rotation::statements(&facts, sequence, &key, GRACE, &[], &mut self.world.rng)
+            }
+        };
         let sign = |content| Statement::sign(content, &cluster(), &signer);
         contents.into_iter().map(sign).collect()
     }

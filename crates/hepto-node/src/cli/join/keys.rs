@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use hepto_base::atomic_file;
 use hepto_config::paths::RunDirectory;
-use hepto_config::secret::SystemRandom;
+use hepto_config::secret_file::SystemRandom;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_mesh::identity::{self, Identity};
 use hepto_mesh::invitation::{Redeem, RedeemError, redeem};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_config::secret::quote;
+use hepto_config::secret_file::quote;
 use hepto_diagnostic::{Exit, diagnostic};
 
 use super::NewNode;

@@ -6,7 +6,7 @@ use hepto_base::helper_process::SELF_EXE;
 use hepto_config::{Cluster, ClusterSecret, Config, FirewallMode, K3s};
 use hepto_k3s::acquire::{AcquireRequest, Store, Timeouts};
 use hepto_k3s::{self as k3s, Arguments, Join, Role, Secret};
-use hepto_mesh::key::{AgentKey, OverlayKey};
+use hepto_mesh::key_derivation::{AgentKey, OverlayKey};
 use hepto_sandbox as sandbox;
 use zeroize::Zeroizing;
 

@@ -277,7 +277,7 @@ impl TryCryptoRng for SystemRandom {}
 mod tests {
     use super::*;
     use hepto_diagnostic::Code;
-    use hepto_mesh::key::{ClusterKey, OverlayKey};
+    use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 
     #[test]
     fn secret_round_trips_and_is_never_overwritten() {

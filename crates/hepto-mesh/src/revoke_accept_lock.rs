@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::invitation::Secret;
-use crate::key::short_digest;
+use crate::key_derivation::short_digest;
 use crate::sealed_keys::{AgentKeyNotDerived, Keys};
 use crate::statement::{CLOSED, Content, DecisionId, NOBODY, StatementKind, Tail};
 use hepto_base::name::{ClusterName, NodeName};
@@ -87,7 +87,7 @@ pub struct Invitation {
 /// The public identifiers of an overlay key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyInfo {
-    /// Prefix of its [digest](crate::key::OverlayKey::digest).
+    /// Prefix of its [digest](crate::key_derivation::OverlayKey::digest).
     pub digest: [u8; 4],
     /// Key ID used on the wire.
     pub id: u8,
