@@ -7,8 +7,13 @@
 #                                   how many seconds several masters are watched for needless elections (60), and
 #                                   HEPTO_ROUND_TRIP how far apart their homes are, milliseconds (100);
 #                                   HEPTO_NODE is another hepto-node to test, such as a release build;
-#                                   HEPTO_GITEA is a Gitea binary (by default from the PATH, or else from conda-forge), and
-#                                   HEPTO_INCIDENTS selects scenarios (see tests/cluster/replication/incidents.rs)
+#                                   HEPTO_GITEA and HEPTO_HELM are binaries (by default from the PATH, or else from conda-forge);
+#                                   HEPTO_GITEA_CHART and HEPTO_GITEA_VALUES name the upstream chart, instead of the tests' own;
+#                                   HEPTO_APP_IMAGES is a directory with wordpress.tar and mariadb.tar for examples/wordpress.yaml,
+#                                   and gitea.tar and postgresql.tar for the upstream chart;
+#                                   HEPTO_RELEASED is the hepto-node of d45c194, which backs up only volumes;
+#                                   HEPTO_INCIDENTS and HEPTO_SURVIVAL_ROWS select scenarios (see replication/incidents.rs and
+#                                   survival.rs in tests/cluster)
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh apps
 #                                   what people install on it: the folder has MetalLB's images too
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh ingress
@@ -56,23 +61,39 @@ programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != ingress ] ||
     programs+=(curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
-[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs)
+[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs curl:curl ipset:ipset)
 scripts/toolchain.sh "${programs[@]}" >/dev/null
+
+# find_program VARIABLE NAME PACKAGE: prints the path of a program that Debian lacks, from the variable, the PATH or conda-forge.
+find_program() {
+    local path=${!1:-} conda
+    if [ -z "$path" ] && ! path=$(PATH=$PATH:$built/$2/bin command -v "$2"); then
+        conda=$(command -v micromamba || command -v conda) || fail "$2 is missing; set $1 to its binary, or install micromamba"
+        "$conda" create --quiet --yes --prefix "$built/$2" --override-channels --channel conda-forge --no-deps "$3" >&2 || exit
+        path=$built/$2/bin/$2
+    fi
+    [ -x "$path" ] || fail "$1=$path is not an executable; check the path, or run chmod +x"
+    realpath "$path"
+}
 
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
-    # Debian has no Gitea.
-    if [ -z "${HEPTO_GITEA:-}" ] && ! HEPTO_GITEA=$(PATH=$PATH:$built/gitea/bin command -v gitea); then
-        conda=$(command -v micromamba || command -v conda) ||
-            fail "Gitea is missing; set HEPTO_GITEA to a binary from https://dl.gitea.com, or install micromamba"
-        "$conda" create --quiet --yes --prefix "$built/gitea" --override-channels --channel conda-forge --no-deps gitea=1.25
-        HEPTO_GITEA=$built/gitea/bin/gitea
+    HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
+    HEPTO_HELM=$(find_program HEPTO_HELM helm kubernetes-helm)
+    # The tests run in another working directory.
+    for variable in HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED; do
+        [ -n "${!variable:-}" ] || continue
+        [ -e "${!variable}" ] || fail "$variable=${!variable} does not exist; check the path"
+        export "$variable=$(realpath "${!variable}")"
+    done
+    if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
+        mkdir -p "$built/app-images"
+        tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
+        HEPTO_APP_IMAGES=$built/app-images:${HEPTO_APP_IMAGES:-}
     fi
-    [ -x "$HEPTO_GITEA" ] || fail "HEPTO_GITEA=$HEPTO_GITEA is not an executable; check the path, or run chmod +x"
-    HEPTO_GITEA=$(realpath "$HEPTO_GITEA") HEPTO_K3S_IMAGES=$(realpath "$HEPTO_K3S_IMAGES")
-    export HEPTO_GITEA
+    export HEPTO_GITEA HEPTO_HELM HEPTO_APP_IMAGES
 elif [ "$kind" = k3s ]; then
-    skipped=(volume_guide_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner)
+    skipped=(volume_guide_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
     say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"
 fi
 

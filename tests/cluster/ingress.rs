@@ -16,9 +16,6 @@ mod streams;
 pub mod tutorial;
 pub mod visitor;
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-
 use hepto_tests::{Addressing, Families, Machine, Provider, ensure};
 
 use self::homes::Homes;
@@ -29,11 +26,10 @@ use self::streams::Streams;
 use self::visitor::Visitor;
 use crate::check::verdict;
 use crate::cluster::Cluster;
-use crate::report::Report;
+use crate::report::{Report, selected_rows};
 
 const APPROVED_LABEL: &str = "node-restriction.kubernetes.io/hepto-ingress";
-/// Selects scenarios for debugging: names from [`ROWS`], separated by commas. An absolute path
-/// names a FIFO instead, from which the running cluster takes one name per line.
+/// Selects scenarios for debugging: names from [`ROWS`]; see [`selected_rows`].
 const ROWS_ENV: &str = "HEPTO_INGRESS_ROWS";
 /// All scenarios, in an order in which each leaves the DNS record where the next needs it. The
 /// streams run from `streams` to `streams-end`, through mars to its own replica.
@@ -66,7 +62,7 @@ pub fn check_three_homes(report: &mut Report) {
     });
 
     let (mut streams, mut is_router_broken) = (None, true);
-    for row in rows() {
+    for row in selected_rows(ROWS_ENV, ROWS) {
         if is_router_broken && !["streams", "causes"].contains(&row.as_str()) {
             causes::repair_router(&homes);
             is_router_broken = false;
@@ -129,16 +125,6 @@ fn start_three_homes(mut ingress_nodes: [&str; 2], prepare: fn(&Homes)) -> (Site
     ingress_nodes.sort_unstable();
     wait_for_opt_in(site.master(), &ingress_nodes.join(" "));
     (site, homes)
-}
-
-fn rows() -> Box<dyn Iterator<Item = String>> {
-    let rows = std::env::var(ROWS_ENV).unwrap_or_else(|_| ROWS.to_owned());
-    if rows.starts_with('/') {
-        let fifo = File::open(&rows).unwrap_or_else(|error| panic!("{rows}: {error}"));
-        return Box::new(BufReader::new(fifo).lines().map_while(Result::ok));
-    }
-    let rows: Vec<String> = rows.split(',').map(str::to_owned).collect();
-    Box::new(rows.into_iter())
 }
 
 fn check_outage(row: &str, site: &Site, homes: &Homes, report: &mut Report) {

@@ -41,6 +41,7 @@ mod rollback;
 mod server_settings;
 mod shared_host;
 mod small;
+mod survival;
 mod terminal;
 mod traffic;
 mod upgrade;
@@ -293,6 +294,13 @@ fn volume_incidents_with_gitea() {
     isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("Mistakes and faults with Gitea and PostgreSQL")
             .run(replication::incidents::check);
+    });
+}
+
+#[test]
+fn whole_applications_survive() {
+    isolated_for(survival::TIMEOUT, || {
+        Report::new("Whole applications survive").run(survival::check);
     });
 }
 

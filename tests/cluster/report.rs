@@ -1,7 +1,8 @@
 //! Collects the checks of a test and their observed values.
 
 use std::fmt::Write as _;
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::time::Instant;
 
@@ -10,6 +11,18 @@ use crate::check::seconds_since;
 /// Directory for the rows of the report in `target/cluster-test*.md`. If it is unset, no rows are
 /// written.
 const RESULT_DIR_ENV: &str = "HEPTO_CLUSTER_RESULT";
+
+/// Returns the names in an environment variable, or else in `all`, separated by commas. An absolute
+/// path names a FIFO instead, from which the running cluster takes one name per line.
+pub fn selected_rows(variable: &str, all: &str) -> Box<dyn Iterator<Item = String>> {
+    let rows = std::env::var(variable).unwrap_or_else(|_| all.to_owned());
+    if rows.starts_with('/') {
+        let fifo = File::open(&rows).unwrap_or_else(|error| panic!("{rows}: {error}"));
+        return Box::new(BufReader::new(fifo).lines().map_while(Result::ok));
+    }
+    let rows: Vec<String> = rows.split(',').map(str::to_owned).collect();
+    Box::new(rows.into_iter())
+}
 
 /// The checks of one test.
 #[derive(Debug)]

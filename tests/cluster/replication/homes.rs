@@ -11,12 +11,14 @@ use crate::node::{generate_operator_key, wait_for_state};
 use crate::objects::get;
 
 const LAYOUT: [(u8, &str); 3] = [(1, "mars"), (2, "venus"), (3, "pluto")];
-const UNUSED_ADD_ONS: &str = "traefik,servicelb,coredns,metrics-server";
+const UNUSED_ADD_ONS: &str = "traefik,servicelb,metrics-server";
 
 /// Whether k3s runs its local-path provisioner, which requires `HEPTO_K3S_IMAGES`.
 #[derive(Debug, Clone, Copy)]
 pub enum Provisioner {
     Enabled,
+    /// CoreDNS runs too.
+    EnabledWithDns,
     Disabled,
 }
 
@@ -27,19 +29,27 @@ pub fn start(provisioner: Provisioner) -> Cluster {
 
 /// Like [`start`], but the nodes offer space only if `settings` adds it.
 pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
+    let mut cluster = create(provisioner, settings);
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster
+}
+
+/// Like [`start_with`], without starting the nodes.
+pub fn create(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
     assert!(
         matches!(provisioner, Provisioner::Disabled) || std::env::var_os(K3S_IMAGES_ENV).is_some(),
         "the local-path provisioner needs the images of k3s: set {K3S_IMAGES_ENV}"
     );
     let recipient = generate_operator_key();
     let disabled = match provisioner {
-        Provisioner::Enabled => UNUSED_ADD_ONS.to_owned(),
-        Provisioner::Disabled => format!("{UNUSED_ADD_ONS},local-storage"),
+        Provisioner::Enabled => format!("{UNUSED_ADD_ONS},coredns"),
+        Provisioner::EnabledWithDns => UNUSED_ADD_ONS.to_owned(),
+        Provisioner::Disabled => format!("{UNUSED_ADD_ONS},coredns,local-storage"),
     };
     // Mount before creating the homes, which copy the mount table.
     let directory = hepto_tests::directory();
     let disks = LAYOUT.map(|(_, name)| mount_disk(&directory.join(format!("disk-of-{name}"))));
-    let mut cluster = Cluster::with_layout(&LAYOUT, |number, spec| {
+    Cluster::with_layout(&LAYOUT, |number, spec| {
         let storage = disks[usize::from(number) - 1].clone();
         let spec = settings(NodeSpec { storage, ..spec });
         let spec = spec.with("snapshot", &recipient);
@@ -48,9 +58,7 @@ pub fn start_with(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeS
             1 => spec.with("k3s", &format!(r#"args = ["--disable={disabled}"]"#)),
             _ => spec,
         }
-    });
-    cluster.nodes.iter_mut().for_each(Node::start);
-    cluster
+    })
 }
 
 /// Waits for the nodes, and assigns a zone to each.

@@ -1,7 +1,7 @@
-// Archive writes an image archive, as `docker save` would, around one static program: the images of a test need no
-// registry, no network and no other tool.
+// Archive writes an image archive, as `docker save` would, around one static program or one layer: the images of a
+// test need no registry, no network and no other tool.
 //
-//	archive -out FILE -program FILE -name PATH -command WORD NAME:TAG …
+//	archive -out FILE -program FILE|-layer FILE -name PATH -command WORD NAME:TAG …
 package main
 
 import (
@@ -16,13 +16,16 @@ import (
 	"strings"
 )
 
+const defaultPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
 func main() {
 	out := flag.String("out", "", "the archive")
 	program := flag.String("program", "", "the program on this machine")
-	name := flag.String("name", "", "its path in the image")
+	layer := flag.String("layer", "", "a tar archive of all files, instead of -program")
+	name := flag.String("name", "", "the program's path in the image")
 	command := flag.String("command", "", "its arguments where a pod names none")
 	flag.Parse()
-	if err := write(*out, *program, *name, strings.Fields(*command), flag.Args()); err != nil {
+	if err := write(*out, *program, *layer, *name, strings.Fields(*command), flag.Args()); err != nil {
 		fmt.Fprintf(os.Stderr, "archive: %v\n", err)
 		os.Exit(1)
 	}
@@ -34,19 +37,26 @@ type file struct {
 	text []byte
 }
 
-func write(out, program, name string, command, tags []string) error {
+func readLayer(program, layerFile, name string) ([]byte, error) {
+	if layerFile != "" {
+		return os.ReadFile(layerFile)
+	}
 	text, err := os.ReadFile(program)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	layer, err := pack(file{strings.TrimPrefix(name, "/"), 0o755, text})
+	return pack(file{strings.TrimPrefix(name, "/"), 0o755, text})
+}
+
+func write(out, program, layerFile, name string, command, tags []string) error {
+	layer, err := readLayer(program, layerFile, name)
 	if err != nil {
 		return err
 	}
 	digest := fmt.Sprintf("%x", sha256.Sum256(layer))
 	config, err := json.Marshal(map[string]any{
 		"architecture": runtime.GOARCH, "os": "linux",
-		"config": map[string]any{"Entrypoint": []string{name}, "Cmd": command},
+		"config": map[string]any{"Entrypoint": []string{name}, "Cmd": command, "Env": []string{defaultPath}},
 		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{"sha256:" + digest}},
 	})
 	if err != nil {

@@ -1,0 +1,189 @@
+//! Whole applications survive, with their volumes, objects and images: Gitea and PostgreSQL from a
+//! Helm chart, and the tutorial's WordPress. No registry is reachable.
+
+mod application;
+mod idle;
+mod nodes;
+mod refusals;
+mod rehearsal;
+mod restore;
+mod scheduling;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use anyhow::{Result, anyhow, bail};
+
+use self::application::{Application, GITEA, IMAGES_ENV, Kind, WORDPRESS};
+use crate::cluster::Cluster;
+use crate::replication::homes::{self, Provisioner};
+use crate::report::{Report, selected_rows};
+
+/// Selects names from [`ROWS`]; see [`selected_rows`]. `NAME:gitea` or `NAME:wordpress` restricts a
+/// row to one application. Each row installs the applications that it needs.
+const ROWS_ENV: &str = "HEPTO_SURVIVAL_ROWS";
+/// Timeout for all rows together.
+pub const TIMEOUT: Duration = Duration::from_secs(3 * 3600);
+
+/// A scenario, which returns its observation.
+#[derive(Clone, Copy)]
+enum Scenario {
+    /// Runs once for each application.
+    Each(fn(&Application<'_>) -> Result<String>),
+    /// Runs once, for all applications.
+    All(fn(&mut Cluster, &[Kind]) -> Result<String>),
+}
+
+/// The name, the expected result and the scenario of each row.
+const ROWS: [(&str, &str, Scenario); 17] = [
+    (
+        "install",
+        "the application is installed and backed up",
+        Scenario::Each(restore::first_backup),
+    ),
+    (
+        "images",
+        "backup nodes get the images that only the primary has",
+        Scenario::Each(nodes::images),
+    ),
+    (
+        "idle",
+        "an idle application adds at most 0.1 GB of traffic a month",
+        Scenario::All(idle::traffic),
+    ),
+    (
+        "empty-copy",
+        "a copy that is Ready without the content fails --expect",
+        Scenario::Each(rehearsal::empty_copy),
+    ),
+    (
+        "one-node",
+        "a chart stays on one node, and replicas spread",
+        Scenario::All(scheduling::one_node),
+    ),
+    (
+        "colocation",
+        "pods without a claim join their application, and follow a move",
+        Scenario::All(scheduling::colocation),
+    ),
+    (
+        "upgrade",
+        "one command undoes an upgrade that migrates the database and crashes",
+        Scenario::Each(restore::failed_upgrade),
+    ),
+    (
+        "uninstall",
+        "one command restores an uninstalled application",
+        Scenario::Each(restore::uninstalled),
+    ),
+    (
+        "rehearsal",
+        "the original takes writes, and receives no packet from a rehearsal",
+        Scenario::Each(rehearsal::under_writes),
+    ),
+    (
+        "killed-rehearsal",
+        "a rehearsal is cleaned up after kill -9",
+        Scenario::Each(rehearsal::killed),
+    ),
+    (
+        "terminating",
+        "a restore into a terminating namespace is refused",
+        Scenario::Each(refusals::terminating_namespace),
+    ),
+    (
+        "missing-crd",
+        "a restore without a CRD is refused",
+        Scenario::Each(refusals::missing_crd),
+    ),
+    (
+        "damaged-export",
+        "a damaged export is refused, and one intact copy suffices",
+        Scenario::Each(refusals::damaged_export),
+    ),
+    (
+        "deleted",
+        "one command restores a deleted namespace, which can then be upgraded",
+        Scenario::Each(restore::deleted_namespace),
+    ),
+    (
+        "lost-home",
+        "one command recovers from a lost home",
+        Scenario::All(nodes::manual_failover),
+    ),
+    (
+        "automatic",
+        "automatic failover recovers from a lost home",
+        Scenario::All(nodes::automatic_failover),
+    ),
+    (
+        "released",
+        "a node of an earlier release gets volume backups, and volume list says what it lacks",
+        Scenario::All(nodes::earlier_release),
+    ),
+];
+
+/// Runs the selected rows. The cluster outlives a row that fails.
+pub fn check(report: &mut Report) {
+    let mut cluster = homes::create(Provisioner::EnabledWithDns, |spec| {
+        spec.with("backup", "space = \"12G\"")
+    });
+    for node in &mut cluster.nodes {
+        node.install_at(&nodes::program_path(node));
+        node.start();
+    }
+    homes::wait_until_ready(&cluster);
+    let names = ROWS.map(|(name, ..)| name).join(",");
+    for row in selected_rows(ROWS_ENV, &names) {
+        let (name, only) = row.split_once(':').unwrap_or((&row, ""));
+        let mut kinds = vec![GITEA, WORDPRESS];
+        kinds.retain(|kind| only.is_empty() || kind.name == only);
+        let found = ROWS.iter().find(|(known, ..)| *known == name);
+        match found.filter(|_| !kinds.is_empty()) {
+            Some((_, what, _))
+                if name == "released" && std::env::var_os(nodes::RELEASED_ENV).is_none() =>
+            {
+                report.skip(what, &format!("{} is not set", nodes::RELEASED_ENV));
+            }
+            Some((_, what, scenario)) => run_row(&mut cluster, kinds, what, *scenario, report),
+            None => record(report, &row, || {
+                bail!("{ROWS_ENV}: expected one of {names}, optionally with :gitea or :wordpress")
+            }),
+        }
+    }
+    cluster.stop(report);
+}
+
+fn run_row(
+    cluster: &mut Cluster,
+    mut kinds: Vec<Kind>,
+    what: &str,
+    scenario: Scenario,
+    report: &mut Report,
+) {
+    for kind in kinds.extract_if(.., |kind| kind.archives().is_empty()) {
+        report.skip(
+            &format!("{}: {what}", kind.name),
+            &format!("its images are not in {IMAGES_ENV}"),
+        );
+    }
+    match scenario {
+        Scenario::Each(run) => {
+            for kind in kinds {
+                record(report, &format!("{}: {what}", kind.name), || {
+                    run(&Application::installed(cluster, kind)?)
+                });
+            }
+        }
+        Scenario::All(_) if kinds.is_empty() => {}
+        Scenario::All(run) => record(report, what, || run(cluster, &kinds)),
+    }
+}
+
+fn record(report: &mut Report, what: &str, run: impl FnOnce() -> Result<String>) {
+    report.check(what, || {
+        let result =
+            catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(anyhow!("panicked")));
+        result.map_err(|error| format!("{error:#}"))
+    });
+}

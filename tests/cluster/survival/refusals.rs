@@ -1,0 +1,108 @@
+//! Restores that must be refused without any change, and succeed once the cause is removed.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::{Context, Error, Result, ensure};
+use serde_json::{Value, json};
+
+use super::application::Application;
+use crate::check::eventually;
+use crate::pods;
+
+pub fn terminating_namespace(application: &Application<'_>) -> Result<String> {
+    let (saved, namespace) = (application.save()?, application.kind.namespace);
+    let set_finalizers = |finalizers: Value| {
+        let patch = json!({ "metadata": { "finalizers": finalizers } });
+        application.kubectl(&format!("patch namespace {namespace} --patch={patch}"))
+    };
+    set_finalizers(json!(["hepto.test/hold"]))?;
+    application.kubectl(&format!("delete namespace {namespace} --wait=false"))?;
+    let refusal = application.try_volume("restore", "--yes");
+    set_finalizers(Value::Null)?;
+    application.delete_namespace()?;
+    application.volume("restore", "--yes")?;
+    application.check(&saved)?;
+    refusal?.require(1, &["E-OBJECTS-REFUSED", &format!("Namespace/{namespace}")])
+}
+
+pub fn missing_crd(application: &Application<'_>) -> Result<String> {
+    let definition = [json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": { "name": "themes.hepto.test" },
+        "spec": {
+            "group": "hepto.test", "scope": "Namespaced", "names": { "kind": "Theme", "plural": "themes" },
+            "versions": [{
+                "name": "v1", "served": true, "storage": true,
+                "schema": { "openAPIV3Schema": { "type": "object" } },
+            }],
+        },
+    })];
+    let theme = [json!({
+        "apiVersion": "hepto.test/v1", "kind": "Theme",
+        "metadata": { "name": "blue", "namespace": application.kind.namespace },
+    })];
+    let apply = |objects: &[Value]| {
+        eventually(|| pods::apply(application.cluster.master(), objects).map_err(Error::msg))
+    };
+    apply(&definition)?;
+    apply(&theme)?;
+    let saved = application.save()?;
+    application.delete_namespace()?;
+    application.kubectl("delete crd/themes.hepto.test")?;
+    let refusal = check_refused(application, &["E-OBJECTS-REFUSED", "Theme"]);
+    apply(&definition)?;
+    eventually(|| application.list("themes"))?;
+    application.volume("restore", "--yes")?;
+    application.check(&saved)?;
+    // This fails unless it was restored.
+    application.kubectl("delete theme/blue")?;
+    refusal
+}
+
+pub fn damaged_export(application: &Application<'_>) -> Result<String> {
+    let saved = application.save()?;
+    let volumes = application.wait_for_backups()?;
+    let mut files_by_node = Vec::new();
+    for node in application.backup_nodes()? {
+        let mut files = Vec::new();
+        for volume in &volumes {
+            let repository = node
+                .backup_directory()
+                .join(volume["id"].as_str().context("no ID")?);
+            for entry in fs::read_dir(repository.join("hepto/objects"))? {
+                files.push(entry?.path());
+            }
+        }
+        files_by_node.push(files);
+    }
+    application.delete_namespace()?;
+    flip_bit(&files_by_node.concat())?;
+    let refusal = check_refused(application, &["E-OBJECTS-DAMAGED"]);
+    flip_bit(&files_by_node[1])?;
+    application.volume("restore", "--yes")?;
+    application.check(&saved)?;
+    refusal
+}
+
+/// Damages each file. A second call repairs it.
+fn flip_bit(files: &[PathBuf]) -> Result<()> {
+    for file in files {
+        let mut bytes = fs::read(file)?;
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        fs::write(file, bytes)?;
+    }
+    Ok(())
+}
+
+/// Checks that the restore of a deleted namespace fails, and does not create it.
+fn check_refused(application: &Application<'_>, phrases: &[&str]) -> Result<String> {
+    let message = application
+        .try_volume("restore", "--yes")?
+        .require(1, phrases)?;
+    let namespace = application.kind.namespace;
+    let found = application.kubectl(&format!("get namespace {namespace} --ignore-not-found"))?;
+    ensure!(found.is_empty(), "the namespace was created:\n{found}");
+    Ok(message)
+}
