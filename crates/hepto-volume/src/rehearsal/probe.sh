@@ -2,7 +2,7 @@
 # Exits with 0 once the NetworkPolicy applies to this pod, and with 3 if it never does.
 # The arguments are the addresses of the copy's DNS server, one for each address family. It listens
 # on ports 53 and 54, and the policy allows only the first.
-connects() { nc -w 2 "$1" "$2" </dev/null >/dev/null 2>&1; }
+connects() { nc -w 1 "$1" "$2" </dev/null >/dev/null 2>&1; }
 
 for address; do
     attempts=0 successes=0

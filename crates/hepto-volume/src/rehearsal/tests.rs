@@ -122,7 +122,7 @@ fn pods_lose_access_to_the_host_and_to_shared_storage() {
 
 #[test]
 fn probe_passes_only_when_every_family_is_filtered() {
-    // The body of a stand-in for `nc -w 2 ADDRESS PORT`, and the exit code of the probe.
+    // The body of a stand-in for `nc -w 1 ADDRESS PORT`, and the exit code of the probe.
     for (connects, code) in [
         ("[ $4 = 53 ]", 0),
         ("[ $4 = 53 ] || [ $calls -lt 20 ]", 0),
