@@ -1,6 +1,7 @@
 //! The state of each volume, for `status`, `volume list`, the page and the metrics.
 
 mod backup;
+pub(crate) mod recovery;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::summary::cluster;
 pub use self::summary::local;
+pub use crate::core::recovery::{Part, Recovery};
 use crate::model::{Epoch, Progress, Snapshot, VolumeId};
 
 /// On a master, the whole cluster. On an agent, the volumes in which it has a role.
@@ -25,6 +27,8 @@ pub struct Status {
     pub operations: Vec<OperationStatus>,
     /// The bound claims that are not excluded but cannot be backed up, as `NAMESPACE/CLAIM`.
     pub uncovered: Vec<String>,
+    /// Empty on an agent.
+    pub applications: Vec<Recovery>,
     /// For `status`.
     pub problems: Vec<Diagnostic>,
 }

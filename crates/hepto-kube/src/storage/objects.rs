@@ -70,6 +70,8 @@ pub struct Claim {
     pub volume_name: Option<String>,
     /// Its policy.
     pub annotations: Annotations,
+    /// A custom resource owns it, such as a database cluster.
+    pub has_operator: bool,
     /// For its restore.
     pub template: ClaimTemplate,
 }
@@ -151,6 +153,11 @@ impl Claim {
             uid: claim.uid().unwrap_or_default(),
             volume_name: claim.spec.as_ref().and_then(|it| it.volume_name.clone()),
             annotations: own_annotations(claim),
+            // Unlike `apps`, the group of a custom resource contains a dot.
+            has_operator: claim
+                .owner_references()
+                .iter()
+                .any(|owner| owner.api_version.contains('.')),
             template: ClaimTemplate::of(claim),
         }
     }

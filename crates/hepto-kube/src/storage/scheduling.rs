@@ -64,8 +64,7 @@ struct Placed<'a> {
     node: &'a core::Node,
 }
 
-pub async fn list(client: Client) -> Result<Scheduler, Error> {
-    let all = ListParams::default();
+pub async fn list(client: Client, all: ListParams) -> Result<Scheduler, Error> {
     let nodes = Api::all(client.clone()).list(&all).await?.items;
     let mut pods = Api::all(client).list(&all).await?.items;
     pods.retain(|pod| !has_finished(pod));

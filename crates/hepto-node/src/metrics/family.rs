@@ -1,6 +1,7 @@
 //! The metric families: their stable names and the source of their values. A test checks that
 //! `docs/reference/metrics.md` lists the same ones.
 
+mod application;
 mod ddns;
 mod ingress;
 mod k3s;
@@ -43,6 +44,7 @@ fn all(status: &Status, peers: &[PeerStatus]) -> Vec<Metric> {
     metrics.extend(k3s::collect(status));
     metrics.extend(master_snapshot::collect(status));
     metrics.extend(volume::collect(status));
+    metrics.extend(application::collect(status));
     metrics.extend(limits::collect(&status.limits));
     metrics.extend(limits::bandwidth(&status.limits));
     metrics.extend(shaping::collect(&status.limits.shaping));

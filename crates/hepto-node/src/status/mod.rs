@@ -44,7 +44,9 @@ pub use unreachable::{Cause, UnreachableStatus, add_connectivity_problems};
 pub use uplink::{
     FirewallState, HostLinkStatus, LinkState, NatStatus, NetworkStatus, UplinkStatus,
 };
-pub use volumes::{FailoverMode, StoreStatus, VolumeState, VolumeStatus, VolumesStatus};
+pub use volumes::{
+    ApplicationStatus, FailoverMode, StoreStatus, VolumeState, VolumeStatus, VolumesStatus,
+};
 
 /// The output of `hepto-node status --json`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]

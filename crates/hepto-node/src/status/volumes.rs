@@ -1,14 +1,17 @@
 //! The volume section of the status report, which is also the output of `volume list`.
 
+mod application;
 mod convert;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+pub use self::application::ApplicationStatus;
 use super::format::{bytes, duration};
 
 /// `status` lists at most this many volumes, so that it fits on one screen.
 const MAX_LISTED: usize = 5;
+const MAX_APPLICATIONS: usize = 3;
 
 /// Volumes and their backups. A master reports the whole cluster, an agent only what it holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -22,6 +25,10 @@ pub struct VolumesStatus {
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<String>,
+    /// Whether each application can recover. Only masters report it.
+    #[serde(default)]
+    #[schemars(skip_serializing_if = "Vec::is_empty")]
+    pub applications: Vec<ApplicationStatus>,
     /// This node as a backup node; `null` if it offers no space and stores no backups.
     pub store: Option<StoreStatus>,
 }
@@ -231,22 +238,36 @@ impl VolumesStatus {
     pub(super) fn text(&self) -> String {
         let volumes = self.by_urgency();
         let line = |it: &&VolumeStatus| format!("{} on {}: {}", it.name, it.primary, it.summary());
-        let mut lines: Vec<String> = volumes.iter().take(MAX_LISTED).map(line).collect();
-        if volumes.len() > MAX_LISTED {
-            let count = volumes.len() - MAX_LISTED;
-            lines.push(format!("and {count} more: hepto-node volume list"));
-        }
+        let mut lines = truncated(volumes.iter().map(line).collect(), MAX_LISTED);
         lines.extend(self.operations.iter().map(OperationStatus::text));
+        let (ready, blocked): (Vec<_>, Vec<_>) = self
+            .applications
+            .iter()
+            .partition(|application| application.recoverable);
+        let recovery = blocked
+            .into_iter()
+            .chain(ready)
+            .map(ApplicationStatus::text);
+        let recovery = truncated(recovery.collect(), MAX_APPLICATIONS);
         let mut text = String::new();
-        for (index, line) in lines.iter().enumerate() {
-            let label = if index == 0 { "volumes" } else { "" };
-            text += &format!("  {label:<9}{line}\n");
+        for (mut label, lines) in [("volumes", lines), ("recovery", recovery)] {
+            for line in lines {
+                text += &format!("  {:<9}{line}\n", std::mem::take(&mut label));
+            }
         }
         if let Some(store) = &self.store {
             text += &format!("  backups  {}\n", store.text());
         }
         text
     }
+}
+
+fn truncated(mut lines: Vec<String>, max: usize) -> Vec<String> {
+    if lines.len() > max {
+        let count = lines.len() - max;
+        lines.splice(max.., [format!("and {count} more: hepto-node volume list")]);
+    }
+    lines
 }
 
 impl OperationStatus {
@@ -261,6 +282,13 @@ impl OperationStatus {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::time::Duration;
+
+    use hepto_base::Timestamp;
+    use hepto_diagnostic::diagnostic;
+    use hepto_volume::model::rehearsal::LastRehearsal;
+    use hepto_volume::status::{Part, Recovery};
+
     use super::*;
     use crate::status::format::rfc3339;
 
@@ -295,6 +323,44 @@ pub(crate) mod tests {
         }
     }
 
+    fn applications() -> Vec<ApplicationStatus> {
+        let new = |name: &str, targets, warnings, rehearsal| {
+            let (primary, volumes) = ("grumpy".into(), vec![format!("{name}/data")]);
+            let parts = vec![Part {
+                primary,
+                volumes,
+                targets,
+            }];
+            let recovery = Recovery {
+                application: name.into(),
+                parts,
+                warnings,
+                problems: Vec::new(),
+                rehearsal,
+            };
+            ApplicationStatus::new(&recovery, Timestamp(1_800_000_000))
+        };
+        let targets = [("happy", 290), ("bashful", 9_000), ("doc", 9_000)];
+        let targets = targets.map(|(node, time)| (node.into(), Duration::from_secs(time)));
+        let rehearsal = LastRehearsal {
+            time: Timestamp(1_799_700_000),
+            node: "happy".into(),
+            passed: true,
+            checked: true,
+            seconds: 250,
+        };
+        let excluded = diagnostic!(
+            W_VOLUME_RECOVERY::excluded,
+            volume = "blog/cache",
+            node = "grumpy"
+        );
+        let no_backup = diagnostic!(W_VOLUME_NO_BACKUP, volume = "wiki/data", node = "grumpy");
+        vec![
+            new("blog", Ok(targets.into()), vec![excluded], Some(rehearsal)),
+            new("wiki", Err(no_backup), Vec::new(), None),
+        ]
+    }
+
     pub(crate) fn sample() -> VolumesStatus {
         let diverged = VolumeStatus {
             diverged: vec!["sleepy".into()],
@@ -310,6 +376,7 @@ pub(crate) mod tests {
             ],
             operations: Vec::new(),
             uncovered: Vec::new(),
+            applications: applications(),
             store: Some(StoreStatus {
                 offered: 200 << 30,
                 used: 31 << 30,

@@ -7,6 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Annotations;
 
 const BACKUP: &str = "hepto-node/backup";
+const COLOCATE: &str = "hepto-node/colocate";
 const INTERVAL: &str = "hepto-node/backup-interval";
 const FAILOVER: &str = "hepto-node/failover";
 const DELAY: &str = "hepto-node/failover-delay";
@@ -34,6 +35,8 @@ pub struct Policy {
     pub failover_max_age: Duration,
     /// How long an operation waits for the pods to be Ready.
     pub ready_timeout: Duration,
+    /// It belongs on the node of the application's other volumes, unless it is a replica's.
+    pub is_colocated: bool,
     /// One for each invalid annotation, which has its default instead.
     pub problems: Vec<Diagnostic>,
 }
@@ -90,6 +93,8 @@ impl Policy {
                 .duration(READY_TIMEOUT, DELAYS)
                 .unwrap_or(DEFAULT_READY_TIMEOUT),
             failover_delay: (is_enabled && is_automatic == Some(true)).then_some(delay),
+            is_colocated: parser.get(COLOCATE, "true, false", |text| text.parse().ok())
+                != Some(false),
             problems: parser.problems,
         }
     }

@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
 use super::peers::Peers;
 use super::view::View;
-use crate::model::{Assignment, Now};
+use crate::model::{Assignment, Lifecycle, Now, Repository};
 
 const BACKUP_NODES: usize = 2;
 /// A backup node that is unreachable for this long is replaced. A new first copy is expensive.
@@ -63,12 +65,80 @@ impl World<'_> {
         for node in ranked.into_iter().chain(lost) {
             let is_apart = |other: &str| !self.view.is_same_home(node, other);
             let is_distinct = is_apart(primary) && nodes.iter().all(|it| is_apart(it));
-            if is_distinct && nodes.len() < BACKUP_NODES {
+            let is_allowed =
+                |own: &&Assignment| self.view.allows_backups(&own.volume.application(), node);
+            if is_distinct && group.iter().all(is_allowed) && nodes.len() < BACKUP_NODES {
                 nodes.push(node.clone());
             }
         }
         nodes.sort();
         nodes
+    }
+
+    /// Returns the repository on a node that is neither allowed nor the volume's primary.
+    fn disallowed_copy(&self, node: &str, assignment: &Assignment) -> Option<&Repository> {
+        let repository = self
+            .peers
+            .volume(node, assignment.id())?
+            .facts
+            .repository
+            .as_ref();
+        let is_allowed = self
+            .view
+            .allows_backups(&assignment.volume.application(), node);
+        repository.filter(|_| !is_allowed && node != assignment.primary)
+    }
+
+    /// Returns whether `node` must delete its repository now, because allowed nodes have replaced it.
+    pub fn should_evict(&self, node: &str, assignment: &Assignment) -> bool {
+        let (World { view, peers, .. }, application) = (self, &assignment.volume.application());
+        let protects = |node: &String| {
+            let is_intact = peers.confirmed(node, assignment).is_some_and(|report| {
+                let is_consistent = report
+                    .newest()
+                    .iter()
+                    .any(|snapshot| snapshot.is_consistent);
+                is_consistent && !report.facts.is_damaged && !report.facts.is_store_unavailable
+            });
+            is_intact && peers.is_reachable(node) && view.allows_backups(application, node)
+        };
+        self.disallowed_copy(node, assignment).is_some()
+            && view.restriction_error(application).is_none()
+            && view.records[application].operation.is_none()
+            && assignment.is_replicated
+            && assignment.backup_nodes.iter().all(protects)
+    }
+
+    /// Returns where the restriction of the application's backup nodes does not have its effect.
+    pub fn restriction_problems(&self, application: &str) -> Vec<Diagnostic> {
+        if let Some(error) = self.view.restriction_error(application) {
+            return vec![error.clone()];
+        }
+        let (record, mut problems) = (self.view.records.get(application), Vec::new());
+        let record = record.filter(|_| self.view.allowed.contains_key(application));
+        for assignment in record.into_iter().flat_map(|record| record.assignments()) {
+            let (id, volume, node) = (
+                assignment.id(),
+                assignment.volume.name(),
+                &assignment.primary,
+            );
+            let is_included =
+                assignment.lifecycle == Lifecycle::Bound && assignment.interval.is_some();
+            let unusable = diagnostic!(W_VOLUME_BACKUP_NODES::unusable, application, node);
+            if is_included && assignment.backup_nodes.is_empty() && !problems.contains(&unusable) {
+                problems.push(unusable);
+            }
+            for (node, _) in self.peers.holders(id) {
+                problems.extend(self.disallowed_copy(node, assignment).map(|repository| {
+                    if is_included && repository.diverged.is_empty() {
+                        diagnostic!(W_VOLUME_COPY_REMAINS::pending, node, volume)
+                    } else {
+                        diagnostic!(W_VOLUME_COPY_REMAINS::kept, node, volume, id)
+                    }
+                }));
+            }
+        }
+        problems
     }
 
     /// Returns the nodes that could become backup nodes, the best first.

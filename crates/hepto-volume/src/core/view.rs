@@ -3,11 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Claim, Cluster, LocalVolume};
 
+use super::allowed_nodes::{self, AllowedNodes};
 use super::backup_policy::Policy;
-use crate::model::{Assignment, Operation, RECORD_FORMAT, Record, Source, Volume, VolumeId};
+use crate::model::rehearsal;
+use crate::model::{
+    Assignment, Lifecycle, Operation, RECORD_FORMAT, Record, Source, Volume, VolumeId,
+};
 
 /// Limits the size of a record, since a node writes its own annotations.
 const MAX_DIRECTORIES: usize = 64;
@@ -24,6 +28,8 @@ pub struct View {
     pub claims: BTreeMap<VolumeId, Claim>,
     /// The bound local volumes and the included directories.
     pub found: BTreeMap<VolumeId, Found>,
+    /// By application. One without an entry may use any node.
+    pub allowed: BTreeMap<String, AllowedNodes>,
 }
 
 /// A volume that exists.
@@ -48,7 +54,9 @@ impl View {
         for (uid, claim) in &cluster.claims {
             let id = VolumeId::of_claim(uid);
             view.claims.insert(id, claim.clone());
-            if let Some(local) = cluster.volumes.get(uid) {
+            if let Some(local) = cluster.volumes.get(uid)
+                && !is_rehearsal(&cluster, claim)
+            {
                 view.found.insert(id, bound(&cluster, id, claim, local));
             }
         }
@@ -69,6 +77,7 @@ impl View {
                 view.found.insert(found.volume.id, found);
             }
         }
+        view.allowed = allowed_nodes::parse(&cluster);
         View { cluster, ..view }
     }
 
@@ -116,6 +125,28 @@ impl View {
         self.found.get(&volume)?.node.as_deref()
     }
 
+    /// Returns whether `node` may be a backup node of the application.
+    pub fn allows_backups(&self, application: &str, node: &str) -> bool {
+        let allowed = self.allowed.get(application);
+        allowed.is_none_or(|allowed| allowed.nodes.contains(node))
+    }
+
+    /// Returns whether `node` may get the application's data without a person naming it.
+    pub fn may_hold(&self, application: &str, node: &str) -> bool {
+        let mut volumes = self
+            .records
+            .get(application)
+            .into_iter()
+            .flat_map(Record::assignments);
+        self.allows_backups(application, node)
+            || volumes.any(|volume| volume.primary == node && volume.lifecycle == Lifecycle::Bound)
+    }
+
+    /// Returns what is wrong with the annotation that restricts the application's backup nodes.
+    pub fn restriction_error(&self, application: &str) -> Option<&Diagnostic> {
+        self.allowed.get(application)?.error.as_ref()
+    }
+
     pub fn is_ready(&self, node: &str) -> bool {
         self.cluster.nodes.get(node).is_some_and(|it| it.is_ready)
     }
@@ -156,6 +187,12 @@ fn require_uniform_failover(found: &mut BTreeMap<VolumeId, Found>) {
                 .push(diagnostic!(W_VOLUME_POLICY::mixed, volume, other));
         }
     }
+}
+
+/// Returns whether the claim is in a rehearsal's copy, which is neither backed up nor reported.
+pub fn is_rehearsal(cluster: &Cluster, claim: &Claim) -> bool {
+    let annotations = cluster.namespaces.get(&claim.namespace);
+    annotations.is_some_and(|annotations| rehearsal::is_copy(&claim.namespace, annotations))
 }
 
 fn bound(cluster: &Cluster, id: VolumeId, claim: &Claim, local: &LocalVolume) -> Found {

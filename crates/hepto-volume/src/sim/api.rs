@@ -133,6 +133,7 @@ impl Api {
                     uid: new.name.clone(),
                     volume_name: Some(new.volume_name),
                     template: new.template,
+                    has_operator: false,
                     // The model has no volume for it.
                     annotations: [("hepto-node/backup".into(), "false".into())].into(),
                 };

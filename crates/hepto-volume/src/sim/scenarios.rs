@@ -1,5 +1,6 @@
 //! Specific situations. The invariants are checked throughout each.
 
+mod allowed_nodes;
 mod failover;
 mod placement;
 mod readiness;

@@ -8,15 +8,16 @@ use hepto_diagnostic::diagnostic;
 use super::backup::Backup;
 use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
-use crate::core::view::View;
-use crate::model::{Assignment, Lifecycle, LocalState, Phase, Report};
+use crate::core::placement::World;
+use crate::core::view::{View, is_rehearsal};
+use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report};
 
 /// Limits the length of a message.
 const MAX_NAMES: usize = 5;
 
 /// Returns the status of the whole cluster.
-pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
-    let mut summary = Summary::new(peers, now);
+pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
+    let mut summary = Summary::new(peers, now.wall);
     let assignments = view.assignments().map(|it| (it.id(), it));
     let assignments: BTreeMap<_, _> = assignments.collect();
     for assignment in assignments.values() {
@@ -44,6 +45,12 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Timestamp) -> Status {
     );
     let unreadable = view.unreadable.iter();
     problems.extend(unreadable.map(|application| diagnostic!(W_VOLUME_RECORD, application)));
+    for application in view.allowed.keys() {
+        problems.extend(World { view, peers, now }.restriction_problems(application));
+        let is_explained =
+            |name: &str| view.is_in_use() && name.split('/').next() == Some(application);
+        summary.unplaced.retain(|name| !is_explained(name));
+    }
     let mut status = summary.finish();
     status.uncovered = uncovered_claims(view);
     if !status.uncovered.is_empty() {
@@ -99,6 +106,7 @@ fn uncovered_claims(view: &View) -> Vec<String> {
             .is_some_and(|found| found.node.is_some() || is_assigned());
         claim.volume_name.is_some()
             && !is_covered
+            && !is_rehearsal(&view.cluster, claim)
             && !view.is_excluded(**id)
             && !has_operation(view, &claim.namespace)
     });

@@ -11,7 +11,7 @@ use super::*;
 use crate::core::node::{Node, Saved};
 use crate::core::peers::Peers;
 use crate::core::view::View;
-use crate::model::{Assignment, LocalState, Record, Repository, TaskId, VolumeReport};
+use crate::model::{Assignment, LocalState, Now, Record, Repository, TaskId, VolumeReport};
 
 const DEGRADED: Code = Code::W_VOLUME_DEGRADED;
 
@@ -83,7 +83,11 @@ impl Fixture {
         objects
             .records
             .insert("blog".into(), StoredRecord { version, json });
-        let status = cluster(&View::new(Arc::new(objects)), &self.peers, Timestamp(1010));
+        let now = Now {
+            boot: Duration::ZERO,
+            wall: Timestamp(1010),
+        };
+        let status = cluster(&View::new(Arc::new(objects)), &self.peers, now);
         let found: Vec<_> = status.problems.iter().map(Diagnostic::code).collect();
         assert_eq!(
             (status.volumes[0].protection, &found[..]),

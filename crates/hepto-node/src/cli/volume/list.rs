@@ -1,11 +1,15 @@
 //! The table of `volume list`.
 
 use hepto_base::table;
+use hepto_diagnostic::Diagnostic;
 
 use crate::status::format::bytes;
-use crate::status::{FailoverMode, VolumeState, VolumeStatus, VolumesStatus};
+use crate::status::{ApplicationStatus, FailoverMode, VolumeState, VolumeStatus, VolumesStatus};
 
-/// Formats the volumes, followed by notes, the operations in progress and this node's store.
+/// `--json` has all of them.
+const MAX_TARGETS: usize = 2;
+
+/// Formats the volumes, notes, the operations in progress, this node's store and the applications.
 pub fn text(status: &VolumesStatus) -> String {
     let row = |volume: &VolumeStatus| {
         let failover = match volume.failover {
@@ -50,7 +54,46 @@ pub fn text(status: &VolumesStatus) -> String {
     if !notes.is_empty() {
         text += &format!("\n{}\n", notes.join("\n"));
     }
+    if !status.applications.is_empty() {
+        text += &applications(&status.applications);
+    }
     text
+}
+
+fn applications(applications: &[ApplicationStatus]) -> String {
+    let (mut rows, mut notes) = (Vec::new(), String::new());
+    for application in applications {
+        let name = &application.namespace;
+        let mut note = |label: &str, problem: &Diagnostic| {
+            let (code, message, fix) =
+                (problem.code(), problem.message(), problem.fix_or_default());
+            notes += &format!("{label}: [{code}] {message}\n  fix: {fix}\n");
+        };
+        for part in &application.parts {
+            let (primary, rehearsal) = (&part.primary, application.rehearsal_text());
+            rows.push([
+                name.clone(),
+                primary.clone(),
+                part.text(MAX_TARGETS),
+                rehearsal,
+            ]);
+            if let Some(obstacle) = &part.obstacle {
+                note(
+                    &format!("{name} cannot recover from the loss of {primary}"),
+                    obstacle,
+                );
+            }
+        }
+        for warning in &application.warnings {
+            note(name, warning);
+        }
+    }
+    let table = table(
+        &["APPLICATION", "PRIMARY", "RECOVERY", "LAST REHEARSAL"],
+        rows,
+    );
+    let separator = if notes.is_empty() { "" } else { "\n" };
+    format!("\n{table}{separator}{notes}")
 }
 
 #[cfg(test)]

@@ -51,7 +51,10 @@ pub fn of(plan: &Plan) -> Vec<String> {
         OperationKind::Move { .. } => vec![staying],
         _ => Vec::new(),
     };
-    warnings.into_iter().flatten().collect()
+    let unlisted = plan.unlisted_target.iter().map(|node| {
+        format!("{node} gets the data, although hepto-node/backup-nodes of {application} does not name it.")
+    });
+    warnings.into_iter().flatten().chain(unlisted).collect()
 }
 
 fn differ_in_age(older: &str, newer: &str) -> String {

@@ -5,8 +5,8 @@ use hepto_volume::model::Report;
 use hepto_volume::status::{self as internal, Protection};
 
 use super::{
-    BackupProgress, BackupStatus, FailoverMode, OperationStatus, StoreStatus, VolumeState,
-    VolumeStatus, VolumesStatus,
+    ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, OperationStatus, StoreStatus,
+    VolumeState, VolumeStatus, VolumesStatus,
 };
 use crate::status::format::rfc3339;
 
@@ -18,10 +18,12 @@ impl VolumesStatus {
             kind: operation.kind.clone(),
             step: operation.step.clone(),
         };
+        let application = |recovery| ApplicationStatus::new(recovery, now);
         VolumesStatus {
             volumes: status.volumes.iter().map(|it| volume(it, now)).collect(),
             operations: status.operations.iter().map(operation).collect(),
             uncovered: status.uncovered.clone(),
+            applications: status.applications.iter().map(application).collect(),
             store,
         }
     }

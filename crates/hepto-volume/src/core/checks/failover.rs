@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::colocation::Affinity;
 use super::{Group, Pods, require};
+use crate::core::images;
 use crate::model::{Snapshot, VolumeId};
 
 /// How much older than the newest capture a failover's may be, in seconds.
@@ -13,7 +15,83 @@ const MAX_EXTRA_AGE: u64 = 3600;
 /// For each volume, a backup node and its snapshot.
 pub type Points<'a> = BTreeMap<VolumeId, (&'a str, &'a Snapshot)>;
 
+/// The nodes that may take over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Candidates<'a> {
+    /// The one that a person has specified.
+    Node(&'a str),
+    /// Those that may hold the application's data.
+    Allowed,
+    /// The same, as if the primary's home went offline now.
+    OtherHomes,
+}
+
 impl<'a> Group<'a> {
+    /// Returns the nodes that can take over, best first and at least one, and what they would
+    /// restore. Every failover and every report about one uses it, so that they cannot disagree.
+    pub fn recovery(
+        &self,
+        candidates: Candidates<'a>,
+        force: bool,
+        pods: &Pods,
+    ) -> Result<(Vec<&'a str>, Points<'a>), Diagnostic> {
+        if let Candidates::Node(node) = candidates {
+            let points = self.best_capture(Some(node), force)?;
+            self.check_target(node, pods, force)?;
+            return Ok((vec![node], points));
+        }
+        let (view, application) = (self.world.view, &self.volumes[0].volume.application());
+        let points = self.best_capture(None, force)?;
+        let source = points.values().next().map_or("", |(node, _)| node);
+        let (mut targets, mut errors) = (Vec::new(), Vec::new());
+        for node in view.cluster.nodes.keys().map(String::as_str) {
+            if candidates == Candidates::OtherHomes && view.is_same_home(node, self.primary()) {
+                continue;
+            }
+            let is_allowed = view.may_hold(application, node);
+            let result = self.check_target(node, pods, force).and_then(|()| {
+                require(is_allowed, || {
+                    diagnostic!(E_VOLUME_REFUSED::not_allowed, application, node)
+                })
+            });
+            match result {
+                Ok(()) => targets.push(node),
+                // The error of the most plausible target is the one to fix.
+                Err(error) => errors.push((
+                    (
+                        node == self.primary(),
+                        !is_allowed,
+                        !view.is_ready(node),
+                        node != source,
+                    ),
+                    error,
+                )),
+            }
+        }
+        targets.sort_by_cached_key(|&node| {
+            [
+                force && self.check_target(node, pods, false).is_err(),
+                node == self.primary(),
+                self.shares_affinity(node, Affinity::Apart, pods),
+                // A node of an earlier release would depend on the registries.
+                !images::keeps_images(self.world, node),
+                !self.shares_affinity(node, Affinity::Together, pods),
+                !images::has_all(self.world, application, node),
+                // The closer a node is to a backup, the faster it restores.
+                node != source,
+                !self.volumes[0].is_backup_node(node),
+                !view.is_same_home(node, source),
+            ]
+        });
+        require(!targets.is_empty(), || {
+            match errors.into_iter().min_by_key(|(rank, _)| *rank) {
+                Some((_, error)) => error,
+                None => diagnostic!(E_VOLUME_REFUSED::no_target),
+            }
+        })?;
+        Ok((targets, points))
+    }
+
     /// Returns the target of a failover, and what it restores.
     pub fn failover_plan(
         &self,
@@ -21,45 +99,15 @@ impl<'a> Group<'a> {
         force: bool,
         pods: &Pods,
     ) -> Result<(&'a str, Points<'a>), Diagnostic> {
-        let points = self.best_capture(to, force)?;
-        if let Some(node) = to {
-            return self
-                .check_target(node, pods, force)
-                .map(|()| (node, points));
-        }
-        // The closer a node is to the backup, the faster it restores.
-        let view = self.world.view;
-        let source = points.values().next().map_or("", |(node, _)| node);
-        let mut nodes: Vec<&str> = view.cluster.nodes.keys().map(String::as_str).collect();
-        nodes.sort_by_key(|it| {
-            (
-                *it == self.primary(),
-                *it != source,
-                !view.is_same_home(it, source),
-            )
-        });
-        let is_suitable = |node: &&&str| self.check_target(node, pods, false).is_ok();
-        let is_healthy = |node: &&&str| self.check_target(node, pods, true).is_ok();
-        let node = nodes
-            .iter()
-            .find(is_suitable)
-            .or(nodes.iter().find(is_healthy));
-        let node = *node.ok_or_else(|| diagnostic!(E_VOLUME_REFUSED::no_target))?;
-        self.check_target(node, pods, force)
-            .map(|()| (node, points))
+        let candidates = to.map_or(Candidates::Allowed, Candidates::Node);
+        let (nodes, points) = self.recovery(candidates, force, pods)?;
+        Ok((nodes[0], points))
     }
 
-    /// Checks that a node in another home could take over if the primary's went offline now.
-    pub fn check_any_target(&self, pods: &Pods) -> Result<(), Diagnostic> {
-        let view = self.world.view;
-        let nodes = view.cluster.nodes.keys();
-        let nodes = nodes.filter(|node| !view.is_same_home(node, self.primary()));
-        let results = nodes.map(|node| (self.check_target(node, pods, false), view.is_ready(node)));
-        let best = results.max_by_key(|(result, is_ready)| (result.is_ok(), *is_ready));
-        best.map_or(
-            Err(diagnostic!(E_VOLUME_REFUSED::no_target)),
-            |(result, _)| result,
-        )
+    /// Returns whether any node has reported a backup of each volume.
+    pub fn has_backups(&self) -> bool {
+        let mut volumes = self.volumes.iter();
+        volumes.all(|volume| self.world.peers.newest(volume.id()).is_some())
     }
 
     /// Returns a volume's snapshots that a failover may use, newest first.

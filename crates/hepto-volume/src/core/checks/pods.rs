@@ -4,6 +4,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Pod, Scheduler, Workloads};
 
 use super::{Group, require};
+use crate::core::images;
 
 /// What is read from Kubernetes on demand, since watching all pods would cost memory and traffic.
 #[derive(Debug, Clone, Default)]
@@ -52,7 +53,9 @@ impl Group<'_> {
         };
         let mut users = all.clone();
         users.retain(|pod| !pod.is_terminating || !is_replaced(pod));
-        self.check_replacements(&users, pods, node)
+        self.check_replacements(&users, pods, node)?;
+        let application = self.volumes[0].volume.application();
+        images::obstacle(self.world, &application, node).map_or(Ok(()), Err)
     }
 
     /// Checks that no pod also uses a claim on the primary that is not in the group.

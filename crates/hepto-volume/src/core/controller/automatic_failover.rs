@@ -6,8 +6,9 @@ use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::{Context, TargetCheck};
-use crate::core::checks::{Group, Points, by_primary};
+use crate::core::checks::{Candidates, Group, Points, by_primary};
 use crate::core::placement::World;
+use crate::core::recovery;
 use crate::model::{Assignment, Lifecycle, OperationKind, Step, fence_time};
 
 /// Between checks of the targets, unless the failover delay is shorter.
@@ -62,6 +63,8 @@ pub fn run(context: &mut Context) -> bool {
             problems.push(problem);
         }
     }
+    // Every part of a split application reports the split.
+    problems.dedup();
     context.record.failover_problems = problems;
     false
 }
@@ -159,11 +162,7 @@ fn check_backups(group: Group, oldest: Timestamp) -> Result<(), Diagnostic> {
         return Err(diagnostic!(W_VOLUME_FAILOVER::backup_node, node));
     }
     // A volume without any backup has a warning of its own.
-    let has_backups = group
-        .volumes
-        .iter()
-        .all(|volume| peers.newest(volume.id()).is_some());
-    if has_backups && is_too_old(&group.best_capture(None, false)?, Some(oldest)) {
+    if group.has_backups() && is_too_old(&group.best_capture(None, false)?, Some(oldest)) {
         let (node, max_age) = (group.primary(), max_age(group));
         return Err(diagnostic!(W_VOLUME_FAILOVER::too_old, node, max_age));
     }
@@ -172,7 +171,7 @@ fn check_backups(group: Group, oldest: Timestamp) -> Result<(), Diagnostic> {
 
 fn check_target(context: &mut Context, group: Group, delay: Duration) -> Result<(), Diagnostic> {
     let World { view, peers, now } = group.world;
-    let versions = group.volumes.iter().map(|volume| volume.version);
+    let versions = context.old.assignments().map(|volume| volume.version);
     let inputs = (versions.collect(), group.others().count());
     if let Some(check) = context.timers.target_checks.get(group.primary())
         && check.inputs == inputs
@@ -189,7 +188,13 @@ fn check_target(context: &mut Context, group: Group, delay: Duration) -> Result<
         return Ok(());
     };
     let staying = group.check_nothing_stays(pods);
-    let result = staying.clone().and(group.check_any_target(pods));
+    let mut result = staying.clone();
+    if group.has_backups() {
+        let split = recovery::split(group.world, context.application, pods);
+        result = result
+            .and(group.recovery(Candidates::OtherHomes, false, pods))
+            .and(split.map_or(Ok(()), Err));
+    }
     let interval = if result.is_ok() {
         CHECK_INTERVAL
     } else {
@@ -210,36 +215,12 @@ fn check_target(context: &mut Context, group: Group, delay: Duration) -> Result<
 
 /// Checks that the control plane and the rest of the application would survive the primary's home.
 fn check_layout(group: Group) -> Result<(), Diagnostic> {
-    let (view, node) = (group.world.view, group.primary());
-    let masters = view
-        .cluster
-        .nodes
-        .iter()
-        .filter(|(_, object)| object.is_master);
-    let (lost, left): (Vec<_>, Vec<_>) =
-        masters.partition(|(name, _)| view.is_same_home(name, node));
-    if !lost.is_empty() && lost.len() >= left.len() {
+    let node = group.primary();
+    if recovery::holds_quorum(group) {
         return Err(diagnostic!(W_VOLUME_FAILOVER::quorum, node));
     }
-    for found in group.others() {
-        let volume = found.volume.name();
-        match (found.node.as_deref(), found.policy.interval) {
-            (Some(other), None) if other == node => {
-                return Err(diagnostic!(W_VOLUME_FAILOVER::excluded, volume, node));
-            }
-            // Of the two nodes, only one reports it.
-            (Some(other), Some(_)) if other > node => {
-                let application = found.volume.application();
-                return Err(diagnostic!(
-                    W_VOLUME_FAILOVER::split,
-                    application,
-                    volume,
-                    node,
-                    other
-                ));
-            }
-            _ => {}
-        }
+    match recovery::excluded_volume(group) {
+        Some(volume) => Err(diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),
+        None => Ok(()),
     }
-    Ok(())
 }

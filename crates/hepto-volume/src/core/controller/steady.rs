@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::Context;
 use super::{automatic_failover, record_size, repair};
@@ -149,7 +149,7 @@ fn update_policy(
     }
 }
 
-fn update_from_reports(assignment: &mut Assignment, World { peers, .. }: World) {
+fn update_from_reports(assignment: &mut Assignment, World { view, peers, .. }: World) {
     let id = assignment.id();
     let report = peers.confirmed(&assignment.primary, assignment);
     if report.is_some_and(|it| matches!(it.state, LocalState::Open | LocalState::Fenced)) {
@@ -168,6 +168,10 @@ fn update_from_reports(assignment: &mut Assignment, World { peers, .. }: World) 
         .count();
     assignment.has_backup |= count > 0;
     assignment.is_replicated |= count > 0 && count == assignment.backup_nodes.len();
+    // A node that a typo has dropped must keep its history, however long the correction takes.
+    assignment.is_replicated &= view
+        .restriction_error(&assignment.volume.application())
+        .is_none();
     for (node, report) in peers.holders(id) {
         let directories = report.diverged.iter().map(|epoch| (node, *epoch));
         let snapshots = report.facts.repository.iter().flat_map(|it| &it.diverged);
@@ -201,7 +205,14 @@ fn publish_changes(context: &mut Context) {
         }
     }
     for (id, found) in &context.world.view.found {
-        for note in found.policy.problems.iter().map(|it| it.message()) {
+        let error = context.world.view.restriction_error(context.application);
+        for note in found
+            .policy
+            .problems
+            .iter()
+            .chain(error)
+            .map(Diagnostic::message)
+        {
             let is_own = found.volume.application() == context.application;
             if is_own && context.timers.published.insert(note.clone()) {
                 events.push((*id, true, "InvalidBackupPolicy", note));

@@ -1,0 +1,228 @@
+//! Whether an application can recover from the loss of a home: where, how fast, or why not.
+//!
+//! [`Group::recovery`] decides, as it does for a failover. This module adds what is only reported.
+
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use serde::{Deserialize, Serialize};
+
+use super::checks::{Affinity, Candidates, Group, Pods, Points, by_primary};
+use super::placement::World;
+use super::{images, objects};
+use crate::model::rehearsal::LastRehearsal;
+use crate::model::{Assignment, Lifecycle, OperationKind};
+
+/// The steps of a failover besides the restore, and the start of the pods.
+const STARTUP_TIME: Duration = Duration::from_secs(30);
+/// With [`STARTUP_TIME`], a little slower than the failover in docs/benchmarks/cluster.md.
+const RESTORED_BYTES_PER_SECOND: u64 = 50_000_000;
+const RESTORED_FILES_PER_SECOND: u64 = 2_000;
+/// An uplink of 20 Mbit/s.
+const DOWNLOADED_BYTES_PER_SECOND: u64 = 2_500_000;
+
+/// How one application would recover.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Recovery {
+    /// The namespace.
+    pub application: String,
+    /// One for each primary. Never empty.
+    pub parts: Vec<Part>,
+    /// What a recovery would lack or need.
+    pub warnings: Vec<Diagnostic>,
+    /// The obstacles and warnings that `status` does not report otherwise.
+    pub problems: Vec<Diagnostic>,
+    /// From the namespace's annotation.
+    pub rehearsal: Option<LastRehearsal>,
+}
+
+/// The volumes of an application that fail over together.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Their node.
+    pub primary: String,
+    /// Their names.
+    pub volumes: Vec<String>,
+    /// The nodes in other homes that could take over, best first, each with the estimated time.
+    pub targets: Result<Vec<(String, Duration)>, Diagnostic>,
+}
+
+/// Returns the claims that have an assignment and are not excluded, grouped by primary.
+pub fn parts<'a>(world: World<'a>, application: &str) -> Vec<Vec<&'a Assignment>> {
+    let record = world.view.records.get(application).into_iter();
+    let included = record
+        .flat_map(|record| record.assignments())
+        .filter(|volume| {
+            volume.lifecycle == Lifecycle::Bound
+                && volume.interval.is_some()
+                && volume.volume.claim().is_some()
+        });
+    by_primary(included).into_values().collect()
+}
+
+/// Returns `None` if the application has no such claims.
+pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> {
+    let (view, record) = (world.view, world.view.records.get(application)?);
+    let mut problems = Vec::from_iter(split(world, application, pods));
+    problems.extend(objects::problems(world, application));
+    problems.extend(images::problems(world, application));
+    let mut recovery = Recovery {
+        application: application.into(),
+        parts: Vec::new(),
+        warnings: [
+            world.restriction_problems(application),
+            problems.clone(),
+            record.problems(application),
+        ]
+        .concat(),
+        problems,
+        rehearsal: view
+            .cluster
+            .namespaces
+            .get(application)
+            .and_then(LastRehearsal::parse),
+    };
+    for volumes in &parts(world, application) {
+        let group = Group { world, volumes };
+        let (node, result) = (
+            group.primary(),
+            group.recovery(Candidates::OtherHomes, false, pods),
+        );
+        match &result {
+            Ok(_) => recovery.warnings.extend(caveats(group)),
+            // A missing backup and a blocked automatic failover have warnings of their own.
+            Err(error) if group.has_backups() && record.failover_problems.is_empty() => {
+                let (cause, fix) = (error.message(), error.fix_or_default());
+                recovery.problems.push(diagnostic!(
+                    W_VOLUME_RECOVERY::blocked,
+                    application,
+                    node,
+                    cause,
+                    fix
+                ));
+            }
+            Err(_) => {}
+        }
+        recovery.parts.push(Part {
+            primary: node.into(),
+            volumes: volumes
+                .iter()
+                .map(|assignment| assignment.volume.name())
+                .collect(),
+            targets: result.map(|(nodes, points)| {
+                let target = |node: &str| (node.into(), estimate(world, &points, node));
+                nodes.into_iter().map(target).collect()
+            }),
+        });
+    }
+    recovery.warnings.dedup();
+    (!recovery.parts.is_empty()).then_some(recovery)
+}
+
+fn caveats(group: Group) -> Vec<Diagnostic> {
+    let (node, peers) = (group.primary(), group.world.peers);
+    let offline = group.backup_nodes().find(|node| !peers.is_reachable(node));
+    let caveats = [
+        holds_quorum(group).then(|| diagnostic!(W_VOLUME_RECOVERY::control_plane, node)),
+        excluded_volume(group).map(|volume| diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),
+        offline.map(|node| diagnostic!(W_VOLUME_RECOVERY::backup_node, node)),
+    ];
+    caveats.into_iter().flatten().collect()
+}
+
+/// Returns whether the control plane goes offline with the primary's home.
+pub fn holds_quorum(group: Group) -> bool {
+    let view = group.world.view;
+    let masters = view.cluster.nodes.iter().filter(|(_, node)| node.is_master);
+    let (lost, left): (Vec<_>, Vec<_>) =
+        masters.partition(|(name, _)| view.is_same_home(name, group.primary()));
+    !lost.is_empty() && lost.len() >= left.len()
+}
+
+/// Returns the name of a volume that a failover would leave on the primary.
+pub fn excluded_volume(group: Group) -> Option<String> {
+    let mut excluded = group
+        .others()
+        .filter(|found| found.policy.interval.is_none());
+    Some(
+        excluded
+            .find(|found| found.node.as_deref() == Some(group.primary()))?
+            .volume
+            .name(),
+    )
+}
+
+/// Returns the time from the start of a failover until the pods run on `node`.
+fn estimate(world: World, points: &Points, node: &str) -> Duration {
+    let times = points.iter().map(|(id, (source, snapshot))| {
+        let has_backup = world
+            .peers
+            .volume(node, *id)
+            .is_some_and(|report| !report.newest().is_empty());
+        let rate = if has_backup || world.view.is_same_home(node, source) {
+            RESTORED_BYTES_PER_SECOND
+        } else {
+            DOWNLOADED_BYTES_PER_SECOND
+        };
+        let size = snapshot.data_size.unwrap_or(snapshot.size);
+        Duration::from_secs(size / rate + snapshot.files / RESTORED_FILES_PER_SECOND)
+    });
+    times.fold(STARTUP_TIME, Duration::saturating_add)
+}
+
+/// Reports volumes that belong together but are on several nodes, with the moves that reunite them.
+pub fn split(world: World, application: &str, pods: &Pods) -> Option<Diagnostic> {
+    let parts = parts(world, application);
+    let has = |group: &Group, affinity| group.has_volume(group.primary(), affinity, pods);
+    let groups = parts.iter().map(|volumes| Group { world, volumes });
+    let groups = Vec::from_iter(groups.filter(|group| has(group, Affinity::Together)));
+    if groups.len() < 2 {
+        return None;
+    }
+    let nodes = Vec::from_iter(groups.iter().map(Group::primary)).join(", ");
+    let options = groups.iter().filter_map(|target| {
+        let to = target.primary();
+        let moved = groups.iter().filter(|group| group.primary() != to);
+        // A move takes all of the namespace's volumes on a node.
+        if moved.clone().any(|group| has(group, Affinity::Apart)) {
+            return None;
+        }
+        let kind = OperationKind::Move { to: to.into() };
+        let error = moved
+            .clone()
+            .find_map(|group| group.check(&kind, pods).err());
+        let commands = moved.map(|group| {
+            format!(
+                "hepto-node volume move {} {to}",
+                group.volumes[0].volume.name()
+            )
+        });
+        let rank = (
+            error.is_some(),
+            !world.view.allows_backups(application, to),
+            // In whole GiB: less is quick to move.
+            Reverse(world.size(target.volumes) >> 30),
+            holds_quorum(*target),
+        );
+        Some((rank, Vec::from_iter(commands).join(" && "), error))
+    });
+    Some(match options.min_by_key(|(rank, ..)| *rank) {
+        Some((_, command, None)) => {
+            diagnostic!(W_VOLUME_SPLIT::movable, application, nodes, command)
+        }
+        Some((_, command, Some(error))) => {
+            diagnostic!(
+                W_VOLUME_SPLIT::blocked,
+                application,
+                nodes,
+                command,
+                cause = error.message()
+            )
+        }
+        None => diagnostic!(W_VOLUME_SPLIT::replicas, application, nodes),
+    })
+}
