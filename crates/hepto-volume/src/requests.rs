@@ -10,7 +10,7 @@ use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Epoch, Report, Snapshot, VolumeId};
+use crate::model::{Assignment, Epoch, Report, Snapshot, Version, VolumeId};
 
 /// From a primary to a backup node: renews leases.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -71,6 +71,9 @@ pub struct SyncRequest {
     /// Granted after a linearizable read of the record.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub grants: Vec<Lease>,
+    /// The repositories that the node is no longer allowed to keep, as of these assignments.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub evictions: Vec<(VolumeId, Version)>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
     /// The client sets it.

@@ -48,6 +48,8 @@ pub struct Pod {
     pub pinned_to: Option<String>,
     /// The names of its claims.
     pub claims: BTreeSet<String>,
+    /// The colocation policies keep it on one node with the rest of its application.
+    pub is_colocated: bool,
     /// It is being deleted.
     pub is_terminating: bool,
     /// One of its containers has run.
@@ -105,8 +107,8 @@ impl Pod {
     }
 }
 
-pub async fn list(client: Client, namespace: String) -> Result<Workloads, Error> {
-    let (all, mut owners) = (ListParams::default(), BTreeMap::new());
+pub async fn list(client: Client, namespace: String, all: ListParams) -> Result<Workloads, Error> {
+    let mut owners = BTreeMap::new();
     let api = Api::<core::Pod>::namespaced(client.clone(), &namespace);
     let objects = api.list(&all).await?;
     for kind in SCALED_KINDS {
@@ -165,6 +167,7 @@ fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option
         node: spec.node_name.clone().filter(|name| !name.is_empty()),
         pinned_to: pinned_to.map(str::to_owned),
         claims: claims.collect(),
+        is_colocated: object.labels().contains_key("hepto-node/colocated"),
         is_terminating: object.metadata.deletion_timestamp.is_some(),
         has_started: has_run || phase == Some("Running"),
         readiness,

@@ -31,7 +31,7 @@ pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::model::{
     Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress, Report,
-    SnapshotKind, VolumeId, VolumeReport,
+    SnapshotKind, Version, VolumeId, VolumeReport,
 };
 use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
 
@@ -48,6 +48,8 @@ pub struct Node {
     passwords: BTreeMap<VolumeId, Password>,
     /// When each volume's primary last requested a lease from this node.
     renewed_at: BTreeMap<VolumeId, Duration>,
+    /// From [`SyncRequest::evictions`]. The master repeats them, so they are not stored.
+    evictions: Vec<(VolumeId, Version)>,
     /// When this node may next request leases.
     next_renewal: Duration,
     failures: Vec<Failure>,
@@ -85,6 +87,7 @@ impl Node {
             facts: Facts::default(),
             passwords: BTreeMap::new(),
             renewed_at: BTreeMap::new(),
+            evictions: Vec::new(),
             next_renewal: Duration::ZERO,
             failures: Vec::new(),
             abandoned: Vec::new(),
@@ -167,6 +170,9 @@ impl Node {
         }
         for grant in request.grants {
             self.extend_lease(grant, now);
+        }
+        if !request.evictions.is_empty() {
+            self.evictions = request.evictions;
         }
         self.forget_purged_volumes();
         let report = self.report(now);
@@ -304,6 +310,7 @@ impl Node {
             used: self.facts.used,
             available: self.facts.available.map(round_down),
             volumes: volumes.collect(),
+            images: Some(self.facts.images.clone()),
         }
     }
 

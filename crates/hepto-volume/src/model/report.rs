@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
+use super::image::ImageReport;
 use super::volume::{Epoch, Snapshot, TaskId, VolumeId};
 
 /// What the service observes on its node. It should change only when something happens, since an
@@ -19,6 +20,8 @@ pub struct Facts {
     pub available: Option<u64>,
     /// By volume.
     pub volumes: BTreeMap<VolumeId, VolumeFacts>,
+    /// By application.
+    pub images: BTreeMap<String, ImageReport>,
 }
 
 /// What the service observes about one volume.
@@ -179,4 +182,7 @@ pub struct Report {
     pub available: Option<u64>,
     /// By volume.
     pub volumes: BTreeMap<VolumeId, VolumeReport>,
+    /// By application. `None` from a release that keeps no images.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub images: Option<BTreeMap<String, ImageReport>>,
 }

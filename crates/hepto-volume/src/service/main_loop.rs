@@ -8,7 +8,7 @@ use hepto_diagnostic::{diagnostic, log};
 use super::job_queue::JobQueue;
 use super::shared::Shared;
 use super::state::State;
-use super::{handlers, repositories, store_monitor};
+use super::{handlers, images, repositories, store_monitor};
 use crate::clock::boot_time;
 use crate::fence::pods;
 use crate::launcher;
@@ -33,6 +33,9 @@ pub fn run(shared: &Arc<Shared>) {
     if (store.offered > 0 || store.directory.exists())
         && let Err(error) = shared.spawn(move |shared| store_monitor::run(shared, &stop))
     {
+        return log!(ERROR, diagnostic!(E_BACKUP_THREAD, error));
+    }
+    if let Err(error) = images::start(shared) {
         return log!(ERROR, diagnostic!(E_BACKUP_THREAD, error));
     }
     // Only after the scan, because an earlier report would lack the repositories.

@@ -12,6 +12,7 @@ use hepto_rpc::Service;
 use super::settings::Settings;
 use super::state::State;
 use crate::core::node::{Job, Node};
+use crate::images::requests::KeepImages;
 use crate::model::{JobError, Report, SnapshotKind};
 use crate::system::now;
 
@@ -23,6 +24,10 @@ pub struct Shared {
     /// Held while a repository's metadata is written, so that an older assignment cannot win.
     /// Lock it before the state.
     pub metadata: Mutex<()>,
+    /// Lock it last.
+    pub images: Mutex<KeepImages>,
+    /// Wakes the thread that keeps the images.
+    pub images_changed: Wakeup,
     state: Mutex<State>,
     view: Mutex<View>,
     is_stopping: AtomicBool,
@@ -45,6 +50,8 @@ impl Shared {
             metadata: Mutex::new(()),
             state: Mutex::new(State::load(&settings)),
             view: Mutex::default(),
+            images: Mutex::default(),
+            images_changed: Wakeup::new()?,
             is_stopping: AtomicBool::new(false),
             has_panicked: AtomicBool::new(false),
             settings,
@@ -88,6 +95,7 @@ impl Shared {
 
     pub fn request_stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
+        self.images_changed.wake();
         self.wakeup.wake();
     }
 

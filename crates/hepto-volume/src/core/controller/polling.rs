@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Controller;
+use crate::core::placement::World;
 use crate::core::view::View;
+use crate::model::image::revision;
 use crate::model::{Assignment, LocalState, Now, Phase, Version, VolumeId};
 use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
 
@@ -34,6 +36,8 @@ struct Inputs {
     offer: u64,
     versions: Vec<Version>,
     volumes: usize,
+    /// The revisions of the lists of images.
+    images: Vec<u32>,
 }
 
 /// A request to send.
@@ -53,7 +57,7 @@ impl Controller {
             match self.due_time(view, node, now) {
                 Some(due) if due <= now.boot => {
                     self.schedules.entry(node.into()).or_default().in_flight = Some(now.boot);
-                    polls.push((node.to_owned(), self.poll(view, node)));
+                    polls.push((node.to_owned(), self.poll(view, node, now)));
                 }
                 due => next = next.into_iter().chain(due).min(),
             }
@@ -84,7 +88,14 @@ impl Controller {
         let concerns = self.concerns(view, node);
         let object = view.cluster.nodes.get(node);
         let found = view.found.values();
+        let records = concerns
+            .iter()
+            .filter_map(|assignment| view.records.get(&assignment.volume.application()));
+        let images = records
+            .map(|record| &record.images)
+            .filter(|images| !images.is_empty());
         let inputs = Inputs {
+            images: images.map(revision).collect(),
             is_ready: view.is_ready(node),
             offer: object.map_or(0, |it| it.offer.space),
             versions: concerns.iter().map(|it| it.version).collect(),
@@ -170,7 +181,7 @@ impl Controller {
             })
     }
 
-    fn poll(&self, view: &View, node: &str) -> Poll {
+    fn poll(&self, view: &View, node: &str, now: Now) -> Poll {
         let peer = self.peers.0.get(node);
         let mut poll = Poll {
             request: SyncRequest {
@@ -192,6 +203,10 @@ impl Controller {
                 poll.request
                     .deliveries
                     .push(self.delivery(node, volume, assignment));
+            }
+            let peers = &self.peers;
+            if (World { view, peers, now }).should_evict(node, assignment) {
+                poll.request.evictions.push((volume, assignment.version));
             }
             if self.may_grant(node, assignment) {
                 let epoch = assignment.version.epoch;

@@ -210,10 +210,13 @@ impl Node {
         let is_replaced = assignment.is_replicated
             && !assignment.is_backup_node(&self.name)
             && (assignment.restore.as_ref()).is_none_or(|task| task.from != self.name);
+        let is_evicted = self
+            .evictions
+            .contains(&(assignment.id(), assignment.version));
         let is_obsolete = match assignment.lifecycle {
             Lifecycle::Discarded => true,
             Lifecycle::Expired => is_old,
-            Lifecycle::Bound => is_replaced && (is_old || self.facts.offered == 0),
+            Lifecycle::Bound => is_replaced && (is_old || is_evicted || self.facts.offered == 0),
             Lifecycle::Orphaned | Lifecycle::Deleted(_) => false,
         };
         let is_obsolete = is_obsolete && repository.diverged.is_empty();
