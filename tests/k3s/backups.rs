@@ -2,12 +2,14 @@
 
 mod access;
 mod application;
+mod browse;
 mod disaster;
 mod failover;
 mod faults;
 mod fixture;
 mod interruptions;
 mod lifecycle;
+mod objects;
 mod operations;
 mod protection;
 mod restore;

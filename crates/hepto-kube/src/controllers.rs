@@ -1,6 +1,7 @@
 //! The reconcilers. Each keeps its decision in a pure function.
 
 mod backup_offer;
+mod colocation;
 mod coredns;
 mod homes;
 mod path_labels;
@@ -20,6 +21,7 @@ pub async fn run(context: &Context) {
         reconciler::run::<removed_nodes::RemovedNodes>(context),
         reconciler::run::<coredns::CoreDns>(context),
         reconciler::run::<service_lb::ServiceLbCleanup>(context),
+        reconciler::run::<colocation::Colocation>(context),
         // On every master.
         reconciler::run::<removed_nodes::ReplacedNodes>(context),
         // On every node, for its own Node object.

@@ -140,11 +140,11 @@ impl From<watcher::Error> for Error {
 }
 
 /// Treats the responses with one of the HTTP status `codes` as "no result".
-pub fn tolerate<T>(codes: &[u16], result: kube::Result<T>) -> Result<Option<T>, Error> {
-    match result {
+pub fn tolerate<T>(codes: &[u16], result: Result<T, impl Into<Error>>) -> Result<Option<T>, Error> {
+    match result.map_err(Into::into) {
         Ok(value) => Ok(Some(value)),
-        Err(kube::Error::Api(status)) if codes.contains(&status.code) => Ok(None),
-        Err(error) => Err(error.into()),
+        Err(Error::Status { code, .. }) if codes.contains(&code) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

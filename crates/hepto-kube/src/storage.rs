@@ -2,6 +2,7 @@
 //!
 //! Every request needs a master's credentials.
 
+mod json;
 mod objects;
 mod persistent_volume;
 mod pods;
@@ -14,15 +15,18 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube::Client;
+use kube::api::ListParams;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+pub use self::json::ObjectVersion;
 pub use self::objects::{
     Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, StoredRecord,
 };
 pub use self::pods::{Pod, Readiness, Workloads};
 pub use self::scheduling::{Obstacle, Scheduler};
 pub use crate::backup_offer::Offer;
+pub use crate::client::FIELD_MANAGER;
 use crate::client::Https;
 use crate::context::{Change, Context};
 use crate::{Error, MeshView, Target};
@@ -96,13 +100,28 @@ impl Storage {
 
     /// Reads all Nodes and pods.
     pub async fn scheduler(&self) -> Result<Scheduler, Error> {
-        self.run(scheduling::list).await
+        self.run(|client| scheduling::list(client, ListParams::default()))
+            .await
     }
 
     /// Returns what runs in a namespace.
     pub async fn workloads(&self, namespace: &str) -> Result<Workloads, Error> {
         let namespace = namespace.to_owned();
-        self.run(|client| pods::list(client, namespace)).await
+        self.run(|client| pods::list(client, namespace, ListParams::default()))
+            .await
+    }
+
+    /// Like [`Storage::scheduler`], from the API server's cache: no traffic between masters.
+    pub async fn cached_scheduler(&self) -> Result<Scheduler, Error> {
+        let cached = ListParams::default().match_any();
+        self.run(|client| scheduling::list(client, cached)).await
+    }
+
+    /// Like [`Storage::workloads`], from the API server's cache.
+    pub async fn cached_workloads(&self, namespace: &str) -> Result<Workloads, Error> {
+        let (namespace, cached) = (namespace.to_owned(), ListParams::default().match_any());
+        self.run(|client| pods::list(client, namespace, cached))
+            .await
     }
 
     /// Deletes a pod if it still exists. With `force`, does not wait for its kubelet.
@@ -124,6 +143,12 @@ impl Storage {
     /// the claim exists.
     pub async fn create_claim(&self, claim: NewClaim) -> Result<(), Error> {
         self.run(|client| persistent_volume::create_claim(client, claim))
+            .await
+    }
+
+    /// Has the provisioner delete the directory that was meant for a claim, unless that is bound to it.
+    pub async fn release_directory(&self, claim: NewClaim) -> Result<(), Error> {
+        self.run(|client| persistent_volume::release(client, claim))
             .await
     }
 

@@ -17,7 +17,7 @@ mod tree;
 pub use encoding::{Blob, BlobKind, decode_file};
 pub(crate) use encoding::{BlobDecoder, MAX_DATA_BYTES, MAX_TREE_BYTES, encode_file, read_file};
 pub use index::{IndexFile, IndexPack, decode_index};
-pub(crate) use name::escape_name;
+pub use name::escape_name;
 pub use pack::decode_pack_header;
 pub(crate) use pack::{PackBuilder, verify_pack};
 pub(crate) use reader::{Location, Reader, read_range};

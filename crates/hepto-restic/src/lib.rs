@@ -26,8 +26,8 @@ pub use id::{FileType, Id};
 pub use password::Password;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
 pub use restore::{
-    Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, check_restore,
-    check_snapshot, remove_tree, restore,
+    Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, SnapshotPath,
+    check_restore, check_snapshot, remove_tree, restore,
 };
 pub use storage::{Directory, Storage, content_id};
 pub use store::{

@@ -1,16 +1,19 @@
-//! Restores a snapshot into a directory.
+//! Restores a snapshot into a directory. `browse` lists it or exports it as a tar archive instead.
 //!
 //! It runs as root, and neither the snapshot nor the directory's current content is trusted. So every system call
 //! takes an open directory and one validated name, and none follows a symbolic link.
 
+mod archive;
 mod attributes;
 mod baseline;
+mod browse;
 mod content;
 mod download;
 mod entry;
 mod error;
 mod extent;
 mod mounts;
+mod pax;
 mod plan;
 mod probe;
 mod resolve;
@@ -20,7 +23,6 @@ mod tests;
 mod walk;
 
 use std::collections::{HashMap, HashSet};
-use std::io::ErrorKind;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
@@ -28,6 +30,7 @@ use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
 
 use self::baseline::Baseline;
+pub use self::browse::SnapshotPath;
 use self::content::Content;
 pub use self::content::{RestoreProgress, RestoreReport};
 use self::entry::Entry;
@@ -39,7 +42,7 @@ use self::space::Disk;
 use self::walk::Walk;
 use crate::cipher::Cipher;
 use crate::error::Error;
-use crate::format::{MAX_TREE_DEPTH, Node, Reader, read_snapshot};
+use crate::format::{MAX_TREE_DEPTH, Node, Reader};
 use crate::id::Id;
 use crate::password::Password;
 use crate::repository::unlock;
@@ -185,18 +188,8 @@ fn open_snapshot<'a>(
     request: &RestoreRequest<'a>,
     cipher: &'a Cipher,
 ) -> Result<(Reader<'a>, Vec<Node>, RestoreReport)> {
-    let RestoreRequest {
-        storage, snapshot, ..
-    } = *request;
-    let root_tree = read_snapshot(storage, cipher, &snapshot).map_err(|error| match error {
-        Error::Storage { source, .. } if source.kind() == ErrorKind::NotFound => {
-            RestoreError::UnknownSnapshot(snapshot)
-        }
-        error => error.into(),
-    })?;
-    let mut reader = Reader::new(storage, cipher)?;
     let path = request.path.unwrap_or(Path::new("/"));
-    let chain = resolve::resolve(&mut reader, root_tree, path)?;
+    let (mut reader, chain) = resolve::open(request.storage, cipher, request.snapshot, path)?;
     let (files, bytes) = measure(
         &mut reader,
         &chain[chain.len() - 1],

@@ -9,6 +9,7 @@ mod checkpoint;
 mod commit;
 mod disk;
 mod error;
+mod exports;
 mod health;
 mod inspect;
 mod layout;

@@ -52,6 +52,20 @@ pub const VOLUME_RENEW: Rule = rule("renew", Members, 128 << 10, 10);
 /// Opens a session on a repository. The volume's assignment restricts the callers further.
 pub const VOLUME_REPOSITORY: Rule = rule("repository", Members, 4096, DAY);
 
+/// Lists the exports of an application's objects.
+pub const EXPORT_LIST: Rule = rule("list_exports", Masters, 64 << 10, 30);
+/// Stores an export, which follows as a stream.
+pub const EXPORT_STORE: Rule = rule("store_export", Masters, 64 << 10, 30);
+/// Reads an export.
+pub const EXPORT_READ: Rule = rule("read_export", Masters, 64 << 10, 30);
+
+/// Returns the digests that image names have on a node.
+pub const IMAGE_RESOLVE: Rule = rule("resolve_images", Masters, 64 << 10, 30);
+/// Replaces the list of the images that a node keeps.
+pub const IMAGE_KEEP: Rule = rule("keep_images", Masters, 4 << 20, 30);
+/// Reads a blob of an image. That list restricts the callers further.
+pub const IMAGE_READ: Rule = rule("read_image_blob", Members, 1024, 30);
+
 /// A datagram with the state of an ingress node.
 pub const INGRESS_ANNOUNCE: Rule = rule("announce", Members, MAX_DATAGRAM_BYTES, 0);
 /// A datagram that requests a check of a public address.

@@ -3,8 +3,8 @@
 //! A command only adds an operation to a record, and follows it. The leader's controller runs it,
 //! so it continues if the command is interrupted.
 
+mod application;
 mod command;
-mod compat;
 mod restore_check;
 
 use std::collections::BTreeSet;
@@ -14,15 +14,19 @@ use futures_util::future::join_all;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
 use hepto_rpc::Members;
+use zeroize::Zeroizing;
 
+pub use self::application::{ApplicationBackup, ObjectMode};
 pub use self::command::{Command, OtherVolume, Plan};
 pub(crate) use self::command::{cancel_in, plan, submit_to};
 use crate::core::checks::Pods;
 use crate::core::peers::Peers;
 use crate::core::placement::World;
 use crate::core::readiness::{Shortfall, shortfalls};
+use crate::core::recovery;
 use crate::core::view::{View, parse_record};
-use crate::model::{Operation, Progress, Record, Snapshot, Step, TaskId};
+use crate::keys::Keys;
+use crate::model::{Assignment, Operation, Progress, Record, Snapshot, Step, TaskId};
 use crate::requests::{HistoryRequest, SyncRequest};
 use crate::status::{self, Status};
 use crate::system::{now, random};
@@ -30,8 +34,9 @@ use crate::{client, history};
 
 /// A command's access to the cluster.
 pub struct Admin {
-    storage: Storage,
-    members: Members,
+    pub(crate) storage: Storage,
+    pub(crate) members: Members,
+    keys: Result<Keys, Diagnostic>,
 }
 
 /// The snapshots of one volume.
@@ -68,21 +73,45 @@ pub enum State {
     Failed(Diagnostic),
 }
 
-fn api_error(error: hepto_kube::Error) -> Diagnostic {
+pub(crate) fn api_error(error: hepto_kube::Error) -> Diagnostic {
     diagnostic!(E_VOLUME_API, error)
 }
 
 impl Admin {
     /// Every method fails with `E-VOLUME-API` if Kubernetes is unavailable.
-    pub fn new(storage: Storage, members: Members) -> Admin {
-        Admin { storage, members }
+    /// Only those that read a backup need the cluster key.
+    pub fn new(
+        storage: Storage,
+        members: Members,
+        cluster_key: Result<Zeroizing<String>, Diagnostic>,
+    ) -> Admin {
+        let keys = cluster_key.map(Keys::new);
+        Admin {
+            storage,
+            members,
+            keys,
+        }
+    }
+
+    pub(crate) fn keys(&self) -> Result<&Keys, Diagnostic> {
+        self.keys.as_ref().map_err(Clone::clone)
     }
 
     /// Returns the status of all volumes, from fresh reports.
     pub async fn list(&self) -> Result<Status, Diagnostic> {
         let view = self.view().await?;
         let peers = self.reports(all_nodes(&view)).await;
-        Ok(status::cluster(&view, &peers, now().wall))
+        Ok(status::cluster(&view, &peers, now()))
+    }
+
+    /// Like [`Admin::list`], and assesses the applications.
+    pub async fn list_applications(&self) -> Result<Status, Diagnostic> {
+        let view = &self.view().await?;
+        let (peers, now) = (&self.reports(all_nodes(view)).await, now());
+        let assess =
+            |name: &str, pods: &Pods| recovery::assess(World { view, peers, now }, name, pods);
+        let applications = status::recovery::read(&self.storage, view, &assess).await;
+        Ok(status::cluster(view, peers, now).with_applications(applications.map_err(api_error)?))
     }
 
     /// Returns the snapshots of a volume on all nodes, including former backup nodes.
@@ -91,22 +120,36 @@ impl Admin {
         let Some(assignment) = command::find_volume(&view, volume)? else {
             return Ok(History::default());
         };
-        let (nodes, request) = (all_nodes(&view), HistoryRequest(assignment.id()));
-        let call = |node| client::call(&self.members, node, &request);
+        Ok(self.history_of(&view, assignment, &|_| true).await)
+    }
+
+    async fn history_of(
+        &self,
+        view: &View,
+        assignment: &Assignment,
+        is_online: &dyn Fn(&str) -> bool,
+    ) -> History {
+        let (nodes, request) = (all_nodes(view), &HistoryRequest(assignment.id()));
+        let call = |node| async move {
+            is_online(node)
+                .then(|| client::call(&self.members, node, request))?
+                .await
+                .ok()
+        };
         let responses = join_all(nodes.iter().copied().map(call)).await;
         let (mut lists, mut unreachable) = (Vec::new(), Vec::new());
         for (node, response) in nodes.into_iter().zip(responses) {
-            if let Ok(snapshots) = response {
+            if let Some(snapshots) = response {
                 lists.push((node.to_owned(), snapshots));
             } else if assignment.is_backup_node(node) {
                 unreachable.push(node.into());
             }
         }
         let snapshots = history::merge(lists, now().wall);
-        Ok(History {
+        History {
             snapshots,
             unreachable,
-        })
+        }
     }
 
     /// Checks a command, and returns what it would do. Changes nothing.
@@ -216,12 +259,12 @@ impl Admin {
         })
     }
 
-    async fn view(&self) -> Result<View, Diagnostic> {
+    pub(crate) async fn view(&self) -> Result<View, Diagnostic> {
         let cluster = self.storage.cluster().await.map_err(api_error)?;
         Ok(View::new(Arc::new(cluster)))
     }
 
-    async fn reports(&self, nodes: BTreeSet<&str>) -> Peers {
+    pub(crate) async fn reports(&self, nodes: BTreeSet<&str>) -> Peers {
         let sent = now().boot;
         let poll = |node| client::sync(&self.members, node, SyncRequest::default());
         let results = join_all(nodes.iter().copied().map(poll)).await;
@@ -263,7 +306,7 @@ impl Admin {
 }
 
 /// Returns [`View::nodes`] without those that were removed from the cluster.
-fn all_nodes(view: &View) -> BTreeSet<&str> {
+pub(crate) fn all_nodes(view: &View) -> BTreeSet<&str> {
     let mut nodes = view.nodes();
     nodes.retain(|node| !view.cluster.removed.contains(*node));
     nodes

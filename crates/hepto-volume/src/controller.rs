@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use hepto_diagnostic::{diagnostic, log};
+use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_kube::Error;
 use hepto_kube::storage::{Cluster, Storage};
 use hepto_rpc::Members;
@@ -17,14 +17,18 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
-use crate::client;
 use crate::core::checks::Pods;
-use crate::core::controller::{Controller, Effect, Plan, Poll};
+use crate::core::controller::{Controller, Effect, ObjectTask, Plan, Poll};
 use crate::core::view::View;
 use crate::keys::Keys;
+use crate::leader::Leader;
+use crate::objects::apply::Restore;
+use crate::objects::exporter;
+use crate::objects::remote::Remote;
 use crate::requests::SyncResponse;
-use crate::status::{self, Status};
+use crate::status::{self, Recovery, Status};
 use crate::system::{now, random};
+use crate::{client, images, rehearsal};
 
 /// The delay before an application is reconciled again after a failed request.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -64,18 +68,22 @@ pub async fn run(
             continue;
         };
         let keys = Keys::new(settings.cluster_key.clone());
-        let core = Controller::new(keys, settings.recipient.clone(), random());
+        let core = Controller::new(keys.clone(), settings.recipient.clone(), random());
         let driver = Driver {
             storage: &storage,
             members: &settings.members,
+            keys: &keys,
             core: RefCell::new(core),
             view: RefCell::new(Arc::new(View::new(cluster))),
+            applications: RefCell::default(),
             changed: Notify::new(),
         };
         // Polls grant leases, so a slow request of a reconciliation must not delay them.
         tokio::select! {
             () = driver.poll_nodes(&mut clusters, &status) => {}
             () = driver.reconcile_repeatedly() => {}
+            () = driver.run_leader_tasks() => {}
+            () = status::recovery::watch(driver.handle(), |new| drop(driver.applications.replace(new))) => {}
         }
     }
 }
@@ -98,8 +106,10 @@ async fn sleep_for(duration: Option<Duration>) {
 struct Driver<'a> {
     storage: &'a Storage,
     members: &'a Members,
+    keys: &'a Keys,
     core: RefCell<Controller>,
     view: RefCell<Arc<View>>,
+    applications: RefCell<Vec<Recovery>>,
     /// The view or a report may have changed.
     changed: Notify,
 }
@@ -107,6 +117,28 @@ struct Driver<'a> {
 impl Driver<'_> {
     fn view(&self) -> Arc<View> {
         self.view.borrow().clone()
+    }
+
+    fn handle(&self) -> Leader<'_> {
+        Leader {
+            storage: self.storage,
+            members: self.members,
+            keys: self.keys,
+            core: &self.core,
+            view: &self.view,
+        }
+    }
+
+    async fn run_leader_tasks(&self) {
+        let leader = self.handle();
+        if self.view().cluster.is_leader {
+            tokio::join!(
+                images::run(leader),
+                rehearsal::run(leader),
+                exporter::run(leader)
+            );
+        }
+        pending().await
     }
 
     /// Returns when the leadership has changed, or Kubernetes is unavailable.
@@ -120,7 +152,8 @@ impl Driver<'_> {
             // Until the first responses, the status would claim that no volume has a backup.
             let is_complete = output.borrow().is_some() || self.has_polled(&view);
             if is_complete {
-                let status = status::cluster(&view, &self.core.borrow().peers, time.wall);
+                let status = status::cluster(&view, &self.core.borrow().peers, time);
+                let status = status.with_applications(self.applications.borrow().clone());
                 output.send_replace(Some(status));
             }
             self.changed.notify_one();
@@ -230,13 +263,30 @@ impl Driver<'_> {
             }
             plan = decide(Some(pods));
         }
-        let is_waiting = is_polling && plan.record.is_none() && plan.effects.is_empty();
+        let is_waiting = (is_polling || plan.objects.is_some())
+            && plan.record.is_none()
+            && plan.effects.is_empty();
         self.apply(&view, application, plan).await?;
         Ok(if is_waiting {
             POD_POLL_INTERVAL
         } else {
             Duration::ZERO
         })
+    }
+
+    async fn restore_objects(&self, application: &str, task: ObjectTask) -> Result<(), Diagnostic> {
+        let remote = Remote {
+            members: self.members,
+            keys: self.keys,
+            application,
+        };
+        let export = remote.read(&task.restore.export).await?;
+        let restore = Restore::new(self.storage, &export, task.restore.reverts).await?;
+        if task.is_namespace_only {
+            restore.create_namespace().await
+        } else {
+            restore.apply().await
+        }
     }
 
     /// A conflict is no error: the watch delivers the newer record, which triggers another run.
@@ -256,6 +306,12 @@ impl Driver<'_> {
                 Effect::CreateClaim(claim) => storage.create_claim(claim).await?,
             }
         }
+        if let Some(task) = plan.objects
+            && self.is_current(view, application).await?
+        {
+            let result = Box::pin(self.restore_objects(application, task)).await;
+            self.core.borrow_mut().restored_objects(application, result);
+        }
         if let Some(record) = plan.record {
             let version = view.version(application).map(str::to_owned);
             let json = (!record.volumes.is_empty()).then(|| record.to_json());
@@ -272,6 +328,12 @@ impl Driver<'_> {
                 let error = record.finished.last().and_then(|last| last.error.as_ref());
                 let error = error.map(|error| error.message());
                 tracing::info!(application, operation, %id, error, "finished an operation");
+            }
+        }
+        for claim in plan.released {
+            let path = claim.path.display().to_string();
+            if let Err(error) = storage.release_directory(claim).await {
+                log!(WARN, diagnostic!(E_VOLUME_API, error), application, path);
             }
         }
         for event in plan.events {

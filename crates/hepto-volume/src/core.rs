@@ -10,11 +10,16 @@
 //! - The record may come from an old snapshot. So a controller reopens a volume, or lifts a fence,
 //!   only after it has received reports from nodes that would know of a later switch.
 
+pub(crate) mod allowed_nodes;
 pub(crate) mod backup_policy;
 pub(crate) mod checks;
 pub(crate) mod controller;
+mod followers;
+pub(crate) mod images;
 pub mod node;
+pub(crate) mod objects;
 pub(crate) mod peers;
 pub(crate) mod placement;
 pub(crate) mod readiness;
+pub(crate) mod recovery;
 pub(crate) mod view;

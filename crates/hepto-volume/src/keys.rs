@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 use crate::model::{Assignment, VolumeId};
 
 /// Derives passwords, and signs assignments.
+#[derive(Clone)]
 pub struct Keys(Zeroizing<String>);
 
 impl Keys {
@@ -42,6 +43,21 @@ impl Keys {
         let mut writer = hepto_age::Writer::new(&recipient, &mut SystemRandom, Vec::new()).ok()?;
         writeln!(writer, "{}", password.as_str()).ok()?;
         writer.finish().ok().map(hex::encode)
+    }
+
+    /// Returns the key of a namespace's exports. Unlike a password, no agent ever receives it.
+    pub fn export_key(&self, namespace: &str) -> Zeroizing<[u8; 32]> {
+        let mac = self.mac("hepto v1 object export key", namespace.as_bytes());
+        Zeroizing::new(mac.finalize().into_bytes().into())
+    }
+
+    /// Returns the keyed digest of an export's JSON.
+    pub fn export_digest(&self, json: &[u8]) -> u64 {
+        let mac = self
+            .mac("hepto v1 object export digest", json)
+            .finalize()
+            .into_bytes();
+        u64::from_be_bytes(*mac.first_chunk().expect("the MAC has 32 bytes"))
     }
 
     /// The signature covers the JSON, so a new field must be omitted while it has its default.

@@ -8,6 +8,7 @@
 //! Start reading in `model/assignment.rs`, then in `core/`, which makes every decision without I/O.
 
 pub mod admin;
+pub mod browse;
 mod client;
 pub mod clock;
 pub mod controller;
@@ -15,9 +16,13 @@ pub mod core;
 mod directory_identity;
 mod fence;
 pub mod history;
+mod images;
 mod keys;
 mod launcher;
+mod leader;
 pub mod model;
+pub mod objects;
+pub mod rehearsal;
 pub mod repository;
 pub mod requests;
 mod sandbox;

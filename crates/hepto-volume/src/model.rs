@@ -4,10 +4,13 @@
 pub(crate) mod any_path;
 mod assignment;
 mod compat;
+mod export;
 mod fencing_timeouts;
 #[cfg(test)]
 pub(crate) mod fixtures;
+pub mod image;
 mod record;
+pub mod rehearsal;
 mod report;
 mod unused_retention;
 mod volume;
@@ -15,6 +18,7 @@ mod volume;
 pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };
+pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::record::{
     Cancel, Entry, ExpectedPods, Finished, Operation, OperationKind, RECORD_FORMAT, Record,

@@ -19,7 +19,7 @@ use hepto_restic::{remove_tree, with_depth_resources};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 
-pub use self::priority::Priority;
+pub use self::priority::{Priority, set_oom_score};
 use crate::fence;
 use crate::launcher::{Launcher, WORKER_NAME};
 use crate::model::{JobError, Progress};

@@ -153,6 +153,8 @@ fn check_diverged_copy(cluster: &Cluster, on_venus: &Transactions) {
         diverged()?.ok_or("no diverged snapshot".to_owned())
     });
     let snapshot = text(&entry, "snapshot");
+    let exported = cluster.extract(&format!("{DATA} --snapshot {snapshot}"));
+    assert_eq!(journal(&exported).check_contains(on_venus), Ok(()));
     cluster.run_with_retries(&format!(
         "restore {DATA} --snapshot {snapshot} --into rescued"
     ));

@@ -21,6 +21,7 @@ const RECLAIM_POLICY: &str = "hepto-node/reclaim-policy";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// No node has this name (RFC 2606).
 const DETACHED: &str = "detached.hepto-node.invalid";
+const NO_CLAIM: &str = "00000000-0000-0000-0000-000000000000";
 
 /// Returns the UID of the claim and the volume, if it is one of the local-path provisioner.
 pub fn parse(object: &PersistentVolume) -> Option<(String, LocalVolume)> {
@@ -160,7 +161,47 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
     if tolerate(&[NOT_FOUND], claims.get(&new.name).await)?.is_some() {
         return Ok(());
     }
-    let mut modes = new.template.access_modes;
+    let (volume, claim) = new_objects(&new)?;
+    let post = PostParams {
+        field_manager: Some(client::FIELD_MANAGER.into()),
+        ..PostParams::default()
+    };
+    tolerate(&[CONFLICT], Api::all(client).create(&post, &volume).await)?;
+    claims.create(&post, &claim).await?;
+    Ok(())
+}
+
+/// Kubernetes releases a PersistentVolume whose `claimRef` has the UID of no claim.
+pub async fn release(client: Client, new: NewClaim) -> Result<(), Error> {
+    let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), &new.namespace);
+    let claim = tolerate(&[NOT_FOUND], claims.get(&new.name).await)?;
+    if claim.and_then(|claim| claim.spec?.volume_name).as_ref() == Some(&new.volume_name) {
+        return Ok(());
+    }
+    let (api, (mut volume, _)) = (Api::all(client), new_objects(&new)?);
+    let reference = volume
+        .spec
+        .get_or_insert_default()
+        .claim_ref
+        .get_or_insert_default();
+    reference.uid = Some(NO_CLAIM.into());
+    if tolerate(
+        &[CONFLICT],
+        api.create(&PostParams::default(), &volume).await,
+    )?
+    .is_none()
+    {
+        let patch = json!({ "spec": { "claimRef": { "uid": NO_CLAIM } } });
+        tolerate(
+            &[NOT_FOUND],
+            client::patch(&api, &new.volume_name, &patch).await,
+        )?;
+    }
+    Ok(())
+}
+
+fn new_objects(new: &NewClaim) -> Result<(PersistentVolume, PersistentVolumeClaim), Error> {
+    let mut modes = new.template.access_modes.clone();
     if modes.is_empty() {
         modes.push("ReadWriteOnce".into());
     }
@@ -191,8 +232,5 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
         },
     });
     let volume = pin(from_value(volume).map_err(malformed)?, Some(&new.node))?;
-    let (claim, post) = (from_value(claim).map_err(malformed)?, PostParams::default());
-    tolerate(&[CONFLICT], Api::all(client).create(&post, &volume).await)?;
-    claims.create(&post, &claim).await?;
-    Ok(())
+    Ok((volume, from_value(claim).map_err(malformed)?))
 }

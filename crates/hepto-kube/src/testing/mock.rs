@@ -161,7 +161,7 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
         {
             path
         }
-        ["api", _, path @ ..] | ["apis", _, _, path @ ..] => path,
+        ["api", _, path @ ..] | ["apis", _, _, path @ ..] if !path.is_empty() => path,
         _ => return response(404, &status(404)),
     };
     let body: Value = serde_json::from_slice(request.body()).unwrap_or_default();

@@ -264,3 +264,23 @@ async fn services_are_released_only_while_service_lb_is_disabled() {
     assert_eq!(service["metadata"]["finalizers"], json!(["other"]));
     assert_eq!(service["status"], json!({}));
 }
+
+#[tokio::test(start_paused = true)]
+async fn colocation_policies_are_applied_once_kubernetes_serves_them() {
+    const DISCOVERY: &str = "GET /apis/admissionregistration.k8s.io/v1";
+    const POLICY: &str = "mutatingadmissionpolicies/hepto-colocate-deployments";
+    let (cluster, _master) = start();
+    let serve = |resource: &str| {
+        let list = json!({ "resources": [{ "name": resource }] });
+        cluster.clear(DISCOVERY);
+        cluster.inject(DISCOVERY, Fault::Respond(200, list));
+    };
+    serve("validatingadmissionpolicies");
+    pass(60).await;
+    assert_eq!((cluster.count(DISCOVERY), cluster.count("PATCH")), (1, 0));
+    serve("mutatingadmissionpolicies");
+    pass(600).await;
+    cluster.patch(POLICY, json!({ "spec": { "failurePolicy": "Fail" } }));
+    pass(600).await;
+    assert_eq!(cluster.get(POLICY)["spec"]["failurePolicy"], "Ignore");
+}

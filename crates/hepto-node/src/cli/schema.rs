@@ -45,7 +45,7 @@ mod tests {
     use crate::cli::ingress::IngressReport;
     use crate::cli::master_snapshot::MasterSnapshotEntry;
     use crate::cli::ping::PingReport;
-    use crate::cli::volume::{HistoryEntry, OperationReport};
+    use crate::cli::volume::{FileEntry, HistoryEntry, OperationReport, RehearsalReport};
 
     fn output<T: JsonSchema>() -> Schema {
         let settings = SchemaSettings::draft2020_12().for_serialize();
@@ -53,7 +53,7 @@ mod tests {
     }
 
     /// The schemas of the config file and of every `--json` output.
-    fn all() -> [(&'static str, Schema); 15] {
+    fn all() -> [(&'static str, Schema); 17] {
         [
             ("config", config()),
             ("config-check", output::<CheckReport>()),
@@ -67,6 +67,8 @@ mod tests {
             ("preflight", output::<crate::preflight::Report>()),
             ("snapshot-list", output::<Vec<MasterSnapshotEntry>>()),
             ("status", output::<crate::status::Status>()),
+            ("volume-files", output::<Vec<FileEntry>>()),
+            ("volume-rehearse", output::<RehearsalReport>()),
             ("volume-history", output::<Vec<HistoryEntry>>()),
             ("volume-list", output::<crate::status::VolumesStatus>()),
             ("volume-operation", output::<OperationReport>()),

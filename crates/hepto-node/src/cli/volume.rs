@@ -4,11 +4,13 @@
 //! the operation. The leading master carries it out, so it continues without the command.
 
 mod args;
+mod browse;
 mod confirm;
 mod history;
 mod list;
 mod names;
 mod progress;
+mod rehearse;
 mod restore;
 mod session;
 mod time;
@@ -18,16 +20,22 @@ use std::process::ExitCode;
 
 use hepto_diagnostic::Exit;
 use hepto_volume::admin::{Command, Plan};
+use hepto_volume::model::OperationKind;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::print_report;
+use crate::status::VolumesStatus;
 pub use args::VolumeCommand;
 use args::{
     BackupArgs, CancelArgs, CommonArgs, DiscardArgs, FailoverArgs, HistoryArgs, ListArgs, MoveArgs,
     OperationArgs, RestoreArgs,
 };
+#[cfg(test)]
+pub use browse::FileEntry;
 pub use history::HistoryEntry;
+#[cfg(test)]
+pub use rehearse::RehearsalReport;
 use session::{LocalNode, Session};
 
 /// The `--json` output of the `volume` commands that start an operation.
@@ -49,8 +57,11 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
     match command {
         VolumeCommand::List(args) => list(&args),
         VolumeCommand::History(args) => history(&args),
+        VolumeCommand::Files(args) => browse::files(&args),
+        VolumeCommand::Export(args) => browse::export(&args),
         VolumeCommand::Backup(args) => backup(&args),
         VolumeCommand::Restore(args) => restore(args),
+        VolumeCommand::Rehearse(args) => rehearse::run(&args),
         VolumeCommand::Move(args) => switchover(&args),
         VolumeCommand::Failover(args) => failover(&args),
         VolumeCommand::Cancel(args) => cancel(&args),
@@ -72,10 +83,11 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     let mut status = node.volumes.clone();
     // The node polls rarely, to save traffic, so a master's command queries the nodes itself.
     if node.is_master() {
-        match Session::open(&node).and_then(|session| Ok(session.volumes()?)) {
+        match Session::open(&node)
+            .and_then(|session| Ok(session.run(session.admin.list_applications())?))
+        {
             Ok(current) => {
-                (status.volumes, status.operations) = (current.volumes, current.operations);
-                status.uncovered = current.uncovered;
+                status = VolumesStatus::new(&current, status.store, hepto_volume::clock::now());
             }
             Err(error) => eprintln!("warning: this list may be outdated or incomplete: {error:#}"),
         }
@@ -87,6 +99,9 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
             names::namespace(&status, namespace)?;
         }
         status.volumes.retain(|it| it.namespace() == namespace);
+        status
+            .applications
+            .retain(|application| application.namespace == *namespace);
         status.operations.retain(|it| it.namespace == *namespace);
     }
     output(&args.common, &status, list::text(&status))
@@ -115,7 +130,7 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
         args.force,
     );
     let command = Command::Backup { name, force };
-    execute(&session, "backup", command, &args.operation, |plan| {
+    execute(&session, command, &args.operation, |plan| {
         force.then(|| {
             let volumes = plan.volumes.join(", ");
             format!("The current contents of {volumes} become the newest backup, even if a directory was replaced or is empty.")
@@ -125,17 +140,17 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 
 fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.operation.common)?;
-    let (command, selection) = restore::resolve(&session, &args)?;
-    // A refusal, as of a path that is not in the backup, needs this too.
-    eprintln!("{}", history::describe(&selection));
+    let (plan, objects) = restore::prepare(&session, &args)?;
     // A new claim replaces nothing and stops nothing.
     let options = OperationArgs {
         yes: args.operation.yes || args.into.is_some(),
         ..args.operation
     };
-    execute(&session, "restore", command, &options, |plan| {
-        Some(confirm::restore(plan))
-    })
+    let (description, warnings) = (
+        confirm::restore(&plan, &objects),
+        restore::warnings(&objects, args.objects),
+    );
+    start(&session, plan, Some(description), warnings, &options)
 }
 
 fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
@@ -144,7 +159,7 @@ fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
     names::node(&session.nodes, &args.to)?;
     let to = args.to.clone();
     let command = Command::Move { name, to };
-    execute(&session, "move", command, &args.operation, |plan| {
+    execute(&session, command, &args.operation, |plan| {
         Some(confirm::switchover(&plan.volumes, &plan.primary, &args.to))
     })
 }
@@ -157,7 +172,7 @@ fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     }
     let (to, force) = (args.to.clone(), args.force);
     let command = Command::Failover { name, to, force };
-    execute(&session, "failover", command, &args.operation, |plan| {
+    execute(&session, command, &args.operation, |plan| {
         let time = plan.backup_times.map(|(oldest, _)| oldest);
         let to = plan.target.as_deref();
         Some(confirm::failover(&plan.volumes, &plan.primary, to, time))
@@ -171,7 +186,7 @@ fn discard(args: &DiscardArgs) -> anyhow::Result<ExitCode> {
     let command = Command::Discard {
         volume: names::selector(volume),
     };
-    execute(&session, "discard", command, &args.operation, |_| {
+    execute(&session, command, &args.operation, |_| {
         Some(confirm::discard(volume))
     })
 }
@@ -204,20 +219,46 @@ fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
 /// Checks, confirms and starts an operation. `describe` returns `None` if it needs no confirmation.
 fn execute(
     session: &Session,
-    operation: &'static str,
     command: Command,
     args: &OperationArgs,
     describe: impl FnOnce(&Plan) -> Option<String>,
 ) -> anyhow::Result<ExitCode> {
     let plan = session.prepare(command)?;
-    let mut warnings = warnings::of(&plan);
-    if let Some(description) = describe(&plan) {
+    let description = describe(&plan);
+    start(session, plan, description, Vec::new(), args)
+}
+
+fn start(
+    session: &Session,
+    mut plan: Plan,
+    description: Option<String>,
+    mut warnings: Vec<String>,
+    args: &OperationArgs,
+) -> anyhow::Result<ExitCode> {
+    let operation = plan.kind.name();
+    warnings.splice(..0, warnings::of(&plan));
+    if let Some(description) = description {
         let lines = [description]
             .into_iter()
             .chain(warnings.iter().filter(|_| !args.yes).cloned());
         if !confirm::confirm(&Vec::from_iter(lines).join("\n"), args.yes)? {
             return Ok(Exit::Failed.into());
         }
+    }
+    if matches!(
+        plan.kind,
+        OperationKind::Backup { .. }
+            | OperationKind::Restore { .. }
+            | OperationKind::RestoreClaims { .. }
+    ) {
+        let error = session.run(session.admin.export_before(&mut plan))?;
+        warnings.extend(error.map(|error| {
+            format!(
+                "The current objects are not fully backed up: {}; {}.",
+                error.message(),
+                error.fix_or_default()
+            )
+        }));
     }
     let ticket = session.run(session.admin.submit(&plan))?;
     let mut result = Ok(());

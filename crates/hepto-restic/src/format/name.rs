@@ -17,7 +17,7 @@ const SHORT_ESCAPES: [(u8, u8); 9] = [
 ///
 /// Go also escapes the other characters that its Unicode version cannot print. It reads both forms, and leaving them
 /// unescaped keeps a tree's ID independent of Unicode tables.
-pub(crate) fn escape_name(name: &[u8]) -> String {
+pub fn escape_name(name: &[u8]) -> String {
     let mut text = String::with_capacity(name.len());
     for chunk in name.utf8_chunks() {
         for character in chunk.valid().chars() {

@@ -30,6 +30,8 @@ pub struct Node {
     pub name: OsString,
     /// The type and the content.
     pub kind: NodeKind,
+    /// The recorded size. It may differ from the content if the file was copied while it changed.
+    pub size: u64,
     /// The permission bits, with setuid, setgid and sticky.
     pub mode: u32,
     /// The numeric owner.
@@ -103,6 +105,7 @@ struct StoredNode {
     name: String,
     #[serde(rename = "type")]
     kind: String,
+    size: u64,
     mode: u32,
     uid: u32,
     gid: u32,
@@ -180,6 +183,7 @@ impl TryFrom<StoredNode> for Node {
         Ok(Self {
             name,
             kind,
+            size: stored.size,
             mode,
             uid: stored.uid,
             gid: stored.gid,

@@ -14,7 +14,7 @@ use super::error::{Result, failed};
 use crate::format::{Node, Xattr};
 
 /// The label belongs to the host's policy, not to the data.
-const SELINUX_LABEL: &[u8] = b"security.selinux";
+pub(super) const SELINUX_LABEL: &[u8] = b"security.selinux";
 
 /// The attributes of a [`Node`], without its content.
 pub(super) struct Attributes {

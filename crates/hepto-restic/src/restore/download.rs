@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 
+use hepto_base::sync::lock;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::error::{Result, failed, needed_by};
@@ -50,6 +51,8 @@ pub(super) enum Destination {
     File(Arc<Output>),
     /// The path is for messages.
     Discard(PathBuf),
+    /// A buffer that has room for it, and the path for messages.
+    Memory(Arc<Mutex<Vec<u8>>>, Arc<Path>),
 }
 
 impl Destination {
@@ -57,6 +60,7 @@ impl Destination {
         match self {
             Self::File(output) => &output.path,
             Self::Discard(path) => path,
+            Self::Memory(_, path) => path,
         }
     }
 }
@@ -165,6 +169,9 @@ fn runs(data: &[u8]) -> Vec<(Range<usize>, bool)> {
 
 /// Leaves holes for zeros, so that a sparse file stays sparse.
 fn write(chunk: &Chunk, data: &[u8], runs: &[(Range<usize>, bool)]) -> std::io::Result<()> {
+    if let Destination::Memory(buffer, _) = &chunk.destination {
+        lock(buffer)[chunk.offset as usize..][..data.len()].copy_from_slice(data);
+    }
     let Destination::File(output) = &chunk.destination else {
         return Ok(());
     };

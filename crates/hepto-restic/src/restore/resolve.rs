@@ -1,20 +1,40 @@
 //! Finds a path in a snapshot, or the one that was probably meant.
 
 use std::ffi::OsStr;
+use std::io::ErrorKind;
 use std::path::{Component, Path, PathBuf};
 
 use super::error::{RestoreError, Result};
+use crate::cipher::Cipher;
 use crate::error::Error;
-use crate::format::{MAX_TREE_DEPTH, Node, Reader, find_node};
+use crate::format::{MAX_TREE_DEPTH, Node, Reader, find_node, read_snapshot};
 use crate::id::Id;
 use crate::repository::SNAPSHOT_ROOT;
+use crate::storage::Storage;
 
 const MAX_SUGGESTIONS: usize = 5;
 /// The most components of a mount path that a suggestion leaves out.
 const MAX_MOUNT_DEPTH: usize = 12;
 
-/// Returns the nodes from the volume's root down to `path`.
-pub(super) fn resolve(reader: &mut Reader<'_>, root_tree: Id, path: &Path) -> Result<Vec<Node>> {
+/// Opens a snapshot, and returns the nodes from the volume's root down to `path`.
+pub(super) fn open<'a>(
+    storage: &'a dyn Storage,
+    cipher: &'a Cipher,
+    snapshot: Id,
+    path: &Path,
+) -> Result<(Reader<'a>, Vec<Node>)> {
+    let root_tree = read_snapshot(storage, cipher, &snapshot).map_err(|error| match error {
+        Error::Storage { source, .. } if source.kind() == ErrorKind::NotFound => {
+            RestoreError::UnknownSnapshot(snapshot)
+        }
+        error => error.into(),
+    })?;
+    let mut reader = Reader::new(storage, cipher)?;
+    let chain = resolve(&mut reader, root_tree, path)?;
+    Ok((reader, chain))
+}
+
+fn resolve(reader: &mut Reader<'_>, root_tree: Id, path: &Path) -> Result<Vec<Node>> {
     let volume = find_node(&reader.tree(&root_tree)?, SNAPSHOT_ROOT.as_ref())
         .filter(|node| node.subtree().is_some())
         .cloned()

@@ -1,5 +1,6 @@
 //! Restores of real captures and of forged snapshots.
 
+mod archives;
 mod confinement;
 mod increments;
 mod obstacles;

@@ -11,6 +11,7 @@
 //! hepto/health.json      the state of maintenance
 //! hepto/usage            a cached upper bound of the space used
 //! hepto/checkpoint       the packs of a backup in progress, which prune keeps
+//! hepto/objects/         encrypted exports of the application's Kubernetes objects
 //! hepto/quarantine/      uploads that are not verified yet
 //! hepto/incoming/        index files whose packs are being moved in
 //! hepto/trash/           what an unfinished prune removed and added

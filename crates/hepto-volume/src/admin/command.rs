@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-use super::compat::check_masters;
 use crate::core::checks::{Group, Pods};
+use crate::core::objects::old_master;
 use crate::core::placement::World;
 use crate::core::readiness;
 use crate::core::view::View;
 use crate::model::{
-    Assignment, Cancel, ExpectedPods, Lifecycle, Operation, OperationKind, Record, RestorePoints,
-    TaskId, VolumeId,
+    Assignment, Cancel, ExpectedPods, Lifecycle, ObjectRestore, Operation, OperationKind, Record,
+    RestorePoints, TaskId, VolumeId,
 };
 
 /// An id may be abbreviated to this many digits.
@@ -31,6 +31,20 @@ pub enum Command {
         points: RestorePoints,
         path: Option<PathBuf>,
         into: Option<String>,
+    },
+    /// Brings back deleted claims, each on its node, and then restores the other volumes in place.
+    Undelete {
+        name: String,
+        points: RestorePoints,
+        nodes: BTreeMap<VolumeId, String>,
+        in_place: RestorePoints,
+    },
+    /// Restores volumes into claims of another namespace, which are not backed up.
+    Copy {
+        name: String,
+        points: RestorePoints,
+        namespace: String,
+        node: String,
     },
     /// Moves the volumes with nothing lost.
     Move { name: String, to: String },
@@ -55,6 +69,8 @@ pub struct Plan {
     pub primary: String,
     /// The node that gets the data.
     pub target: Option<String>,
+    /// The same, if the namespace restricts its backup nodes to others.
+    pub unlisted_target: Option<String>,
     /// For a failover: the times of the oldest and of the newest snapshot that it would restore.
     pub backup_times: Option<(Timestamp, Timestamp)>,
     /// The operation.
@@ -67,6 +83,7 @@ pub struct Plan {
     pub is_unchanged: bool,
     /// The pods that use the volumes and are not Ready. The operation does not wait for them.
     pub unready: ExpectedPods,
+    pub(super) objects: Option<ObjectRestore>,
     primaries: BTreeMap<VolumeId, String>,
 }
 
@@ -86,6 +103,8 @@ impl Command {
         match self {
             Command::Backup { name, .. }
             | Command::Restore { name, .. }
+            | Command::Undelete { name, .. }
+            | Command::Copy { name, .. }
             | Command::Move { name, .. }
             | Command::Failover { name, .. } => name,
             Command::Discard { volume } => volume,
@@ -150,7 +169,9 @@ fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignment>
     let included = record.assignments().filter(is_included);
     let on = |node: &str| -> Vec<_> { included.clone().filter(|it| it.primary == node).collect() };
     let whole: Option<Vec<_>> = match command {
-        Command::Restore { points, .. } => {
+        Command::Restore { points, .. }
+        | Command::Undelete { points, .. }
+        | Command::Copy { points, .. } => {
             let entries = points.keys().filter_map(|id| record.volumes.get(id));
             Some(entries.map(|entry| &entry.assignment).collect())
         }
@@ -191,6 +212,13 @@ fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignment>
     }
 }
 
+/// A master of an earlier release would leave an operation in a later format waiting.
+pub(super) fn check_masters(world: World) -> Result<(), Diagnostic> {
+    old_master(world).map_or(Ok(()), |node| {
+        Err(diagnostic!(E_VOLUME_REFUSED::old_master, node))
+    })
+}
+
 fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
     match record.operation.as_ref().map(|it| it.kind.name()) {
         Some(operation) => Err(diagnostic!(E_VOLUME_BUSY, application, operation)),
@@ -214,7 +242,9 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
         return Err(diagnostic!(E_VOLUME_UNKNOWN::node, name));
     }
     group.check(&kind, pods)?;
-    check_masters(group, &kind)?;
+    if kind.needs_format_2(volumes) {
+        check_masters(world)?;
+    }
     let mut backup_times = None;
     if let OperationKind::Failover { force, .. } = kind {
         let (node, points) = group.failover_plan(target, force, pods)?;
@@ -248,9 +278,13 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
         .into_iter()
         .filter(|_| command.stops_pods());
     Ok(Plan {
+        unlisted_target: target
+            .clone()
+            .filter(|node| !world.view.may_hold(&volumes[0].volume.application(), node)),
         others: others.collect(),
         missing: missing.map(|assignment| assignment.volume.name()).collect(),
         is_unchanged: false,
+        objects: None,
         unready: readiness::count(users.filter(|pod| !pod.is_ready() && !pod.is_terminating)),
         application: volumes[0].volume.application(),
         volumes: volumes.iter().map(|it| it.volume.name()).collect(),
@@ -269,6 +303,28 @@ fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diag
     let (World { view, peers, .. }, first) = (group.world, group.volumes[0]);
     Ok(match command.clone() {
         Command::Backup { force, .. } => OperationKind::Backup { force },
+        Command::Undelete {
+            name,
+            points,
+            nodes,
+            in_place,
+        } => OperationKind::RestoreClaims {
+            points,
+            namespace: name,
+            nodes,
+            in_place,
+        },
+        Command::Copy {
+            points,
+            namespace,
+            node,
+            ..
+        } => OperationKind::RestoreClaims {
+            nodes: points.keys().map(|id| (*id, node.clone())).collect(),
+            points,
+            namespace,
+            in_place: RestorePoints::new(),
+        },
         Command::Move { to, .. } => OperationKind::Move { to },
         Command::Failover { to, force, .. } => OperationKind::Failover {
             to,
@@ -332,11 +388,14 @@ pub(crate) fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<
         let (application, operation) = (&plan.application, "move");
         return Err(diagnostic!(E_VOLUME_BUSY, application, operation));
     }
-    record.operation = Some(Operation::new(
-        id,
-        plan.kind.clone(),
-        plan.primaries.keys().copied().collect(),
-    ));
+    record.operation = Some(Operation {
+        objects: plan.objects.clone(),
+        ..Operation::new(
+            id,
+            plan.kind.clone(),
+            plan.primaries.keys().copied().collect(),
+        )
+    });
     Ok(())
 }
 

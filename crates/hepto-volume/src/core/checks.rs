@@ -1,6 +1,7 @@
 //! The preconditions of operations, and the selection of their sources and targets. A command
 //! checks them before it prompts, and the controller again before the first step.
 
+mod colocation;
 mod failover;
 mod pods;
 
@@ -8,17 +9,18 @@ use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-pub use self::failover::Points;
+pub use self::colocation::Affinity;
+pub use self::failover::{Candidates, Points};
 pub use self::pods::Pods;
 use super::placement::World;
 use super::view::Found;
-use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoints};
+use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoints, VolumeId};
 
 const MIB: u64 = 1 << 20;
 /// A claim's name is a DNS subdomain (RFC 1123).
 const MAX_CLAIM_NAME: usize = 253;
 
-/// The volumes of an operation. There is at least one. Only a backup and a restore in place may
+/// The volumes of an operation. There is at least one. Only a backup and a restore may
 /// have several primaries, and their volumes are then sorted by primary.
 #[derive(Clone, Copy)]
 pub struct Group<'a> {
@@ -84,6 +86,15 @@ impl<'a> Group<'a> {
 
     /// Checks an operation. `pods` are those of the namespace.
     pub fn check(&self, kind: &OperationKind, pods: &Pods) -> Result<(), Diagnostic> {
+        if let OperationKind::RestoreClaims {
+            points,
+            namespace,
+            nodes,
+            ..
+        } = kind
+        {
+            return self.check_new_claims(points, namespace, nodes);
+        }
         self.parts()
             .try_for_each(|part| part.check_part(kind, pods))
     }
@@ -132,7 +143,9 @@ impl<'a> Group<'a> {
                 self.check_failover(*force)?;
                 self.failover_plan(to.as_deref(), *force, pods).map(drop)
             }
-            OperationKind::Discard { .. } | OperationKind::Repair => Ok(()),
+            OperationKind::RestoreClaims { .. }
+            | OperationKind::Discard { .. }
+            | OperationKind::Repair => Ok(()),
         }
     }
 
@@ -203,6 +216,33 @@ impl<'a> Group<'a> {
         })
     }
 
+    fn check_new_claims(
+        &self,
+        points: &RestorePoints,
+        namespace: &str,
+        nodes: &BTreeMap<VolumeId, String>,
+    ) -> Result<(), Diagnostic> {
+        self.check_claims()?;
+        points
+            .values()
+            .try_for_each(|point| self.check_reachable(&point.node))?;
+        for claim in self
+            .volumes
+            .iter()
+            .filter_map(|assignment| assignment.volume.claim())
+        {
+            self.check_name_is_free(namespace, claim)?;
+        }
+        nodes.values().try_for_each(|node| {
+            let volumes = self
+                .volumes
+                .iter()
+                .filter(|volume| nodes.get(&volume.id()) == Some(node));
+            let volumes = &Vec::from_iter(volumes.copied());
+            Group { volumes, ..*self }.check_target(node, &Pods::default(), true)
+        })
+    }
+
     fn check_new_claim(&self, claim: &str) -> Result<(), Diagnostic> {
         let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
         let is_label = |label: &str| {
@@ -217,7 +257,11 @@ impl<'a> Group<'a> {
         require(exists, || {
             diagnostic!(E_VOLUME_REFUSED::no_namespace, namespace)
         })?;
-        let mut claims = view.claims.values();
+        self.check_name_is_free(&namespace, claim)
+    }
+
+    fn check_name_is_free(&self, namespace: &str, claim: &str) -> Result<(), Diagnostic> {
+        let mut claims = self.world.view.claims.values();
         let is_free = !claims.any(|it| it.namespace == namespace && it.name == claim);
         require(is_free, || {
             diagnostic!(E_VOLUME_REFUSED::claim_exists, claim)
@@ -249,7 +293,10 @@ impl<'a> Group<'a> {
         let World { view, peers, .. } = self.world;
         let is_common = |it: &&str| self.volumes.iter().all(|one| one.is_backup_node(it));
         let usable = self.backup_nodes().filter(is_common);
-        let usable = usable.filter(|it| peers.is_reachable(it));
+        // An excluded claim keeps its backup nodes, even if they are no longer allowed.
+        let application = &self.volumes[0].volume.application();
+        let is_allowed = |node: &&str| view.allows_backups(application, node);
+        let usable = usable.filter(|node| peers.is_reachable(node) && is_allowed(node));
         let closest = usable.min_by_key(|other| {
             (
                 self.is_backup_doubtful(other),
@@ -257,7 +304,10 @@ impl<'a> Group<'a> {
                 !view.is_same_home(other, node),
             )
         });
-        let first = &self.volumes[0].backup_nodes[0];
+        let first = self.backup_nodes().find(is_allowed).ok_or_else(|| {
+            let node = &self.volumes[0].backup_nodes[0];
+            diagnostic!(E_VOLUME_REFUSED::not_allowed, application, node)
+        })?;
         closest.ok_or_else(|| diagnostic!(E_VOLUME_REFUSED::unreachable, node = first))
     }
 

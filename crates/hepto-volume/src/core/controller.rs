@@ -18,8 +18,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use hepto_diagnostic::Diagnostic;
+
 use self::context::{Context, Ids, Timers};
-pub use self::context::{Effect, Plan};
+pub use self::context::{Effect, ObjectTask, Plan};
 pub use self::polling::Poll;
 use self::polling::Schedule;
 use super::checks::Pods;
@@ -93,6 +95,9 @@ impl Controller {
                 None => steady::run(&mut context, self.recipient.as_deref()),
             }
         }
+        if let Some(result) = &context.timers.export {
+            context.record.export_error = result.clone().err();
+        }
         let (mut record, mut plan) = (context.record, context.plan);
         for (id, entry) in &mut record.volumes {
             let previous = old.volumes.get(id).map(|entry| &entry.assignment);
@@ -108,6 +113,16 @@ impl Controller {
     /// Records that the API server keeps rejecting a request of the application's current step.
     pub fn rejected(&mut self, application: &str, error: hepto_kube::Error) {
         self.timers.entry(application.into()).or_default().rejection = Some(error);
+    }
+
+    /// Records the result of a plan's [`ObjectTask`].
+    pub fn restored_objects(&mut self, application: &str, result: Result<(), Diagnostic>) {
+        self.timers.entry(application.into()).or_default().objects = Some(result);
+    }
+
+    /// Records whether the application's objects are on its backup nodes.
+    pub fn exported(&mut self, application: &str, result: Result<(), Diagnostic>) {
+        self.timers.entry(application.into()).or_default().export = Some(result);
     }
 
     /// Returns how soon a timer may need another reconciliation.

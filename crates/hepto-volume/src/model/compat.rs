@@ -4,8 +4,14 @@ use super::assignment::Assignment;
 use super::record::{OperationKind, Record, Step};
 
 impl Record {
-    /// Returns 2 during an operation that a controller of format 1 would get wrong, and else 1.
+    /// Returns 1, except during an operation that a controller of that format would get wrong.
     pub(crate) fn lowest_format(&self) -> u32 {
+        if let Some(operation) = &self.operation
+            && (operation.objects.is_some()
+                || matches!(operation.kind, OperationKind::RestoreClaims { .. }))
+        {
+            return 3;
+        }
         let is_extended = self.operation.as_ref().is_some_and(|operation| {
             let mut volumes = Vec::from_iter(self.assignments());
             volumes.retain(|volume| operation.volumes.contains(&volume.id()));
@@ -22,6 +28,7 @@ impl OperationKind {
     pub(crate) fn needs_format_2(&self, volumes: &[&Assignment]) -> bool {
         match self {
             OperationKind::Restore { .. } => volumes.len() > 1,
+            OperationKind::RestoreClaims { .. } => true,
             _ => volumes
                 .iter()
                 .any(|other| other.primary != volumes[0].primary),

@@ -9,10 +9,12 @@ use hepto_kube::storage::ClaimTemplate;
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
+use super::export::ObjectRestore;
+use super::image::Images;
 use super::volume::{Branch, TaskId, VolumeId};
 
 /// A controller leaves a record with a higher format alone. See [`Record::lowest_format`].
-pub const RECORD_FORMAT: u32 = 2;
+pub const RECORD_FORMAT: u32 = 3;
 
 /// How many Ready pods each workload must have.
 pub type ExpectedPods = BTreeMap<String, usize>;
@@ -36,6 +38,12 @@ pub struct Record {
     /// What stands in the way of an automatic failover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failover_problems: Vec<Diagnostic>,
+    /// Why the leader cannot export the application's objects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub export_error: Option<Diagnostic>,
+    /// The images that its nodes keep.
+    #[serde(default, skip_serializing_if = "Images::is_empty")]
+    pub images: Images,
 }
 
 /// The pods that an operation has stopped waiting for.
@@ -58,6 +66,8 @@ impl Default for Record {
             finished: Vec::new(),
             unready: None,
             failover_problems: Vec::new(),
+            export_error: None,
+            images: Images::new(),
         }
     }
 }
@@ -172,6 +182,17 @@ pub enum OperationKind {
         /// The node that gets the new volume.
         node: String,
     },
+    /// Restores volumes into new claims with their old names.
+    RestoreClaims {
+        /// What to restore.
+        points: RestorePoints,
+        /// The application's own, or that of a copy.
+        namespace: String,
+        /// The node that gets each volume.
+        nodes: BTreeMap<VolumeId, String>,
+        /// The existing volumes, which are restored in place afterwards.
+        in_place: RestorePoints,
+    },
     /// Moves the application with nothing lost.
     Move {
         /// The new primary.
@@ -218,6 +239,10 @@ impl OperationKind {
             OperationKind::Restore { points, .. } => {
                 points.values().map(|point| point.node.as_str()).collect()
             }
+            OperationKind::RestoreClaims { points, nodes, .. } => {
+                let sources = points.values().map(|point| &point.node);
+                sources.chain(nodes.values()).map(String::as_str).collect()
+            }
             OperationKind::RestoreInto { point, node, .. } => vec![&point.node, node],
             OperationKind::Move { to } | OperationKind::Failover { to: Some(to), .. } => vec![to],
             _ => Vec::new(),
@@ -228,7 +253,9 @@ impl OperationKind {
     pub fn name(&self) -> &'static str {
         match self {
             OperationKind::Backup { .. } => "backup",
-            OperationKind::Restore { .. } | OperationKind::RestoreInto { .. } => "restore",
+            OperationKind::Restore { .. }
+            | OperationKind::RestoreInto { .. }
+            | OperationKind::RestoreClaims { .. } => "restore",
             OperationKind::Move { .. } => "move",
             OperationKind::Failover { .. } => "failover",
             OperationKind::Discard { .. } => "discard",
@@ -250,7 +277,9 @@ pub enum Step {
     StopPods,
     FinalBackup,
     Restore,
+    CreateNamespace,
     CreateClaim,
+    Objects,
     Install,
     Reopen,
     Attach,
@@ -268,7 +297,9 @@ impl Step {
             Step::StopPods => "stopping the pods",
             Step::FinalBackup => "backing up the last changes",
             Step::Restore => "restoring",
+            Step::CreateNamespace => "creating the namespace",
             Step::CreateClaim => "creating the claim",
+            Step::Objects => "restoring the objects",
             Step::Install => "switching to the new primary",
             Step::Reopen => "reopening the volumes",
             Step::Attach => "attaching the volumes",
@@ -327,6 +358,9 @@ pub struct Operation {
     pub undo_cause: Option<String>,
     /// An automatic failover restores no backup from before this time.
     pub oldest_backup: Option<Timestamp>,
+    /// The objects that a restore brings back after the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub objects: Option<ObjectRestore>,
 }
 
 impl Operation {
@@ -349,7 +383,17 @@ impl Operation {
             moved_from: None,
             undo_cause: None,
             oldest_backup: None,
+            objects: None,
         }
+    }
+
+    /// Returns [`Operation::expected`], and the pods of the workloads that it has restored.
+    pub(crate) fn awaited_pods(&self) -> ExpectedPods {
+        let restored = self
+            .objects
+            .iter()
+            .flat_map(|objects| objects.expected.clone());
+        self.expected.clone().into_iter().chain(restored).collect()
     }
 
     /// Fills in the points of a restore that was recorded with only the fields of format 1.

@@ -8,7 +8,7 @@ use hepto_rpc::{Call, Reason, Rejection, Request};
 use super::shared::Shared;
 use super::state::Subject;
 use super::worker_runner::Runner;
-use super::{jobs, repositories, repository_session};
+use super::{exports, images, jobs, repositories, repository_session};
 use crate::clock;
 use crate::requests::{
     HistoryRequest, RenewRequest, RestoreCheck, RestorePreview, SyncRequest, SyncResponse,
@@ -27,6 +27,14 @@ pub fn register(shared: &Arc<Shared>) {
     requests.handle(bind(shared, |shared, call, RenewRequest(leases)| {
         Ok(shared.update(|state| state.node.renew(&call.peer, leases, now())))
     }));
+    requests.handle(bind(shared, |shared, _, request| {
+        Ok(exports::list(shared, &request)?)
+    }));
+    requests.handle_stream(bind(shared, exports::store));
+    requests.handle_stream(bind(shared, exports::read));
+    requests.handle(bind(shared, images::resolve));
+    requests.handle(bind(shared, images::keep));
+    requests.handle_stream(bind(shared, images::read));
     // Last, so that a node that sends a report serves every request.
     requests.handle(bind(shared, sync));
 }

@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Returns what a command on a master sees.
-    fn observe(&mut self, master: usize) -> (View, Peers) {
+    pub fn observe(&mut self, master: usize) -> (View, Peers) {
         let (mut peers, sent) = (Peers::default(), self.now(master).boot);
         for (machine, name) in NAMES.into_iter().enumerate() {
             let request = SyncRequest::default();
@@ -174,7 +174,7 @@ impl World {
 
     pub fn status(&mut self) -> Status {
         let (view, peers) = self.observe(0);
-        status::cluster(&view, &peers, self.now(0).wall)
+        status::cluster(&view, &peers, self.now(0))
     }
 
     /// Runs a command whose prompt is confirmed after `delay`, so that two of them can race.

@@ -112,6 +112,7 @@ impl Api {
             ("GET", "/v1-k3s/client-kubelet.crt") => self.join(request),
             _ if identity == Identity::Anonymous => status(401, "Unauthorized"),
             ("GET", "/readyz" | "/livez") => response(200, "ok"),
+            ("GET", path @ ("/api" | "/apis")) => response(200, route::discovery(path)),
             ("GET", "/version") => {
                 let (minor, full) = (version::minor().to_string(), version::current());
                 let info = json!({ "major": "1", "minor": minor, "gitVersion": full });
@@ -140,6 +141,7 @@ impl Api {
         let is_collection = route.name.is_empty();
         // Only these reads are linearizable. Others can lag behind a write to another server.
         if request.method == "GET"
+            && request.parameter("resourceVersion") != "0"
             && matches!(route.kind, Kind::ConfigMap | Kind::Lease)
             && let (code @ 500.., body) = self.perform(&Operation::Sync)
         {

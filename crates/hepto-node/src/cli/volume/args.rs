@@ -5,6 +5,8 @@ use std::path::{Component, Path, PathBuf};
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
+use super::browse::{ExportArgs, FilesArgs};
+use super::rehearse::RehearseArgs;
 use super::time;
 use crate::node_selection::Target;
 
@@ -15,10 +17,16 @@ pub enum VolumeCommand {
     List(ListArgs),
     /// List a volume's snapshots, newest first (on a master)
     History(HistoryArgs),
-    /// Back up a namespace's volumes now (on a master)
+    /// List the files in a volume's backup (on a master)
+    Files(FilesArgs),
+    /// Write a volume's backup, or one path of it, as a tar archive (on a master)
+    Export(ExportArgs),
+    /// Back up a namespace's volumes and objects now (on a master)
     Backup(BackupArgs),
-    /// Restore a namespace's volumes, one volume or one path, in place or into a new claim (on a master)
+    /// Restore a namespace, even a deleted one; or one volume or path, in place or into a new claim (on a master)
     Restore(RestoreArgs),
+    /// Start an isolated copy of an application from its newest backup, check it and delete it (on a master)
+    Rehearse(RehearseArgs),
     /// Move a namespace's volumes and their pods to another node, with nothing lost (on a master)
     Move(MoveArgs),
     /// Start an application from its newest backup after its node is lost (on a master)
@@ -85,7 +93,7 @@ pub struct BackupArgs {
 /// Arguments of `volume restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// NAMESPACE for all its volumes, NAMESPACE/CLAIM, or NODE:/PATH for a directory in backup.include
+    /// NAMESPACE for all its volumes and its missing objects, NAMESPACE/CLAIM, or NODE:/PATH for a directory in backup.include
     pub volume: String,
     /// Restore the newest backup from this time or earlier, such as "yesterday 18:00" (UTC) or "2h ago"
     #[arg(long, value_name = "TIME")]
@@ -99,6 +107,15 @@ pub struct RestoreArgs {
     /// Restore into a new claim of this name in the same namespace; the application keeps running
     #[arg(long, value_name = "CLAIM")]
     pub into: Option<String>,
+    /// Also revert the namespace's objects, and delete newer ones; this undoes a failed upgrade
+    #[arg(long, conflicts_with_all = ["path", "into"])]
+    pub objects: bool,
+    /// Restore only the volumes, and do not create the namespace's missing objects
+    #[arg(long, conflicts_with = "objects")]
+    pub no_objects: bool,
+    /// The node that gets the namespace's deleted claims; by default the one that had them
+    #[arg(long, value_name = "NODE", conflicts_with_all = ["path", "into"])]
+    pub to: Option<String>,
     #[command(flatten)]
     pub operation: OperationArgs,
 }
@@ -151,10 +168,10 @@ pub struct DiscardArgs {
 /// The path does not name an entry of a volume.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write the path of a file or directory inside the volume, without \"..\"")]
-struct PathError;
+pub struct PathError;
 
 /// Normalizes a path in a volume. A leading `/` stands for the volume's root.
-fn relative_path(path: &Path) -> Result<PathBuf, PathError> {
+pub fn relative_path(path: &Path) -> Result<PathBuf, PathError> {
     let mut relative = PathBuf::new();
     for component in path.components() {
         match component {

@@ -1,5 +1,6 @@
 //! Describes what an operation deletes or interrupts, and prompts for confirmation.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead, IsTerminal};
 
 use hepto_base::Timestamp;
@@ -7,6 +8,7 @@ use hepto_diagnostic::{Exit, diagnostic};
 use hepto_volume::admin::Plan;
 use hepto_volume::clock;
 use hepto_volume::model::OperationKind;
+use hepto_volume::objects::Preview;
 
 use crate::status::format::{duration, rfc3339};
 use crate::status::{VolumeState, VolumeStatus};
@@ -34,8 +36,41 @@ pub fn confirm(description: &str, yes: bool) -> anyhow::Result<bool> {
 }
 
 /// Describes a restore, below the description of its backup.
-pub fn restore(plan: &Plan) -> String {
+pub fn restore(plan: &Plan, objects: &Preview) -> String {
+    let mut lines = lists(&[
+        ("These missing objects are created", &objects.created),
+        (
+            "These objects are REVERTED to the backup",
+            &objects.reverted,
+        ),
+        ("These newer objects are DELETED", &objects.deleted),
+    ]);
+    lines.push(restored_data(plan));
+    lines.join("\n")
+}
+
+/// Returns a sentence for each list that is not empty.
+pub fn lists(lists: &[(&str, &Vec<String>)]) -> Vec<String> {
+    let lists = lists.iter().filter(|(_, names)| !names.is_empty());
+    lists
+        .map(|(text, names)| format!("{text}: {}.", names.join(", ")))
+        .collect()
+}
+
+fn restored_data(plan: &Plan) -> String {
     let mut subject = plan.volumes.join(", ");
+    if let OperationKind::RestoreClaims {
+        nodes, in_place, ..
+    } = &plan.kind
+    {
+        let nodes = Vec::from_iter(BTreeSet::from_iter(nodes.values().cloned())).join(", ");
+        let others = if in_place.is_empty() {
+            ""
+        } else {
+            "\nThe other volumes above are backed up, and then REPLACED with the backup. Their pods stop meanwhile."
+        };
+        return format!("These deleted claims come back on {nodes}: {subject}.{others}");
+    }
     if let OperationKind::Restore {
         path: Some(path), ..
     }

@@ -1,87 +1,144 @@
-//! Turns the arguments of `volume restore` into volumes and snapshots.
+//! Turns the arguments of `volume restore` into a checked plan.
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_volume::admin::Command;
-use hepto_volume::history::{self as backups, Selection};
-use hepto_volume::model::{RestorePoint, RestorePoints};
+use hepto_volume::admin::{Command, ObjectMode, Plan};
+use hepto_volume::history::{self as backups, Selector};
+use hepto_volume::model::RestorePoint;
+use hepto_volume::objects::Preview;
 
 use super::args::RestoreArgs;
+use super::progress::Progress;
 use super::session::Session;
 use super::{history, names};
+use crate::status::format::rfc3339;
 use crate::status::{VolumeState, VolumeStatus, VolumesStatus};
 
-/// Returns the command, and the backups that it uses.
-pub fn resolve(session: &Session, args: &RestoreArgs) -> anyhow::Result<(Command, Selection)> {
+/// Prints which backup is used, since a refusal needs that too, and checks the restore.
+pub fn prepare(session: &Session, args: &RestoreArgs) -> anyhow::Result<(Plan, Preview)> {
     let status = session.volumes()?;
-    let volumes = volumes(&status, args)?;
-    let (mut histories, mut unreachable) = (Vec::new(), Vec::new());
-    for volume in &volumes {
-        let mut history = session.history(volume)?;
-        unreachable.push(history.unreachable.pop());
-        histories.push((volume.name.clone(), history.snapshots));
-    }
+    let name = names::group(&status, &args.volume)?;
     let selector = history::selector(args.at.as_ref(), args.snapshot.as_deref());
-    let selection = backups::select(&histories, &selector)?;
-    let mut points = RestorePoints::new();
-    for ((volume, point), unreachable) in volumes.iter().zip(&selection.points).zip(unreachable) {
-        if let Some((node, snapshot)) = point {
-            points.insert(volume.id.parse()?, RestorePoint::new(node, &snapshot.id));
-        } else if let Some(node) = unreachable {
-            // It may have the backup without which this volume would be left out.
-            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node).into());
-        }
+    let Some(volume) = single_volume(&status, &name, args)? else {
+        return Ok(prepare_application(session, &name, &selector, args)?);
+    };
+    if args.objects || args.to.is_some() {
+        return Err(diagnostic!(E_OBJECTS_REFUSED::single_volume, volume = volume.name).into());
     }
-    let own_prefix = format!("{}/", volumes[0].namespace());
+    let histories = [(volume.name.clone(), session.history(volume)?.snapshots)];
+    let (selection, id) = (backups::select(&histories, &selector)?, volume.id.parse()?);
+    eprintln!("{}", history::describe(&selection));
+    let points = selection.points.iter().flatten();
+    let own_prefix = format!("{}/", volume.namespace());
     let into = args.into.as_deref();
     let command = Command::Restore {
-        name: names::selector(volumes[0]),
-        points,
+        name: names::selector(volume),
+        points: points
+            .map(|(node, snapshot)| (id, RestorePoint::new(node, &snapshot.id)))
+            .collect(),
         path: args.path.clone(),
         into: into.map(|claim| claim.strip_prefix(&own_prefix).unwrap_or(claim).into()),
     };
-    Ok((command, selection))
+    Ok((session.prepare(command)?, Preview::default()))
 }
 
-/// Returns the named volume, or those of the namespace that exist and have backups. Never empty.
-fn volumes<'a>(
+/// Returns `None` if the arguments mean a whole application.
+fn single_volume<'a>(
     status: &'a VolumesStatus,
+    name: &str,
     args: &RestoreArgs,
-) -> Result<Vec<&'a VolumeStatus>, Diagnostic> {
-    let application = names::group(status, &args.volume)?;
-    if let Ok(volume) = names::volume(status, &application) {
-        return Ok(vec![volume]);
+) -> Result<Option<&'a VolumeStatus>, Diagnostic> {
+    if let Ok(volume) = names::volume(status, name) {
+        return Ok(Some(volume));
     }
-    let all = status
-        .volumes
-        .iter()
-        .filter(|volume| volume.namespace() == application);
-    let all: Vec<_> = all.collect();
-    if all.len() == 1 {
-        return Ok(all);
+    let all = Vec::from_iter(
+        status
+            .volumes
+            .iter()
+            .filter(|volume| volume.namespace() == name),
+    );
+    let is_partial = args.path.is_some() || args.into.is_some();
+    match all[..] {
+        [only] if is_partial || only.state == VolumeState::Excluded => Ok(Some(only)),
+        _ if is_partial => {
+            let volumes = Vec::from_iter(all.iter().map(|volume| &*volume.name)).join(", ");
+            Err(diagnostic!(
+                E_VOLUME_REFUSED::several_volumes,
+                application = name,
+                volumes
+            ))
+        }
+        _ => Ok(None),
     }
-    if args.path.is_some() || args.into.is_some() {
-        let volumes = Vec::from_iter(all.iter().map(|volume| &*volume.name)).join(", ");
-        return Err(diagnostic!(
-            E_VOLUME_REFUSED::several_volumes,
-            application,
-            volumes
-        ));
+}
+
+fn prepare_application(
+    session: &Session,
+    name: &str,
+    selector: &Selector,
+    args: &RestoreArgs,
+) -> Result<(Plan, Preview), Diagnostic> {
+    let to = args.to.as_deref();
+    to.map_or(Ok(()), |node| names::node(&session.nodes, node))?;
+    let application = &name
+        .strip_suffix(':')
+        .map_or(name.into(), |node| format!("node.{node}"));
+    let mode = if args.objects {
+        ObjectMode::Revert
+    } else if args.no_objects || application != name {
+        ObjectMode::Skip
+    } else {
+        ObjectMode::Missing
+    };
+    let backup = session.run(session.admin.select_backup(application, selector, mode))?;
+    for node in &backup.unreachable {
+        eprintln!("warning: {node} does not respond, so its snapshots are missing");
     }
-    let mut volumes = all.clone();
-    volumes.retain(|volume| !matches!(volume.state, VolumeState::Deleted | VolumeState::Excluded));
-    let mut deleted = all
-        .iter()
-        .filter(|volume| volume.state == VolumeState::Deleted);
-    if volumes.is_empty() {
-        return Err(match deleted.next() {
-            Some(first) => diagnostic!(E_VOLUME_REFUSED::deleted, volume = first.name),
-            None => diagnostic!(E_VOLUME_REFUSED::no_backup_node, volume = application),
-        });
+    eprintln!("{}", history::describe(&backup.selection));
+    match backup
+        .stored
+        .as_ref()
+        .map(|export| rfc3339(export.id.since.0))
+    {
+        Some(time) if backup.is_export_later => {
+            eprintln!("This backup precedes the first copy of the objects, which is from {time}.")
+        }
+        Some(time) => eprintln!("Its objects last changed at {time}."),
+        None if mode == ObjectMode::Missing => eprintln!("This backup has no objects."),
+        None => {}
     }
-    for VolumeStatus { name, id, .. } in deleted {
+    for (claim, newest) in &backup.left_out {
         eprintln!(
-            "The deleted claim {name} is left out. To restore it: hepto-node volume restore {id} --into CLAIM"
+            "The deleted claim {claim} is left out. To return to its last backup, of {}: hepto-node volume restore {name} --snapshot {:.8}",
+            rfc3339(newest.time.0),
+            newest.id
         );
     }
-    Ok(volumes)
+    let mut display = Progress::default();
+    display.update("checking the restore", None);
+    session.run(
+        session
+            .admin
+            .prepare_restore(application, &backup, mode, to),
+    )
+}
+
+/// Returns what the restore leaves undone about the objects.
+pub fn warnings(objects: &Preview, reverts: bool) -> Vec<String> {
+    let kept = if reverts {
+        "These objects are newer than the backup and stay, because deleting them could delete data"
+    } else {
+        "These objects differ from the backup and stay as they are (--objects reverts them)"
+    };
+    let unresolved = Vec::from_iter(objects.unresolved.iter().cloned());
+    super::confirm::lists(&[
+        (kept, &objects.kept),
+        (
+            "These claims have no data in the backup, and are created EMPTY",
+            &objects.empty_claims,
+        ),
+        (
+            "The application needs these cluster-wide objects, which do not exist",
+            &unresolved,
+        ),
+    ])
 }

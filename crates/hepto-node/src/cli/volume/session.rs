@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use hepto_base::name::NodeName;
+use hepto_config::ClusterSecret;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::api_target;
@@ -14,12 +15,13 @@ use hepto_volume::admin::{Admin, Command, History, Plan, State, Ticket};
 use hepto_volume::clock;
 use hepto_volume::model::Operation;
 use tokio::runtime::Runtime;
+use zeroize::Zeroizing;
 
 use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
 use crate::node_selection::{self, Target};
-use crate::state::RunRecord;
+use crate::state::{RunRecord, config_copy};
 use crate::status::{Role, Status, VolumeStatus, VolumesStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -71,6 +73,23 @@ fn no_service(run: &RunDirectory) -> Diagnostic {
     diagnostic!(E_VOLUME_COMMAND::no_service, node = run.name()).with_exit(Exit::NotReady)
 }
 
+/// Reads the key that the running node's config names.
+fn cluster_key(run: &RunDirectory) -> Result<Zeroizing<String>, Diagnostic> {
+    let record = RunRecord::read(&run.path).ok_or_else(|| no_service(run))?;
+    let (config, _) = hepto_config::read_from_copy(&record.config, &config_copy(&run.path))
+        .map_err(|report| {
+            let error = report
+                .diagnostics
+                .first()
+                .map(|first| first.diagnostic.message());
+            diagnostic!(E_OBJECTS_REFUSED::no_key, error = error.unwrap_or_default())
+        })?;
+    match config.k3s.map(|k3s| k3s.secret) {
+        Some(ClusterSecret::Master(key)) => Ok(key.expose().to_owned().into()),
+        _ => Err(no_service(run)),
+    }
+}
+
 /// An administrator's session on a master.
 pub struct Session {
     pub admin: Admin,
@@ -92,6 +111,7 @@ impl Session {
         let api = RunRecord::read(&run.path).and_then(|it| api_target::last_started(&it.directory));
         let api = api.ok_or_else(|| no_service(run))?;
         let members = node.members()?;
+        let key = cluster_key(run);
         sandbox::enter_network(&run.namespace(), &run.path).map_err(sandbox_error)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -99,7 +119,7 @@ impl Session {
         let routes = Members::default();
         routes.set(&members);
         Ok(Session {
-            admin: runtime.block_on(async { Admin::new(Storage::connect(&api), routes) }),
+            admin: runtime.block_on(async { Admin::new(Storage::connect(&api), routes, key) }),
             nodes: members.iter().map(|(name, _)| name.to_string()).collect(),
             runtime,
         })

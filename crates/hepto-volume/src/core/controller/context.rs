@@ -9,7 +9,7 @@ use hepto_kube::storage::{NewClaim, Pod, Readiness};
 
 use crate::core::checks::Pods;
 use crate::core::placement::World;
-use crate::model::{Record, Step, TaskId, Version, VolumeId};
+use crate::model::{ObjectRestore, Record, Step, TaskId, Version, VolumeId};
 
 /// What the driver must do, in this order. It stops at the first failure.
 #[derive(Debug, Default)]
@@ -20,10 +20,21 @@ pub struct Plan {
     pub needs_scheduler: bool,
     /// Run them only after a linearizable read has shown that the record is unchanged.
     pub effects: Vec<Effect>,
+    /// Then run it, and report the result to the controller.
+    pub objects: Option<ObjectTask>,
     /// Write it with compare-and-swap, or delete the record if it has no volumes.
     pub record: Option<Record>,
+    /// Have their directories deleted once the record is written.
+    pub released: Vec<NewClaim>,
     /// Publish them once the record is written.
     pub events: Vec<Event>,
+}
+
+/// Restores objects from an export.
+#[derive(Debug)]
+pub struct ObjectTask {
+    pub restore: ObjectRestore,
+    pub is_namespace_only: bool,
 }
 
 /// An idempotent change to Kubernetes objects.
@@ -76,6 +87,12 @@ pub struct Timers {
     pub published: BTreeSet<String>,
     /// The API server's response to a request of the current step.
     pub rejection: Option<hepto_kube::Error>,
+    /// The last result of the current step's [`ObjectTask`].
+    pub objects: Option<Result<(), Diagnostic>>,
+    /// The UIDs of the pods that existed when that task had reverted the objects.
+    pub outdated_pods: Option<BTreeSet<String>>,
+    /// The last result of exporting the objects.
+    pub export: Option<Result<(), Diagnostic>>,
     /// The overall state of the pods that the current step waits for, and since when.
     pub readiness: Option<(Readiness, Duration)>,
     /// When to check [`Record::unready`] again.

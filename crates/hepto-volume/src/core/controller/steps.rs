@@ -4,9 +4,10 @@
 //! |---|---|
 //! | backup | `Backup` |
 //! | move | `Backup`, `Prefetch` (both repeated if slow), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Install`, `Attach` |
-//! | restore in place | `Backup` (if backups are failing), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Reopen`, `Attach` |
+//! | restore in place | `Backup` (if backups are failing), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Objects` (if any), `Reopen`, `Attach` |
 //! | restore of a directory | `FinalBackup`, `Restore` |
 //! | restore into a claim | `Restore`, `CreateClaim` |
+//! | restore of deleted claims | `Restore`, `CreateNamespace`, `CreateClaim`; then a restore in place of the other claims, or `Objects`, `Attach` |
 //! | failover | `Fence`, `Restore`, `Install`, `Detach`, `StopPods`, `Attach` |
 //!
 //! A failover deletes pods only after the switch, so that until then it can be aborted by thawing
@@ -15,18 +16,22 @@
 //! in the opposite direction.
 
 mod abort;
+mod attachment;
+mod claims;
 mod failover;
 mod objects;
 mod ready;
 mod restore;
 mod transfer;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::context::Context;
 use crate::core::checks::{Group, Pods};
+use crate::core::images;
 use crate::core::peers::Peers;
 use crate::core::readiness;
 use crate::model::{
@@ -37,6 +42,8 @@ use crate::model::{
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long pods and processes may take to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long stopped pods wait for their images, before the kubelet may try a registry.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One attempt at a step. An `Err` fails the operation.
 struct Run<'c, 'a> {
@@ -58,7 +65,9 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
         .any(|other| other.primary != volumes[0].primary);
     let may_be_split = matches!(
         operation.kind,
-        OperationKind::Backup { .. } | OperationKind::Restore { .. }
+        OperationKind::Backup { .. }
+            | OperationKind::Restore { .. }
+            | OperationKind::RestoreClaims { .. }
     );
     if volumes.is_empty() || (is_split && !may_be_split) {
         return context.finish(Some(diagnostic!(E_VOLUME_FAILED::outdated)));
@@ -67,6 +76,7 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     let timer = &mut context.timers.step;
     if timer.take_if(|(current, _)| *current != key).is_some() {
         context.timers.refused = None;
+        (context.timers.objects, context.timers.outdated_pods) = (None, None);
         (context.timers.readiness, context.timers.rejection) = (None, None);
     }
     let since = timer.get_or_insert((key, world.now.boot)).1;
@@ -108,7 +118,7 @@ impl<'c> Run<'c, '_> {
             && !self.is_past_return()
         {
             return Err(match self.operation.step {
-                Step::CreateClaim => {
+                Step::CreateClaim if !self.is_restoring_claims() => {
                     diagnostic!(
                         E_VOLUME_FAILED::claim_rejected,
                         error,
@@ -128,10 +138,13 @@ impl<'c> Run<'c, '_> {
             Step::FinalBackup => self.final_backup()?,
             Step::Restore if self.is_failover() => self.restore_for_failover()?,
             Step::Restore => self.restore()?,
-            Step::CreateClaim => self.create_claim()?,
+            Step::CreateNamespace => self.create_namespace()?,
+            Step::CreateClaim => self.create_claims()?,
+            Step::Objects => self.restore_objects()?,
             Step::Install => self.install()?,
             Step::Reopen => self.reopen(),
             Step::Attach if self.operation.waiting_for_pods.is_some() => self.await_pods(),
+            Step::Attach if self.awaits_images() && self.elapsed() < IMAGE_TIMEOUT => {}
             Step::Attach => self.attach(),
         }
         Ok(())
@@ -181,7 +194,9 @@ impl<'c> Run<'c, '_> {
                 self.request_backup_near(to, Step::Backup)?;
             }
             OperationKind::Restore { points, .. } => self.start_restore(points)?,
-            OperationKind::RestoreInto { .. } => self.request_named_restore(kind),
+            OperationKind::RestoreInto { .. } | OperationKind::RestoreClaims { .. } => {
+                self.request_named_restore(kind)
+            }
             OperationKind::Failover { .. } => {
                 let revoke = |it: &mut Assignment| it.version.phase = Phase::Revoked;
                 self.context.edit_volumes(revoke);
@@ -206,6 +221,10 @@ impl<'c> Run<'c, '_> {
     }
 
     fn primaries(&self) -> Vec<&'c str> {
+        let operation: &'c Operation = self.operation;
+        if let OperationKind::RestoreClaims { nodes, .. } = &operation.kind {
+            return Vec::from_iter(BTreeSet::from_iter(nodes.values().map(String::as_str)));
+        }
         self.group.parts().map(|part| part.primary()).collect()
     }
 
@@ -220,7 +239,10 @@ impl<'c> Run<'c, '_> {
             (OperationKind::Restore { .. }, Step::Start | Step::Backup | Step::StopPods) => {
                 (self.primaries(), self.primaries())
             }
-            (OperationKind::RestoreInto { .. }, Step::Start) => (Vec::new(), Vec::new()),
+            (
+                OperationKind::RestoreInto { .. } | OperationKind::RestoreClaims { .. },
+                Step::Start,
+            ) => (Vec::new(), Vec::new()),
             // A primary that was seen alive voids a person's confirmation that it is off.
             (
                 OperationKind::Failover {
@@ -247,6 +269,12 @@ impl<'c> Run<'c, '_> {
             .edit_operation(|it| it.waiting_for.extend(down));
         let now = group.world.now.boot;
         now < *self.context.timers.refused.get_or_insert(now) + UNREACHABLE_TIMEOUT
+    }
+
+    fn awaits_images(&self) -> bool {
+        let (world, application) = (self.group.world, self.context.application);
+        let mut nodes = self.primaries().into_iter();
+        nodes.any(|node| images::is_preparing(world, application, node))
     }
 
     fn is_failover(&self) -> bool {

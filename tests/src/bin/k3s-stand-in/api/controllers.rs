@@ -6,10 +6,17 @@
 use serde_json::{Value, json};
 
 use super::registry::{Registry, is_terminating, items, set_protection, text};
-use super::route::Kind;
+use super::route::{APPLICATION_KINDS, Kind};
 
 /// Runs every controller once.
 pub fn reconcile(registry: &mut Registry, nodes: &[Value]) {
+    for namespace in registry
+        .list(Kind::Namespace)
+        .into_iter()
+        .filter(is_terminating)
+    {
+        empty_namespace(registry, namespace);
+    }
     for volume in registry.list(Kind::PersistentVolume) {
         sync_volume(registry, volume);
     }
@@ -26,6 +33,19 @@ pub fn reconcile(registry: &mut Registry, nodes: &[Value]) {
             pod["spec"]["nodeName"] = node.clone();
             registry.store(pod);
         }
+    }
+}
+
+/// Deletes the objects of a namespace, and then the namespace.
+fn empty_namespace(registry: &mut Registry, namespace: Value) {
+    let mut objects = APPLICATION_KINDS.map(|kind| registry.list(kind)).concat();
+    objects.retain(|object| object["metadata"]["namespace"] == namespace["metadata"]["name"]);
+    if objects.is_empty() {
+        registry.terminate(namespace, 0);
+    }
+    for object in objects.into_iter().filter(|object| !is_terminating(object)) {
+        let grace_period = 30 * u64::from(object["spec"]["nodeName"].is_string());
+        registry.terminate(object, grace_period);
     }
 }
 

@@ -52,7 +52,10 @@ impl Api {
             return status(415, "the stand-in supports only JSON merge patches");
         }
         let operation = Operation::Write(request.method.clone(), route, request.json());
-        let (code, body) = self.perform(&operation);
+        let (code, body) = match request.parameter("dryRun") {
+            "" => self.perform(&operation),
+            _ => operation.apply(&mut lock(&self.registry).clone()),
+        };
         response(code, body)
     }
 

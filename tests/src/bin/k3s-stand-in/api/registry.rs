@@ -107,7 +107,7 @@ impl Registry {
         write::merge(&mut object, &patch);
         match kind {
             Kind::Namespace => object["status"]["phase"] = "Active".into(),
-            Kind::ConfigMap | Kind::Lease | Kind::StatefulSet => {}
+            Kind::ConfigMap | Kind::Secret | Kind::Lease | Kind::StatefulSet => {}
             _ => object["status"]["phase"] = "Pending".into(),
         }
         // The admission plugin StorageObjectInUseProtection.
@@ -164,7 +164,8 @@ impl Registry {
         let grace_period = if object["spec"]["nodeName"].is_string() {
             options["gracePeriodSeconds"].as_u64().unwrap_or(30)
         } else {
-            0
+            // A namespace stays until its controller has emptied it.
+            u64::from(route.kind == Kind::Namespace)
         };
         (200, self.terminate(object.clone(), grace_period))
     }
@@ -241,14 +242,14 @@ mod tests {
 
     #[test]
     fn deletion_is_replicated() {
-        let route = Route::parse("/api/v1/namespaces/blog").unwrap();
+        let route = Route::parse("/api/v1/namespaces/default/secrets/blog").unwrap();
         let mut ours = Registry::default();
-        let namespace = json!({ "metadata": { "name": "blog" } });
-        ours.create(Kind::Namespace, "", namespace);
+        let secret = json!({ "metadata": { "name": "blog" } });
+        ours.create(Kind::Secret, "default", secret);
         let mut theirs = ours.clone();
         ours.delete(&route, &Value::Null);
         ours.merge(&theirs);
         theirs.merge(&ours);
-        assert!(ours == theirs && ours.list(Kind::Namespace).is_empty());
+        assert!(ours == theirs && ours.list(Kind::Secret).is_empty());
     }
 }

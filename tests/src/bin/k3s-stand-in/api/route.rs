@@ -1,6 +1,7 @@
 //! The paths of Kubernetes resources.
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// The kinds that the stand-in serves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -12,6 +13,7 @@ pub enum Kind {
     PersistentVolumeClaim,
     Namespace,
     ConfigMap,
+    Secret,
     Deployment,
     StatefulSet,
     Lease,
@@ -45,6 +47,37 @@ impl Kind {
     }
 }
 
+/// The kinds that make up an application.
+pub const APPLICATION_KINDS: [Kind; 5] = [
+    Kind::StatefulSet,
+    Kind::Pod,
+    Kind::PersistentVolumeClaim,
+    Kind::ConfigMap,
+    Kind::Secret,
+];
+
+/// Returns the aggregated discovery document of `/api` or `/apis`.
+pub fn discovery(path: &str) -> Value {
+    let (group, api_version) = if path == "/api" {
+        ("", "v1")
+    } else {
+        ("apps", "apps/v1")
+    };
+    let kinds = APPLICATION_KINDS
+        .iter()
+        .filter(|kind| kind.api_version() == api_version);
+    let resources: Value = kinds
+        .map(|kind| {
+            json!({
+                "resource": kind.name().to_lowercase() + "s", "responseKind": { "kind": kind },
+                "scope": "Namespaced", "verbs": ["create", "list"],
+            })
+        })
+        .collect();
+    let versions = json!([{ "version": "v1", "resources": resources }]);
+    json!({ "items": [{ "metadata": { "name": group }, "versions": versions }] })
+}
+
 /// A collection, an object or its subresource. Missing parts are empty.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Route {
@@ -75,6 +108,7 @@ impl Route {
             "persistentvolumeclaims" => Kind::PersistentVolumeClaim,
             "namespaces" => Kind::Namespace,
             "configmaps" => Kind::ConfigMap,
+            "secrets" => Kind::Secret,
             "statefulsets" => Kind::StatefulSet,
             "deployments" => Kind::Deployment,
             "leases" => Kind::Lease,

@@ -3,7 +3,7 @@
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
-use crate::model::{Assignment, Cancel, Destination, OperationKind, Phase, Step};
+use crate::model::{Assignment, Cancel, Destination, ObjectRestore, OperationKind, Phase, Step};
 
 impl Run<'_, '_> {
     /// Returns whether the remaining steps only start the application.
@@ -27,6 +27,14 @@ impl Run<'_, '_> {
     pub(super) fn abort(&mut self, error: Diagnostic) {
         let operation = self.operation;
         self.context.plan.effects.clear();
+        self.release_directories();
+        // A rollback reverts the objects only if the restore may have changed them.
+        let has_reverted = operation.step == Step::Objects && self.reverts_objects();
+        let inverse = operation
+            .objects
+            .as_ref()
+            .filter(|_| has_reverted)
+            .and_then(ObjectRestore::inverse);
         // The first error counts, but a failed undo matters more than the cancellation that began it.
         let first = operation
             .error
@@ -35,7 +43,7 @@ impl Run<'_, '_> {
         let error = first.unwrap_or(error);
         let cause = error.message();
         self.context
-            .edit_operation(|operation| operation.error = Some(error));
+            .edit_operation(|operation| (operation.error, operation.objects) = (Some(error), None));
         let is_in_place = matches!(operation.kind, OperationKind::Restore { .. });
         // The pods of a directory of `node.data` keep running, so a rollback would erase whatever
         // they have written since the safety backup.
@@ -47,9 +55,15 @@ impl Run<'_, '_> {
         let partial: Vec<_> = partial.map(|assignment| assignment.volume.name()).collect();
         match (operation.step, rollback.filter(|_| is_stopped)) {
             (Step::Install, _) => self.leave_install(),
-            (Step::Restore, Some(kind)) if !self.is_rollback() && !self.is_forced() => {
+            (step, Some(kind))
+                if (step == Step::Restore || has_reverted)
+                    && !self.is_rollback()
+                    && !self.is_forced() =>
+            {
                 self.request_named_restore(&kind);
-                self.context.edit_operation(|it| it.kind = kind);
+                self.context.edit_operation(|operation| {
+                    (operation.kind, operation.objects) = (kind, inverse)
+                });
             }
             (Step::Restore, _) if is_in_place && !partial.is_empty() => {
                 let volumes = partial.join(", ");
@@ -64,7 +78,9 @@ impl Run<'_, '_> {
     /// Continues with the steps that undo what the operation has stopped.
     pub(super) fn restart(&mut self) {
         let mut volumes = self.group.volumes.iter();
-        if volumes.any(|it| it.version.phase != Phase::Active) {
+        if !self.is_restoring_claims()
+            && volumes.any(|volume| volume.version.phase != Phase::Active)
+        {
             return self.context.go_to(Step::Reopen);
         }
         let was_forced = self.operation.kind == OperationKind::Backup { force: true };

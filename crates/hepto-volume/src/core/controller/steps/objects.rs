@@ -1,177 +1,99 @@
-//! The steps that change PersistentVolumes, pods and claims.
+//! The steps of a restore that bring back the Namespace and the other objects. The volumes that are
+//! restored in place stay detached meanwhile.
+
+use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::{NewClaim, Pod};
+use hepto_kube::storage::Pod;
 
 use super::Run;
-use crate::core::controller::context::Effect;
-use crate::model::{
-    Assignment, Cancel, Destination, LocalState, OperationKind, Phase, Source, Step,
-};
+use crate::core::controller::context::ObjectTask;
+use crate::model::{OperationKind, Step};
+
+/// A webhook or a backup node may be restarting.
+const RETRY_TIME: Duration = Duration::from_secs(60);
 
 impl Run<'_, '_> {
-    /// Returns the effects that attach or detach the PersistentVolumes of existing claims.
-    fn placements(&self, is_attached: bool) -> Vec<Effect> {
-        let view = self.group.world.view;
-        let place = |it: &&Assignment| {
-            let found = view.found.get(&it.id()).and_then(|it| it.manifest.clone());
-            let manifest = self.context.old.volumes[&it.id()]
-                .manifest
-                .clone()
-                .or(found)?;
-            let node = is_attached.then(|| it.primary.clone());
-            let effect = Effect::Place { manifest, node };
-            view.exists(it.id()).then_some(effect)
-        };
-        self.group.volumes.iter().filter_map(place).collect()
-    }
-
-    fn delete_pods<'p>(&mut self, pods: impl Iterator<Item = &'p Pod>, force: bool) {
-        let pods = pods.filter(|pod| force || !pod.is_terminating).cloned();
-        let effects = pods.map(|pod| Effect::DeletePod { pod, force });
-        self.context.plan.effects.extend(effects);
-    }
-
-    pub(super) fn detach(&mut self) {
-        self.context.plan.effects = self.placements(false);
-        // Kubernetes reports "Data on the volume is lost!" for each of these claims.
-        let note = "the PersistentVolume is recreated to stop the pods; \
-            ClaimLost warnings are expected, and no data is deleted";
-        for assignment in self.group.volumes {
-            self.context
-                .publish(assignment.id(), false, "VolumeDetached", note);
+    /// Returns whether the driver has completed the step's task. Otherwise it requests that.
+    fn await_task(&mut self) -> Result<bool, Diagnostic> {
+        match (&self.context.timers.objects, &self.operation.objects) {
+            (Some(Ok(())), _) | (_, None) => Ok(true),
+            (Some(Err(error)), _) if self.elapsed() > RETRY_TIME => {
+                let snapshot = match &self.operation.kind {
+                    OperationKind::Restore { points, .. }
+                    | OperationKind::RestoreClaims { points, .. } => points.values().next(),
+                    _ => None,
+                };
+                Err(diagnostic!(
+                    E_OBJECTS_FAILED::incomplete,
+                    application = self.context.application,
+                    error = error.message(),
+                    snapshot = format!("{:.8}", snapshot.map_or("ID", |point| &point.snapshot))
+                ))
+            }
+            (_, Some(restore)) => {
+                self.context.plan.objects = Some(ObjectTask {
+                    restore: restore.clone(),
+                    is_namespace_only: self.operation.step == Step::CreateNamespace,
+                });
+                Ok(false)
+            }
         }
-        self.context.go_to(Step::StopPods);
     }
 
-    pub(super) fn stop_pods(&mut self) -> Result<(), Diagnostic> {
-        let Some(pods) = self.context.pods() else {
+    pub(super) fn create_namespace(&mut self) -> Result<(), Diagnostic> {
+        let namespaces = &self.group.world.view.cluster.namespaces;
+        let is_visible = namespaces.contains_key(self.context.application);
+        if self.await_task()? && (is_visible || self.elapsed() > RETRY_TIME) {
+            self.context.go_to(Step::CreateClaim);
+        }
+        Ok(())
+    }
+
+    pub(super) fn restore_objects(&mut self) -> Result<(), Diagnostic> {
+        if !self.await_task()? || (self.reverts_objects() && !self.replace_pods()?) {
             return Ok(());
-        };
-        let mut running = self.group.users(pods);
-        running.retain(|pod| pod.node.is_some());
-        if self.is_failover() {
-            self.delete_pods(running.into_iter(), true);
+        }
+        if self.is_restoring_claims() {
             self.context.go_to(Step::Attach);
-            return Ok(());
+            self.start_waiting_for_pods();
+        } else {
+            self.restart();
         }
-        // A pod that bypasses the scheduler is replaced at once, but cannot mount a detached volume.
-        running.retain(|pod| pod.has_started || pod.pinned_to.is_none());
-        if let Some(Pod {
-            name,
-            node: Some(node),
-            ..
-        }) = running.first()
-        {
-            for primary in self.primaries() {
-                self.wait_for(primary)?;
-            }
-            self.check_stop_timeout(node, &format!("the pod {name}"))?;
-            self.delete_pods(running.into_iter(), false);
-            return Ok(());
-        }
-        match (&self.operation.kind, &self.group.volumes[0].restore) {
-            (OperationKind::Restore { points, .. }, _) => {
-                self.request_safety_backup(points, Step::FinalBackup)?
-            }
-            (_, Some(task)) => self.request_backup_near(&task.from, Step::FinalBackup)?,
-            (_, None) => return Err(diagnostic!(E_VOLUME_FAILED::outdated)),
-        }
-        self.context
-            .edit_volumes(|assignment| assignment.version.phase = Phase::Stopped);
         Ok(())
     }
 
-    /// Returns whether the PersistentVolumes are attached. Otherwise it requests that.
-    pub(super) fn ensure_attached(&mut self) -> bool {
-        let (view, placements) = (self.group.world.view, self.placements(true));
-        let is_placed = |volume: &&Assignment| {
-            !view.exists(volume.id()) || view.attached_to(volume.id()) == Some(&volume.primary)
-        };
-        if placements.is_empty() || self.group.volumes.iter().all(is_placed) {
-            return true;
-        }
-        self.context.plan.effects = placements;
-        false
+    pub(super) fn reverts_objects(&self) -> bool {
+        self.operation
+            .objects
+            .as_ref()
+            .is_some_and(|objects| objects.reverts)
     }
 
-    pub(super) fn attach(&mut self) {
-        // A pod that finds its directory hidden starts only after the kubelet's backoff.
-        let is_ready = self.are_all(|state| state != LocalState::Changing);
-        let is_waiting = self.operation.cancel == Cancel::No && self.elapsed().as_secs() < 15;
-        let is_online = !self.peers.is_failing(self.group.primary());
-        if (!is_ready && is_waiting && is_online) || !self.ensure_attached() {
-            return;
-        }
+    /// Returns whether the pods that were made from the newer objects are gone. Those without a
+    /// claim count too: they would migrate the restored database again.
+    fn replace_pods(&mut self) -> Result<bool, Diagnostic> {
         let Some(pods) = self.context.pods() else {
-            return;
+            return Ok(false);
         };
-        // The cache may be stale, and a scheduler with a stale cache may have bound a pod elsewhere.
-        self.context.plan.effects = self.placements(true);
-        for part in self.group.parts() {
-            let bound = part
-                .users(pods)
-                .into_iter()
-                .filter(|pod| pod.node.is_some());
-            let is_stray = |pod: &&Pod| pod.node.as_deref() != Some(part.primary());
-            self.delete_pods(bound.clone().filter(is_stray), true);
-            // These have been failing to mount, and would wait out that backoff too.
-            self.delete_pods(
-                bound.filter(|pod| pod.pinned_to.is_some() && !pod.has_started),
-                false,
-            );
+        let (all, view) = (pods.workloads.pods.iter(), self.group.world.view);
+        let outdated = self.context.timers.outdated_pods.get_or_insert_with(|| {
+            let replaceable = all
+                .clone()
+                .filter(|pod| pod.kind() != "Pod" || pod.is_terminating);
+            replaceable.map(|pod| pod.uid.clone()).collect()
+        });
+        let remaining: Vec<&Pod> = all.filter(|pod| outdated.contains(&pod.uid)).collect();
+        self.delete_pods(remaining.iter().copied(), false);
+        // A pod on an offline node stays terminating.
+        let mut running = remaining
+            .iter()
+            .filter_map(|pod| Some((pod, pod.node.as_ref()?)));
+        match running.find(|(_, node)| view.is_ready(node)) {
+            Some((pod, node)) => self
+                .check_stop_timeout(node, &format!("the pod {}", pod.name))
+                .map(|()| false),
+            None => Ok(true),
         }
-        self.start_waiting_for_pods();
-    }
-
-    pub(super) fn create_claim(&mut self) -> Result<(), Diagnostic> {
-        let assignment = self.group.volumes[0];
-        let destination = assignment.restore.as_ref().map(|task| &task.destination);
-        let (
-            OperationKind::RestoreInto { claim, node, .. },
-            Some(Destination::NewDirectory(path)),
-            Source::Claim {
-                namespace,
-                capacity,
-                class,
-                ..
-            },
-        ) = (&self.operation.kind, destination, &assignment.volume.source)
-        else {
-            return Err(diagnostic!(E_VOLUME_FAILED::outdated));
-        };
-        let mut template = self.context.old.volumes[&assignment.id()].template.clone();
-        if self.group.world.view.exists(assignment.id()) {
-            template = template.for_copy();
-        }
-        let cluster = &self.group.world.view.cluster;
-        let mut claims = cluster.claims.values();
-        match claims.find(|it| it.namespace == *namespace && it.name == *claim) {
-            Some(found) if found.volume_name != Some(self.new_volume_name()) => {
-                return Err(diagnostic!(E_VOLUME_REFUSED::claim_exists, claim));
-            }
-            Some(_) => {
-                self.context.edit_volumes(|it| it.restore = None);
-                self.context.finish(None);
-            }
-            None if !cluster.namespaces.contains_key(namespace) => {
-                return Err(diagnostic!(E_VOLUME_REFUSED::no_namespace, namespace));
-            }
-            None => self
-                .context
-                .plan
-                .effects
-                .push(Effect::CreateClaim(NewClaim {
-                    namespace: namespace.clone(),
-                    name: claim.clone(),
-                    volume_name: self.new_volume_name(),
-                    node: node.clone(),
-                    path: path.clone(),
-                    capacity: capacity.clone(),
-                    class: class.clone(),
-                    template,
-                })),
-        }
-        Ok(())
     }
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use hepto_diagnostic::diagnostic;
-use hepto_kube::storage::Readiness;
+use hepto_kube::storage::{Pod, Readiness};
 
 use super::Run;
+use crate::core::followers;
 use crate::core::readiness::{Shortfall, shortfalls};
 use crate::model::{Cancel, Operation, OperationKind, UnreadyPods};
 
@@ -18,7 +19,7 @@ const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
 
 impl Run<'_, '_> {
     pub(super) fn start_waiting_for_pods(&mut self) {
-        if self.operation.expected.is_empty() {
+        if self.operation.awaited_pods().is_empty() {
             return self.context.finish(None);
         }
         self.context.edit_operation(|operation| {
@@ -36,10 +37,11 @@ impl Run<'_, '_> {
             return;
         };
         // A former leader's request may have detached a volume again.
-        if !self.ensure_attached() {
+        if !self.ensure_attached() || self.restart_followers(&pods.workloads.pods) {
             return;
         }
-        let lacking = shortfalls(&operation.expected, &pods.workloads);
+        let awaited = operation.awaited_pods();
+        let lacking = shortfalls(&awaited, &pods.workloads);
         let readiness = self.overall_readiness(&lacking);
         let timer = &mut self.context.timers.readiness;
         timer.take_if(|(previous, _)| *previous != readiness);
@@ -54,7 +56,15 @@ impl Run<'_, '_> {
             .volumes
             .iter()
             .filter_map(|id| world.view.policy(*id));
-        let timeout = policies.map(|policy| policy.ready_timeout).max();
+        let mut timeout = policies.map(|policy| policy.ready_timeout).max();
+        if self.is_restoring_claims() {
+            let claims = self.group.others();
+            timeout = claims
+                .map(|claim| claim.policy.ready_timeout)
+                .max()
+                .or(Some(BLOCKED_TIMEOUT));
+        }
+        let has_regressed = !shortfalls(&operation.expected, &pods.workloads).is_empty();
         let is_overdue = Some(self.elapsed()) >= timeout
             || (readiness == Readiness::Blocked && unchanged >= BLOCKED_TIMEOUT)
             || (readiness == Readiness::Crashing && unchanged >= CRASH_TIMEOUT);
@@ -76,7 +86,7 @@ impl Run<'_, '_> {
         } else if !is_overdue {
             self.context
                 .edit_operation(|operation| operation.waiting_for_pods = Some(cause));
-        } else if let Some(kind) = self.inverse(readiness) {
+        } else if has_regressed && let Some(kind) = self.inverse(readiness) {
             self.undo(kind, cause);
         } else {
             let application = self.context.application;
@@ -100,6 +110,24 @@ impl Run<'_, '_> {
         }
     }
 
+    /// Returns whether it deletes a pod. They are selected once, since a replacement may not fit
+    /// on the volumes' node either.
+    fn restart_followers(&mut self, pods: &[Pod]) -> bool {
+        let namespaces = &self.group.world.view.cluster.namespaces;
+        let annotations = namespaces.get(self.context.application);
+        let setting = annotations.and_then(|annotations| annotations.get("hepto-node/colocate"));
+        // A deletion that keeps being rejected must not hold up the operation.
+        if setting.is_some_and(|value| value == "false") || self.elapsed() > BLOCKED_TIMEOUT {
+            return false;
+        }
+        let misplaced = followers::misplaced(pods, self.is_failover());
+        let selected = &mut self.context.timers.outdated_pods;
+        *selected = selected.take().or(misplaced);
+        let uids = selected.clone().unwrap_or_default();
+        self.delete_pods(pods.iter().filter(|pod| uids.contains(&pod.uid)), false);
+        !self.context.plan.effects.is_empty()
+    }
+
     /// A crash counts only if nothing else is still starting, since it may follow from that. Pods
     /// that the operation has not stopped may be in a long backoff for the same reason.
     fn overall_readiness(&self, lacking: &[Shortfall]) -> Readiness {
@@ -107,6 +135,7 @@ impl Run<'_, '_> {
         let mut pods = lacking.iter().filter_map(|shortfall| shortfall.pod);
         match (states.clone().min(), states.max()) {
             (None, _) => Readiness::Ready,
+            (_, Some(Readiness::Blocked)) if self.awaits_images() => Readiness::Starting,
             (_, Some(Readiness::Blocked)) => Readiness::Blocked,
             (Some(Readiness::Crashing), _) if pods.any(|pod| self.group.is_used_by(pod)) => {
                 Readiness::Crashing
@@ -126,7 +155,7 @@ impl Run<'_, '_> {
             }),
             // Other data would not help a pod that cannot even be created.
             OperationKind::Restore { path, .. }
-                if has_safety && readiness != Readiness::Blocked =>
+                if has_safety && (readiness != Readiness::Blocked || self.reverts_objects()) =>
             {
                 OperationKind::restore(operation.safety_points.clone(), path.clone(), false)
             }
@@ -140,6 +169,7 @@ impl Run<'_, '_> {
             id,
             volumes,
             expected,
+            objects,
             ..
         } = self.operation.clone();
         // If only the target's home offers space, the data has to return through its own store.
@@ -155,6 +185,7 @@ impl Run<'_, '_> {
         self.context.record.operation = Some(Operation {
             expected,
             undo_cause: Some(cause),
+            objects: objects.and_then(|objects| objects.inverse()),
             ..Operation::new(id, kind, volumes)
         });
     }
@@ -163,7 +194,7 @@ impl Run<'_, '_> {
     pub(super) fn give_up_on_pods(&mut self, cause: String) {
         self.context.record.unready = Some(UnreadyPods {
             operation: self.operation.kind.name().into(),
-            expected: self.operation.expected.clone(),
+            expected: self.operation.awaited_pods(),
             cause,
         });
         self.context.finish(None);

@@ -8,9 +8,6 @@ use super::Run;
 use crate::core::checks::Group;
 use crate::model::{Destination, OperationKind, RestorePoints, RestoreTask, SnapshotKind, Step};
 
-/// Leaves room in a file name for the suffixes of fenced and former directories.
-const MAX_DIRECTORY_NAME: usize = 224;
-
 impl Run<'_, '_> {
     pub(super) fn start_restore(&mut self, points: &RestorePoints) -> Result<(), Diagnostic> {
         if self.group.volumes[0].volume.claim().is_none() {
@@ -48,49 +45,33 @@ impl Run<'_, '_> {
 
     /// Requests the restores that `kind` describes.
     pub(super) fn request_named_restore(&mut self, kind: &OperationKind) {
-        let (id, new_name) = (self.context.ids.next(), self.new_volume_name());
-        self.context.edit_volumes(|assignment| {
-            let volume = &assignment.volume;
-            let (point, path, node, destination) = match kind {
-                OperationKind::Restore { points, path, .. } => (
-                    points.get(&volume.id),
-                    path,
-                    &assignment.primary,
-                    Destination::InPlace,
-                ),
-                OperationKind::RestoreInto {
-                    point,
-                    path,
-                    claim,
-                    node,
-                } => {
-                    // The provisioner's naming, from which `drain` and `uninstall` derive the claim.
-                    let name = format!("{new_name}_{}_{claim}", volume.application());
-                    let name = name.get(..MAX_DIRECTORY_NAME).unwrap_or(&name);
-                    let directory = volume.path.with_file_name(name);
-                    (
-                        Some(point),
-                        path,
-                        node,
-                        Destination::NewDirectory(directory),
-                    )
-                }
-                _ => return,
+        let mut tasks = BTreeMap::new();
+        for assignment in self.group.volumes {
+            let volume = assignment.id();
+            let (point, path) = match kind {
+                OperationKind::Restore { points, path, .. } => (points.get(&volume), path),
+                OperationKind::RestoreInto { point, path, .. } => (Some(point), path),
+                OperationKind::RestoreClaims { points, .. } => (points.get(&volume), &None),
+                _ => continue,
             };
-            assignment.restore = point.map(|point| RestoreTask {
-                id,
-                node: node.clone(),
+            let (node, destination) = match self.new_claim(assignment) {
+                Some(claim) => (claim.node, Destination::NewDirectory(claim.path)),
+                None => (assignment.primary.clone(), Destination::InPlace),
+            };
+            let task = point.map(|point| RestoreTask {
+                // A node names the draft of a new directory after it.
+                id: self.context.ids.next(),
+                node,
                 from: point.node.clone(),
                 snapshot: point.snapshot.clone(),
                 path: path.clone(),
                 destination,
             });
-        });
+            tasks.extend(task.map(|task| (volume, task)));
+        }
+        self.context
+            .edit_volumes(|assignment| assignment.restore = tasks.remove(&assignment.id()));
         self.context.go_to(Step::Restore);
-    }
-
-    pub(super) fn new_volume_name(&self) -> String {
-        format!("pvc-restored-{}", self.operation.id)
     }
 
     /// Only a permanent error fails a rollback: the application would start on a mix of old and new

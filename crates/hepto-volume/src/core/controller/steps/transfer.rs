@@ -5,6 +5,7 @@ use std::time::Duration;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
+use crate::core::images;
 use crate::model::{
     Assignment, BackupTask, Cancel, Destination, LocalState, OperationKind, Phase, RestorePoint,
     RestorePoints, RestoreTask, SnapshotKind, Step,
@@ -153,7 +154,10 @@ impl Run<'_, '_> {
 
     pub(super) fn prefetch(&mut self) -> Result<(), Diagnostic> {
         // The copy may have taken hours, and the next step stops the application.
+        let (world, application) = (self.group.world, self.context.application);
+        let is_preparing = |node| images::is_preparing(world, application, node);
         if self.await_restore()?
+            && !self.operation.kind.nodes().into_iter().any(is_preparing)
             && let Some(pods) = self.context.pods_with_scheduler()
         {
             let OperationKind::Move { to } = &self.operation.kind else {
@@ -197,6 +201,8 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn restore(&mut self) -> Result<(), Diagnostic> {
+        self.check_namespace()?;
+        self.yield_to_failover()?;
         let is_restored = if self.is_rollback() {
             self.await_rollback()?
         } else {
@@ -212,7 +218,13 @@ impl Run<'_, '_> {
                 Some(_) => self.switch(to),
                 None => self.wait_for(primary)?,
             },
-            OperationKind::RestoreInto { .. } => self.context.go_to(Step::CreateClaim),
+            OperationKind::RestoreClaims { .. } if self.operation.objects.is_some() => {
+                self.context.go_to(Step::CreateNamespace)
+            }
+            OperationKind::RestoreInto { .. } | OperationKind::RestoreClaims { .. } => {
+                self.context.go_to(Step::CreateClaim)
+            }
+            _ if self.operation.objects.is_some() => self.context.go_to(Step::Objects),
             _ => self.restart(),
         }
         Ok(())

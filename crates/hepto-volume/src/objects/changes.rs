@@ -1,0 +1,103 @@
+//! Compares an export with the cluster's objects. No I/O.
+
+use serde_json::Value;
+
+use super::clean::{clean, content, is_excluded};
+use super::export::{Export, Live};
+use super::object::{CLAIM, Object};
+
+/// What a restore does with one object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Create,
+    Revert,
+    Delete,
+    /// It differs from the export or is not in it, and stays as it is.
+    Keep,
+}
+
+/// Returns the name of the Helm release of which the object records a revision.
+fn release(object: &Value) -> Option<&str> {
+    (object["type"] == "helm.sh/release.v1").then(|| object.text("/metadata/labels/name"))
+}
+
+pub fn is_equal(saved: &Value, current: &Value) -> bool {
+    content(saved) == content(&clean(current))
+}
+
+/// Deleting a claim, a custom resource or the owner of a claim could delete data.
+pub fn may_delete(object: &Value, live: &Live) -> bool {
+    let claims = live
+        .objects
+        .iter()
+        .filter(|other| other.built_in_kind() == CLAIM);
+    let mut owners = claims.flat_map(Object::owners);
+    !matches!(object.built_in_kind(), "" | CLAIM)
+        && object.owners().is_empty()
+        && !owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
+}
+
+/// Kubernetes creates this account in every new namespace, before a restore can.
+fn is_untouched_account(object: &Value) -> bool {
+    object.title() == "ServiceAccount/default" && object.items("/metadata/managedFields").is_empty()
+}
+
+/// Returns the changes in the order in which to make them. Deletions come first, since they free
+/// ports and quota.
+pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Action, &'a Value)> {
+    let keys = Vec::from_iter(export.objects.iter().map(Object::key));
+    let mut changes = Vec::new();
+    for newer in live
+        .exported()
+        .filter(|object| !keys.contains(&object.key()))
+    {
+        let is_deleted = reverts && may_delete(newer, live);
+        changes.push((
+            if is_deleted {
+                Action::Delete
+            } else {
+                Action::Keep
+            },
+            newer,
+        ));
+    }
+    for saved in &export.objects {
+        let is_installed = |name| {
+            live.objects
+                .iter()
+                .any(|other| release(other) == Some(name) && !keys.contains(&other.key()))
+        };
+        let action = match live.find(saved) {
+            // Helm has pruned this revision, and has later ones.
+            None if !reverts && release(saved).is_some_and(is_installed) => continue,
+            None => Action::Create,
+            Some(current) if is_equal(saved, current) || is_excluded(current) => continue,
+            Some(_) if matches!(saved.built_in_kind(), CLAIM | "Pod") => continue,
+            Some(current) if reverts || is_untouched_account(current) => Action::Revert,
+            Some(_) => Action::Keep,
+        };
+        changes.push((action, saved));
+    }
+    changes
+}
+
+/// Returns the ReplicaSets that still run another template than their Deployment's. A rolling update
+/// would keep their pods until the new ones are Ready, and they would migrate the restored data.
+pub fn outdated_replica_sets(live: &Live) -> impl Iterator<Item = &Value> {
+    live.objects.iter().filter(|set| {
+        if set.built_in_kind() != "ReplicaSet" || set["spec"]["replicas"] == 0 {
+            return false;
+        }
+        let mut template = set["spec"]["template"].clone();
+        template.remove("/metadata/labels", &["pod-template-hash"]);
+        live.objects.iter().any(|deployment| {
+            deployment.built_in_kind() == "Deployment"
+                && set
+                    .owners()
+                    .iter()
+                    .any(|owner| owner["uid"] == deployment["metadata"]["uid"])
+                && deployment["spec"]["paused"] != true
+                && deployment["spec"]["template"] != template
+        })
+    })
+}

@@ -1,0 +1,90 @@
+//! Reads the common fields of an object's JSON.
+
+use serde_json::Value;
+
+pub const CLAIM: &str = "PersistentVolumeClaim";
+
+pub trait Object {
+    /// Returns the string at a JSON pointer, which is empty if it is missing.
+    fn text(&self, pointer: &str) -> &str;
+    /// Returns the array at a JSON pointer, which is empty if it is missing.
+    fn items(&self, pointer: &str) -> &[Value];
+    /// Removes fields from the map at a JSON pointer.
+    fn remove(&mut self, pointer: &str, fields: &[&str]);
+
+    fn name(&self) -> &str {
+        self.text("/metadata/name")
+    }
+
+    fn group(&self) -> &str {
+        self.text("/apiVersion")
+            .split_once('/')
+            .map_or("", |(group, _)| group)
+    }
+
+    /// Returns its kind if Kubernetes defines that. A custom resource may be called `Service` too.
+    fn built_in_kind(&self) -> &str {
+        let group = self.group();
+        if !group.contains('.') || group.ends_with(".k8s.io") {
+            self.text("/kind")
+        } else {
+            ""
+        }
+    }
+
+    /// Returns `KIND/NAME`.
+    fn title(&self) -> String {
+        format!("{}/{}", self.text("/kind"), self.name())
+    }
+
+    /// Returns what identifies it in an export.
+    fn key(&self) -> String {
+        format!(
+            "{}/{}/{}",
+            self.group(),
+            self.text("/metadata/namespace"),
+            self.title()
+        )
+    }
+
+    fn owners(&self) -> &[Value] {
+        self.items("/metadata/ownerReferences")
+    }
+
+    fn is_terminating(&self) -> bool {
+        !self.text("/metadata/deletionTimestamp").is_empty()
+    }
+
+    fn is_workload(&self) -> bool {
+        matches!(
+            self.built_in_kind(),
+            "Deployment" | "StatefulSet" | "DaemonSet"
+        )
+    }
+}
+
+impl Object for Value {
+    fn text(&self, pointer: &str) -> &str {
+        self.pointer(pointer)
+            .and_then(Value::as_str)
+            .unwrap_or_default()
+    }
+
+    fn items(&self, pointer: &str) -> &[Value] {
+        self.pointer(pointer)
+            .and_then(Value::as_array)
+            .map_or(&[], Vec::as_slice)
+    }
+
+    fn remove(&mut self, pointer: &str, fields: &[&str]) {
+        if let Some(Value::Object(map)) = self.pointer_mut(pointer) {
+            map.retain(|field, _| !fields.contains(&field.as_str()));
+        }
+    }
+}
+
+/// Returns the elements of the array at a JSON pointer.
+pub fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+    let array = object.pointer_mut(pointer).and_then(Value::as_array_mut);
+    array.map_or(&mut [], Vec::as_mut_slice)
+}
