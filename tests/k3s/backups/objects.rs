@@ -22,7 +22,7 @@ fn start() -> Cluster {
     cluster.deploy(&json!({ "owner": "club" }), &["db", "data"]);
     cluster
         .api("POST", SECRETS, &json!({ "metadata": { "name": "login" } }))
-        .unwrap();
+        .expect("an API response");
     for volume in VOLUMES {
         cluster.wait_for_backups(volume, &["mars", "pluto"]);
     }
@@ -35,21 +35,25 @@ fn set_version(cluster: &Cluster, version: &str) {
     let template = json!({ "metadata": { "labels": { "version": version } } });
     cluster
         .api("PATCH", SET, &json!({ "spec": { "template": template } }))
-        .unwrap();
+        .expect("an API response");
     cluster
         .api("PATCH", SECRET, &json!({ "data": { "version": version } }))
-        .unwrap();
+        .expect("an API response");
     for volume in VOLUMES {
-        fs::write(cluster.directory(volume).join("version"), version).unwrap();
+        fs::write(cluster.directory(volume).join("version"), version).expect("access the file");
     }
 }
 
 /// Returns the versions of the pod, the Secret and the two volumes.
 fn versions(cluster: &Cluster) -> String {
-    let (pod, secret) = (cluster.get(POD).unwrap(), cluster.get(SECRET).unwrap());
+    let (pod, secret) = (
+        cluster.get(POD).expect("an API response"),
+        cluster.get(SECRET).expect("an API response"),
+    );
     assert_eq!(pod["status"]["conditions"][0]["status"], "True");
-    let files = VOLUMES
-        .map(|volume| fs::read_to_string(cluster.directory(volume).join("version")).unwrap());
+    let files = VOLUMES.map(|volume| {
+        fs::read_to_string(cluster.directory(volume).join("version")).expect("access the file")
+    });
     [
         text(&pod["metadata"]["labels"], "version"),
         text(&secret["data"], "version"),
@@ -65,7 +69,9 @@ fn wait_until_gone(cluster: &Cluster, path: &str) {
 }
 
 fn delete(cluster: &Cluster, path: &str) {
-    cluster.api("DELETE", path, &Value::Null).unwrap();
+    cluster
+        .api("DELETE", path, &Value::Null)
+        .expect("an API response");
     wait_until_gone(cluster, path);
 }
 
@@ -73,20 +79,20 @@ fn newest_snapshot(cluster: &Cluster, kind: &str) -> String {
     let history = cluster.run("history blog/data");
     let entry = history
         .as_array()
-        .unwrap()
+        .expect("a list")
         .iter()
         .find(|entry| entry["kind"] == kind);
-    text(entry.unwrap(), "snapshot").into()
+    text(entry.expect("an entry"), "snapshot").into()
 }
 
 fn exports(cluster: &Cluster, node: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let directories = VOLUMES.map(|volume| cluster.repository(volume, node).join("hepto/objects"));
     let entries = directories
         .iter()
-        .flat_map(|directory| fs::read_dir(directory).unwrap());
-    let paths = entries.map(|entry| entry.unwrap().path());
+        .flat_map(|directory| fs::read_dir(directory).expect("access the file"));
+    let paths = entries.map(|entry| entry.expect("an entry").path());
     paths
-        .map(|path| (path.clone(), fs::read(path).unwrap()))
+        .map(|path| (path.clone(), fs::read(path).expect("access the file")))
         .collect()
 }
 

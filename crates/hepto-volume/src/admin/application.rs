@@ -215,7 +215,7 @@ impl Admin {
             let is_taken = |name: &str| {
                 let mut selected = candidates
                     .iter()
-                    .filter(|volume| ids.contains(&volume.assignment.id()));
+                    .filter(|volume| backup.points.contains_key(&volume.assignment.id()));
                 selected.any(|volume| volume.assignment.volume.claim() == Some(name))
             };
             let is_known =
@@ -223,7 +223,7 @@ impl Admin {
             let claims = backup.export.iter().flat_map(|export| &export.claims);
             let more = Vec::from_iter(
                 claims
-                    .filter(|(name, id)| is_known(**id) && !is_taken(name))
+                    .filter(|(name, id)| is_known(**id) && !ids.contains(id) && !is_taken(name))
                     .map(|(_, id)| *id),
             );
             if more.is_empty() {
@@ -271,6 +271,9 @@ impl Admin {
         let lists = remote
             .list(&holders(world, &volumes), Some(&snapshot.id))
             .await;
+        if let Some(Err(_)) = lists.get(source) {
+            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node = source));
+        }
         let captured = lists
             .get(source)
             .and_then(|list| list.as_ref().ok()?.captured);
@@ -335,6 +338,10 @@ impl Admin {
             }
             None => Preview::default(),
         };
+        let overwrites = !preview.reverted.is_empty() || !preview.deleted.is_empty();
+        if reverts && overwrites && !deleted.is_empty() {
+            return Err(diagnostic!(E_OBJECTS_REFUSED::partly_deleted, application));
+        }
         let mut plan: Option<Plan> = None;
         for command in commands(world, backup, (&existing, &deleted), to)? {
             let mut next = Box::pin(self.prepare(command)).await?;

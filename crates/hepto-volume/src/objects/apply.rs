@@ -154,8 +154,13 @@ impl<'a> Restore<'a> {
                 .empty_claims
                 .extend((kind == CLAIM).then(|| object.name().into()));
             preview.unresolved.extend(self.unresolved(object).await?);
-            // A pod is admitted only once its ServiceAccount exists.
-            if self.live.exists() && kind != "Pod" {
+            // A pod is admitted only once its ServiceAccount exists, and a renamed object may
+            // conflict with its successor until that is deleted.
+            let has_successor = preview
+                .deleted
+                .iter()
+                .any(|title| title.split('/').next() == Some(kind));
+            if self.live.exists() && kind != "Pod" && !has_successor {
                 self.change(action, object, true)
                     .await
                     .map_err(rejected(object))?;
@@ -224,9 +229,9 @@ impl<'a> Restore<'a> {
         for (action, object) in plan(self.export, &self.live, self.reverts) {
             let changed = self.change(action, object, false).await;
             // Pods must not start without their restrictions, nor wait for one timeout per object.
-            let is_fatal = changed
-                .as_ref()
-                .is_err_and(|error| error.status().is_none() || object["kind"] == "NetworkPolicy");
+            let is_fatal = changed.as_ref().is_err_and(|error| {
+                error.status().is_none_or(|code| code >= 500) || object["kind"] == "NetworkPolicy"
+            });
             result = result.and(changed.map_err(rejected(object)));
             if is_fatal {
                 return result;

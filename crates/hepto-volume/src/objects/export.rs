@@ -145,7 +145,7 @@ impl Live {
 
     /// Returns when an object was last created or updated, by the API server's clock.
     pub fn changed_at(&self) -> Option<Timestamp> {
-        let times = self.exported().chain([&self.namespace]).flat_map(|object| {
+        let times = self.exported().flat_map(|object| {
             let managers = object.items("/metadata/managedFields").iter();
             let managers = managers.filter(|manager| manager["subresource"] != "status");
             let updates = managers.map(|manager| manager.text("/time"));

@@ -16,7 +16,7 @@ use super::remote::{Remote, StoreExport, all_ids};
 use crate::clock;
 use crate::core::objects::{Holders, destinations};
 use crate::leader::Leader;
-use crate::model::{ExportId, StoredExport};
+use crate::model::{ExportId, Step, StoredExport};
 use crate::system::now;
 
 /// Between checks of the records, which need no request.
@@ -75,8 +75,10 @@ pub(super) fn next_id(
         Some(current) if current.since >= read_at => return None,
         _ => {}
     }
-    // A deletion leaves no time behind.
-    let changed_at = changed_at.filter(|time| current.is_none_or(|current| *time > current.since));
+    // A deletion leaves no time behind, and an old time is from a write that changed nothing.
+    let is_recent = |time: &Timestamp| time.until(read_at) <= 2 * POLL_INTERVAL.as_secs();
+    let changed_at = changed_at
+        .filter(|time| current.is_none_or(|current| *time > current.since && is_recent(time)));
     let since = changed_at.unwrap_or(read_at);
     Some(ExportId { since, digest })
 }
@@ -176,7 +178,7 @@ fn is_being_restored(leader: Leader, application: &str) -> bool {
         .records
         .get(application)
         .and_then(|record| record.operation.as_ref());
-    operation.is_some_and(|operation| operation.objects.is_some())
+    operation.is_some_and(|operation| operation.objects.is_some() && operation.step < Step::Reopen)
 }
 
 async fn poll(leader: Leader<'_>, applications: &mut BTreeMap<String, Progress>) {

@@ -206,6 +206,7 @@ fn export_counts_from_the_change_and_not_from_its_discovery() {
     assert_eq!(next(2, 105, 130), Some(id(105, 2)));
     assert_eq!(next(2, 100, 130), Some(id(130, 2)));
     assert_eq!(next(2, 90, 100), None);
+    assert_eq!(next(2, 105, 9000), Some(id(9000, 2)));
 }
 
 #[test]

@@ -60,12 +60,20 @@ pub fn lists(lists: &[(&str, &Vec<String>)]) -> Vec<String> {
 fn restored_data(plan: &Plan) -> String {
     let mut subject = plan.volumes.join(", ");
     if let OperationKind::RestoreClaims {
-        nodes, in_place, ..
+        points,
+        nodes,
+        in_place,
+        ..
     } = &plan.kind
     {
         let nodes = Vec::from_iter(BTreeSet::from_iter(nodes.values().cloned())).join(", ");
+        let source = points
+            .values()
+            .map(|point| &point.node)
+            .find(|node| **node != nodes);
+        let hint = source.map(|node| format!(" --to {node} would avoid the download from there."));
         let others = if in_place.is_empty() {
-            ""
+            hint.as_deref().unwrap_or_default()
         } else {
             "\nThe other volumes above are backed up, and then REPLACED with the backup. Their pods stop meanwhile."
         };
@@ -100,7 +108,7 @@ fn restored_data(plan: &Plan) -> String {
 pub fn switchover(volumes: &[String], from: &str, to: &str) -> String {
     format!(
         "These volumes move from {from} to {to}: {}.\nTheir pods stop while the last changes are \
-         copied, and then start on {to}. Nothing is lost.",
+         copied, and then start on {to}. No data in them is lost.\nPods without a claim restart to follow them.",
         volumes.join(", ")
     )
 }

@@ -11,6 +11,7 @@ impl Run<'_, '_> {
         match self.operation.step {
             Step::Install | Step::Reopen | Step::Attach => true,
             Step::Detach | Step::StopPods => self.is_failover(),
+            Step::Objects => self.is_restoring_claims(),
             _ => false,
         }
     }
@@ -69,6 +70,13 @@ impl Run<'_, '_> {
                 let volumes = partial.join(", ");
                 let error = diagnostic!(E_VOLUME_FAILED::partial, volumes, cause);
                 self.context.edit_operation(|it| it.error = Some(error));
+                self.restart();
+            }
+            _ if has_reverted && is_in_place => {
+                let application = self.context.application;
+                let error = diagnostic!(E_OBJECTS_FAILED::mixed, application, error = cause);
+                self.context
+                    .edit_operation(|operation| operation.error = Some(error));
                 self.restart();
             }
             _ => self.restart(),

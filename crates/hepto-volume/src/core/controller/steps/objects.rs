@@ -12,24 +12,34 @@ use crate::model::{OperationKind, Step};
 
 /// A webhook or a backup node may be restarting.
 const RETRY_TIME: Duration = Duration::from_secs(60);
+/// If a rollback fails, the application starts with objects that do not match its data.
+const ROLLBACK_RETRY_TIME: Duration = Duration::from_secs(600);
 
 impl Run<'_, '_> {
     /// Returns whether the driver has completed the step's task. Otherwise it requests that.
     fn await_task(&mut self) -> Result<bool, Diagnostic> {
+        let timeout = if self.is_rollback() {
+            ROLLBACK_RETRY_TIME
+        } else {
+            RETRY_TIME
+        };
         match (&self.context.timers.objects, &self.operation.objects) {
             (Some(Ok(())), _) | (_, None) => Ok(true),
-            (Some(Err(error)), _) if self.elapsed() > RETRY_TIME => {
+            (Some(Err(error)), _) if self.elapsed() > timeout => {
                 let snapshot = match &self.operation.kind {
                     OperationKind::Restore { points, .. }
                     | OperationKind::RestoreClaims { points, .. } => points.values().next(),
                     _ => None,
                 };
-                Err(diagnostic!(
-                    E_OBJECTS_FAILED::incomplete,
-                    application = self.context.application,
-                    error = error.message(),
-                    snapshot = format!("{:.8}", snapshot.map_or("ID", |point| &point.snapshot))
-                ))
+                let snapshot = format!("{:.8}", snapshot.map_or("ID", |point| &point.snapshot));
+                let (application, error) = (self.context.application, error.message());
+                Err(
+                    if self.is_restoring_claims() && self.operation.step == Step::Objects {
+                        diagnostic!(E_OBJECTS_FAILED::undeleted, application, error, snapshot)
+                    } else {
+                        diagnostic!(E_OBJECTS_FAILED::incomplete, application, error, snapshot)
+                    },
+                )
             }
             (_, Some(restore)) => {
                 self.context.plan.objects = Some(ObjectTask {
@@ -76,6 +86,12 @@ impl Run<'_, '_> {
         let Some(pods) = self.context.pods() else {
             return Ok(false);
         };
+        // The revert may have deleted or scaled down a workload whose kind does not show that.
+        self.context.edit_operation(|operation| {
+            operation
+                .expected
+                .retain(|workload, _| pods.workloads.desired(workload).is_some())
+        });
         let (all, view) = (pods.workloads.pods.iter(), self.group.world.view);
         let outdated = self.context.timers.outdated_pods.get_or_insert_with(|| {
             let replaceable = all

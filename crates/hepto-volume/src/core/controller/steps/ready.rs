@@ -113,6 +113,9 @@ impl Run<'_, '_> {
     /// Returns whether it deletes a pod. They are selected once, since a replacement may not fit
     /// on the volumes' node either.
     fn restart_followers(&mut self, pods: &[Pod]) -> bool {
+        if self.operation.moved_from.is_none() {
+            return false;
+        }
         let namespaces = &self.group.world.view.cluster.namespaces;
         let annotations = namespaces.get(self.context.application);
         let setting = annotations.and_then(|annotations| annotations.get("hepto-node/colocate"));
