@@ -10,10 +10,12 @@ helm() {
 }
 
 # release install|upgrade [OPTION...]
+# By default the upstream chart resets the password at each start, so a login would prove nothing.
 # The preset requests ephemeral storage, of which the kubelet sees none: the disks are mounted below the masked key directory.
 release() {
     helm "$1" gitea "${HEPTO_GITEA_CHART:-$here/chart}" --values "${HEPTO_GITEA_VALUES:-/dev/null}" --timeout 10m \
-        --set gitea.admin.username=tester,gitea.admin.password=test-password,postgresql.primary.resourcesPreset=none "${@:2}" >/dev/null
+        --set gitea.admin.username=tester,gitea.admin.password=test-password,gitea.admin.passwordMode=initialOnlyNoReset \
+        --set postgresql.primary.resourcesPreset=none "${@:2}" >/dev/null
 }
 
 url() {
@@ -47,13 +49,13 @@ contents() {
         request --output "$work/page" "$url/api/v1/user/repos?page=$page"
         grep -oP '"full_name":"tester/\K[^"]+' "$work/page" >>"$work/names" || break
     done
-    while read -r name; do
-        in_cluster git clone --quiet "$url/tester/$name.git" "$work/$name" </dev/null
-        [ "$(cat "$work/$name/README")" = "$name" ] || fail "the README of $name is wrong"
-    done <"$work/names"
+    mapfile -t names <"$work/names"
+    in_cluster git clone --quiet "$url/tester/${names[-1]}.git" "$work/clone"
     # shellcheck disable=SC2016
-    kubectl exec deployment/gitea --container gitea -- sh -ec \
-        'for repository in /data/*/gitea-repositories/*/*.git; do git -C "$repository" fsck --full --no-dangling; done'
+    kubectl exec deployment/gitea --container gitea -- sh -ec '
+        cd /data/git/gitea-repositories/tester
+        for repository in *.git; do git -C "$repository" fsck --full --no-dangling; done
+        for name; do [ "$(git -C "$name.git" cat-file blob main:README)" = "$name" ]; done' sh "${names[@]}"
     cat "$work/names"
 }
 

@@ -1,9 +1,9 @@
 //! Restores that must be refused without any change, and succeed once the cause is removed.
 
 use std::fs;
-use std::path::PathBuf;
 
 use anyhow::{Context, Error, Result, ensure};
+use hepto_tests::Node;
 use serde_json::{Value, json};
 
 use super::application::Application;
@@ -63,35 +63,31 @@ pub fn missing_crd(application: &Application<'_>) -> Result<String> {
 pub fn damaged_export(application: &Application<'_>) -> Result<String> {
     let saved = application.save()?;
     let volumes = application.wait_for_backups()?;
-    let mut files_by_node = Vec::new();
-    for node in application.backup_nodes()? {
-        let mut files = Vec::new();
-        for volume in &volumes {
-            let repository = node
-                .backup_directory()
-                .join(volume["id"].as_str().context("no ID")?);
-            for entry in fs::read_dir(repository.join("hepto/objects"))? {
-                files.push(entry?.path());
-            }
-        }
-        files_by_node.push(files);
-    }
+    let intact_node = application.backup_nodes()?[1];
     application.delete_namespace()?;
-    flip_bit(&files_by_node.concat())?;
+    // The primary has exports too, if it was a backup node before.
+    for node in &application.cluster.nodes {
+        flip_bits(node, &volumes)?;
+    }
     let refusal = check_refused(application, &["E-OBJECTS-DAMAGED"]);
-    flip_bit(&files_by_node[1])?;
+    flip_bits(intact_node, &volumes)?;
     application.volume("restore", "--yes")?;
     application.check(&saved)?;
     refusal
 }
 
-/// Damages each file. A second call repairs it.
-fn flip_bit(files: &[PathBuf]) -> Result<()> {
-    for file in files {
-        let mut bytes = fs::read(file)?;
-        let middle = bytes.len() / 2;
-        bytes[middle] ^= 1;
-        fs::write(file, bytes)?;
+/// Damages each export in a node's repositories of these volumes. A second call repairs them.
+fn flip_bits(node: &Node, volumes: &[Value]) -> Result<()> {
+    for volume in volumes {
+        let id = volume["id"].as_str().context("no ID")?;
+        let directory = node.backup_directory().join(id).join("hepto/objects");
+        for entry in fs::read_dir(directory).into_iter().flatten() {
+            let file = entry?.path();
+            let mut bytes = fs::read(&file)?;
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(file, bytes)?;
+        }
     }
     Ok(())
 }
