@@ -5,6 +5,7 @@
 
 mod application;
 mod command;
+mod fast_target;
 mod restore_check;
 
 use std::collections::BTreeSet;

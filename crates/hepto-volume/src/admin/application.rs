@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::command::check_masters;
-use super::{Admin, Command, History, Plan, all_nodes};
+use super::{Admin, Command, History, Plan, all_nodes, fast_target};
 use crate::core::objects::{destinations, holders};
 use crate::core::placement::World;
 use crate::history::{Selection, Selector, select};
@@ -342,6 +342,12 @@ impl Admin {
         if reverts && overwrites && !deleted.is_empty() {
             return Err(diagnostic!(E_OBJECTS_REFUSED::partly_deleted, application));
         }
+        let to = match export.filter(|_| to.is_none() && existing.is_empty()) {
+            Some(export) => {
+                fast_target::find(&self.storage, world, export, &deleted, &backup.points).await
+            }
+            None => to,
+        };
         let mut plan: Option<Plan> = None;
         for command in commands(world, backup, (&existing, &deleted), to)? {
             let mut next = Box::pin(self.prepare(command)).await?;

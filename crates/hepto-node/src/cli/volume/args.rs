@@ -113,7 +113,7 @@ pub struct RestoreArgs {
     /// Restore only the volumes, and do not create the namespace's missing objects
     #[arg(long, conflicts_with = "objects")]
     pub no_objects: bool,
-    /// The node that gets the namespace's deleted claims; by default the one that had them
+    /// The node that gets the namespace's deleted claims; by default the one that had them, or for much data its backup node
     #[arg(long, value_name = "NODE", conflicts_with_all = ["path", "into"])]
     pub to: Option<String>,
     #[command(flatten)]
