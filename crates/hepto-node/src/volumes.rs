@@ -5,6 +5,7 @@
 //! never fails the command: the warning reports it.
 
 mod backups;
+mod placeholders;
 
 use std::fs;
 use std::path::Path;
@@ -18,6 +19,7 @@ use hepto_kube::{Role, blocking};
 use hepto_net::{namespace, stable_address};
 use hepto_sandbox as sandbox;
 
+pub use self::placeholders::block_lost_directories;
 use crate::control::Client;
 use crate::node_selection::{self, Target};
 use crate::state::RunRecord;

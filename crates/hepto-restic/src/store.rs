@@ -218,6 +218,11 @@ impl Store {
         )
     }
 
+    /// Relabels snapshots: the last intact one as diverged, and the others as safety snapshots, which expire.
+    pub fn mark_diverged(&self, volume: &str, snapshots: &[Id]) -> Result<(), StoreError> {
+        catalog::mark_diverged(&self.layout(volume)?, snapshots)
+    }
+
     /// Deletes a diverged snapshot. The next maintenance frees its space. An unknown snapshot is not an error.
     pub fn discard(&self, volume: &str, snapshot: &Id) -> Result<(), StoreError> {
         let layout = self.layout(volume)?;

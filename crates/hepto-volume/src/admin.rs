@@ -7,6 +7,7 @@ mod application;
 mod command;
 mod fast_target;
 mod restore_check;
+pub(crate) mod takeover;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use zeroize::Zeroizing;
 pub use self::application::{ApplicationBackup, ObjectMode};
 pub use self::command::{Command, OtherVolume, Plan};
 pub(crate) use self::command::{cancel_in, plan, submit_to};
+pub use self::takeover::Takeover;
 use crate::core::checks::Pods;
 use crate::core::peers::Peers;
 use crate::core::placement::World;

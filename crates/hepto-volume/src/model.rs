@@ -9,6 +9,7 @@ mod fencing_timeouts;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub mod image;
+mod lineage;
 mod record;
 pub mod rehearsal;
 mod report;
@@ -20,6 +21,7 @@ pub use self::assignment::{
 };
 pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
+pub use self::lineage::ForkPoint;
 pub use self::record::{
     Cancel, Entry, ExpectedPods, Finished, Operation, OperationKind, RECORD_FORMAT, Record,
     RestorePoint, RestorePoints, Step, UnreadyPods,

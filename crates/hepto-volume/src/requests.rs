@@ -10,7 +10,7 @@ use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Epoch, Report, Snapshot, Version, VolumeId};
+use crate::model::{Assignment, Epoch, ForkPoint, Report, Snapshot, Version, VolumeId};
 
 /// From a primary to a backup node: renews leases.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -104,6 +104,9 @@ pub struct Delivery {
     pub password: Option<Password>,
     /// Only for a backup node: the password as an age file for the assignment's recipient, in hex.
     pub recovery_key: Option<String>,
+    /// For a node that has missed a takeover: its backups after this one have diverged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<ForkPoint>,
 }
 
 /// An instant on a node's own clock. Others only echo it.

@@ -13,6 +13,7 @@ mod progress;
 mod rehearse;
 mod restore;
 mod session;
+mod takeover;
 mod time;
 mod warnings;
 
@@ -37,6 +38,7 @@ pub use history::HistoryEntry;
 #[cfg(test)]
 pub use rehearse::RehearsalReport;
 use session::{LocalNode, Session};
+pub use takeover::recover_master;
 
 /// The `--json` output of the `volume` commands that start an operation.
 #[derive(Debug, Serialize, JsonSchema)]

@@ -90,6 +90,21 @@ pub(super) fn load(layout: &Layout) -> Result<Vec<CatalogEntry>> {
     Ok(entries)
 }
 
+/// Keeps the entries of snapshots in the trash, so it need not wait for maintenance.
+pub(super) fn mark_diverged(layout: &Layout, snapshots: &[Id]) -> Result<()> {
+    let (state, mut kind) = (layout.lock_state()?, SnapshotKind::Diverged);
+    let mut entries = decode_catalog(&disk::read(&layout.path(FILE))?.unwrap_or_default());
+    for entry in entries.iter_mut().rev() {
+        if snapshots.contains(&entry.snapshot) {
+            entry.kind = kind;
+            if !entry.damaged {
+                kind = SnapshotKind::Safety;
+            }
+        }
+    }
+    save(layout, &state, &entries)
+}
+
 /// Replaces the catalog. No snapshot may be in the trash, since a rollback would bring it back without its entry.
 pub(super) fn save(layout: &Layout, _state: &Lock, entries: &[CatalogEntry]) -> Result<()> {
     let text: Vec<u8> = entries

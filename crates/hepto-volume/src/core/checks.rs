@@ -75,10 +75,10 @@ impl<'a> Group<'a> {
     pub fn is_primary_healthy(&self) -> bool {
         let peers = self.world.peers;
         if peers.is_reachable(self.primary()) {
-            let is_intact = |it: &&Assignment| {
-                peers.volume(&it.primary, it.id()).is_some() && !peers.is_missing(it)
-            };
-            return self.volumes.iter().all(is_intact);
+            return self
+                .volumes
+                .iter()
+                .all(|volume| peers.has_directory(volume));
         }
         let mut reports = self.volumes.iter().flat_map(|it| peers.holders(it.id()));
         reports.any(|(node, report)| report.is_primary_alive && peers.is_reachable(node))

@@ -31,7 +31,7 @@ pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::model::{
     Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress, Report,
-    SnapshotKind, Version, VolumeId, VolumeReport,
+    Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
 };
 use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
 
@@ -156,6 +156,18 @@ impl Node {
         hex::decode(self.saved.volumes.get(&volume)?.recovery_key.as_ref()?).ok()
     }
 
+    /// Returns whether a regular backup has writes that a takeover has left out. The service must
+    /// relabel it before it reports the assignment.
+    pub fn is_abandoned(&self, volume: VolumeId, snapshot: &Snapshot) -> bool {
+        let range = self
+            .saved
+            .volumes
+            .get(&volume)
+            .and_then(|entry| entry.abandoned);
+        snapshot.kind == SnapshotKind::Regular
+            && range.is_some_and(|(fork, last)| snapshot.age_key() > fork && snapshot.epoch <= last)
+    }
+
     /// Registers the assignment that is stored in a repository, unless the volume is known. Call it
     /// at startup, so that a disk from another machine is found.
     pub fn recover(&mut self, assignment: Assignment) {
@@ -221,6 +233,10 @@ impl Node {
             facts.sent.clear();
         }
         if is_newer {
+            let previous = entry.assignment.version;
+            if previous.lineage() != new.version.lineage() {
+                entry.abandoned = delivery.fork.map(|fork| (fork, previous.epoch));
+            }
             lease_renewal::carry_over(entry, old.as_ref(), new, now);
             advance(entry, new.clone(), &self.name, &mut self.saved.last_copy);
         }

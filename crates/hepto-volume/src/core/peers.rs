@@ -162,6 +162,13 @@ impl Peers {
         report.is_some_and(|it| it.state == LocalState::Missing)
     }
 
+    /// Returns whether the primary has reported that it has the directory.
+    pub fn has_directory(&self, assignment: &Assignment) -> bool {
+        let report = self.volume(&assignment.primary, assignment.id());
+        report.is_some_and(|report| !(assignment.may_adopt && report.facts.is_missing))
+            && !self.is_missing(assignment)
+    }
+
     /// Returns the newest regular snapshot on any node.
     pub fn newest(&self, volume: VolumeId) -> Option<&Snapshot> {
         let newest = self.holders(volume).filter_map(|it| it.1.newest().first());

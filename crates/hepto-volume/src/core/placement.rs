@@ -64,7 +64,12 @@ impl World<'_> {
         let mut nodes: Vec<String> = Vec::new();
         for node in ranked.into_iter().chain(lost) {
             let is_apart = |other: &str| !self.view.is_same_home(node, other);
-            let is_distinct = is_apart(primary) && nodes.iter().all(|it| is_apart(it));
+            // After a takeover, the primary may be in the home of the backup that replaces it.
+            let is_needed = group.iter().any(|own| {
+                own.primary == primary && own.is_backup_node(node) && !self.peers.has_directory(own)
+            });
+            let is_distinct =
+                (is_needed || is_apart(primary)) && nodes.iter().all(|it| is_apart(it));
             let is_allowed =
                 |own: &&Assignment| self.view.allows_backups(&own.volume.application(), node);
             if is_distinct && group.iter().all(is_allowed) && nodes.len() < BACKUP_NODES {

@@ -27,7 +27,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Version {
     /// Counts the changes of the live directory. It is most significant, so that such a change
-    /// wins against an equal epoch of which a restored master knows nothing.
+    /// wins against an equal epoch of which a restored master knows nothing. See also `lineage.rs`.
     pub generation: u64,
     /// The epoch.
     pub epoch: Epoch,

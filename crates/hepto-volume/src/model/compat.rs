@@ -8,6 +8,7 @@ impl Record {
     pub(crate) fn lowest_format(&self) -> u32 {
         if let Some(operation) = &self.operation
             && (operation.objects.is_some()
+                || operation.parent.is_some()
                 || matches!(operation.kind, OperationKind::RestoreClaims { .. }))
         {
             return 3;

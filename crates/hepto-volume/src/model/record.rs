@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::assignment::Assignment;
 use super::export::ObjectRestore;
 use super::image::Images;
+use super::lineage::ForkPoint;
 use super::volume::{Branch, TaskId, VolumeId};
 
 /// A controller leaves a record with a higher format alone. See [`Record::lowest_format`].
@@ -115,6 +116,9 @@ pub struct Entry {
     /// Outlives the claim.
     #[serde(default)]
     pub template: ClaimTemplate,
+    /// Where the assignment's lineage has started, unless that was adopted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fork: Option<ForkPoint>,
 }
 
 impl Entry {
@@ -125,6 +129,7 @@ impl Entry {
             assignment,
             manifest,
             template,
+            fork: None,
         }
     }
 }
@@ -190,7 +195,7 @@ pub enum OperationKind {
         namespace: String,
         /// The node that gets each volume.
         nodes: BTreeMap<VolumeId, String>,
-        /// The existing volumes, which are restored in place afterwards.
+        /// The existing volumes, which are restored in place before the claims are created.
         in_place: RestorePoints,
     },
     /// Moves the application with nothing lost.
@@ -361,6 +366,9 @@ pub struct Operation {
     /// The objects that a restore brings back after the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub objects: Option<ObjectRestore>,
+    /// The restore of deleted claims that continues after this restore of the existing ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<Box<Operation>>,
 }
 
 impl Operation {
@@ -384,6 +392,7 @@ impl Operation {
             undo_cause: None,
             oldest_backup: None,
             objects: None,
+            parent: None,
         }
     }
 

@@ -135,6 +135,7 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
         let created = store.create(&id, &metadata(&assignment), recovery_key.as_deref());
         // The epoch is recorded even if the metadata could not be.
         result = created.and(store.fence(&id, assignment.version.epoch).map(drop));
+        result = result.and_then(|()| mark_diverged(shared, volume));
     }
     if let Some(task) = &assignment.restore
         && task.from == *shared.settings.name
@@ -158,6 +159,22 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
     });
     refresh(shared, volume);
     Ok(result?)
+}
+
+/// Takes the backups that a takeover has left out from the regular history.
+fn mark_diverged(shared: &Shared, volume: VolumeId) -> Result<(), StoreError> {
+    let (store, id) = (shared.settings.store.open(), volume.to_string());
+    let mut entries = correct_catalog(store.catalog(&id).unwrap_or_default());
+    entries.retain(|entry| shared.state().node.is_abandoned(volume, &snapshot(entry)));
+    if entries.is_empty() {
+        return Ok(());
+    }
+    // It is no loss if no regular backup remains.
+    shared.state().histories.remove(&volume);
+    store.mark_diverged(
+        &id,
+        &Vec::from_iter(entries.iter().map(|entry| entry.snapshot)),
+    )
 }
 
 fn metadata(assignment: &Assignment) -> VolumeMetadata {

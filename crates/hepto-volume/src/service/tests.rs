@@ -168,6 +168,7 @@ impl Cluster {
             deliveries: vec![Delivery {
                 assignment: self.assignment.clone(),
                 password: Some(self.password.clone()),
+                fork: None,
                 recovery_key: Some(hex::encode("sealed")),
             }],
             ..SyncRequest::default()

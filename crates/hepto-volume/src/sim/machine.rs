@@ -223,6 +223,20 @@ impl World {
         let now = self.now(to);
         let node = self.machines[to].node.as_mut()?;
         let response = request.serve(node, NAMES[from], now);
+        let machine = &mut self.machines[to];
+        let mut is_relabelled = false;
+        for (id, disk) in &mut machine.disks {
+            let mut kind = SnapshotKind::Diverged;
+            for (snapshot, _) in disk.repository.iter_mut().rev() {
+                if machine.node.as_ref()?.is_abandoned(*id, snapshot) {
+                    snapshot.kind = std::mem::replace(&mut kind, SnapshotKind::Safety);
+                    is_relabelled = true;
+                }
+            }
+        }
+        if is_relabelled {
+            machine.update_facts();
+        }
         self.settle(to);
         Some(response)
     }

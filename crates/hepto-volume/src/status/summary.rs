@@ -246,7 +246,10 @@ impl<'a> Summary<'a> {
         }
         match status.protection {
             Protection::Deleted if assignment.lifecycle == Lifecycle::Orphaned => {
-                problems.push(diagnostic!(W_VOLUME_ORPHANED, volume, id));
+                problems.push(match assignment.volume.claim() {
+                    Some(_) => diagnostic!(W_VOLUME_ORPHANED, volume, id),
+                    None => diagnostic!(W_VOLUME_ORPHANED_DIRECTORY, volume),
+                });
             }
             Protection::Protected | Protection::Excluded | Protection::Deleted => {}
             _ if status.backups.is_empty() => self.unplaced.push(volume.clone()),

@@ -1,9 +1,7 @@
 //! The connection of a `volume` command to a master: its API server, and the other nodes.
 
-use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use hepto_base::name::NodeName;
 use hepto_config::ClusterSecret;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
@@ -21,7 +19,7 @@ use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
 use crate::node_selection::{self, Target};
-use crate::state::{RunRecord, config_copy};
+use crate::state::RunRecord;
 use crate::status::{Role, Status, VolumeStatus, VolumesStatus};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -43,7 +41,7 @@ pub struct LocalNode {
 impl LocalNode {
     /// Queries the node's status.
     pub fn find(target: &Target) -> anyhow::Result<LocalNode> {
-        let run = node_selection::resolve(target)?;
+        let run = node_selection::resolve_master(target)?;
         let mut status = node_selection::status(&run)?;
         let volumes = status.volumes.take().ok_or_else(|| no_service(&run))?;
         Ok(LocalNode {
@@ -56,17 +54,6 @@ impl LocalNode {
     pub fn is_master(&self) -> bool {
         self.status.role == Role::Master
     }
-
-    /// Returns the overlay addresses of all members, starting with this node's.
-    fn members(&self) -> anyhow::Result<Vec<(NodeName, Vec<IpAddr>)>> {
-        let peers = node_selection::connect(&self.run)?.peers()?;
-        let own = (self.status.node.clone(), self.status.mesh.addresses.clone());
-        let peers = peers.into_iter().map(|peer| (peer.name, peer.addresses));
-        let members = std::iter::once(own).chain(peers);
-        members
-            .map(|(name, addresses)| Ok((name.parse()?, addresses)))
-            .collect()
-    }
 }
 
 fn no_service(run: &RunDirectory) -> Diagnostic {
@@ -75,15 +62,8 @@ fn no_service(run: &RunDirectory) -> Diagnostic {
 
 /// Reads the key that the running node's config names.
 fn cluster_key(run: &RunDirectory) -> Result<Zeroizing<String>, Diagnostic> {
-    let record = RunRecord::read(&run.path).ok_or_else(|| no_service(run))?;
-    let (config, _) = hepto_config::read_from_copy(&record.config, &config_copy(&run.path))
-        .map_err(|report| {
-            let error = report
-                .diagnostics
-                .first()
-                .map(|first| first.diagnostic.message());
-            diagnostic!(E_OBJECTS_REFUSED::no_key, error = error.unwrap_or_default())
-        })?;
+    let (config, _) = node_selection::running_config(run)
+        .map_err(|error| diagnostic!(E_OBJECTS_REFUSED::no_key, error))?;
     match config.k3s.map(|k3s| k3s.secret) {
         Some(ClusterSecret::Master(key)) => Ok(key.expose().to_owned().into()),
         _ => Err(no_service(run)),
@@ -95,6 +75,7 @@ pub struct Session {
     pub admin: Admin,
     /// The names of all members.
     pub nodes: Vec<String>,
+    routes: Members,
     runtime: Runtime,
 }
 
@@ -110,7 +91,7 @@ impl Session {
         }
         let api = RunRecord::read(&run.path).and_then(|it| api_target::last_started(&it.directory));
         let api = api.ok_or_else(|| no_service(run))?;
-        let members = node.members()?;
+        let members = node_selection::members(run)?;
         let key = cluster_key(run);
         sandbox::enter_network(&run.namespace(), &run.path).map_err(sandbox_error)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -119,10 +100,18 @@ impl Session {
         let routes = Members::default();
         routes.set(&members);
         Ok(Session {
-            admin: runtime.block_on(async { Admin::new(Storage::connect(&api), routes, key) }),
+            admin: runtime
+                .block_on(async { Admin::new(Storage::connect(&api), routes.clone(), key) }),
             nodes: members.iter().map(|(name, _)| name.to_string()).collect(),
+            routes,
             runtime,
         })
+    }
+
+    /// Makes the members reachable that the node has found since the session was opened.
+    pub fn update_members(&self, node: &LocalNode) -> anyhow::Result<()> {
+        self.routes.set(&node_selection::members(&node.run)?);
+        Ok(())
     }
 
     /// Runs a request of [`Session::admin`].

@@ -8,7 +8,15 @@ use hepto_diagnostic::diagnostic;
 
 use super::context::Context;
 use crate::keys::Keys;
-use crate::model::{Entry, Lifecycle, Phase, VolumeId};
+use crate::model::{Assignment, Entry, Lifecycle, Phase, VolumeId};
+
+/// Returns whether a node's assignment is from another history, which the record must replace.
+fn must_override(own: &Assignment, reported: &Assignment) -> bool {
+    let (ours, theirs) = (own.version, reported.version);
+    let is_other_directory = ours.generation > theirs.generation
+        || (ours.generation == theirs.generation && own.origin != reported.origin);
+    ours.is_concurrent_with(theirs) || (is_other_directory && ours.epoch <= theirs.epoch)
+}
 
 /// Returns the volumes whose assignments are now those of a node.
 pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
@@ -18,14 +26,20 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         if let Some(Entry {
             assignment: own, ..
         }) = context.record.volumes.get_mut(&id)
-            && own.version.phase == Phase::Active
-            && own.version > reported.version
-            && !own.version.supersedes(reported.version)
+            && must_override(own, reported)
             && keys.verify(reported)
         {
-            // The node has an older generation from another history, and never lowers its epoch.
-            (own.version.epoch, own.is_lease_confirmed) = (reported.version.epoch + 1, false);
-            adopted.remove(&id);
+            // A new epoch would reopen a closed directory.
+            if own.version.phase != Phase::Stopped {
+                if own.version.is_concurrent_with(reported.version) {
+                    own.version.raise_rank();
+                }
+                // A node never lowers its epoch.
+                own.version.epoch = own.version.epoch.max(reported.version.epoch) + 1;
+                own.is_lease_confirmed = false;
+                adopted.remove(&id);
+            }
+            continue;
         }
         let is_news = match context.record.volumes.get(&id).map(|it| &it.assignment) {
             Some(own) => reported.version >= own.version && reported.signature != own.signature,
@@ -50,6 +64,9 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             continue;
         }
         let is_new = !context.old.volumes.contains_key(&id);
+        entry
+            .fork
+            .take_if(|_| own.version.lineage() != reported.version.lineage());
         *own = reported.clone();
         adopted.insert(id);
         if is_new && own.lifecycle == Lifecycle::Bound && !view.exists(id) {

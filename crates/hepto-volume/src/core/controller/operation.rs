@@ -61,6 +61,10 @@ impl Context<'_> {
         for id in operation.volumes {
             self.publish_result(id, name, error.as_ref());
         }
+        if let Some(parent) = operation.parent {
+            self.record.operation = Some(Operation { error, ..*parent });
+            return;
+        }
         let (id, finished) = (operation.id, &mut self.record.finished);
         finished.push(Finished { id, error });
         finished.drain(..finished.len().saturating_sub(MAX_FINISHED));

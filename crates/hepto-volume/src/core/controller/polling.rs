@@ -8,7 +8,7 @@ use super::Controller;
 use crate::core::placement::World;
 use crate::core::view::View;
 use crate::model::image::revision;
-use crate::model::{Assignment, LocalState, Now, Phase, Version, VolumeId};
+use crate::model::{Assignment, LocalState, Now, Phase, Version};
 use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
@@ -202,7 +202,7 @@ impl Controller {
             if self.is_behind(node, assignment) {
                 poll.request
                     .deliveries
-                    .push(self.delivery(node, volume, assignment));
+                    .push(self.delivery(view, node, assignment));
             }
             let peers = &self.peers;
             if (World { view, peers, now }).should_evict(node, assignment) {
@@ -221,12 +221,21 @@ impl Controller {
         poll
     }
 
-    fn delivery(&self, node: &str, volume: VolumeId, assignment: &Assignment) -> Delivery {
+    fn delivery(&self, view: &View, node: &str, assignment: &Assignment) -> Delivery {
+        let (volume, record) = (
+            assignment.id(),
+            view.records.get(&assignment.volume.application()),
+        );
+        let report = self.peers.volume(node, volume);
+        // The failover has considered the backups of the nodes that know its restore.
+        let restore = report.and_then(|report| Some(report.assignment.restore.as_ref()?.id));
+        let record = record.filter(|_| restore != assignment.origin);
         let recipient = assignment.recipient.as_ref();
         let recipient = recipient.filter(|_| assignment.is_backup_node(node));
         let uses_password = Controller::uses_password(node, assignment);
         Delivery {
             assignment: assignment.clone(),
+            fork: record.and_then(|record| record.volumes.get(&volume)?.fork),
             password: uses_password.then(|| self.keys.password(volume)),
             recovery_key: recipient.and_then(|it| self.keys.recovery_key(volume, it)),
         }

@@ -103,10 +103,16 @@ fn update_lifecycle(assignment: &mut Assignment, World { view, peers, now }: Wor
         .map_or(now.wall, |newest| newest.time);
     let is_node_gone = matches!(&assignment.volume.source,
         Source::Directory { node } if !view.cluster.nodes.contains_key(node));
+    // Nobody has removed a directory from `backup.include` if its node is now another machine.
+    let report = peers.volume(&assignment.primary, assignment.id());
+    let is_lost =
+        assignment.volume.claim().is_none() && report.is_none_or(|report| !report.holds_data);
     assignment.lifecycle = match assignment.lifecycle {
         purged if assignment.is_purged() => purged,
         _ if view.exists(assignment.id()) => Lifecycle::Bound,
         Lifecycle::Bound if is_node_gone => Lifecycle::Orphaned,
+        Lifecycle::Bound if is_lost && report.is_none() => Lifecycle::Bound,
+        Lifecycle::Bound if is_lost && assignment.has_backup => Lifecycle::Orphaned,
         Lifecycle::Bound => Lifecycle::Deleted(now.wall.max(last_backup)),
         _ if assignment.expiry().is_some_and(has_passed) => Lifecycle::Expired,
         unchanged => unchanged,

@@ -7,7 +7,7 @@
 //! | restore in place | `Backup` (if backups are failing), `Detach`, `StopPods`, `FinalBackup`, `Restore`, `Objects` (if any), `Reopen`, `Attach` |
 //! | restore of a directory | `FinalBackup`, `Restore` |
 //! | restore into a claim | `Restore`, `CreateClaim` |
-//! | restore of deleted claims | `Restore`, `CreateNamespace`, `CreateClaim`; then a restore in place of the other claims, or `Objects`, `Attach` |
+//! | restore of deleted claims | `Restore`, `CreateNamespace`, a restore in place of any other claims, `CreateClaim`, `Objects`, `Attach` |
 //! | failover | `Fence`, `Restore`, `Install`, `Detach`, `StopPods`, `Attach` |
 //!
 //! A failover deletes pods only after the switch, so that until then it can be aborted by thawing

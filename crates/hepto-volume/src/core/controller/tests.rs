@@ -1,5 +1,7 @@
 //! Single reconciliations, for what the simulation does not model.
 
+mod objects;
+
 use std::sync::Arc;
 
 use hepto_kube::storage::{Claim, Cluster, LocalVolume, StoredRecord};
@@ -95,6 +97,7 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
     let deliveries = record.assignments().map(|it| Delivery {
         assignment: it.clone(),
         password: None,
+        fork: None,
         recovery_key: None,
     });
     let request = SyncRequest {
@@ -205,4 +208,15 @@ fn restore_of_format_1_is_rolled_back_to_its_safety_backup() {
     let task = record.assignments().next().unwrap().restore.as_ref();
     assert_eq!(task.unwrap().snapshot, "safety");
     assert_eq!(record.lowest_format(), 1);
+}
+
+#[test]
+fn backups_of_a_host_directory_do_not_expire_after_its_machine_is_replaced() {
+    let mut assignment = Assignment::new(fixtures::directory("ceres"), "ceres");
+    assignment.has_backup = true;
+    let mut cluster = Cluster::default();
+    cluster.nodes.insert("ceres".into(), Default::default());
+    let record = reconcile_steady(cluster, vec![Entry::new(assignment, None)]);
+    let lifecycle = record.assignments().next().unwrap().lifecycle;
+    assert_eq!(lifecycle, Lifecycle::Orphaned);
 }

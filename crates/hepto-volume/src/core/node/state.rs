@@ -7,7 +7,7 @@ use std::time::Duration;
 use hepto_restic::Password;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Destination, Epoch, Phase, TaskId, TaskState, VolumeId};
+use crate::model::{Assignment, Destination, Epoch, ForkPoint, Phase, TaskId, TaskState, VolumeId};
 
 /// A node's durable state. It contains passwords, so store it with mode 0600.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub(super) struct Entry {
     pub tasks: Vec<(TaskId, TaskState)>,
     /// By `CLOCK_BOOTTIME`, so it is valid only until the next boot.
     pub lease_end: Duration,
+    /// The backups after this point, up to this epoch, are of a lineage that was abandoned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned: Option<(ForkPoint, Epoch)>,
 }
 
 /// What is at the volume's path.
@@ -110,6 +113,7 @@ impl Entry {
             copies: BTreeMap::new(),
             tasks: Vec::new(),
             lease_end: Duration::ZERO,
+            abandoned: None,
         }
     }
 

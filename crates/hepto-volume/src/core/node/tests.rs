@@ -12,6 +12,7 @@ fn deliver(node: &mut Node, assignment: Assignment) {
         Delivery {
             assignment,
             password: Some(Password::generate()),
+            fork: None,
             recovery_key: None,
         },
         at(0),

@@ -329,3 +329,31 @@ fn damage_is_reported_while_the_primary_is_offline() {
     assert_eq!(cluster.history("happy"), [first]);
     stop(happy);
 }
+
+#[test]
+fn backups_of_an_abandoned_lineage_leave_the_regular_history() {
+    use SnapshotKind::{Diverged, Regular, Safety};
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    for epoch in [1, 2, 2] {
+        cluster.assignment.version.epoch = epoch;
+        cluster.back_up(&BOTH, "happy", Regular);
+    }
+    cluster.assignment.version.start_lineage(TaskId(7));
+    cluster.assignment.version.epoch = 3;
+    let mut request = cluster.delivery();
+    request.deliveries[0].fork = Some((1, hepto_base::Timestamp(u64::MAX)));
+    wait_for("a response", || {
+        cluster.call("master", "happy", &request).ok()
+    });
+    cluster.back_up(&BOTH, "happy", Regular);
+    cluster.assign(&BOTH, |new| new.backup = None);
+    let kinds = Vec::from_iter(
+        cluster
+            .history("happy")
+            .iter()
+            .map(|snapshot| snapshot.kind),
+    );
+    assert_eq!(kinds, [Regular, Safety, Diverged, Regular]);
+    nodes.into_iter().for_each(stop);
+}

@@ -176,6 +176,7 @@ fn forged_assignment_is_not_adopted() {
     let delivery = Delivery {
         assignment,
         password: None,
+        fork: None,
         recovery_key: None,
     };
     let request = SyncRequest {

@@ -94,3 +94,40 @@ fn only_a_deleted_claim_passes_on_its_labels() {
         assert_eq!(labels.contains_key("app"), is_deleted);
     }
 }
+
+#[test]
+fn deleted_claim_returns_only_after_the_other_volume_is_restored() {
+    for is_cancelled in [false, true] {
+        let mut world = steady("manual");
+        let Command::Restore {
+            name, mut points, ..
+        } = restore_both(&mut world)
+        else {
+            unreachable!()
+        };
+        world.run(MINUTE);
+        world.api.data.cluster.claims.remove("db");
+        world.run(10 * SECOND);
+        let ([deleted, existing], before) = (volume_ids(), writes(&world, 1));
+        let command = Command::Undelete {
+            name,
+            in_place: points.remove_entry(&existing).into_iter().collect(),
+            points,
+            nodes: [(deleted, "ceres".into())].into(),
+        };
+        world.command(0, &command, 0).unwrap();
+        let has_claim = |world: &World| world.api.data.cluster.claims.contains_key("db");
+        run_to(&mut world, Step::FinalBackup);
+        assert_eq!(world.api.data.record.lowest_format(), 3);
+        if is_cancelled {
+            world.cancel();
+        }
+        run_to(&mut world, Step::Attach);
+        assert!(!has_claim(&world));
+        assert_eq!(writes(&world, 1).starts_with(&before), is_cancelled);
+        assert_eq!(result(&mut world).is_some(), is_cancelled);
+        assert_eq!(has_claim(&world), !is_cancelled);
+        let mut volumes = world.api.data.record.assignments();
+        assert!(volumes.all(|volume| volume.restore.is_none()));
+    }
+}

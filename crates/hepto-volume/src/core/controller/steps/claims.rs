@@ -106,6 +106,9 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn create_claims(&mut self) -> Result<(), Diagnostic> {
+        if let Some(error) = &self.operation.error {
+            return Err(error.clone());
+        }
         if self.restore_tasks().len() != self.group.volumes.len() {
             return Err(diagnostic!(E_VOLUME_FAILED::outdated));
         }
@@ -122,19 +125,27 @@ impl Run<'_, '_> {
                 None => self.context.plan.effects.push(Effect::CreateClaim(new)),
             }
         }
+        // A pod that waits for a new claim must not start with newer data in its other volumes.
+        let mut parent = Box::new(self.operation.clone());
+        if let OperationKind::RestoreClaims { in_place, .. } = &mut parent.kind
+            && let Some(kind) = OperationKind::restore(in_place.clone(), None, false)
+        {
+            let volumes = std::mem::take(in_place).into_keys().collect();
+            self.context.plan.effects.clear();
+            self.context.record.operation = Some(Operation {
+                parent: Some(parent),
+                ..Operation::new(self.operation.id, kind, volumes)
+            });
+            return Ok(());
+        }
         if !self.context.plan.effects.is_empty() {
             return self.check_namespace();
         }
         self.context
             .edit_volumes(|assignment| assignment.restore = None);
-        if let OperationKind::RestoreClaims { in_place, .. } = &self.operation.kind
-            && let Some(kind) = OperationKind::restore(in_place.clone(), None, false)
+        if matches!(&self.operation.kind, OperationKind::RestoreClaims { namespace, .. }
+            if namespace == self.context.application)
         {
-            self.context.record.operation = Some(Operation {
-                objects: self.operation.objects.clone(),
-                ..Operation::new(self.operation.id, kind, in_place.keys().copied().collect())
-            });
-        } else if self.operation.objects.is_some() {
             self.context.go_to(Step::Objects);
         } else {
             self.context.finish(None);

@@ -5,7 +5,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Run;
 use crate::core::checks;
 use crate::core::controller::automatic_failover::is_too_old;
-use crate::model::{OperationKind, RestorePoint, RestorePoints, Step, fence_time};
+use crate::model::{OperationKind, RestorePoint, RestorePoints, Snapshot, Step, fence_time};
 
 impl<'a> Run<'_, 'a> {
     /// Returns the target, whether the failover is forced, and whether it is automatic.
@@ -112,6 +112,35 @@ impl<'a> Run<'_, 'a> {
         }
         self.request_staging(target, &points, Step::Restore);
         true
+    }
+
+    /// If the primary is a master without its directories, another machine may have been that
+    /// master until now, or may still be. Call it just before the switch.
+    pub(super) fn start_lineages(&mut self) {
+        let node = self
+            .group
+            .world
+            .view
+            .cluster
+            .nodes
+            .get(self.group.primary());
+        let is_master = node.is_some_and(|node| node.is_master);
+        let is_takeover =
+            self.is_failover() && is_master && self.peers.is_reachable(self.group.primary());
+        for volume in self.group.volumes.iter().filter(|_| is_takeover) {
+            if let Some(task) = &volume.restore
+                && let Some(source) = self.peers.volume(&task.from, volume.id())
+                && let Some(entry) = self.context.record.volumes.get_mut(&volume.id())
+                && !self.peers.has_directory(volume)
+            {
+                let restored = source
+                    .newest()
+                    .iter()
+                    .find(|snapshot| snapshot.id == task.snapshot);
+                entry.fork = restored.map(Snapshot::age_key);
+                entry.assignment.version.start_lineage(task.id);
+            }
+        }
     }
 
     pub(super) fn restore_for_failover(&mut self) -> Result<(), Diagnostic> {

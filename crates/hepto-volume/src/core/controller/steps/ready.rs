@@ -19,7 +19,9 @@ const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
 
 impl Run<'_, '_> {
     pub(super) fn start_waiting_for_pods(&mut self) {
-        if self.operation.awaited_pods().is_empty() {
+        // The pods may need the claims that the parent is about to create.
+        let parent_waits = self.operation.parent.is_some() && self.operation.error.is_none();
+        if parent_waits || self.operation.awaited_pods().is_empty() {
             return self.context.finish(None);
         }
         self.context.edit_operation(|operation| {

@@ -234,6 +234,7 @@ impl Run<'_, '_> {
     pub(super) fn switch(&mut self, to: &str) {
         let (group, primary) = (self.group, self.group.primary());
         let nodes = group.world.backup_nodes(to, group.volumes);
+        self.start_lineages();
         self.context.edit_volumes(|it| {
             it.version.epoch += 1;
             it.version.phase = Phase::Active;

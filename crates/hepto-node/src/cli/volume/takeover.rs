@@ -1,0 +1,65 @@
+//! The last step of `takeover`: fails over the lost machine's applications, and lists the losses.
+
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use hepto_diagnostic::Exit;
+use hepto_sandbox::disk::path_via_init;
+use hepto_volume::admin::Takeover;
+
+use super::progress::Progress;
+use super::session::{LocalNode, Session};
+use crate::node_selection::{self, Target};
+use crate::status::format::rfc3339;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// k3s may have to be downloaded first.
+const API_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Moves this process into the master's network namespace. After a failure, it can be run again.
+pub fn recover_master(target: &Target, force: bool) -> anyhow::Result<ExitCode> {
+    let run = node_selection::resolve(target)?;
+    let exists = |path: &Path| path_via_init(&run.path, path).is_some_and(|path| path.is_dir());
+    let (mut takeover, mut display) = (Takeover::default(), Progress::default());
+    let (mut session, mut last_response) = (None, Instant::now());
+    let mut advance = || {
+        let node = LocalNode::find(target)?;
+        let session = match &mut session {
+            Some(session) => session,
+            none => none.insert(Session::open(&node)?),
+        };
+        session.update_members(&node)?;
+        anyhow::Ok(session.run(takeover.advance(&session.admin, &run.node, force, &exists))?)
+    };
+    eprintln!("waiting for Kubernetes");
+    loop {
+        match advance() {
+            Ok(steps) if steps.is_empty() => break,
+            Ok(steps) => {
+                last_response = Instant::now();
+                display.update(&steps.join("; "), None);
+            }
+            Err(error) if last_response.elapsed() > API_TIMEOUT => return Err(error),
+            // The master stops if another takeover has won.
+            Err(_) => drop(node_selection::connect(&run)?),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    drop(display);
+    for (application, time) in &takeover.recovered {
+        let time = rfc3339(time.0);
+        println!("{application}: restored from its backup of {time}; later writes are lost");
+    }
+    for warning in &takeover.warnings {
+        println!("warning: {warning}");
+    }
+    for (application, error) in &takeover.failed {
+        eprintln!("error: {application} has not recovered: {error}");
+    }
+    Ok(if takeover.failed.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        Exit::Failed.into()
+    })
+}

@@ -1,0 +1,282 @@
+//! Recovers the applications of a master that is back without its volumes.
+//!
+//! Each action follows from the records and the reports, so an interrupted run can be repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use hepto_base::Timestamp;
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+
+use super::{Admin, Command, ObjectMode, Plan, all_nodes, api_error, plan};
+use crate::core::checks::Pods;
+use crate::core::placement::World;
+use crate::history::Selector;
+use crate::model::{Assignment, Cancel, Lifecycle, Operation, Step};
+use crate::status;
+use crate::system::now;
+
+/// For the nodes to follow the new master. `--force` applies only afterwards.
+const NODE_TIMEOUT: Duration = Duration::from_secs(90);
+/// An operation fails if a node reports a newer assignment meanwhile.
+const MAX_ATTEMPTS: u8 = 2;
+
+/// What an application needs next.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Action<'a> {
+    /// The controller or a backup node is not ready.
+    Wait,
+    Follow(&'a Operation),
+    Cancel,
+    /// Of this volume, and the others on the master.
+    Failover(String),
+    /// All its claims are newer than the master snapshot.
+    Restore,
+    Done,
+}
+
+fn is_online(world: World, node: &str) -> bool {
+    world.peers.is_reachable(node) && world.view.is_ready(node)
+}
+
+/// The master keeps the last assignment that names it, also after the failover.
+fn was_on(world: World, master: &str, volume: &Assignment) -> bool {
+    let report = world.peers.volume(master, volume.id());
+    report.map_or(volume, |report| &report.assignment).primary == master
+        || volume.primary == master
+        || world.view.attached_to(volume.id()) == Some(master)
+}
+
+pub(crate) fn next_action<'a>(
+    world: World<'a>,
+    master: &str,
+    application: &str,
+    may_wait: bool,
+) -> Action<'a> {
+    let (World { view, peers, .. }, record) = (world, world.view.records.get(application));
+    let all = record.into_iter().flat_map(|record| record.assignments());
+    let own = all.clone().filter(|volume| {
+        volume.volume.claim().is_some()
+            && volume.interval.is_some()
+            && was_on(world, master, volume)
+    });
+    let bound = own.clone().filter(|volume| view.exists(volume.id()));
+    let mut lost = bound
+        .clone()
+        .filter(|volume| volume.primary == master && !peers.has_directory(volume));
+    if let Some(operation) = record.and_then(|record| record.operation.as_ref())
+        && own.clone().next().is_some()
+    {
+        // Neither the pods nor a move's final backup can succeed without the directory.
+        let is_futile = (operation.waiting_for_pods.is_some() || operation.step == Step::Prefetch)
+            && lost.any(|volume| operation.volumes.contains(&volume.id()));
+        return if is_futile && operation.cancel == Cancel::No {
+            Action::Cancel
+        } else {
+            Action::Follow(operation)
+        };
+    }
+    let is_outdated = peers.volumes().any(|(_, report)| {
+        let reported = &report.assignment;
+        let known = all.clone().find(|volume| volume.id() == reported.id());
+        reported.volume.application() == application
+            && known.map_or(report.holds_data && !reported.is_purged(), |known| {
+                known.version < reported.version
+            })
+    });
+    let is_pending = bound.clone().any(|volume| {
+        view.attached_to(volume.id()) != Some(&volume.primary)
+            || peers.volume(&volume.primary, volume.id()).is_none()
+    });
+    let lacks_node = |volume: &Assignment| {
+        !volume
+            .backup_nodes
+            .iter()
+            .all(|node| is_online(world, node))
+    };
+    if may_wait && (is_outdated || is_pending || lost.clone().any(lacks_node)) {
+        return Action::Wait;
+    }
+    let has_backup = |volume: &Assignment| peers.newest(volume.id()).is_some();
+    if let Some(volume) = lost.find(|volume| has_backup(volume) || lacks_node(volume)) {
+        return Action::Failover(volume.volume.name());
+    }
+    // A restore would discard the later writes of a volume on another node.
+    let mut orphans = all.filter(|volume| volume.lifecycle == Lifecycle::Orphaned);
+    let is_new = !view
+        .claims
+        .values()
+        .any(|claim| claim.namespace == application)
+        && orphans
+            .clone()
+            .all(|volume| volume.primary == master && volume.volume.claim().is_some());
+    if is_new && orphans.any(has_backup) {
+        Action::Restore
+    } else {
+        Action::Done
+    }
+}
+
+/// The state and the result of a recovery.
+#[derive(Default)]
+pub struct Takeover {
+    /// By application: when it last made progress, and how many operations were started.
+    attempts: BTreeMap<String, (Instant, u8)>,
+    started: Option<Instant>,
+    /// By application: the time of the backup that it has started from.
+    pub recovered: BTreeMap<String, Timestamp>,
+    /// By application.
+    pub failed: BTreeMap<String, Diagnostic>,
+    /// What is lost or unprotected.
+    pub warnings: Vec<Diagnostic>,
+}
+
+impl Takeover {
+    /// Starts the operations that are due, and returns what it is waiting for. Call it until that
+    /// is empty. `exists` checks a directory on the master. An error is transient.
+    pub async fn advance(
+        &mut self,
+        admin: &Admin,
+        master: &str,
+        force: bool,
+        exists: &dyn Fn(&Path) -> bool,
+    ) -> Result<Vec<String>, Diagnostic> {
+        let view = &admin.view().await?;
+        let (peers, now) = (&admin.reports(all_nodes(view)).await, now());
+        let (world, mut steps) = (World { view, peers, now }, Vec::new());
+        let reported = peers.volumes().map(|(_, report)| &report.assignment);
+        let names = view
+            .assignments()
+            .chain(reported)
+            .map(|assignment| assignment.volume.application());
+        for application in BTreeSet::from_iter(names) {
+            if self.failed.contains_key(&application) {
+                continue;
+            }
+            match self
+                .advance_one(admin, world, master, &application, force)
+                .await
+            {
+                Ok(step) => steps.extend(step.map(|step| format!("{application}: {step}"))),
+                Err(error) if error.code() == Code::E_VOLUME_API => return Err(error),
+                Err(error) if self.attempts[&application].0.elapsed() < NODE_TIMEOUT => {
+                    steps.push(format!("{application}: retrying: {}", error.message()));
+                }
+                Err(error) => drop(self.failed.insert(application, error)),
+            }
+        }
+        // They may have backups of claims that the master snapshot lacks.
+        let may_wait = self.started.get_or_insert_with(Instant::now).elapsed() < NODE_TIMEOUT;
+        for (name, node) in &view.cluster.nodes {
+            if may_wait && node.offer.space > 0 && peers.is_failing(name) {
+                steps.push(format!("waiting for {name}"));
+            }
+        }
+        self.warnings = status::cluster(view, peers, now).problems;
+        for (id, found) in &view.found {
+            let namespace = found.volume.application();
+            if let Some(claim) = found.volume.claim()
+                && found.node.as_deref() == Some(master)
+                && !self.failed.contains_key(&namespace)
+                && peers.newest(*id).is_none()
+                && !exists(&found.volume.path)
+            {
+                self.warnings
+                    .push(diagnostic!(W_VOLUME_LOST, namespace, claim));
+            }
+        }
+        Ok(steps)
+    }
+
+    async fn advance_one(
+        &mut self,
+        admin: &Admin,
+        world: World<'_>,
+        master: &str,
+        application: &str,
+        force: bool,
+    ) -> Result<Option<&'static str>, Diagnostic> {
+        let (since, attempts) = self
+            .attempts
+            .entry(application.into())
+            .or_insert((Instant::now(), 0));
+        let (may_wait, record) = (
+            since.elapsed() < NODE_TIMEOUT,
+            world.view.records.get(application),
+        );
+        let error = record.and_then(|record| record.finished.last()?.error.clone());
+        let plan = match next_action(world, master, application, may_wait) {
+            Action::Wait => return Ok(Some(Step::Start.describe())),
+            Action::Follow(operation) => {
+                if let Some(nodes) = operation.waiting_for.first() {
+                    let operation = operation.kind.name();
+                    return Err(diagnostic!(W_VOLUME_STUCK, operation, application, nodes));
+                }
+                *since = Instant::now();
+                return Ok(Some(operation.describe()));
+            }
+            Action::Cancel => {
+                return admin
+                    .cancel(application)
+                    .await
+                    .map(|_| Some("cancelling an operation"));
+            }
+            Action::Done => {
+                let entries = record.iter().flat_map(|record| record.volumes.values());
+                let own = entries.filter(|entry| was_on(world, master, &entry.assignment));
+                let times = own.filter_map(|entry| match entry.assignment.lifecycle {
+                    Lifecycle::Orphaned if *attempts > 0 => {
+                        Some(world.peers.newest(entry.assignment.id())?.time)
+                    }
+                    _ => Some(entry.fork?.1),
+                });
+                if let Some(time) = times.min() {
+                    self.recovered.insert(application.into(), time);
+                    let is_down =
+                        *attempts > 0 || record.is_some_and(|record| record.unready.is_some());
+                    self.failed.extend(
+                        error
+                            .filter(|_| is_down)
+                            .map(|error| (application.into(), error)),
+                    );
+                }
+                return Ok(None);
+            }
+            _ if *attempts == MAX_ATTEMPTS => {
+                let error =
+                    error.unwrap_or_else(|| diagnostic!(E_VOLUME_FAILED::unknown, application));
+                self.failed.insert(application.into(), error);
+                return Ok(None);
+            }
+            Action::Failover(name) => {
+                let pods = &Pods {
+                    workloads: admin
+                        .storage
+                        .workloads(application)
+                        .await
+                        .map_err(api_error)?,
+                    scheduler: admin.storage.scheduler().await.map_err(api_error)?,
+                };
+                let failover = |force| {
+                    let (name, to) = (name.clone(), None);
+                    plan(world, &Command::Failover { name, to, force }, pods)
+                };
+                failover(false).or_else(|_| failover(force && since.elapsed() >= NODE_TIMEOUT))?
+            }
+            Action::Restore => Box::pin(plan_restore(admin, application)).await?,
+        };
+        admin.submit(&plan).await?;
+        (*since, *attempts) = (Instant::now(), *attempts + 1);
+        Ok(Some(Step::Start.describe()))
+    }
+}
+
+/// Plans to restore the newest backup, even a triggered one, on the node that has it.
+async fn plan_restore(admin: &Admin, application: &str) -> Result<Plan, Diagnostic> {
+    let newest = &Selector::At(Timestamp(u64::MAX));
+    let backup = &admin.application_backup(application, newest).await?;
+    let to = backup.points.values().next().map(|point| &*point.node);
+    let prepared = admin.prepare_restore(application, backup, ObjectMode::Missing, to);
+    Ok(prepared.await?.0)
+}
