@@ -2,7 +2,7 @@
 //! gzip, then tar.
 //!
 //! The first byte selects the layer. The input is wrapped in the layers around it, which no
-//! mutation would get past.
+//! mutation would get past. It is also decoded as a listing, and as a row of the datastore.
 #![no_main]
 
 use std::fs;
@@ -14,7 +14,7 @@ use flate2::write::GzEncoder;
 use hepto_age as age;
 use hepto_config::secret_file::SystemRandom;
 use hepto_fuzz as _;
-use hepto_master_snapshot::archive;
+use hepto_master_snapshot::{archive, fetch};
 use libfuzzer_sys::fuzz_target;
 
 static IDENTITY: LazyLock<[age::Identity; 1]> =
@@ -24,6 +24,16 @@ fuzz_target!(|data: &[u8]| {
     let Some((layer, data)) = data.split_first() else {
         return;
     };
+    let (old, new) = data.split_at(data.len().min(usize::from(*layer)));
+    for prefix in [&b"k8s\0"[..], b""] {
+        let [old, new] = [old, new].map(|value| [prefix, value].concat());
+        let is_change =
+            |old, new| hepto_k3s::datastore::changes::is_change("/registry/pods/a", old, new);
+        assert_eq!(is_change(&old, &new), is_change(&new, &old));
+    }
+    if let Ok(listing) = serde_json::from_slice(data) {
+        fetch::newest_first([(&"doc".parse().expect("a name"), &listing)]);
+    }
     match layer % 4 {
         0 => assert!(!read(data), "the input is not encrypted to this key"),
         // A valid header and nonce, and the input as the payload.
@@ -66,6 +76,10 @@ fn with_checksums(tar: &[u8]) -> Vec<u8> {
 fn read(file: &[u8]) -> bool {
     let proved = archive::read(file, &*IDENTITY, Some("a key that no seed knows"), None);
     assert!(proved.is_err(), "the input lacks the cluster key");
+    if let Ok(contents) = archive::inspect(file, &*IDENTITY, &|_key| true, false) {
+        let key = Some(contents.cluster_key.as_str());
+        assert!(archive::read(file, &*IDENTITY, key, None).is_ok());
+    }
     let parent = tempfile::tempdir().expect("a directory");
     let target = parent.path().join("node");
     fs::create_dir(&target).expect("a directory");

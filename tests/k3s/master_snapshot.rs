@@ -341,3 +341,53 @@ fn agent_that_rejoins_without_its_copy_gets_the_snapshot_again() {
         nodes.into_iter().chain([venus, mars]).for_each(stop_node);
     });
 }
+
+#[test]
+#[ignore = "waits for several polls of the datastore: make test-slow"]
+fn changes_reach_the_agents_in_interim_snapshots() {
+    let deadline = std::time::Duration::from_secs(120);
+    isolated_for(5 * deadline, || {
+        let lab = Lab::new(PROGRAM);
+        let settings = generate_operator_key(&lab, "operator.key").1 + "\nkeep = 1";
+        let mut nodes = lab.nodes_with(&TRIO, |spec| with_k3s(spec).with("snapshot", &settings));
+        start_all(&mut nodes);
+        let (mars, venus, mut pluto) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
+        // The stand-in does not have kine's table.
+        let kine = rusqlite::Connection::open(node_path(&mars, "rancher/server/db/state.db"));
+        let kine = kine.expect("the datastore");
+        let execute = |statement| {
+            kine.execute_batch(statement)
+                .expect("write to the datastore")
+        };
+        execute(
+            "CREATE TABLE kine (id INTEGER PRIMARY KEY, name, created, deleted, prev_revision, value, old_value)",
+        );
+        let scheduled = create_master_snapshot(&mars);
+        let interim = || mars.status().expect("the status")["snapshot"]["interim"].take();
+        let wait_for_next = |previous: &serde_json::Value, copies| {
+            until(deadline, "the agents have a new interim snapshot", || {
+                let interim = interim();
+                interim["name"] != *previous
+                    && interim["on"].as_array().map(Vec::len) == Some(copies)
+            });
+            let directory = node_path(&venus, "snapshots");
+            assert_eq!(entries_with_prefix(&directory, "mars-").len(), 2);
+            assert!(
+                directory
+                    .join(scheduled.file_name().expect("a name"))
+                    .exists()
+            );
+            interim()["name"].take()
+        };
+
+        execute("INSERT INTO kine (name, created) VALUES ('/registry/secrets/a/b', 1)");
+        let first = wait_for_next(&serde_json::Value::Null, 2);
+        execute("INSERT INTO kine (name, created) VALUES ('/registry/leases/a/b', 1)");
+        pluto.shut_down();
+        std::thread::sleep(deadline / 2);
+        assert_eq!(interim()["name"], first);
+        mars.run(&["node", "revoke", "pluto", "--yes"]).success();
+        wait_for_next(&first, 1);
+        [mars, venus].into_iter().for_each(stop_node);
+    });
+}

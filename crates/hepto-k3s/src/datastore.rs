@@ -4,6 +4,8 @@
 //! SQLite's online backup, which reads all pages in one transaction and does not block writers in
 //! WAL mode (<https://www.sqlite.org/backup.html>).
 
+pub mod changes;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::OpenOptionsExt;
@@ -158,6 +160,13 @@ pub fn restore(copy: &Path, datastore: &Path) -> Result<(), Error> {
 /// # Errors
 /// Fails if the file is not a database, or on a disk error.
 pub fn bump_revision(datastore: &Path) -> Result<(), Error> {
+    bump_revision_for(datastore, 0)
+}
+
+/// Like [`bump_revision`]. Of two masters that are restored from one copy, the one with the higher
+/// generation gets the higher revisions, so that the other's clients relist too.
+pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error> {
+    let min_revision = (generation.min(1 << 46) << 16).cast_signed();
     let bump = || {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut connection = Connection::open_with_flags(datastore, flags)?;
@@ -170,8 +179,8 @@ pub fn bump_revision(datastore: &Path) -> Result<(), Error> {
         transaction.execute(
             "INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value, old_value)
              SELECT last, 'gap-' || last, 0, 1, 0, 0, 0, NULL, NULL
-             FROM (SELECT coalesce(max(id), 0) + ?1 AS last FROM kine)",
-            [REVISION_BUMP],
+             FROM (SELECT max(coalesce(max(id), 0) + ?1, ?2) AS last FROM kine)",
+            [REVISION_BUMP, min_revision],
         )?;
         transaction.execute(
             "UPDATE OR IGNORE kine SET prev_revision = (SELECT max(id) FROM kine) WHERE name = 'compact_rev_key'",
@@ -183,6 +192,24 @@ pub fn bump_revision(datastore: &Path) -> Result<(), Error> {
         path: datastore.to_owned(),
         source,
     })
+}
+
+/// Loads a copy of `length` bytes into memory and checks it. `path` names it in errors.
+///
+/// # Errors
+/// Fails if the copy is corrupt, or does not fit into memory or SQLite's limit of 2 GiB.
+pub fn verify_in_memory(copy: &mut dyn io::Read, length: u64, path: &Path) -> Result<(), Error> {
+    let result = Connection::open_in_memory().and_then(|mut connection| {
+        let length = length.try_into().unwrap_or(usize::MAX);
+        connection.deserialize_read_exact(rusqlite::MAIN_DB, copy, length, true)?;
+        connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))
+    });
+    let path = path.to_owned();
+    match result {
+        Ok(found) if found == "ok" => Ok(()),
+        Ok(reason) => Err(Error::Corrupt { path, reason }),
+        Err(source) => Err(Error::Sqlite { path, source }),
+    }
 }
 
 /// Appends `suffix` to the path, as SQLite does for its auxiliary files.

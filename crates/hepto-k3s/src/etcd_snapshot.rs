@@ -139,10 +139,15 @@ fn move_verified(from: &Path, to: &Path) -> Result<u64, Error> {
 /// # Errors
 /// Fails if the digest does not match or the file cannot be read.
 pub fn verify(path: &Path) -> Result<u64, Error> {
-    let verified_length = || -> io::Result<Option<u64>> {
-        let mut file = File::open(path)?;
-        let length = file.metadata()?.len();
-        let digest = Digest::of((&file).take(length.saturating_sub(DIGEST_BYTES)))?;
+    let mut file = File::open(path).map_err(Error::file("read", path))?;
+    let length = file.metadata().map_err(Error::file("read", path))?.len();
+    verify_stream(&mut file, length, path)
+}
+
+/// Like [`verify`], for a stream of `length` bytes. `path` names it in errors.
+pub fn verify_stream(file: &mut dyn Read, length: u64, path: &Path) -> Result<u64, Error> {
+    let mut verified_length = || -> io::Result<Option<u64>> {
+        let digest = Digest::of((&mut *file).take(length.saturating_sub(DIGEST_BYTES)))?;
         let mut end = Vec::new();
         file.read_to_end(&mut end)?;
         let is_intact = length > DIGEST_BYTES && digest.to_string() == hex::encode(end);

@@ -19,7 +19,9 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use hepto_base::Timestamp;
 use hepto_config::secret_file::SystemRandom;
+use hepto_config::text_file;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
+use hepto_k3s::{datastore, etcd_snapshot};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -32,6 +34,9 @@ const METADATA_ENTRY: &str = "hepto-snapshot.json";
 const OVERLAY_KEY: &str = "keys/overlay.key";
 const CLUSTER_KEY: &str = "keys/cluster.key";
 const CONFIG: &str = "node.toml";
+const PEER_STORE: &str = "node/mesh/book";
+/// Every release writes these entries first.
+const FIRST_ENTRIES: [&str; 3] = [METADATA_ENTRY, OVERLAY_KEY, CLUSTER_KEY];
 const MAC_ENTRY: &str = "proof";
 /// The archive directory that corresponds to `<storage>/<node>`.
 const NODE: &str = "node";
@@ -69,8 +74,16 @@ impl Datastore {
     /// Returns the path to restore it to, given `<storage>/<node>`.
     pub(crate) fn path(self, directory: &Path) -> PathBuf {
         match self {
-            Datastore::Sqlite => hepto_k3s::datastore::path(directory),
-            Datastore::Etcd => hepto_k3s::etcd_snapshot::restore_path(directory),
+            Datastore::Sqlite => datastore::path(directory),
+            Datastore::Etcd => etcd_snapshot::restore_path(directory),
+        }
+    }
+
+    fn verify(self, copy: &mut dyn Read, length: u64) -> Result<(), datastore::Error> {
+        let path = self.path(Path::new(NODE));
+        match self {
+            Datastore::Sqlite => datastore::verify_in_memory(copy, length, &path),
+            Datastore::Etcd => etcd_snapshot::verify_stream(copy, length, &path).map(drop),
         }
     }
 }
@@ -94,6 +107,8 @@ pub struct Metadata {
     pub version: String,
     /// The fingerprint of the master's identity, as known to the other nodes.
     pub identity: String,
+    /// The master's generation, which each restore raises. Earlier releases do not record it.
+    pub generation: Option<u64>,
 }
 
 /// The inputs for writing a snapshot.
@@ -108,7 +123,7 @@ pub(crate) struct Inputs<'a> {
     /// A consistent copy of the datastore.
     pub datastore: &'a Path,
     /// The node's config file.
-    pub config: &'a Path,
+    pub config: &'a [u8],
     /// The overlay key's file.
     pub overlay_key: &'a Path,
     /// The cluster key, as passed to k3s.
@@ -126,6 +141,8 @@ pub enum Error {
     UnsupportedFormat(u32),
     /// The MAC does not match the cluster key.
     Unauthenticated,
+    /// The datastore failed its integrity check.
+    Datastore(datastore::Error),
     /// An extracted file could not be written.
     Write {
         /// The destination path.
@@ -151,6 +168,7 @@ impl Error {
                 diagnostic!(E_RESTORE_FORMAT, file, format, max = MAX_FORMAT)
             }
             Error::Unauthenticated => diagnostic!(E_RESTORE_PROOF, file),
+            Error::Datastore(error) => error.diagnostic(),
             Error::Write { path, source } => diagnostic!(
                 E_RESTORE_WRITE::extract,
                 file,
@@ -184,39 +202,57 @@ pub struct Contents {
     pub overlay_key: Zeroizing<String>,
     /// The cluster key.
     pub cluster_key: Zeroizing<String>,
+    /// The text of the master's config file; empty if it is missing or cannot be decoded.
+    pub config: String,
+    /// The master's peer store; empty if it had none, or if it was extracted.
+    pub peer_store: Zeroizing<Vec<u8>>,
+    /// The total size of the files.
+    pub unpacked_bytes: u64,
 }
 
 /// An HMAC under the cluster key over the name, type, mode, length and content of every entry, in
 /// order.
-struct ArchiveMac(Hmac<Sha256>);
+#[derive(Default)]
+struct ArchiveMac {
+    keyed: Option<Hmac<Sha256>>,
+    /// The input so far, while the key is unknown.
+    pending: Zeroizing<Vec<u8>>,
+}
 
 impl ArchiveMac {
-    fn new(cluster_key: &str) -> ArchiveMac {
+    fn with_key(mut self, cluster_key: &str) -> ArchiveMac {
         let mac = Hmac::new_from_slice(cluster_key.as_bytes());
         let mut mac = mac.expect("HMAC takes a key of any length");
         mac.update(b"hepto snapshot v1\0");
-        ArchiveMac(mac)
+        mac.update(&self.pending);
+        self.keyed = Some(mac);
+        self
     }
 
     fn entry(&mut self, name: &str, kind: EntryType, mode: u32, length: u64) {
-        self.0.update(&(name.len() as u64).to_be_bytes());
-        self.0.update(name.as_bytes());
-        self.0.update(&[kind.as_byte()]);
-        self.0.update(&mode.to_be_bytes());
-        self.0.update(&length.to_be_bytes());
+        self.update(&(name.len() as u64).to_be_bytes());
+        self.update(name.as_bytes());
+        self.update(&[kind.as_byte()]);
+        self.update(&mode.to_be_bytes());
+        self.update(&length.to_be_bytes());
     }
 
     fn update(&mut self, bytes: &[u8]) {
-        self.0.update(bytes);
+        match &mut self.keyed {
+            Some(mac) => mac.update(bytes),
+            None => self.pending.extend(bytes),
+        }
     }
 
     fn finish(self) -> String {
-        hex::encode(self.0.finalize().into_bytes())
+        let mac = self.keyed.expect("the writer starts with the key");
+        hex::encode(mac.finalize().into_bytes())
     }
 
     /// Compares with a hex-encoded MAC in constant time.
     fn verify(self, encoded: &str) -> bool {
-        hex::decode(encoded).is_ok_and(|bytes| self.0.verify_slice(&bytes).is_ok())
+        let both = self.keyed.zip(hex::decode(encoded).ok());
+        both.is_some_and(|(mac, bytes)| mac.verify_slice(&bytes).is_ok())
     }
 }
 
@@ -244,14 +280,14 @@ pub(crate) fn write<W: Write>(
     let tar = Builder::new(GzEncoder::new(encrypted, Compression::default()));
     let mut packer = Packer {
         tar,
-        mac: ArchiveMac::new(inputs.cluster_key),
+        mac: ArchiveMac::default().with_key(inputs.cluster_key),
     };
     let metadata = serde_json::to_vec_pretty(&inputs.metadata)?;
     packer.buffer(METADATA_ENTRY, 0o600, &metadata)?;
     let key = hepto_config::secret_file::read(inputs.overlay_key).map_err(io::Error::other)?;
     packer.buffer(OVERLAY_KEY, 0o600, key.as_bytes())?;
     packer.buffer(CLUSTER_KEY, 0o600, inputs.cluster_key.as_bytes())?;
-    packer.buffer(CONFIG, 0o600, &fs::read(inputs.config)?)?;
+    packer.buffer(CONFIG, 0o600, inputs.config)?;
     packer.directory(NODE, 0o700)?;
     for part in INCLUDED_PATHS {
         packer.parents(part)?;
@@ -373,14 +409,49 @@ fn header(kind: EntryType, mode: u32, length: u64) -> Header {
 /// # Errors
 /// The snapshot is invalid in any respect, and none of it may be used.
 pub fn read(
-    file: impl Read,
+    mut file: impl Read,
     identities: &[hepto_age::Identity],
     cluster_key: Option<&str>,
     into: Option<&Path>,
 ) -> Result<Contents, Error> {
+    let proof = cluster_key.map_or(Proof::Unchecked, Proof::Key);
+    decrypt(&mut file, identities, proof, into, false)
+}
+
+/// Reads a snapshot without writing anything, and verifies the MAC with the cluster key that it
+/// contains. `accepts_key` gets that key before the rest is decoded. `check_datastore` loads a
+/// SQLite datastore into memory.
+///
+/// # Errors
+/// Like [`read`]; [`Error::Unauthenticated`] if the key is not accepted.
+pub fn inspect(
+    mut file: impl Read,
+    identities: &[hepto_age::Identity],
+    accepts_key: &dyn Fn(&str) -> bool,
+    check_datastore: bool,
+) -> Result<Contents, Error> {
+    let proof = Proof::OwnKey(accepts_key);
+    decrypt(&mut file, identities, proof, None, check_datastore)
+}
+
+/// How the MAC is verified.
+#[derive(Clone, Copy)]
+enum Proof<'a> {
+    Unchecked,
+    Key(&'a str),
+    OwnKey(&'a dyn Fn(&str) -> bool),
+}
+
+fn decrypt(
+    file: &mut dyn Read,
+    identities: &[hepto_age::Identity],
+    proof: Proof<'_>,
+    into: Option<&Path>,
+    check_datastore: bool,
+) -> Result<Contents, Error> {
     let decrypted = hepto_age::Reader::new(identities, BufReader::new(file))?;
     let mut archive = Archive::new(GzDecoder::new(decrypted));
-    let contents = unpack(&mut archive, cluster_key, into)?;
+    let contents = unpack(&mut archive, proof, into, check_datastore)?;
     // Read to EOF, to detect a file that is truncated after the last entry read.
     let mut zipped = archive.into_inner();
     io::copy(&mut zipped, &mut io::sink())?;
@@ -390,31 +461,50 @@ pub fn read(
 
 fn unpack(
     archive: &mut Archive<impl Read>,
-    cluster_key: Option<&str>,
+    proof: Proof<'_>,
     into: Option<&Path>,
+    check_datastore: bool,
 ) -> Result<Contents, Error> {
-    let mut mac = ArchiveMac::new(cluster_key.unwrap_or_default());
+    let mut mac = match proof {
+        Proof::Unchecked => ArchiveMac::default().with_key(""),
+        Proof::Key(key) => ArchiveMac::default().with_key(key),
+        Proof::OwnKey(_) => ArchiveMac::default(),
+    };
     let mut extractor = into.map(Extractor::new);
-    let (mut metadata, mut overlay, mut cluster) = (None, None, None);
-    for entry in archive.entries()? {
+    let (mut metadata, mut overlay, mut cluster) = (None::<(Metadata, Datastore)>, None, None);
+    let (mut config, mut peer_store) = (Zeroizing::new(Vec::new()), Zeroizing::default());
+    let (mut unpacked_bytes, mut integrity) = (0_u64, None);
+    for (index, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
         let (kind, name) = (entry.header().entry_type(), entry_name(&entry)?);
         let mode = entry.header().mode()? & 0o777;
         if metadata.is_none() && name != METADATA_ENTRY {
             return Err(Error::Malformed(text!(snapshot_first_entry)));
         }
+        if mac.keyed.is_none() && FIRST_ENTRIES.get(index) != Some(&name.as_str()) {
+            return Err(Error::Malformed(text!(snapshot_unexpected_entry, name)));
+        }
         if name == MAC_ENTRY {
             let encoded = text(&mut entry)?;
-            if cluster_key.is_some() && !mac.verify(&encoded) {
+            if !matches!(proof, Proof::Unchecked) && !mac.verify(&encoded) {
                 return Err(Error::Unauthenticated);
             }
             let missing = |name: &str| Error::Malformed(text!(snapshot_missing_entry, name));
             let (metadata, kind) = metadata.ok_or_else(|| missing(METADATA_ENTRY))?;
+            // Reported only now, because a damaged archive also fails this check.
+            match integrity {
+                Some(Err(error)) => return Err(Error::Datastore(error)),
+                None if check_datastore => return Err(missing(DATASTORE)),
+                _ => {}
+            }
             return Ok(Contents {
                 metadata,
                 kind,
                 overlay_key: overlay.ok_or_else(|| missing(OVERLAY_KEY))?,
                 cluster_key: cluster.ok_or_else(|| missing(CLUSTER_KEY))?,
+                config: text_file::decode(&config).unwrap_or_default().to_string(),
+                peer_store,
+                unpacked_bytes,
             });
         }
         let inner = name.strip_prefix("node/");
@@ -434,14 +524,30 @@ fn unpack(
                 }
             }
             EntryType::Regular => {
-                mac.entry(&name, kind, mode, entry.size());
+                let length = entry.size();
+                unpacked_bytes = unpacked_bytes.saturating_add(length);
+                mac.entry(&name, kind, mode, length);
                 let mut bytes = MacReader(&mut entry, &mut mac);
                 match (name.as_str(), inner, &mut extractor) {
                     (METADATA_ENTRY, ..) => metadata = Some(parse_metadata(&text(&mut bytes)?)?),
                     (OVERLAY_KEY, ..) => overlay = Some(text(&mut bytes)?),
-                    (CLUSTER_KEY, ..) => cluster = Some(text(&mut bytes)?),
+                    (CLUSTER_KEY, ..) if cluster.is_none() => {
+                        let key = cluster.insert(text(&mut bytes)?);
+                        match proof {
+                            Proof::OwnKey(accepts) if accepts(key) => mac = mac.with_key(key),
+                            Proof::OwnKey(_) => return Err(Error::Unauthenticated),
+                            _ => {}
+                        }
+                    }
+                    (CONFIG, ..) => config = buffered(&mut bytes)?,
                     (_, Some(inner), Some(extractor)) => extractor.file(inner, mode, &mut bytes)?,
-                    (CONFIG, ..) | (_, Some(_), None) => {
+                    (PEER_STORE, ..) => peer_store = buffered(&mut bytes)?,
+                    (_, Some(_), None) => {
+                        if let Some((_, datastore)) = metadata.as_ref().filter(|_| check_datastore)
+                            && datastore.path(Path::new(NODE)) == Path::new(&name)
+                        {
+                            integrity = Some(datastore.verify(&mut bytes, length));
+                        }
                         io::copy(&mut bytes, &mut io::sink())?;
                     }
                     _ => return Err(Error::Malformed(text!(snapshot_unexpected_entry, name))),
@@ -483,6 +589,12 @@ fn text(reader: &mut impl Read) -> Result<Zeroizing<String>, Error> {
     let mut text = Zeroizing::new(String::with_capacity(4096));
     reader.take(4096).read_to_string(&mut text)?;
     Ok(text)
+}
+
+fn buffered(reader: &mut impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::new());
+    reader.take(MAX_BUFFERED_BYTES).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }
 
 /// Returns an entry's name, which must be relative and free of `..`.

@@ -14,7 +14,7 @@ use hepto_mesh::identity::Identity;
 use zeroize::Zeroizing;
 
 use super::archive::{self, Datastore, Inputs, Metadata};
-use super::store::{self, MasterSnapshotStore, Retention};
+use super::store::{self, Label, MasterSnapshotStore, Retention};
 use crate::status::MasterSnapshot;
 
 /// The temporary copy of the datastore.
@@ -30,8 +30,8 @@ pub struct Job {
     pub node: NodeName,
     /// `<storage>/<node>`.
     pub directory: PathBuf,
-    /// Path of the config file.
-    pub config: PathBuf,
+    /// The config that the node runs with. The file may have been edited since.
+    pub config: Vec<u8>,
     /// Path of the overlay key file.
     pub overlay_key: PathBuf,
     /// The cluster key, which also authenticates the snapshot.
@@ -58,7 +58,8 @@ impl Job {
             cluster: config.cluster.name.clone(),
             node: config.node.name.clone(),
             directory: config.node_directory(),
-            config: config.path.clone(),
+            // A snapshot without it can still be restored.
+            config: fs::read(&config.text_path).unwrap_or_default(),
             overlay_key: config.cluster.key_files.overlay.clone(),
             cluster_key: Zeroizing::new(key.expose().to_owned()),
             recipient: recipient.clone(),
@@ -74,16 +75,26 @@ impl Job {
         MasterSnapshotStore::for_node(&self.directory)
     }
 
+    /// Reads the master's generation. The mesh may raise it at the first contact after a restore.
+    pub(crate) fn generation(&self) -> u64 {
+        let text = fs::read_to_string(self.directory.join("mesh/restored"));
+        text.unwrap_or_default().trim().parse().unwrap_or(0)
+    }
+
     /// Creates a snapshot and adds it to the store. Blocks on disk I/O.
     ///
     /// # Errors
     /// Reading, copying or writing failed. Older snapshots are unaffected.
     pub fn create(&self) -> Result<MasterSnapshot, Diagnostic> {
+        self.create_as(false)
+    }
+
+    pub(crate) fn create_as(&self, interim: bool) -> Result<MasterSnapshot, Diagnostic> {
         let store = self.store();
         store
             .create_dir()
             .map_err(|error| self.write_error(&store, error))?;
-        let result = self.build(&store);
+        let result = self.build(&store, interim);
         self.remove_partial();
         result
     }
@@ -96,7 +107,11 @@ impl Job {
         }
     }
 
-    fn build(&self, store: &MasterSnapshotStore) -> Result<MasterSnapshot, Diagnostic> {
+    fn build(
+        &self,
+        store: &MasterSnapshotStore,
+        interim: bool,
+    ) -> Result<MasterSnapshot, Diagnostic> {
         let identity = Identity::load(&self.directory.join("identity"))?.ok_or_else(|| {
             diagnostic!(
                 E_SNAPSHOT_WRITE::no_identity,
@@ -107,8 +122,11 @@ impl Job {
         let datastore = self.copy_datastore(&copy)?;
         // Keep timestamps strictly increasing, even if the clock was set back: both here and on the
         // agents, the latest snapshot is identified by its name.
-        let last = store.list_of(&self.node).pop();
-        let earliest = last.map_or(Timestamp(0), |last| Timestamp(last.made.0 + 1));
+        let last = (store.labeled(&self.node).iter())
+            .map(|(snapshot, _)| snapshot.made)
+            .max();
+        let earliest = last.map_or(Timestamp(0), |last| Timestamp(last.0 + 1));
+        let generation = self.generation();
         let metadata = Metadata {
             format: datastore.format(),
             cluster: self.cluster.to_string(),
@@ -116,11 +134,17 @@ impl Job {
             created_at: Timestamp::now().max(earliest),
             version: env!("CARGO_PKG_VERSION").into(),
             identity: identity.fingerprint(),
+            generation: Some(generation),
+        };
+        let label = Label {
+            generation,
+            interim,
         };
         let name = store::name(&self.node, metadata.created_at);
         let written = || {
             let output = BufWriter::new(store.open_temp(TEMP_SNAPSHOT, true)?);
             self.write(metadata, (datastore, &copy), output)?;
+            store.set_label(&self.node, &name, &label)?;
             store.commit(TEMP_SNAPSHOT, &name, self.retention)?;
             Ok(fs::metadata(store.path(&name))?.len())
         };

@@ -5,12 +5,15 @@
 //! `transfer` sends them, and `schedule_and_placement` (pure) decides when. `create` takes a snapshot and
 //! [`restore`] turns one into a node's storage. In a running node, `producer` creates and sends a
 //! master's own snapshots on the `hepto-snapshot` thread, and `receiver` handles the requests of
-//! other masters. They never block the main loop, and nothing depends on them.
+//! other masters. They never block the main loop, and nothing depends on them. `interim` detects
+//! the changes that need a snapshot before the next scheduled one, and [`fetch`] serves a takeover.
 //!
 //! Start reading at [`MasterSnapshots`], then `producer.rs`.
 
 pub mod archive;
 mod create;
+pub mod fetch;
+mod interim;
 mod producer;
 mod receiver;
 pub mod restore;
@@ -39,7 +42,7 @@ use store::Retention;
 use transfer::SendError;
 
 pub use create::Job;
-pub use status::{MasterSnapshot, MasterSnapshotStatus};
+pub use status::{InterimSnapshot, MasterSnapshot, MasterSnapshotStatus};
 pub use store::MasterSnapshotStore;
 
 /// The time that a stopping node waits for the producer. Unfinished files are removed at the next
@@ -89,6 +92,9 @@ type Responder = Box<dyn FnOnce(Result<MasterSnapshot, Diagnostic>) + Send>;
 #[derive(Debug, Default, Clone)]
 struct Report {
     stored: Vec<MasterSnapshot>,
+    /// The interim snapshot, which the other fields do not count.
+    interim: Option<MasterSnapshot>,
+    interim_holders: Vec<String>,
     /// Agents that have confirmed a copy of the latest snapshot.
     holders: Vec<NodeName>,
     /// The time when a holder was last lost.
@@ -112,8 +118,17 @@ impl MasterSnapshots {
         let settings = &config.snapshot;
         let wanted = wanted_copies(config.is_master(), config.network.firewall, settings.agents);
         let (job, every, rate) = (Job::new(config), settings.every, settings.rate);
+        // With several masters, the others already have every change.
+        let changes = (every.is_some() && !config.cluster.masters.is_ha())
+            .then(|| interim::Changes::new(Instant::now()));
+        // A master that sends no copies serves none either.
+        let is_shared =
+            config.network.firewall == FirewallMode::On && (wanted > 0 || !config.is_master());
+        let store = MasterSnapshotStore::for_node(&config.node_directory());
+        fetch::serve(is_shared.then_some(store), requests);
         let start = |job: Job| {
-            let run = move |shared: &Shared| producer::run(shared, &job, every, wanted, rate);
+            let run =
+                move |shared: &Shared| producer::run(shared, &job, every, wanted, rate, changes);
             Worker::start(run, entry, requests.members().clone())
         };
         Ok(MasterSnapshots {
@@ -178,6 +193,11 @@ impl MasterSnapshots {
             next_in_s: report
                 .next
                 .map(|next| next.saturating_duration_since(Instant::now()).as_secs()),
+            interim: report.interim.map(|snapshot| InterimSnapshot {
+                name: snapshot.name,
+                age_s: snapshot.made.until(Timestamp::now()),
+                on: report.interim_holders,
+            }),
             doing: report.activity,
             rejected_connections: self.requests.denied_count(access::MASTER_SNAPSHOT),
         })

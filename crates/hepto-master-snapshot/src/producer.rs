@@ -1,4 +1,4 @@
-//! The master's worker: creates snapshots on schedule and sends the latest to agents.
+//! The master's worker: creates snapshots on schedule and after changes, and sends them to agents.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,122 +9,199 @@ use hepto_diagnostic::{Code, Diagnostic, text};
 use hepto_rpc::Route;
 
 use super::create::Job;
-use super::schedule_and_placement::{Action, Outcome, Schedule};
-use super::store::MasterSnapshotStore;
+use super::interim::Changes;
+use super::schedule_and_placement::{Action, CHECK_INTERVAL, CREATE_BACKOFF, Outcome, Schedule};
 use super::transfer::{self, CopyState, Offer, SendError};
-use super::{Report, Shared};
+use super::{Shared, fetch};
 use crate::status::MasterSnapshot;
 
 /// Errors that are expected right after k3s starts, before its datastore or API is available.
 const NOT_READY_CODES: [Code; 2] = [Code::E_DATASTORE_ABSENT, Code::E_DATASTORE_UNSERVED];
 
-/// Runs until the node stops.
-pub(super) fn run(shared: &Shared, job: &Job, every: Option<Duration>, agents: usize, rate: u64) {
-    let store = job.store();
-    job.remove_partial();
-    let stored = store.list_of(&job.node);
-    let age = stored.last().map(|last| last.made.until(Timestamp::now()));
-    let mut schedule = Schedule::new(every, agents, age.map(Duration::from_secs), Instant::now());
-    let mut offer: Option<Offer> = None;
-    publish(shared, job, &schedule, |_| {});
-    while !shared.stopping() {
-        let members = shared.members.peers();
-        if !shared.lock().requests.is_empty() {
-            schedule.request(Instant::now());
+/// The latest snapshot of one kind, and its copies.
+struct Track {
+    schedule: Schedule,
+    latest: Option<MasterSnapshot>,
+    /// Caches the digest.
+    offer: Option<Offer>,
+}
+
+impl Track {
+    fn new(schedule: Schedule, latest: Option<MasterSnapshot>) -> Track {
+        Track {
+            schedule,
+            latest,
+            offer: None,
         }
-        schedule.retain_members(&members);
-        publish_holders(shared, &schedule);
-        match schedule.next(Instant::now(), &members) {
-            Action::Create => {
-                create(shared, job, &mut schedule);
-                offer = None;
-                publish(shared, job, &schedule, |_| {});
+    }
+
+    fn next(&mut self, members: &[NodeName]) -> Action {
+        self.schedule.retain_members(members);
+        self.schedule.next(Instant::now(), members)
+    }
+}
+
+/// Runs until the node stops. Without `changes`, it takes no interim snapshots.
+pub(super) fn run(
+    shared: &Shared,
+    job: &Job,
+    every: Option<Duration>,
+    agents: usize,
+    rate: u64,
+    mut changes: Option<Changes>,
+) {
+    job.remove_partial();
+    let latest = history(job).pop();
+    let age = latest
+        .as_ref()
+        .map(|last| last.made.until(Timestamp::now()));
+    let schedule = Schedule::new(every, agents, age.map(Duration::from_secs), Instant::now());
+    let (mut scheduled, mut interim) = (Track::new(schedule, latest), None::<Track>);
+    let (mut interim_failures, mut generation) = (0, job.generation());
+    while !shared.stopping() {
+        let (members, now) = (shared.members.peers(), Instant::now());
+        let is_raised = std::mem::replace(&mut generation, job.generation()) < generation;
+        if !shared.lock().requests.is_empty() || (is_raised && every.is_some()) {
+            scheduled.schedule.request(now);
+        }
+        let actions = (
+            scheduled.next(&members),
+            interim.as_mut().map(|track| track.next(&members)),
+        );
+        scheduled.latest = publish(shared, job, &scheduled.schedule, interim.as_ref());
+        // Two kinds of copies are each checked half as often, so idle traffic stays the same.
+        let check_delay = CHECK_INTERVAL * u32::from(interim.is_some());
+        match (actions, &mut interim) {
+            ((Action::Create, _), _) => {
+                let (outcome, _) = create(shared, job, changes.as_mut(), false);
+                scheduled.schedule.record_outcome(outcome, Instant::now());
+                interim.take_if(|_| outcome == Outcome::Created);
             }
-            Action::Push(agent) => {
-                let latest = store.list_of(&job.node).pop();
-                let sent = push(shared, &store, &agent, latest.as_ref(), &mut offer, rate);
-                schedule.pushed(&agent, sent.is_ok(), Instant::now());
-                publish(shared, job, &schedule, |report| {
-                    report.push_errors.remove(&agent);
-                    if let Err(error) = sent {
-                        tracing::debug!(%agent, why = error.to_string(), "the agent did not store the snapshot");
-                        report.push_errors.insert(agent.clone(), Arc::new(error));
+            ((Action::Push(agent), _), _) => {
+                let sent = push(shared, job, &agent, &mut scheduled, rate);
+                let errors = &mut shared.lock().report.push_errors;
+                errors.remove(&agent);
+                errors.extend(sent.err().map(|error| (agent, Arc::new(error))));
+            }
+            ((Action::Check(agent), _), _) => {
+                check(shared, job, &agent, &mut scheduled, check_delay)
+            }
+            ((_, Some(Action::Push(agent))), Some(track)) => {
+                drop(push(shared, job, &agent, track, rate))
+            }
+            ((_, Some(Action::Check(agent))), Some(track)) => {
+                check(shared, job, &agent, track, check_delay)
+            }
+            // Changes come last, so that a snapshot reaches its agents before the next replaces it.
+            ((Action::Wait(until), other), _) => match &mut changes {
+                Some(changes) if changes.next_poll <= now => {
+                    if !changes.is_due(now) || scheduled.latest.is_none() {
+                        changes.poll(job, now);
+                    } else if let (_, Some(latest)) = create(shared, job, Some(changes), true) {
+                        interim = Some(Track::new(
+                            scheduled.schedule.for_interim(now),
+                            Some(latest),
+                        ));
+                        interim_failures = 0;
                     } else {
-                        tracing::info!(%agent, "the agent stored the snapshot");
+                        changes.next_poll = now + CREATE_BACKOFF.delay(interim_failures);
+                        interim_failures += 1;
                     }
-                });
-            }
-            Action::Check(agent) => {
-                let latest = store.list_of(&job.node).pop();
-                let copy = check(shared, &store, &agent, latest.as_ref(), &mut offer);
-                schedule.checked(&agent, copy, Instant::now());
-                publish_holders(shared, &schedule);
-                publish(shared, job, &schedule, |_| {});
-            }
-            Action::Wait(until) => {
-                let timeout = until.map(|until| until.saturating_duration_since(Instant::now()));
-                shared.wakeup.wait(&[], timeout);
-            }
+                }
+                changes => {
+                    let other = if let Some(Action::Wait(until)) = other {
+                        until
+                    } else {
+                        None
+                    };
+                    let poll = changes.as_ref().map(|changes| changes.next_poll);
+                    let until = [until, other, poll].into_iter().flatten().min();
+                    shared
+                        .wakeup
+                        .wait(&[], until.map(|until| until.saturating_duration_since(now)));
+                }
+            },
         }
     }
 }
 
-/// Updates the reported holders, and records when one was lost.
-fn publish_holders(shared: &Shared, schedule: &Schedule) {
-    let holders: Vec<NodeName> = schedule.holders().cloned().collect();
+/// Lists the scheduled and requested snapshots, oldest first.
+fn history(job: &Job) -> Vec<MasterSnapshot> {
+    let labeled = job.store().labeled(&job.node).into_iter();
+    Vec::from_iter(labeled.filter_map(|(snapshot, label)| (!label.interim).then_some(snapshot)))
+}
+
+/// Updates the report, and returns the latest snapshot of the history.
+fn publish(
+    shared: &Shared,
+    job: &Job,
+    schedule: &Schedule,
+    interim: Option<&Track>,
+) -> Option<MasterSnapshot> {
+    let (stored, holders) = (history(job), Vec::from_iter(schedule.holders().cloned()));
     let report = &mut shared.lock().report;
     if holders.len() < report.holders.len() {
         report.holder_lost = Some(Instant::now());
     }
-    report.holders = holders;
-}
-
-fn publish(shared: &Shared, job: &Job, schedule: &Schedule, change: impl FnOnce(&mut Report)) {
-    let stored = job.store().list_of(&job.node);
-    let mut state = shared.lock();
-    state.report.stored = stored;
-    state.report.holders = schedule.holders().cloned().collect();
-    state.report.next = schedule.due();
-    state.report.activity = None;
-    change(&mut state.report);
+    (report.stored, report.holders) = (stored, holders);
+    (report.next, report.activity) = (schedule.due(), None);
+    report.interim = interim.and_then(|track| track.latest.clone());
+    let holders = interim.iter().flat_map(|track| track.schedule.holders());
+    report.interim_holders = holders.map(ToString::to_string).collect();
+    report.stored.last().cloned()
 }
 
 fn set_activity(shared: &Shared, what: String) {
     shared.lock().report.activity = Some(what);
 }
 
-fn create(shared: &Shared, job: &Job, schedule: &mut Schedule) {
+fn create(
+    shared: &Shared,
+    job: &Job,
+    mut changes: Option<&mut Changes>,
+    interim: bool,
+) -> (Outcome, Option<MasterSnapshot>) {
     set_activity(shared, "creating one".into());
     // Requests that arrive during creation wait for the next snapshot.
-    let requests = std::mem::take(&mut shared.lock().requests);
-    let result = job.create();
+    let requests = (!interim).then(|| std::mem::take(&mut shared.lock().requests));
+    if let Some(changes) = &mut changes {
+        changes.poll(job, Instant::now());
+    }
+    let result = job.create_as(interim);
+    if let (Some(changes), Ok(_)) = (changes, &result) {
+        changes.on_snapshot(Instant::now());
+    }
     let outcome = match &result {
         Ok(_) => Outcome::Created,
         Err(error) if NOT_READY_CODES.contains(&error.code()) => Outcome::NotReady,
         Err(_) => Outcome::Failed,
     };
-    schedule.record_outcome(outcome, Instant::now());
-    log(&result, outcome);
+    log(&result, outcome, interim);
     let mut state = shared.lock();
     match outcome {
+        Outcome::Created if interim => state.report.last_error = None,
         Outcome::Created => {
             state.report.last_error = None;
             state.report.push_errors.clear();
+            // The caller may poll `status` for the copies as soon as it has the response.
+            state.report.holders.clear();
         }
         Outcome::NotReady => {}
         Outcome::Failed => state.report.last_error = result.as_ref().err().cloned(),
     }
     drop(state);
-    for respond in requests {
+    for respond in requests.into_iter().flatten() {
         respond(result.clone());
     }
+    (outcome, result.ok())
 }
 
-fn log(result: &Result<MasterSnapshot, Diagnostic>, outcome: Outcome) {
+fn log(result: &Result<MasterSnapshot, Diagnostic>, outcome: Outcome, interim: bool) {
     match result {
         Ok(snapshot) => tracing::info!(
             name = snapshot.name,
             bytes = snapshot.size,
+            interim,
             "a snapshot was made"
         ),
         Err(error) if outcome == Outcome::NotReady => tracing::debug!("no snapshot yet: {error}"),
@@ -135,56 +212,60 @@ fn log(result: &Result<MasterSnapshot, Diagnostic>, outcome: Outcome) {
     }
 }
 
-/// Returns the route to the agent and the offer for the latest snapshot, which is cached in `offer`.
+/// Returns the route to the agent and the offer for the track's snapshot.
 fn prepare<'a>(
     shared: &Shared,
-    store: &MasterSnapshotStore,
+    job: &Job,
     agent: &NodeName,
-    latest: Option<&MasterSnapshot>,
-    offer: &'a mut Option<Offer>,
+    track: &'a mut Track,
 ) -> Result<(Route, &'a Offer), SendError> {
-    let latest = latest.ok_or(SendError::SnapshotGone)?;
+    let latest = track.latest.as_ref().ok_or(SendError::SnapshotGone)?;
     let to = shared.members.route(agent)?;
-    let current = match offer.take().filter(|offer| offer.name == latest.name) {
+    let current = match track.offer.take().filter(|offer| offer.name == latest.name) {
         Some(cached) => cached,
-        None => Offer::of(store, latest)?,
+        None => Offer::of(&job.store(), latest)?,
     };
-    Ok((to, offer.insert(current)))
+    Ok((to, track.offer.insert(current)))
 }
 
-/// Queries a holder about its copy; `None` if it does not respond.
-fn check(
-    shared: &Shared,
-    store: &MasterSnapshotStore,
-    agent: &NodeName,
-    latest: Option<&MasterSnapshot>,
-    offer: &mut Option<Offer>,
-) -> Option<CopyState> {
-    let copy = prepare(shared, store, agent, latest, offer)
-        .and_then(|(to, offer)| transfer::check(to, offer));
+/// Queries a holder about its copy. If that is intact, the next check is postponed by `delay`.
+fn check(shared: &Shared, job: &Job, agent: &NodeName, track: &mut Track, delay: Duration) {
+    let copy =
+        prepare(shared, job, agent, track).and_then(|(to, offer)| transfer::check(to, offer));
+    let mut checked_at = Instant::now();
     match &copy {
         Ok(CopyState::Missing) => tracing::info!(%agent, "the agent no longer has the snapshot"),
-        Ok(_) => {}
+        Ok(_) => checked_at += delay,
         Err(error) => {
             tracing::debug!(%agent, error = error.to_string(), "the snapshot's copy was not confirmed")
         }
     }
-    copy.ok()
+    track.schedule.checked(agent, copy.ok(), checked_at);
 }
 
 fn push(
     shared: &Shared,
-    store: &MasterSnapshotStore,
+    job: &Job,
     agent: &NodeName,
-    latest: Option<&MasterSnapshot>,
-    offer: &mut Option<Offer>,
+    track: &mut Track,
     rate: u64,
 ) -> Result<(), SendError> {
-    let (to, offer) = prepare(shared, store, agent, latest, offer)?;
-    let progress = |received: u64| {
-        let percent = received * 100 / offer.size.max(1);
-        set_activity(shared, format!("sending one to {agent}, {percent} %"));
-    };
-    progress(0);
-    transfer::send(to, store, offer, rate, &shared.stopping, &progress)
+    let sent = prepare(shared, job, agent, track).and_then(|(to, offer)| {
+        if offer.label.interim {
+            // This fails on an earlier release, which would rotate its history out.
+            fetch::list(to, &job.node)?;
+        }
+        let progress = |received: u64| {
+            let percent = received * 100 / offer.size.max(1);
+            set_activity(shared, format!("sending one to {agent}, {percent} %"));
+        };
+        progress(0);
+        transfer::send(to, &job.store(), offer, rate, &shared.stopping, &progress)
+    });
+    track.schedule.pushed(agent, sent.is_ok(), Instant::now());
+    match &sent {
+        Ok(()) => tracing::info!(%agent, "the agent stored the snapshot"),
+        Err(why) => tracing::debug!(%agent, %why, "the agent did not store the snapshot"),
+    }
+    sent
 }

@@ -12,6 +12,7 @@ use hepto_diagnostic::{diagnostic, log};
 use hepto_rpc::{Call, Connection, Reason, Service};
 
 use crate::Report;
+use crate::status::MasterSnapshot;
 use crate::store::{self, MasterSnapshotStore, Retention};
 use crate::transfer::{BUFFER_LEN, Offer, Response, VERSION};
 
@@ -30,6 +31,8 @@ enum ReceiveError {
     InvalidDigest,
     #[error("{size} bytes are more than this node keeps for others ({space} bytes)")]
     TooLarge { size: u64, space: u64 },
+    #[error("an interim snapshot of {0} bytes does not fit beside the scheduled ones")]
+    NoSpaceForInterim(u64),
     #[error("the transfer was interrupted: {0}")]
     Interrupted(#[from] hepto_rpc::Error),
     #[error("the transfer was interrupted after {0} bytes")]
@@ -79,8 +82,11 @@ impl Receiver {
     }
 
     fn publish_stored(&self) {
-        let stored = self.store.list();
-        lock(&self.report).stored = stored;
+        let is_interim = |snapshot: &MasterSnapshot| self.store.label(&snapshot.name).interim;
+        let (mut interim, stored): (Vec<_>, _) =
+            self.store.list().into_iter().partition(is_interim);
+        let mut report = lock(&self.report);
+        (report.stored, report.interim) = (stored, interim.pop());
     }
 
     fn serve(&self, call: &mut Call, offer: &Offer) -> Result<(), hepto_rpc::Error> {
@@ -97,7 +103,7 @@ impl Receiver {
         let _transfer = lock(&self.transfer);
         lock(&self.report).activity = Some(format!("receiving one from {master}"));
         let result = validate_offer(offer, master, self.retention);
-        let result = result.and_then(|()| self.receive(stream, offer));
+        let result = result.and_then(|()| self.receive(stream, offer, master));
         self.publish_stored();
         let mut report = lock(&self.report);
         (report.activity, report.last_error) = (None, None);
@@ -112,12 +118,26 @@ impl Receiver {
         Ok(())
     }
 
-    fn receive(&self, stream: &mut Connection, offer: &Offer) -> Result<(), ReceiveError> {
+    fn receive(
+        &self,
+        stream: &mut Connection,
+        offer: &Offer,
+        master: &NodeName,
+    ) -> Result<(), ReceiveError> {
         let store = &self.store;
+        let history = store
+            .list()
+            .into_iter()
+            .filter(|kept| !store.label(&kept.name).interim);
+        let used: u64 = history.map(|kept| kept.size).sum();
+        if offer.label.interim && offer.size > self.retention.space.saturating_sub(used) {
+            return Err(ReceiveError::NoSpaceForInterim(offer.size));
+        }
         store.create_dir()?;
         let stored =
             File::open(store.path(&offer.name)).and_then(|mut file| store::digest(&mut file));
         if stored.is_ok_and(|digest| digest == offer.digest) {
+            store.set_label(master, &offer.name, &offer.label)?;
             return Ok(stream.respond::<Offer>(&Response::Kept)?);
         }
         // Resume a partial transfer of the same snapshot, and discard any other.
@@ -144,6 +164,7 @@ impl Receiver {
             store.remove_partial(None);
             return Err(ReceiveError::DigestMismatch);
         }
+        store.set_label(master, &offer.name, &offer.label)?;
         store.commit(&temp, &offer.name, self.retention)?;
         // A sender that has disconnected retries.
         Ok(stream.send(&Response::Kept)?)
@@ -151,6 +172,7 @@ impl Receiver {
 
     fn is_intact(&self, offer: &Offer, master: &NodeName, now: Instant) -> bool {
         store::parse_name(&offer.name).is_some_and(|(of, _)| of == *master)
+            && self.store.label(&offer.name) == offer.label
             && self
                 .digest(&offer.name, master, now)
                 .is_ok_and(|digest| digest == offer.digest)

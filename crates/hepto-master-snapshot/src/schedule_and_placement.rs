@@ -17,11 +17,11 @@ use super::transfer::CopyState;
 /// The retry interval while k3s has not yet created its datastore.
 const NOT_READY_RETRY: Duration = Duration::from_secs(5);
 /// After the creation of a snapshot fails.
-const CREATE_BACKOFF: Backoff = Backoff::from_secs(60, 3600);
+pub const CREATE_BACKOFF: Backoff = Backoff::from_secs(60, 3600);
 /// After a push fails.
 const PUSH_BACKOFF: Backoff = Backoff::from_secs(5, 600);
 /// The interval between checks of a holder.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The check interval for a holder of an earlier release, which reads the whole file each time.
 const UNCACHED_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Consecutive checks without a response after which a holder no longer counts. A reload misses
@@ -100,6 +100,14 @@ impl Schedule {
             losses: BTreeMap::new(),
             previous_holders: BTreeSet::new(),
             backoffs: BTreeMap::new(),
+        }
+    }
+
+    /// Returns a schedule that only places an interim snapshot, preferably on this one's holders.
+    pub fn for_interim(&self, now: Instant) -> Schedule {
+        Schedule {
+            previous_holders: self.holders().cloned().collect(),
+            ..Schedule::new(None, self.agents, Some(Duration::ZERO), now)
         }
     }
 

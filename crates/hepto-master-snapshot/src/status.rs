@@ -17,6 +17,17 @@ pub struct MasterSnapshot {
     pub size: u64,
 }
 
+/// A snapshot that followed a change.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct InterimSnapshot {
+    /// The file's name.
+    pub name: String,
+    /// Its age in seconds.
+    pub age_s: u64,
+    /// On the master: the agents that confirmed an intact copy at their last check.
+    pub on: Vec<String>,
+}
+
 /// Snapshots of the master: its own, or the copies that an agent stores for it.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "SnapshotStatus")]
@@ -40,6 +51,9 @@ pub struct MasterSnapshotStatus {
     pub on: Vec<String>,
     /// On the master: seconds until the next snapshot.
     pub next_in_s: Option<u64>,
+    /// The interim snapshot, which the other fields do not count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interim: Option<InterimSnapshot>,
     /// The operation in progress.
     pub doing: Option<String>,
     /// On an agent: the number of rejected connections that did not come from the master.

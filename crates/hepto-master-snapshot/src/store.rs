@@ -11,8 +11,9 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
+use hepto_base::{StateFile, Timestamp};
+use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::status::MasterSnapshot;
@@ -27,6 +28,17 @@ pub struct Retention {
     pub keep: usize,
     /// The maximum total size, in bytes.
     pub space: u64,
+}
+
+/// What a snapshot's name does not show. It is stored beside the snapshot, where earlier releases
+/// ignore it; their snapshots have the default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Label {
+    /// That of the master. A higher one outranks any time.
+    pub generation: u64,
+    /// It followed a change. It is not part of the history, and the next snapshot replaces it.
+    pub interim: bool,
 }
 
 /// A node's snapshot directory.
@@ -57,7 +69,7 @@ impl MasterSnapshotStore {
         self.dir.join(name)
     }
 
-    /// Lists the snapshots, oldest first. Empty if the directory does not exist.
+    /// Lists the snapshots, oldest first. With a single master, the generation outranks the time.
     pub fn list(&self) -> Vec<MasterSnapshot> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
         let mut snapshots: Vec<MasterSnapshot> = entries
@@ -72,16 +84,48 @@ impl MasterSnapshotStore {
                 })
             })
             .collect();
-        snapshots.sort_by(|one, other| (one.made, &one.name).cmp(&(other.made, &other.name)));
+        let masters = (snapshots.iter()).filter_map(|snapshot| Some(parse_name(&snapshot.name)?.0));
+        let has_one_master = BTreeSet::from_iter(masters).len() == 1;
+        snapshots.sort_by_cached_key(|MasterSnapshot { name, made, .. }| {
+            (
+                has_one_master.then(|| self.label(name).generation),
+                *made,
+                name.clone(),
+            )
+        });
         snapshots
     }
 
-    /// Lists the snapshots of one master, oldest first.
-    pub(crate) fn list_of(&self, master: &NodeName) -> Vec<MasterSnapshot> {
-        let mut snapshots = self.list();
-        snapshots
-            .retain(|snapshot| parse_name(&snapshot.name).is_some_and(|(node, _)| node == *master));
-        snapshots
+    /// Lists the snapshots of one master with their labels, oldest first.
+    pub(crate) fn labeled(&self, master: &NodeName) -> Vec<(MasterSnapshot, Label)> {
+        let with_label = |snapshot: MasterSnapshot| {
+            let label = self.label(&snapshot.name);
+            (parse_name(&snapshot.name)?.0 == *master).then_some((snapshot, label))
+        };
+        self.list().into_iter().filter_map(with_label).collect()
+    }
+
+    fn label_file(&self, name: &str) -> StateFile<Label> {
+        StateFile::new(self.path(&format!(".{name}.json")))
+    }
+
+    pub(crate) fn label(&self, name: &str) -> Label {
+        let label = self.label_file(name).read();
+        label.ok().flatten().unwrap_or_default()
+    }
+
+    /// Labels a snapshot before it is committed. The mesh admits a master's generations only in
+    /// ascending order, so a higher one is from a former node of that name, and no longer counts.
+    pub(crate) fn set_label(&self, master: &NodeName, name: &str, label: &Label) -> io::Result<()> {
+        for (snapshot, other) in self.labeled(master) {
+            if other.generation > label.generation {
+                self.label_file(&snapshot.name).remove()?;
+            }
+        }
+        if self.label(name) == *label {
+            return Ok(());
+        }
+        self.label_file(name).save(label)
     }
 
     /// Opens or creates a temporary file. Its content is kept for resuming unless `fresh` is set.
@@ -105,10 +149,22 @@ impl MasterSnapshotStore {
     }
 
     fn rotate(&self, new: &str, retention: Retention) -> io::Result<()> {
-        let mut snapshots = self.list();
+        let master = |name: &str| parse_name(name).map(|(master, _)| master);
+        let (mut snapshots, mut is_older) = (Vec::new(), true);
+        for snapshot in self.list() {
+            let name = &snapshot.name;
+            is_older &= name != new;
+            if is_older && master(name) == master(new) && self.label(name).interim {
+                self.remove(name)?;
+            } else if !self.label(name).interim {
+                snapshots.push(snapshot);
+            }
+        }
+        if self.label(new).interim {
+            return Ok(());
+        }
         let mut bytes: u64 = snapshots.iter().map(|snapshot| snapshot.size).sum();
         snapshots.retain(|snapshot| snapshot.name != new);
-        let master = |name: &str| parse_name(name).map(|(master, _)| master);
         let mut counts: BTreeMap<Option<NodeName>, usize> = BTreeMap::from([(master(new), 1)]);
         for snapshot in &snapshots {
             *counts.entry(master(&snapshot.name)).or_default() += 1;
@@ -129,13 +185,15 @@ impl MasterSnapshotStore {
             }
             *count -= 1;
             bytes -= old.size;
-            match fs::remove_file(self.path(&old.name)) {
-                // The producer and the receiver rotate concurrently.
-                Err(error) if error.kind() == ErrorKind::NotFound => {}
-                removed => removed?,
-            }
+            self.remove(&old.name)?;
         }
         Ok(())
+    }
+
+    /// The file may be gone: the producer and the receiver rotate concurrently.
+    fn remove(&self, name: &str) -> io::Result<()> {
+        hepto_base::atomic_file::remove(&self.path(name))?;
+        self.label_file(name).remove()
     }
 
     /// Returns the temporary name for an incoming snapshot with this digest.

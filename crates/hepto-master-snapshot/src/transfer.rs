@@ -17,7 +17,7 @@ use hepto_rpc::{Rejection, Request, Route, access};
 use serde::{Deserialize, Serialize};
 
 use crate::status::MasterSnapshot;
-use crate::store::{self, MasterSnapshotStore};
+use crate::store::{self, Label, MasterSnapshotStore};
 
 /// The version of an offer.
 pub const VERSION: u32 = 1;
@@ -41,6 +41,8 @@ pub struct Offer {
     /// If set, this only queries whether the agent has the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub check: bool,
+    #[serde(default)]
+    pub label: Label,
 }
 
 impl Request for Offer {
@@ -60,6 +62,7 @@ impl Offer {
             size: snapshot.size,
             digest: store::digest(&mut File::open(store.path(&snapshot.name))?)?,
             check: false,
+            label: store.label(&snapshot.name),
         })
     }
 }

@@ -39,6 +39,10 @@ const DAY: u64 = 24 * 3600;
 
 /// Stores or checks a master snapshot. The receiver may first read its copy from a slow disk.
 pub const MASTER_SNAPSHOT: Rule = rule("master_snapshot", Masters, 1024, 120);
+/// Lists a master's snapshots, and probes that master.
+pub const MASTER_SNAPSHOT_LIST: Rule = rule("list_master_snapshots", Members, 1024, 20);
+/// Reads a master snapshot, which only the operator can decrypt.
+pub const MASTER_SNAPSHOT_READ: Rule = rule("read_master_snapshot", Members, 1024, 30);
 
 /// Delivers volume assignments, and returns the node's report.
 pub const VOLUME_SYNC: Rule = rule("sync", Masters, 4 << 20, 30);

@@ -46,6 +46,12 @@ impl Route {
         Ok((connection.receive_response(R::RULE)?, connection))
     }
 
+    /// Whether a node of any release accepts or refuses a connection before the timeout. Blocks.
+    pub fn is_reachable(self) -> bool {
+        let result = Connection::connect(self.source, (self.target, STREAM_PORT).into());
+        matches!(result, Ok(_) | Err(Error::Refused))
+    }
+
     async fn exchange(self, request: &[u8], timeout: Duration) -> Result<Envelope, Error> {
         let socket = match self.source {
             IpAddr::V4(_) => TcpSocket::new_v4()?,

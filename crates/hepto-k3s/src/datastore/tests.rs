@@ -233,3 +233,39 @@ fn restore_bumps_revision() {
         1
     );
 }
+
+fn create_kine(path: &Path) -> Connection {
+    let connection = Connection::open(path).unwrap();
+    let schema = "CREATE TABLE kine (id INTEGER PRIMARY KEY, name, created, deleted,
+                      create_revision, prev_revision, lease, value, old_value);
+                  INSERT INTO kine (name, value) VALUES ('compact_rev_key', zeroblob(50000))";
+    connection.execute_batch(schema).unwrap();
+    connection
+}
+
+#[test]
+fn higher_generation_gets_higher_revisions() {
+    let directory = tempfile::tempdir().unwrap();
+    let revisions = [0, 1 << 32, (1 << 32) + 1000, u64::MAX].map(|generation| {
+        let path = directory.path().join(generation.to_string());
+        let kine = create_kine(&path);
+        bump_revision_for(&path, generation).unwrap();
+        let query = "SELECT max(prev_revision) FROM kine";
+        kine.query_row(query, [], |row| row.get::<_, i64>(0))
+            .unwrap()
+    });
+    assert!(revisions.is_sorted_by(|loser, winner| loser + 10_000_000 < *winner));
+}
+
+#[test]
+fn damage_is_found_in_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("state.db");
+    create_kine(&path);
+    let mut bytes = fs::read(&path).unwrap();
+    let verify = |bytes: &[u8]| verify_in_memory(&mut &*bytes, bytes.len() as u64, &path);
+    verify(&bytes).unwrap();
+    assert!(verify(&[]).is_err() && verify(&bytes[..8192]).is_err());
+    bytes[8192..12288].fill(0);
+    assert!(matches!(verify(&bytes), Err(Error::Corrupt { .. })));
+}

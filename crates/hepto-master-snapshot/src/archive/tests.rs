@@ -51,7 +51,6 @@ impl Fixture {
         )
         .unwrap();
         put(dir.path(), "copy.db", 0o600, &vec![7; 300_000]);
-        put(dir.path(), "node.toml", 0o644, b"[node]\n");
         put(
             dir.path(),
             "overlay.key",
@@ -69,7 +68,7 @@ impl Fixture {
             metadata,
             directory: &root.join("grumpy"),
             datastore: &root.join("copy.db"),
-            config: &root.join("node.toml"),
+            config: b"\xef\xbb\xbf[node]\n",
             overlay_key: &root.join("overlay.key"),
             cluster_key: KEY,
         };
@@ -121,6 +120,7 @@ fn metadata() -> Metadata {
         created_at: Timestamp(1_795_539_620),
         version: "0.1.0".into(),
         identity: "fingerprint".into(),
+        generation: Some(3),
     }
 }
 
@@ -333,4 +333,66 @@ fn forged_archives_are_rejected() {
             kind = "Block"
         )
     );
+}
+
+#[test]
+fn snapshots_of_all_releases_pass_inspection() {
+    for release in ["e9b63ff", "3661291", "d45c194"] {
+        let directory = Path::new("../../tests/released").join(release);
+        let keys = fs::read_to_string(directory.join("operator.key")).unwrap();
+        let keys = hepto_age::Identity::in_file(&keys).unwrap();
+        let bytes = fs::read(directory.join("master.age")).unwrap();
+        let contents = inspect(&bytes[..], &keys, &|_key| true, true).unwrap();
+        assert!(contents.config.contains("[cluster]") && !contents.peer_store.is_empty());
+        let error = inspect(&bytes[..bytes.len() - 100], &keys, &|_key| true, true).unwrap_err();
+        assert!(
+            matches!(error, Error::Age(hepto_age::Error::Corrupted)),
+            "{error:?}"
+        );
+    }
+}
+
+#[test]
+fn inspection_checks_the_key_before_the_datastore() {
+    let fixture = Fixture::new();
+    for format in [1, 2] {
+        let snapshot = fixture.snapshot(Metadata {
+            format,
+            ..metadata()
+        });
+        let run = |expected: &str, check| {
+            inspect(&snapshot[..], &fixture.keys, &|key| key == expected, check)
+        };
+        let contents = run(KEY, false).unwrap();
+        assert_eq!(
+            (&*contents.config, &contents.peer_store[..]),
+            ("[node]\n", &b"book"[..])
+        );
+        assert!((300_000..301_000).contains(&contents.unpacked_bytes));
+        assert!(matches!(run("another", true), Err(Error::Unauthenticated)));
+        assert!(matches!(run(KEY, true), Err(Error::Datastore(_))));
+    }
+}
+
+#[test]
+fn inspection_rejects_a_false_proof_and_a_late_or_second_key() {
+    let (fixture, text) = (Fixture::new(), serde_json::to_string(&metadata()).unwrap());
+    let rejection = |names: &[&str]| {
+        let forged = fixture.forged(|tar| {
+            file(tar, METADATA_ENTRY, &text);
+            names.iter().for_each(|name| file(tar, name, KEY));
+            file(tar, MAC_ENTRY, &"0".repeat(64));
+        });
+        inspect(&forged[..], &fixture.keys, &|_key| true, false).unwrap_err()
+    };
+    assert!(matches!(
+        rejection(&[OVERLAY_KEY, CLUSTER_KEY]),
+        Error::Unauthenticated
+    ));
+    for second in [CLUSTER_KEY, CONFIG] {
+        assert!(matches!(
+            rejection(&[OVERLAY_KEY, second, CLUSTER_KEY]),
+            Error::Malformed(_)
+        ));
+    }
 }

@@ -188,3 +188,26 @@ fn check_understands_agents_of_earlier_releases() {
         });
     }
 }
+
+#[test]
+fn interim_snapshot_gets_only_the_space_that_the_history_leaves() {
+    let pair = Pair::new();
+    pair.send(&pair.offer(SPACE as usize - 1000), FAST).unwrap();
+    for size in [1000, 1000, 1001] {
+        let mut offer = pair.offer(size);
+        offer.label.interim = true;
+        assert_eq!(pair.send(&offer, FAST).is_ok(), size == 1000);
+        assert_eq!(pair.agent.store.list().len(), 2);
+    }
+}
+
+#[test]
+fn copy_from_before_an_upgrade_gets_its_label_without_a_transfer() {
+    let pair = Pair::new();
+    let mut offer = pair.offer(1000);
+    pair.send(&offer, FAST).unwrap();
+    offer.label.generation = 7;
+    assert_eq!(check(pair.route, &offer).unwrap(), CopyState::Missing);
+    assert!(pair.send(&offer, FAST).unwrap().is_empty());
+    assert_eq!(check(pair.route, &offer).unwrap(), CopyState::Intact);
+}

@@ -160,3 +160,47 @@ fn retention_is_per_master_and_keeps_each_latest() {
     store.commit(".draft", &last, tight).unwrap();
     assert_eq!(names(&store), [gone[1].clone(), left[6].clone(), last]);
 }
+
+fn put_labeled(store: &MasterSnapshotStore, second: u64, generation: u64, interim: bool) -> String {
+    let master = "grumpy".parse().unwrap();
+    let name = name(&master, Timestamp(1_800_000_000 + second));
+    store
+        .set_label(
+            &master,
+            &name,
+            &Label {
+                generation,
+                interim,
+            },
+        )
+        .unwrap();
+    put(store, second, 10, Retention { keep: 2, space: 20 })
+}
+
+#[test]
+fn interim_snapshot_replaces_only_its_predecessor() {
+    let (_dir, store) = store();
+    let all = [0, 1, 2, 4].map(|second| put_labeled(&store, second, 0, second > 1));
+    assert_eq!(names(&store), [&*all[0], &all[1], &all[3]]);
+    let late = put_labeled(&store, 3, 0, false);
+    assert_eq!(names(&store), [&*all[1], &late, &all[3]]);
+    let scheduled = put_labeled(&store, 5, 0, false);
+    assert_eq!(names(&store), [late, scheduled]);
+    assert_eq!(
+        fs::read_dir(&store.dir).unwrap().count(),
+        2,
+        "no label is left"
+    );
+}
+
+#[test]
+fn loser_with_a_fast_clock_does_not_displace_the_winner() {
+    let (_dir, store) = store();
+    for second in [900, 901, 902] {
+        put_labeled(&store, second, 7, second == 902);
+    }
+    let winner = [1, 2].map(|second| put_labeled(&store, second, 8, false));
+    assert_eq!(names(&store), winner);
+    let new_identity = put_labeled(&store, 3, 0, false);
+    assert_eq!(names(&store), [&*winner[1], &new_identity]);
+}

@@ -15,6 +15,14 @@ pub(super) fn text(status: &MasterSnapshotStatus) -> String {
         [] => {}
         on => text += &format!(", on {}", on.join(", ")),
     }
+    if let Some(interim) = &status.interim {
+        text += &format!("; interim {} ago", duration(interim.age_s));
+        match interim.on.as_slice() {
+            [] if status.wanted > 0 => text += ", on no agent yet",
+            [] => {}
+            on => text += &format!(", on {}", on.join(", ")),
+        }
+    }
     if status.kept > 1 {
         text += &format!("; {} kept here, {}", status.kept, bytes(status.bytes));
     }

@@ -210,6 +210,7 @@ pub(crate) fn sample() -> Status {
             ..LimitsStatus::default()
         },
         master_snapshot: Some(MasterSnapshotStatus {
+            interim: None,
             last: Some("grumpy-20261124T170020Z.age".into()),
             age_s: Some(7_300),
             size: Some(34_000_000),

@@ -1,0 +1,121 @@
+//! Decides when a change needs an interim snapshot, between the scheduled ones.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::time::{Duration, Instant, SystemTime};
+
+use hepto_k3s::datastore;
+use hepto_mesh::core::Saved;
+
+use crate::create::Job;
+
+/// A snapshot follows one poll after a change was found, so that it includes what controllers make
+/// of the change.
+const POLL_INTERVAL: Duration = Duration::from_secs(20);
+/// The burst and the refill interval of the snapshots that one object causes. An object that changes
+/// forever stays far below the total limit, and so does not delay a person's changes.
+const OBJECT_LIMIT: Limit = (12, Duration::from_secs(1800));
+const TOTAL_LIMIT: Limit = (60, Duration::from_secs(600));
+/// Further objects are subject only to the total limit.
+const MAX_TRACKED_OBJECTS: usize = 512;
+
+type Limit = (u32, Duration);
+
+/// A token bucket, as the time at which it is full again.
+struct Bucket(Instant);
+
+impl Bucket {
+    fn has_token(&self, (burst, refill): Limit, now: Instant) -> bool {
+        self.0 <= now + refill * (burst - 1)
+    }
+
+    fn take(&mut self, (burst, refill): Limit, now: Instant) {
+        self.0 = (self.0.max(now) + refill).min(now + refill * burst);
+    }
+}
+
+/// The changes that no snapshot contains yet. A limit defers them, but never drops them.
+pub struct Changes {
+    pub next_poll: Instant,
+    total: Bucket,
+    /// The objects that changed recently, and whether they have since the last snapshot.
+    objects: BTreeMap<String, (Bucket, bool)>,
+    has_other_change: bool,
+    revision: Option<i64>,
+    peer_store_modified: Option<SystemTime>,
+    membership: Option<String>,
+}
+
+impl Changes {
+    /// A start counts as a change: the config may differ, and k3s may have run meanwhile.
+    pub fn new(now: Instant) -> Changes {
+        Changes {
+            next_poll: now,
+            total: Bucket(now),
+            objects: BTreeMap::new(),
+            has_other_change: false,
+            revision: None,
+            peer_store_modified: None,
+            membership: None,
+        }
+    }
+
+    /// Reads what was written to the datastore and the peer store since the last poll.
+    pub fn poll(&mut self, job: &Job, now: Instant) {
+        self.next_poll = now + POLL_INTERVAL;
+        let path = datastore::path(&job.directory);
+        // Without a WAL, k3s is stopped or uses etcd. Opening the database would create one.
+        if path.with_extension("db-wal").exists() {
+            match datastore::changes::scan(&path, self.revision, &mut |key| self.record(key, now)) {
+                Ok(revision) => self.revision = Some(revision),
+                Err(error) => tracing::debug!(%error, "cannot read the datastore's changes"),
+            }
+        }
+        let path = job.directory.join("mesh/book");
+        let modified = fs::metadata(&path).and_then(|file| file.modified()).ok();
+        if modified != self.peer_store_modified
+            && let Ok(bytes) = fs::read(path).map(zeroize::Zeroizing::new)
+            && let Ok(saved) = Saved::decode(&bytes, &job.cluster)
+        {
+            let members = (saved.members.iter()).map(|peer| &peer.record.content().identity[..]);
+            let statements = saved.log.iter().map(|entry| entry.statement.raw());
+            let parts = Vec::from_iter(members.chain(statements)).concat();
+            let membership = crate::store::digest(&mut &parts[..]).ok();
+            self.has_other_change |= membership != self.membership;
+            (self.peer_store_modified, self.membership) = (modified, membership);
+        }
+    }
+
+    fn record(&mut self, key: &str, now: Instant) {
+        tracing::debug!(key, "a change needs a snapshot");
+        if let Some((_, is_changed)) = self.objects.get_mut(key) {
+            *is_changed = true;
+        } else if self.objects.len() < MAX_TRACKED_OBJECTS {
+            self.objects.insert(key.into(), (Bucket(now), true));
+        } else {
+            self.has_other_change = true;
+        }
+    }
+
+    /// Whether there is a change for which the limits allow a snapshot.
+    pub fn is_due(&self, now: Instant) -> bool {
+        let is_object_due = (self.objects.values())
+            .any(|(bucket, is_changed)| *is_changed && bucket.has_token(OBJECT_LIMIT, now));
+        (is_object_due || self.has_other_change) && self.total.has_token(TOTAL_LIMIT, now)
+    }
+
+    /// Records a snapshot of either kind, which contains the changes up to the last poll.
+    pub fn on_snapshot(&mut self, now: Instant) {
+        self.total.take(TOTAL_LIMIT, now);
+        self.has_other_change = false;
+        self.objects.retain(|_, (bucket, is_changed)| {
+            if std::mem::take(is_changed) {
+                bucket.take(OBJECT_LIMIT, now);
+            }
+            bucket.0 > now
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;
