@@ -19,6 +19,7 @@ mod sequences;
 mod stand_in;
 mod steps;
 mod switchover;
+mod takeover;
 
 use std::time::Duration;
 

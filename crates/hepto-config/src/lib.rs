@@ -45,7 +45,10 @@ use ipnet::IpNet;
 use crate::paths::RunDirectory;
 
 pub use anchor::{anchor_text, literal_anchor};
-pub use check::{check_portable, check_portable_with, default_ipv4_networks, describe_interfaces};
+pub use check::{
+    MIN_MASTER_MEMORY, check_portable, check_portable_with, default_ipv4_networks,
+    describe_interfaces,
+};
 pub use config_path::{config_path, is_same_file};
 pub use ddns::Ddns;
 pub use defaults::{DEFAULT_PORT, DEFAULT_STORAGE};

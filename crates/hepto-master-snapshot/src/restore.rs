@@ -12,21 +12,35 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::Timestamp;
 use hepto_base::atomic_file;
-use hepto_config::secret_file::quote;
+use hepto_config::secret_file::{SystemRandom, quote};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::{cluster_reset, datastore, etcd_snapshot};
+use hepto_mesh::core::{KnownMaster, Succession};
 use hepto_mesh::identity::Identity;
+use rand_core::Rng;
+use zeroize::Zeroizing;
 
 use super::archive::{self, Contents, Datastore};
 use super::store::{MasterSnapshotStore, parse_name};
 use crate::status::MasterSnapshot;
 
-/// The file in a node's directory that records the time of its last restore.
+/// The file in a node's directory that records the generation of its last restore.
 const RESTORED: &str = "mesh/restored";
+/// The peer store in a node's directory.
+pub const PEER_STORE: &str = "mesh/book";
 
 /// 2025-01-01. An earlier time means that the clock is not set.
 const MIN_PLAUSIBLE_TIME: u64 = 1_735_689_600;
+
+/// What the surviving nodes know, which may be newer than the snapshot.
+#[derive(Default)]
+pub struct Survivors {
+    /// The peer store of an agent on this machine.
+    pub peer_store: Option<Zeroizing<Vec<u8>>>,
+    /// The number of nodes that responded.
+    pub reachable: usize,
+}
 
 /// The result of a restore.
 #[derive(Debug)]
@@ -102,6 +116,7 @@ pub fn restore<L>(
     config: &Config,
     file: &Path,
     keys: &[hepto_age::Identity],
+    survivors: &Survivors,
     force: bool,
     lock: impl FnOnce(&Path) -> Result<L, Diagnostic>,
 ) -> Result<Restored, Diagnostic> {
@@ -131,6 +146,7 @@ pub fn restore<L>(
         cluster_key.expose(),
         &staging,
         &contents,
+        survivors,
     )
     .and_then(|()| swap_into_place(&staging, &directory));
     let backup = match restored {
@@ -150,8 +166,8 @@ pub fn restore<L>(
     })
 }
 
-/// Returns the time of the node's last restore in seconds since the Unix epoch, or 0 if there was
-/// none.
+/// Returns the generation of the node's last restore, or 0 if there was none. Earlier releases
+/// stored a Unix time.
 ///
 /// If a power loss emptied the file, its modification time is used, because it is written only
 /// once.
@@ -195,6 +211,14 @@ pub fn restored_at(config: &Config) -> Result<u64, Diagnostic> {
             file
         )),
     }
+}
+
+/// Returns the highest generation that the node's storage records, or 0 without storage.
+pub fn generation(config: &Config) -> u64 {
+    let store = fs::read(config.node_directory().join(PEER_STORE)).unwrap_or_default();
+    let known = KnownMaster::read(&store, &config.cluster.name, &config.node.name);
+    let restored = restored_at(config).unwrap_or(0);
+    known.map_or(restored, |known| known.generation.max(restored))
 }
 
 fn check_matches_config(config: &Config, contents: &Contents) -> Result<(), Diagnostic> {
@@ -247,6 +271,7 @@ fn stage(
     cluster_key: &str,
     staging: &Path,
     contents: &Contents,
+    survivors: &Survivors,
 ) -> Result<(), Diagnostic> {
     let created = match fs::remove_dir_all(staging) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -265,29 +290,54 @@ fn stage(
             file = file.display()
         ));
     }
-    // Among machines with the same identity, the most recently restored one wins. The lower bound
-    // guards against an unset clock.
-    let restored_at = Timestamp::now().0.max(contents.metadata.created_at.0 + 1);
-    let mut builder = DirBuilder::new();
-    builder.recursive(true).mode(0o700);
-    builder
-        .create(staging.join("mesh"))
-        .and_then(|()| fs::write(staging.join(RESTORED), format!("{restored_at}\n")))
+    let generation = supersede(config, staging, contents, survivors)
         .map_err(|error| write_error(staging, &error))?;
     match contents.kind {
         // Running agents may have seen later revisions.
-        Datastore::Sqlite => datastore::bump_revision(&datastore)?,
+        Datastore::Sqlite => datastore::bump_revision_for(&datastore, generation)?,
         // k3s restores etcd from it at the next start, and the other masters rejoin.
         Datastore::Etcd => {
             etcd_snapshot::verify(&datastore)?;
+            // The lower bound guards against an unset clock.
+            let now = Timestamp::now().0.max(contents.metadata.created_at.0 + 1);
             let known = [staging, &config.node_directory()].map(cluster_reset::last_reset_at);
             let before = known.into_iter().max().unwrap_or(0);
-            cluster_reset::request(staging, restored_at.max(before + 1))?;
+            cluster_reset::request(staging, now.max(before + 1))?;
         }
     }
     let synced =
         File::open(&config.node.storage).and_then(|storage| Ok(rustix::fs::syncfs(&storage)?));
     synced.map_err(|error| write_error(staging, &error))
+}
+
+/// Gives the staged node the survivors' decisions, and a generation above that of every known
+/// machine with its identity. Returns that generation.
+fn supersede(
+    config: &Config,
+    staging: &Path,
+    contents: &Contents,
+    survivors: &Survivors,
+) -> io::Result<u64> {
+    let succession = Succession {
+        cluster: &config.cluster.name,
+        master: &config.node.name,
+        snapshot: &contents.peer_store,
+        agent: survivors.peer_store.as_ref().map(|bytes| bytes.as_slice()),
+        known_generation: generation(config).max(contents.metadata.generation.unwrap_or(0)),
+        reachable: survivors.reachable,
+        random: SystemRandom.next_u32(),
+    };
+    let (peer_store, generation) = succession.prepare();
+    let mut builder = DirBuilder::new();
+    builder
+        .recursive(true)
+        .mode(0o700)
+        .create(staging.join("mesh"))?;
+    if !peer_store.is_empty() {
+        atomic_file::write(&staging.join(PEER_STORE), 0o600, &peer_store)?;
+    }
+    fs::write(staging.join(RESTORED), format!("{generation}\n"))?;
+    Ok(generation)
 }
 
 /// Renames the staging directory into place. Returns the new path of the previous storage.

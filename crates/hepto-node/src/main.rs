@@ -38,6 +38,7 @@ mod path_mtu;
 mod preflight;
 mod setup;
 mod systemd;
+mod takeover;
 mod uninstall;
 mod volumes;
 

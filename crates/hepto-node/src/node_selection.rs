@@ -3,16 +3,20 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::iter;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use hepto_base::name::NodeName;
+use hepto_config::Config;
 use hepto_config::paths::{RUN_ROOT, RunDirectory};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_net::{Netns, namespace, stable_address};
 
 use crate::control::Client;
-use crate::state::RunRecord;
+use crate::state::{RunRecord, config_copy};
 use crate::status::Status;
 use crate::status::format::join;
 
@@ -110,6 +114,65 @@ pub fn resolve(target: &Target) -> Result<RunDirectory, Diagnostic> {
     }
 }
 
+/// Like [`resolve`], for a command that is meant for a master: if several nodes of one cluster run
+/// here, it selects the only master among them.
+pub fn resolve_master(target: &Target) -> Result<RunDirectory, Diagnostic> {
+    if target.config.is_none()
+        && target.node.is_none()
+        && let Some(master) = only_master(running_nodes()?)
+    {
+        return Ok(master);
+    }
+    resolve(target)
+}
+
+fn only_master(mut nodes: Vec<RunDirectory>) -> Option<RunDirectory> {
+    let is_one_cluster = nodes.iter().all(|run| run.cluster == nodes[0].cluster);
+    nodes.retain(is_master);
+    nodes.pop().filter(|_| is_one_cluster && nodes.is_empty())
+}
+
+/// Whether the node runs as a master.
+pub fn is_master(run: &RunDirectory) -> bool {
+    hepto_config::read_table(&config_copy(&run.path))
+        .is_ok_and(|table| hepto_config::masters_in(&table).contains(&run.node.as_str()))
+}
+
+/// Returns the config that the node runs with, and its settings as written. The file may have
+/// changed since.
+pub fn running_config(run: &RunDirectory) -> anyhow::Result<(Config, toml::Table)> {
+    let copy = config_copy(&run.path);
+    let path = RunRecord::read(&run.path).map_or_else(|| copy.clone(), |record| record.config);
+    let table = hepto_config::read_table(&copy)?;
+    let (config, _) = hepto_config::read_from_copy(&path, &copy).map_err(|report| {
+        anyhow::anyhow!(join(
+            report
+                .diagnostics
+                .iter()
+                .map(|error| error.diagnostic.message())
+        ))
+    })?;
+    Ok((config, table))
+}
+
+/// Returns the overlay addresses of all members, starting with the node's own.
+pub fn members(run: &RunDirectory) -> anyhow::Result<Vec<(NodeName, Vec<IpAddr>)>> {
+    let mut client = connect(run)?;
+    let mut members = vec![(run.node.parse()?, client.status()?.mesh.addresses)];
+    for peer in client.peers()? {
+        members.push((peer.name.parse()?, peer.addresses));
+    }
+    Ok(members)
+}
+
+/// Returns a handle for entering the node's network namespace.
+pub fn network_entry(node: &RunDirectory) -> anyhow::Result<Netns> {
+    let marker = stable_address::marker(&node.cluster, &node.node);
+    let name = node.namespace_name();
+    let entry = namespace::find(&name, &marker).map_err(Diagnostic::from)?;
+    entry.ok_or_else(|| diagnostic!(E_EXEC_NO_NETWORK::no_namespace, node = node.name()).into())
+}
+
 fn find_by_config(root: &Path, config: &Path) -> Result<RunDirectory, Diagnostic> {
     let runs_from = |run: &RunDirectory| {
         RunRecord::read(&run.path)
@@ -203,6 +266,26 @@ mod tests {
             .iter()
             .for_each(|node| fs::create_dir(root.path().join(node)).unwrap());
         root
+    }
+
+    #[test]
+    fn master_is_selected_only_if_it_is_alone_among_nodes_of_one_cluster() {
+        let root = tempfile::tempdir().unwrap();
+        let node = |cluster, name| {
+            let run = RunDirectory::under(root.path(), cluster, name);
+            fs::create_dir_all(&run.path).unwrap();
+            fs::write(
+                config_copy(&run.path),
+                "cluster.masters = ['mars', 'pluto']",
+            )
+            .unwrap();
+            run
+        };
+        let beside_mars = |other| only_master(vec![node("a", "mars"), other]);
+        assert_eq!(beside_mars(node("a", "venus")), Some(node("a", "mars")));
+        assert_eq!(beside_mars(node("a", "pluto")), None);
+        assert_eq!(beside_mars(node("b", "venus")), None);
+        assert_eq!(only_master(Vec::new()), None);
     }
 
     #[test]

@@ -239,7 +239,7 @@ pub fn lock_for_cleanup(record: &RunRecord) -> Result<Option<Flock<File>>, Diagn
 }
 
 /// Marker file in the node directory: the node has moved to another machine.
-const MOVED_MARKER: &str = "moved";
+pub const MOVED_MARKER: &str = "moved";
 
 /// Marks the node as moved, so that no later start on this machine disturbs it.
 ///

@@ -23,9 +23,13 @@ impl Cluster {
     /// Creates the namespace [`BLOG`], its claims on venus and its pod, and waits for a write. The
     /// last claim must be `data`.
     pub fn deploy(&self, annotations: &Value, claims: &[&str]) {
+        self.deploy_on("venus", annotations, claims);
+    }
+
+    pub fn deploy_on(&self, node: &str, annotations: &Value, claims: &[&str]) {
         self.create_namespace(BLOG, annotations);
         for claim in claims {
-            self.create_volume(&format!("{BLOG}/{claim}"), &json!({}));
+            self.create_volume_on(node, &format!("{BLOG}/{claim}"), &json!({}));
         }
         let source =
             |it: &&str| json!({ "name": it, "persistentVolumeClaim": { "claimName": it } });
@@ -39,7 +43,7 @@ impl Cluster {
             "replicas": 1, "template": { "spec": { "containers": containers, "volumes": sources } },
         } });
         self.api("POST", STATEFUL_SETS, &set).expect("create");
-        self.wait_for_write("venus");
+        self.wait_for_write(node);
     }
 
     pub fn create_namespace(&self, name: &str, annotations: &Value) {

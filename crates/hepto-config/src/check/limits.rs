@@ -12,7 +12,8 @@ use crate::file::{BandwidthValue, LimitsSection, Spanned};
 /// The k3s documentation requires 512 MB for an agent. A server with its datastore needs about
 /// twice that before any pod runs.
 const MIN_MEMORY: u64 = 512 << 20;
-const MIN_MASTER_MEMORY: u64 = 1 << 30;
+/// The memory that a master needs, in bytes.
+pub const MIN_MASTER_MEMORY: u64 = 1 << 30;
 /// In millicores. The kubelet alone uses about 100, and loses its lease if throttled.
 const MIN_MILLICORES: u32 = 250;
 /// The largest `CONFIG_NR_CPUS` on x86-64.
@@ -30,6 +31,51 @@ const MAX_DISK: u64 = 1 << 50;
 const MIN_RATE: u64 = 1_000_000;
 /// In bits per second. The kernel's traffic class stores bytes per second in 32 bits.
 const MAX_RATE: u64 = 32_000_000_000;
+
+impl Limits {
+    /// Divides an agent's limits between a master on its machine and itself, in this order. The
+    /// master gets a third, or its minimum.
+    ///
+    /// # Errors
+    /// The key of a limit that is too low for both.
+    pub fn share_with_master(&self) -> Result<[Limits; 2], &'static str> {
+        let split = |key, total: Option<u64>, master_min: u64, agent_min: u64, unit: u64| {
+            let Some(total) = total else {
+                return Ok([None; 2]);
+            };
+            let master = master_min.max(total / 3 / unit * unit);
+            if total < master + agent_min {
+                return Err(key);
+            }
+            Ok([Some(master), Some(total - master)])
+        };
+        let count = |key, total: Option<u32>, min: u32| {
+            let shares = split(key, total.map(u64::from), min.into(), min.into(), 1);
+            shares.map(|shares| shares.map(|share| u32::try_from(share?).ok()))
+        };
+        let memory = split(
+            "memory",
+            self.memory,
+            MIN_MASTER_MEMORY,
+            MIN_MEMORY,
+            1 << 20,
+        )?;
+        let cpu = count("cpu", self.cpu, MIN_MILLICORES)?;
+        let pids = count("pids", self.pids, MIN_PIDS)?;
+        let disk = split("disk", self.disk, MIN_DISK, MIN_DISK, 1 << 30)?;
+        let up = split("bandwidth", self.up, MIN_RATE, MIN_RATE, MIN_RATE)?;
+        let down = split("bandwidth", self.down, MIN_RATE, MIN_RATE, MIN_RATE)?;
+        Ok([0, 1].map(|node| Limits {
+            memory: memory[node],
+            cpu: cpu[node],
+            pids: pids[node],
+            disk: disk[node],
+            up: up[node],
+            down: down[node],
+            auto_shaping: self.auto_shaping,
+        }))
+    }
+}
 
 pub(super) fn limits(
     file: &LimitsSection,

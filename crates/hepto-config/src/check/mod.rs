@@ -39,6 +39,7 @@ use super::mention::{Mention, render_mentions};
 use super::{Config, FirewallMode, example, example_line, syntax};
 
 pub use cluster_networks::default_ipv4_networks;
+pub use limits::MIN_MASTER_MEMORY;
 pub use network::describe_interfaces;
 pub use shared_settings::shared;
 

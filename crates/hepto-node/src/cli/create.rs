@@ -69,7 +69,8 @@ pub fn run(args: CreateArgs) -> anyhow::Result<ExitCode> {
     }
     let request = Request {
         names: (args.cluster, node),
-        creates_cluster: true,
+        is_master: true,
+        taken_over: None,
         settings,
         anchors: args.anchor,
         k3s_binary,

@@ -42,7 +42,14 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     (
         "Administer Kubernetes",
-        &["kubectl", "kubeconfig", "snapshot", "restore", "recover"],
+        &[
+            "kubectl",
+            "kubeconfig",
+            "snapshot",
+            "takeover",
+            "restore",
+            "recover",
+        ],
     ),
     ("Publish websites", &["ingress"]),
     ("Back up and move application data", &["volume"]),

@@ -124,7 +124,7 @@ fn on_master<T: Send>(
     target: &Target,
     requests: impl AsyncFnOnce(Admin) -> Result<T, Diagnostic> + Send,
 ) -> anyhow::Result<T> {
-    let run = node_selection::resolve(target)?;
+    let run = node_selection::resolve_master(target)?;
     let status = node_selection::status(&run)?;
     let node = run.name();
     if status.role != Role::Master {

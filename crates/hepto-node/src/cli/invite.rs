@@ -28,7 +28,6 @@ use crate::join_token::{Format, InheritedSettings, JoinToken};
 use crate::node::replaced_key_check;
 use crate::node_selection;
 use crate::operator;
-use crate::state::{self, RunRecord};
 use crate::status::format::duration;
 
 /// 2025-01-01, which is before the first release. An earlier time means that the clock is not set.
@@ -64,7 +63,7 @@ pub struct InviteArgs {
 
 /// Prints an invitation, lists them, or takes one back.
 pub fn run(args: InviteArgs) -> anyhow::Result<ExitCode> {
-    let node = node_selection::resolve(&args.target)?;
+    let node = node_selection::resolve_master(&args.target)?;
     let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     if args.list {
@@ -184,19 +183,8 @@ fn expect_free(membership: &MembershipState, name: &NodeName) -> Result<(), Diag
 
 /// What the running node was started with: the keys, and what all nodes have alike.
 fn running_config(node: &RunDirectory) -> Result<(Config, InheritedSettings), Diagnostic> {
-    let copy = state::config_copy(&node.path);
-    let path = RunRecord::read(&node.path).map_or_else(|| copy.clone(), |record| record.config);
-    let table = hepto_config::read_table(&copy).map_err(|error| {
-        diagnostic!(E_INVITE_CONFIG::unreadable, error).with_exit(Exit::BadConfig)
-    })?;
-    let (config, _) = hepto_config::read_from_copy(&path, &copy).map_err(|report| {
-        let first = report
-            .diagnostics
-            .first()
-            .map(|first| first.diagnostic.message());
-        diagnostic!(E_INVITE_CONFIG::invalid, error = first.unwrap_or_default())
-            .with_exit(Exit::BadConfig)
-    })?;
+    let (config, table) = node_selection::running_config(node)
+        .map_err(|error| diagnostic!(E_INVITE_CONFIG::invalid, error).with_exit(Exit::BadConfig))?;
     Ok((config, InheritedSettings::of(&table)))
 }
 

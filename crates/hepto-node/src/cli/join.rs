@@ -44,7 +44,8 @@ pub fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
     expect_root(diagnostic!(E_JOIN_ROOT))?;
     let request = Request {
         names: (token.cluster.clone(), token.node.clone()),
-        creates_cluster: false,
+        is_master: false,
+        taken_over: None,
         settings: contacts::settings_with_anchors(&token),
         anchors: Vec::new(),
         k3s_binary: args.k3s.map(std::path::absolute).transpose()?,

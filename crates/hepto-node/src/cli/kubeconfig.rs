@@ -107,7 +107,7 @@ impl Display for Server {
 /// Prints the kubeconfig to stdout, and its expiry to stderr.
 pub fn run(args: &KubeconfigArgs) -> anyhow::Result<ExitCode> {
     expect_root(diagnostic!(E_KUBECONFIG_ROOT))?;
-    let node = node_selection::resolve(&args.target)?;
+    let node = node_selection::resolve_master(&args.target)?;
     // Fails on an agent, with an error that names a master.
     kubectl::server(&node)?;
     let credentials = Credentials::read(&node)?;

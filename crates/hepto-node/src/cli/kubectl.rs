@@ -39,7 +39,7 @@ pub struct KubectlArgs {
 /// Replaces this process with the node's `k3s kubectl`. It runs in the node's network namespace,
 /// with the caller's files, environment and terminal.
 pub fn run(args: KubectlArgs) -> anyhow::Result<ExitCode> {
-    let node = node_selection::resolve(&args.target)?;
+    let node = node_selection::resolve_master(&args.target)?;
     let binary = server(&node)?;
     sandbox::enter_kubectl_view(&node.namespace(), &node.path).map_err(exec::sandbox_error)?;
     match std::fs::read_to_string(KUBECONFIG) {

@@ -66,7 +66,7 @@ fn now(args: NowArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns a control client and the node's directory, or `None` if the node is not running.
 fn connect_if_running(target: &Target) -> Result<Option<(Client, PathBuf)>, Diagnostic> {
-    let node = node_selection::resolve(target)?;
+    let node = node_selection::resolve_master(target)?;
     match node_selection::connect(&node) {
         Ok(client) => Ok(RunRecord::read(&node.path).map(|record| (client, record.directory))),
         Err(error) if error.exit() == Exit::NotReady => Ok(None),

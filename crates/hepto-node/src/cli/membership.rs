@@ -49,7 +49,7 @@ pub fn run_decision(
     args: &DecisionArgs,
     decide: impl FnOnce(&MembershipState, u64) -> Result<Decision, Diagnostic>,
 ) -> anyhow::Result<ExitCode> {
-    let node = node_selection::resolve(&args.target)?;
+    let node = node_selection::resolve_master(&args.target)?;
     let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     let signer = operator::signer(&membership, &node, args.key.as_deref());

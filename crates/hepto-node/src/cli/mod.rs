@@ -37,6 +37,7 @@ pub mod schema;
 mod sign;
 mod status;
 mod stop;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod uninstall;
@@ -87,6 +88,8 @@ enum Command {
     /// Create a snapshot of a master, or list the snapshots on this node
     #[command(subcommand, name = "snapshot")]
     MasterSnapshot(master_snapshot::MasterSnapshotCommand),
+    /// Replace the lost master with this machine, and restart its applications
+    Takeover(takeover::TakeoverArgs),
     /// Restore a master on this machine from a snapshot, under the same name
     Restore(restore::RestoreArgs),
     /// Reset the cluster to this master's data after quorum is lost
@@ -263,6 +266,7 @@ pub fn main() -> ExitCode {
         Command::Join(args) => join::run(args),
         Command::ImportInventory(args) => import::run(args),
         Command::MasterSnapshot(command) => master_snapshot::run(command),
+        Command::Takeover(args) => takeover::run(args),
         Command::Restore(args) => restore::run(args),
         Command::Recover(args) => recover::run(args),
         Command::Volume(command) => volume::run(command),

@@ -64,7 +64,7 @@ pub fn run(args: MtuArgs) -> anyhow::Result<ExitCode> {
         .with_exit(Exit::BadConfig)
     })?;
     let keys = config.cluster.overlay_key.derive(&config.cluster.name);
-    let entry = ping::network_entry(&node)?;
+    let entry = node_selection::network_entry(&node)?;
     let survey = measure_all(&keys, &entry, config.mesh.port, config.network.mtu, &peers);
     print_report(args.json, &survey, || render(&survey))?;
     if survey.paths.is_empty() {

@@ -1,4 +1,4 @@
-//! The steps that `join` and `create` share: plan the node, write its files, check and start it.
+//! The steps that `create`, `join` and `takeover` share: plan the node, write its files, check and start it.
 //!
 //! Running the same command again continues after a failure at any step. An existing config is
 //! the starting point, and only keys that a new option or a new token changes are rewritten.
@@ -15,7 +15,7 @@ use anyhow::Context;
 use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use hepto_base::name::{ClusterName, NodeName};
-use hepto_config::Mode;
+use hepto_config::{DEFAULT_PORT, Mode};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::acquire::EMBEDDED;
 use hepto_net::{Connection, arp};
@@ -26,8 +26,8 @@ use super::{Target, print};
 use crate::join_token::InheritedSettings;
 use crate::setup::{
     Address, BACKUP_QUESTION, Draft, Files, INGRESS_QUESTION, LocalNodes, Machine, Options, Plan,
-    Progress, Redeemed, Reply, apply_changes, cluster_networks, parse_backup_space, prompt,
-    summary,
+    Progress, Redeemed, Reply, apply_changes, cluster_networks, fill_in, parse_backup_space,
+    prompt, summary,
 };
 use crate::state;
 use crate::systemd::CONFIG_DIR;
@@ -84,10 +84,12 @@ fn mode_parser() -> impl TypedValueParser<Value = Mode> {
     .map(|name| Mode::from_name(&name).expect("clap accepts only the names above"))
 }
 
-/// What differs between `create` and `join`.
+/// What differs between the commands.
 pub struct Request {
     pub names: (ClusterName, NodeName),
-    pub creates_cluster: bool,
+    pub is_master: bool,
+    /// For `takeover`: further settings, from the lost master and the local agent.
+    pub taken_over: Option<Table>,
     /// From the options of `create`, or from the join token.
     pub settings: InheritedSettings,
     pub anchors: Vec<String>,
@@ -111,7 +113,8 @@ pub struct NewNode {
     pub files: Files,
     pub progress: Progress,
     pub local_nodes: LocalNodes,
-    creates_cluster: bool,
+    taken_over: Option<Table>,
+    is_master: bool,
     needs_ipv6: bool,
     existing: Option<Existing>,
     connections: Vec<Connection>,
@@ -127,7 +130,7 @@ impl NewNode {
     /// `E-SETUP-TAKEN` if the config file is another node's.
     pub fn new(request: Request, args: SetupArgs) -> anyhow::Result<NewNode> {
         let folder = std::path::absolute(&args.out)?;
-        let files = Files::new(&folder, request.names, request.creates_cluster);
+        let files = Files::new(&folder, request.names, request.is_master);
         let local_nodes = LocalNodes::read(&folder, &files.config);
         let options = Options {
             interface: args.interface,
@@ -143,14 +146,15 @@ impl NewNode {
             ingress: args.ingress.then_some(true),
         };
         let mut new = NewNode {
-            plan: Plan::new(request.creates_cluster, local_nodes.free_port()),
+            plan: Plan::new(request.is_master, local_nodes.free_port(DEFAULT_PORT)),
             progress: Progress {
                 options: options.clone(),
                 settings: request.settings.to_table(),
                 ..Progress::default()
             },
             settings: request.settings,
-            creates_cluster: request.creates_cluster,
+            is_master: request.is_master,
+            taken_over: request.taken_over,
             needs_ipv6: request.needs_ipv6,
             existing: None,
             connections: hepto_net::connections().map_err(Diagnostic::from)?,
@@ -168,20 +172,25 @@ impl NewNode {
     /// Starts from an existing config, and keeps only the inputs that are new in this run.
     fn resume(&mut self, config: &Table) -> io::Result<()> {
         let requested = std::mem::replace(&mut self.settings, InheritedSettings::of(config));
-        if self.creates_cluster {
+        if self.is_master {
             // They are part of the plan.
             self.settings.remove("cluster.anchors");
         }
-        self.plan = Plan::from_config(config, self.creates_cluster);
+        self.plan = Plan::from_config(config, self.is_master);
         self.files.follow(config);
         self.existing = Some(Existing {
             text: hepto_config::read_text(&self.files.config)?,
-            draft: self.with_draft(|draft| draft.table()),
+            draft: self.draft_table(),
         });
+        // The plan has only this home's anchors.
+        let others = InheritedSettings::of(&self.taken_over.clone().unwrap_or_default());
+        if let Some(anchors) = &mut self.plan.anchors {
+            anchors.retain(|anchor| others.texts("cluster.anchors").all(|other| other != anchor));
+        }
         let earlier = Progress::read(&self.files.config);
         let applied = (earlier.as_ref()).map(|it| InheritedSettings::of(&it.settings));
         let current = std::mem::take(&mut self.settings);
-        self.settings = match (self.creates_cluster, applied) {
+        self.settings = match (self.is_master, applied) {
             (true, applied) => {
                 let changed = requested.changed_since(&applied.unwrap_or_default());
                 if changed.get("k3s.version").is_some() {
@@ -194,7 +203,7 @@ impl NewNode {
         };
         let Some(earlier) = earlier else {
             let has_keys = self.files.has_key(&self.files.overlay);
-            self.progress.redeemed = (has_keys && !self.creates_cluster).then(|| Redeemed {
+            self.progress.redeemed = (has_keys && !self.is_master).then(|| Redeemed {
                 token: None,
                 storage: self.plan.storage.clone(),
             });
@@ -303,21 +312,17 @@ impl NewNode {
         if !io::stdin().is_terminal() {
             return Err(diagnostic!(E_SETUP_ASK).with_exit(Exit::Usage).into());
         }
-        if self.settings.is_k3s_enabled() && self.plan.backup_space.is_none() {
+        let asks_for_offers = self.settings.is_k3s_enabled() && self.taken_over.is_none();
+        if asks_for_offers && self.plan.backup_space.is_none() {
             print(BACKUP_QUESTION.as_bytes())?;
         }
-        if self.settings.is_k3s_enabled() && self.plan.ingress.is_none() {
+        if asks_for_offers && self.plan.ingress.is_none() {
             print(INGRESS_QUESTION.as_bytes())?;
         }
         let names = self.connections.iter().map(|it| it.interface.name.as_str());
         let names: Vec<&str> = names.collect();
         let (mut input, mut output) = (io::stdin().lock(), io::stdout());
-        Ok(prompt(
-            &names,
-            self.creates_cluster,
-            &mut input,
-            &mut output,
-        )?)
+        Ok(prompt(&names, self.is_master, &mut input, &mut output)?)
     }
 
     fn with_machine<T>(&self, use_it: impl FnOnce(&Machine<'_>) -> T) -> T {
@@ -346,7 +351,8 @@ impl NewNode {
         } else if needs_version && EMBEDDED.is_none() {
             settings.set("k3s.version", hepto_config::default_k3s());
         }
-        if self.creates_cluster
+        if self.is_master
+            && self.taken_over.is_none()
             && self.is_first_run()
             && let Some(uplink) = self.plan.uplink()
             && let Some(route) = self.with_machine(|it| it.route(&uplink.interface, true))
@@ -361,10 +367,18 @@ impl NewNode {
         })
     }
 
+    fn draft_table(&self) -> Table {
+        let mut table = self.with_draft(|draft| draft.table());
+        if let Some(extra) = &self.taken_over {
+            fill_in(&mut table, extra);
+        }
+        table
+    }
+
     fn config_text(&self) -> anyhow::Result<String> {
         let text = self.with_draft(|draft| match &self.existing {
-            None => Some(draft.text()),
-            Some(existing) => apply_changes(&existing.text, &existing.draft, &draft.table()),
+            None => apply_changes(&draft.text(), &draft.table(), &self.draft_table()),
+            Some(existing) => apply_changes(&existing.text, &existing.draft, &self.draft_table()),
         });
         let config = self.files.config.display();
         text.with_context(|| {

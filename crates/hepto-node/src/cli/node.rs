@@ -102,7 +102,7 @@ fn invitation_warning(membership: &MembershipState, name: &NodeName) -> Option<S
 }
 
 fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let mut client = node_selection::connect(&node_selection::resolve(&args.target)?)?;
+    let mut client = node_selection::connect(&node_selection::resolve_master(&args.target)?)?;
     let list = operator::query_membership(&mut client)?.list;
     print_report(args.json, &list, || list.text())?;
     Ok(ExitCode::SUCCESS)
@@ -110,7 +110,7 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
 
 fn apply(args: ApplyArgs) -> anyhow::Result<ExitCode> {
     let text = argument_or_stdin(args.text)?;
-    let node = node_selection::resolve(&args.target)?;
+    let node = node_selection::resolve_master(&args.target)?;
     let mut client = node_selection::connect(&node)?;
     let membership = operator::query_membership(&mut client)?;
     if membership.facts.log.is_none() {

@@ -92,7 +92,7 @@ fn with_setting(text: &str, enabled: bool) -> Option<String> {
 }
 
 /// Replaces the file atomically. A symbolic link to it, its mode and its owner stay.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
     let path = path.canonicalize()?;
     let old = fs::metadata(&path)?;
     atomic_file::write(&path, old.mode() & 0o777, text.as_bytes())?;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use hepto_config::paths::RunDirectory;
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, text};
+use hepto_net::Netns;
 use hepto_net::echo::{Echo, echo};
-use hepto_net::{Netns, namespace, stable_address};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -84,7 +84,7 @@ pub struct AddressStats {
 pub fn run(args: PingArgs) -> anyhow::Result<ExitCode> {
     let node = node_selection::resolve(&args.target)?;
     let mut peer = find_peer(&args, &node)?;
-    let entry = network_entry(&node)?;
+    let entry = node_selection::network_entry(&node)?;
     let mut times: Vec<(IpAddr, Vec<Option<Duration>>)> =
         (peer.addresses.iter().map(|address| (*address, Vec::new()))).collect();
     for round in 0..args.count {
@@ -143,14 +143,6 @@ pub(super) fn unknown_peer(name: &str, node: &RunDirectory, peers: &[PeerStatus]
         true => diagnostic!(E_PING_NAME::no_peers, name),
         false => diagnostic!(E_PING_NAME::unknown, name, suggestions = names.join(", ")),
     }
-}
-
-/// Returns a handle for entering the node's network namespace.
-pub(super) fn network_entry(node: &RunDirectory) -> anyhow::Result<Netns> {
-    let marker = stable_address::marker(&node.cluster, &node.node);
-    let name = node.namespace_name();
-    let entry = namespace::find(&name, &marker).map_err(Diagnostic::from)?;
-    entry.ok_or_else(|| diagnostic!(E_EXEC_NO_NETWORK::no_namespace, node = node.name()).into())
 }
 
 /// Sends one echo request. Returns `None` on a timeout or if there is no route.

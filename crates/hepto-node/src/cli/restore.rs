@@ -80,7 +80,8 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
     {
         return Err(diagnostic!(E_RESTORE_ALIVE, peer = witness, master = config.node.name).into());
     }
-    let restored = restore::restore(&config, &file, keys, args.force, state::lock)?;
+    let survivors = restore::Survivors::default();
+    let restored = restore::restore(&config, &file, keys, &survivors, args.force, state::lock)?;
     let head = &restored.metadata;
     state::replace_fingerprint(&config, &head.identity);
     eprintln!(

@@ -19,7 +19,7 @@ use super::CheckResult;
 
 const TEMP_PREFIX: &str = ".hepto-preflight-";
 /// The space that the deployment guide requires for a node without workloads.
-const MIN_FREE_BYTES: u64 = 4 << 30;
+pub const MIN_FREE_BYTES: u64 = 4 << 30;
 /// Container images consist of many small files.
 const MIN_FREE_INODES: u64 = 100_000;
 

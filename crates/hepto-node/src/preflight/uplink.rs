@@ -75,6 +75,11 @@ pub async fn check(config: &Config, last_step: impl LastStep) -> Vec<CheckResult
         .uplink
         .mtu
         .filter(|mtu| *mtu >= MIN_UNFRAGMENTED_MTU.into());
+    // The network of a killed preflight would still hold the addresses. If it stays, the checks
+    // below report that.
+    if hepto_net::namespace::path(&network_settings.namespace).exists() {
+        hepto_net::teardown(&network_settings.namespace, &network_settings.marker).await;
+    }
     let taken = ipv4_duplicates(config).await;
     let mut network = match Network::open(network_settings).await {
         Ok(network) => network,

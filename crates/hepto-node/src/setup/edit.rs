@@ -32,6 +32,20 @@ pub fn apply_changes(text: &str, before: &Table, after: &Table) -> Option<String
     Some(document.to_string())
 }
 
+/// Adds the settings and list items of `extra` that `draft` lacks.
+pub fn fill_in(draft: &mut Table, extra: &Table) {
+    for (key, value) in extra {
+        match (draft.entry(key).or_insert_with(|| value.clone()), value) {
+            (toml::Value::Table(section), toml::Value::Table(more)) => fill_in(section, more),
+            (toml::Value::Array(list), toml::Value::Array(more)) => {
+                list.retain(|item| !more.contains(item));
+                list.extend_from_slice(more);
+            }
+            _ => {}
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -177,6 +177,24 @@ impl Files {
         write(&path, &progress)
     }
 
+    /// Locks the config's folder until the result is dropped. Waits for another holder.
+    pub fn lock(&self) -> Result<fs::File, Diagnostic> {
+        let folder = atomic_file::folder(&self.config);
+        let lock = || {
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder)?;
+            let file = fs::File::open(folder)?;
+            if file.try_lock().is_err() {
+                eprintln!("Waiting for another takeover on this machine.");
+                file.lock()?;
+            }
+            Ok(file)
+        };
+        lock().map_err(|error| write_error(folder, &error))
+    }
+
     /// Removes the config and the progress file, as far as possible.
     pub fn remove_config(&self) {
         for path in [&self.config, &Progress::path(&self.config)] {

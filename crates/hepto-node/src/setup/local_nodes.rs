@@ -50,8 +50,8 @@ impl LocalNodes {
         name(member?, "node")
     }
 
-    /// The first port, from the default upwards, that none of them uses.
-    pub fn free_port(&self) -> u16 {
+    /// The first port, from `preferred` upwards, that none of them uses.
+    pub fn free_port(&self, preferred: u16) -> u16 {
         let port = |table: &Table| {
             let port = table.get("mesh").and_then(|mesh| mesh.get("port"));
             port.map_or(Some(DEFAULT_PORT), |port| {
@@ -59,10 +59,10 @@ impl LocalNodes {
             })
         };
         let taken: BTreeSet<u16> = self.0.iter().filter_map(port).collect();
-        let mut ports = DEFAULT_PORT..=u16::MAX;
+        let mut ports = preferred..=u16::MAX;
         ports
             .find(|port| !taken.contains(port))
-            .unwrap_or(DEFAULT_PORT)
+            .unwrap_or(preferred)
     }
 
     /// Whether nodes on `interface` use ipvlan or macvlan: the kernel allows only one of the two.
@@ -99,13 +99,13 @@ mod tests {
             "[network]\ninterface = \"ens1\"\naddresses = [\"auto\", \"192.168.1.123/24\"]",
             "[network]\ninterface = \"wlan0\"\nmode = \"macvlan\"\n[mesh]\nport = 51821",
         ]);
-        assert_eq!(others.free_port(), 51822);
+        assert_eq!(others.free_port(DEFAULT_PORT), 51822);
         assert_eq!(others.link_mode("ens1"), Some(Mode::Ipvlan));
         assert_eq!(others.link_mode("wlan0"), Some(Mode::Macvlan));
         assert_eq!(others.link_mode("ens2"), None);
         let taken: Vec<IpAddr> = others.addresses().collect();
         assert_eq!(taken, [IpAddr::from([192, 168, 1, 123])]);
-        assert_eq!(LocalNodes::default().free_port(), 51820);
+        assert_eq!(LocalNodes::default().free_port(DEFAULT_PORT), 51820);
     }
 
     #[test]
@@ -119,8 +119,14 @@ mod tests {
         let own = write("mars.toml", "[mesh]\nport = 51820\n");
         write("broken.toml", "[mesh");
         write("acides.overlay.key", "0verlayKey");
-        assert_eq!(LocalNodes::read(folder.path(), &own).free_port(), 51820);
+        assert_eq!(
+            LocalNodes::read(folder.path(), &own).free_port(DEFAULT_PORT),
+            51820
+        );
         write("venus.toml", "");
-        assert_eq!(LocalNodes::read(folder.path(), &own).free_port(), 51821);
+        assert_eq!(
+            LocalNodes::read(folder.path(), &own).free_port(DEFAULT_PORT),
+            51821
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! Setting up a new node on this machine, for `create` and `join`.
+//! Setting up a new node on this machine, for `create`, `join` and `takeover`.
 //!
 //! `plan` combines the owner's `options` with what is detected on the machine (`uplink`,
 //! `free_address`, `local_nodes`), and `fallback` revises it when preflight shows that it does not
@@ -20,11 +20,11 @@ mod uplink;
 
 pub use dialog::{BACKUP_QUESTION, INGRESS_QUESTION, Reply, prompt, summary};
 pub use draft::Draft;
-pub use edit::apply_changes;
+pub use edit::{apply_changes, fill_in};
 pub use fallback::Fallbacks;
 pub use files::Files;
 pub use local_nodes::LocalNodes;
 pub use options::{Address, Options, parse_backup_space};
 pub use plan::Plan;
-pub use progress::{Progress, Redeemed};
+pub use progress::{Progress, Redeemed, TakeoverProgress};
 pub use uplink::{Machine, Uplink};

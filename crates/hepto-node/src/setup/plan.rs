@@ -40,10 +40,10 @@ pub struct Plan {
 
 impl Plan {
     /// The defaults, before anything is detected.
-    pub fn new(creates_cluster: bool, port: u16) -> Plan {
+    pub fn new(is_master: bool, port: u16) -> Plan {
         Plan {
             uplink: None,
-            anchors: creates_cluster.then(Vec::new),
+            anchors: is_master.then(Vec::new),
             are_anchors_detected: true,
             named_anchors: Vec::new(),
             endpoints: Vec::new(),
@@ -57,7 +57,7 @@ impl Plan {
     }
 
     /// Reads the plan back from an existing config, which may be invalid.
-    pub fn from_config(config: &Table, creates_cluster: bool) -> Plan {
+    pub fn from_config(config: &Table, is_master: bool) -> Plan {
         let value = |section: &str, key: &str| config.get(section)?.get(key);
         let path = |section, key| value(section, key)?.as_str().map(PathBuf::from);
         let text = |section, key| value(section, key)?.as_str().map(str::to_owned);
@@ -70,7 +70,7 @@ impl Plan {
         Plan {
             uplink: config.get("network").and_then(Uplink::from_config),
             are_anchors_detected: anchors.is_empty(),
-            anchors: creates_cluster.then_some(anchors),
+            anchors: is_master.then_some(anchors),
             named_anchors: Vec::new(),
             endpoints: (texts("mesh", "endpoints").filter_map(|it| it.parse().ok())).collect(),
             port: port.unwrap_or(DEFAULT_PORT),

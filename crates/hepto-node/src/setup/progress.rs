@@ -1,4 +1,4 @@
-//! `<config>.setup`: what earlier runs of `create` or `join` did.
+//! `<config>.setup`: what earlier runs of `create`, `join` or `takeover` did.
 //!
 //! It lets a later run distinguish the owner's edits from setup's own values. If it is missing or
 //! unreadable, the whole config counts as the owner's.
@@ -11,7 +11,8 @@ use toml::Table;
 
 use super::options::Options;
 
-const HEADER: &str = "# Lets `hepto-node create` or `join` continue. The node does not read it.\n";
+const HEADER: &str =
+    "# Lets `hepto-node create`, `join` or `takeover` continue. The node does not read it.\n";
 
 /// The invitation that gave this machine its keys.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,17 @@ pub struct Redeemed {
     pub token: Option<String>,
     /// `node.storage` at that time, which holds the identity that the cluster accepted.
     pub storage: PathBuf,
+}
+
+/// What a later run of `takeover` needs to finish.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct TakeoverProgress {
+    /// The Unix time of the restored snapshot.
+    pub snapshot_time: u64,
+    /// The lost master's settings that were not taken over.
+    pub dropped_settings: Vec<String>,
+    /// The settings that change in the local agent's config.
+    pub agent_changes: Table,
 }
 
 /// The contents of the file.
@@ -35,6 +47,8 @@ pub struct Progress {
     /// `cluster.anchors`, if setup detected them.
     pub detected_anchors: Option<Vec<String>>,
     pub redeemed: Option<Redeemed>,
+    /// Present if `takeover` set the node up.
+    pub takeover: Option<TakeoverProgress>,
 }
 
 impl Progress {

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use hepto_config::{Config, literal_anchor};
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_master_snapshot::restore::restored_at;
 use hepto_portmap::is_public;
 use ipnet::IpNet;
 
@@ -27,11 +28,14 @@ pub fn warnings(token: &JoinToken, config: &Config, status: &Status) -> Vec<Diag
     let own = config.network.addresses.iter().map(IpNet::addr);
     let machine = hepto_net::interfaces().unwrap_or_default().into_iter();
     let machine = machine.flat_map(|interface| interface.addresses);
+    // A restored master may have all its peers by hole punching.
+    let has_anchor = restored_at(config).is_ok_and(|generation| generation == 0)
+        || (mesh.anchors.iter()).any(|anchor| anchor.answers == Some(true));
     Reachability {
         addresses: anchors
             .chain(token.members.iter().copied().map(Some))
             .collect(),
-        is_port_known_open: mesh.reachable > 1
+        is_port_known_open: mesh.reachable > 1 && has_anchor
             || mesh
                 .open_port
                 .iter()

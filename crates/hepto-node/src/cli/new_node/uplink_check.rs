@@ -53,8 +53,8 @@ impl NewNode {
             let last_step = async |entry: &Netns, mapped: &[SocketAddr], found: &[CheckResult]| {
                 let has_failed = found.iter().any(|it| it.level == Level::Error);
                 let has_fallback = self.fallback(&mut fallbacks.clone(), found).is_some();
-                // The first node has nobody to contact.
-                if has_failed || has_fallback || self.creates_cluster {
+                // A master needs no keys from other nodes.
+                if has_failed || has_fallback || self.is_master {
                     return Vec::new();
                 }
                 fetched = fetch_keys(self, entry).await;
@@ -91,7 +91,7 @@ impl NewNode {
                 .iter()
                 .any(|it| it.code() == Code::E_NET_OVERLAP)
             {
-                true if !self.creates_cluster => error.with_fix(text!(setup_lan_overlap_fix)),
+                true if !self.is_master => error.with_fix(text!(setup_lan_overlap_fix)),
                 _ => error,
             }
         })

@@ -1,0 +1,336 @@
+//! `hepto-node takeover`: checks, then `create`'s setup, `restore` and `volume failover`.
+//!
+//! The restore ends with one rename. Before it, another run starts over; after it, another run
+//! continues with the start.
+
+mod install;
+mod start;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{bail, ensure};
+use clap::Args;
+use hepto_base::name::{ClusterName, NodeName};
+use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
+use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_master_snapshot::restore;
+
+use super::new_node::SetupArgs;
+use super::{confirmed, expect_root, print};
+use crate::node_selection::{self, Target};
+use crate::setup::{Files, Plan, Progress, fill_in};
+use crate::state;
+use crate::status::format::{join, rfc3339};
+use crate::systemd::CONFIG_DIR;
+use crate::takeover::agent::{Agent, Survey};
+use crate::takeover::settings::Settings;
+use crate::takeover::snapshot::Snapshot;
+use crate::takeover::{old_address, resources};
+
+/// Arguments of `takeover`.
+#[derive(Debug, Args)]
+pub struct TakeoverArgs {
+    /// The operator key file; it is only read
+    #[arg(long, value_name = "FILE")]
+    pub identity: PathBuf,
+    /// Use this snapshot file instead of the newest one on the agents; needed on a new machine
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
+    /// Use this snapshot on the agents instead of the newest one
+    #[arg(long, value_name = "NAME", conflicts_with = "from")]
+    pub snapshot: Option<String>,
+    /// Check the key and the snapshot, print the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Continue although other nodes do not respond
+    #[arg(long)]
+    pub force: bool,
+    /// Trust the snapshot on a machine that has no key to verify it with
+    #[arg(long)]
+    pub unproved: bool,
+    #[command(flatten)]
+    pub agent: Target,
+    /// The release of k3s, or the path of a k3s on this machine; by default, the lost master's
+    #[arg(long, value_name = "VERSION|PATH", help_heading = SETUP_HEADING)]
+    pub k3s: Option<String>,
+    /// Where the others find this home: its address on the Internet, or a name that follows it
+    #[arg(long, value_name = "ADDRESS", help_heading = SETUP_HEADING)]
+    pub anchor: Vec<String>,
+    #[command(flatten, next_help_heading = SETUP_HEADING)]
+    pub setup: SetupArgs,
+}
+
+const SETUP_HEADING: &str = "Options for the new master";
+
+/// A takeover that has passed its checks.
+struct Takeover {
+    agent: Option<Agent>,
+    snapshot: Snapshot,
+    settings: Settings,
+    /// The settings that change in the agent's config.
+    agent_changes: toml::Table,
+    /// Whether a key on this machine proves that the master created the snapshot.
+    is_proved: bool,
+}
+
+/// Makes this machine the master.
+pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
+    if !args.dry_run {
+        expect_root(diagnostic!(E_RESTORE_ROOT))?;
+    }
+    let keys = restore::operator_keys(&args.identity)?;
+    let file = args
+        .from
+        .as_ref()
+        .map(|path| Snapshot::open(path, &keys))
+        .transpose()?;
+    let agent = find_agent(&args.agent, file.as_ref().map(|snapshot| &snapshot.cluster))?;
+    let no_agent = || diagnostic!(E_TAKEOVER_SNAPSHOT::no_agent);
+    let names = match (&agent, &file) {
+        (Some(agent), _) => {
+            default_to_agent(&mut args.setup, &agent.config);
+            (agent.config.cluster.name.clone(), agent.master().clone())
+        }
+        (None, Some(snapshot)) => (snapshot.cluster.clone(), snapshot.master.clone()),
+        (None, None) => bail!(no_agent()),
+    };
+    let files = Files::new(&std::path::absolute(&args.setup.out)?, names, true);
+    if !args.dry_run
+        && let Some(config) = restored_master(&files, agent.as_ref())?
+    {
+        eprintln!(
+            "{} is already restored on this machine; continuing.",
+            files.node
+        );
+        return start::start_and_recover(&config, args.force);
+    }
+
+    let survey = agent
+        .as_ref()
+        .map(Agent::survey)
+        .transpose()?
+        .unwrap_or_default();
+    for node in &survey.outdated {
+        eprintln!("warning: {}", diagnostic!(W_TAKEOVER_RELEASE, node));
+    }
+    let without_agent = file.as_ref().filter(|_| agent.is_none() && !args.dry_run);
+    let obstacle = obstacle(&survey, without_agent, &files.node, args.force);
+    if let Some(error) = obstacle.clone().filter(|_| !args.dry_run) {
+        bail!(error);
+    }
+    let snapshot = match (file, &agent) {
+        (Some(snapshot), _) => snapshot,
+        (None, Some(agent)) => Snapshot::fetch(agent, &survey, args.snapshot.as_deref(), &keys)?,
+        (None, None) => bail!(no_agent()),
+    };
+    let takeover = Takeover::check(agent, snapshot, &files, &args)?;
+    print(takeover.describe().as_bytes())?;
+    if args.dry_run {
+        if let Some(error) = obstacle {
+            print(format!("A takeover would be refused now: {}.\n", error.message()).as_bytes())?;
+        }
+        print(b"This was a dry run: nothing was changed.\n")?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let force = args.force;
+    if confirm(args.setup.yes)?
+        && let Some(config) = takeover.install(args, &files, &keys)?
+    {
+        return start::start_and_recover(&config, force);
+    }
+    print(b"nothing was changed\n")?;
+    Ok(Exit::Failed.into())
+}
+
+/// Selects a running agent, of `cluster` if that is known.
+fn find_agent(target: &Target, cluster: Option<&ClusterName>) -> anyhow::Result<Option<Agent>> {
+    let mut nodes = if target.config.is_some() || target.node.is_some() {
+        vec![node_selection::resolve(target)?]
+    } else if let Some(cluster) = cluster {
+        // A dry run with a file needs no root.
+        let mut nodes = node_selection::running_nodes().unwrap_or_default();
+        nodes.retain(|run| run.cluster == cluster.as_str());
+        nodes
+    } else {
+        node_selection::running_nodes()?
+    };
+    nodes.retain(|run| !node_selection::is_master(run));
+    ensure!(
+        nodes.len() <= 1,
+        diagnostic!(
+            E_TARGET_AMBIGUOUS,
+            nodes = join(nodes.iter().map(|run| run.name()))
+        )
+        .with_exit(Exit::Usage)
+    );
+    nodes.pop().map(Agent::open).transpose()
+}
+
+/// Puts the master beside the agent. They share the downloaded k3s, and must reach each other.
+fn default_to_agent(setup: &mut SetupArgs, agent: &Config) {
+    if setup.out == Path::new(CONFIG_DIR) {
+        setup.out = hepto_base::atomic_file::folder(&agent.path).to_owned();
+    }
+    setup.storage.get_or_insert(agent.node.storage.clone());
+    setup
+        .interface
+        .get_or_insert(agent.network.interface.clone());
+    if agent.network.mode == Mode::Nat && setup.address.is_empty() {
+        setup.mode.get_or_insert(Mode::Nat);
+    }
+}
+
+/// Returns the config of a master that an earlier run restored here, unless another machine has
+/// taken over since.
+fn restored_master(files: &Files, agent: Option<&Agent>) -> anyhow::Result<Option<Config>> {
+    let Some(table) = files.existing_config()? else {
+        return Ok(None);
+    };
+    let directory = Plan::from_config(&table, true)
+        .storage
+        .join(files.node.as_str());
+    if !directory.join("identity").exists() || directory.join(state::MOVED_MARKER).exists() {
+        return Ok(None);
+    }
+    let config = install::read_config(files)?;
+    let known = agent
+        .and_then(Agent::known_master)
+        .map(|known| known.generation);
+    if known > Some(restore::generation(&config)) {
+        return Ok(None);
+    }
+    ensure!(
+        Progress::read(&files.config).is_some_and(|progress| progress.takeover.is_some()),
+        diagnostic!(
+            E_TAKEOVER_ALIVE::local,
+            master = files.node,
+            path = directory.display()
+        )
+    );
+    // The old master may have returned since the interrupted run.
+    if let Some(agent) = agent.filter(|_| !config.run_directory().exists())
+        && let Some(error) = agent.survey()?.obstacle(&files.node, true)
+    {
+        bail!(error);
+    }
+    Ok(Some(config))
+}
+
+/// Returns the reason not to replace the master now. Without an agent, only the addresses in the
+/// snapshot can be probed.
+fn obstacle(
+    survey: &Survey,
+    without_agent: Option<&Snapshot>,
+    master: &NodeName,
+    force: bool,
+) -> Option<Diagnostic> {
+    survey.obstacle(master, force).or_else(|| {
+        let address = old_address::find_responding(without_agent.filter(|_| !force)?)?;
+        Some(diagnostic!(E_TAKEOVER_ALIVE::address, address, master))
+    })
+}
+
+fn confirm(yes: bool) -> anyhow::Result<bool> {
+    eprintln!(
+        "This machine will hold every Secret of the cluster, so its owner must agree.\n\
+         If the old machine was stolen, the thief has the same keys: follow docs/guide/stolen.md instead.\n"
+    );
+    let prompt = "If the owner agrees, and the old machine was not stolen, type yes: ";
+    Ok(yes
+        || confirmed("yes", prompt, || {
+            diagnostic!(E_TAKEOVER_ASK).with_exit(Exit::Usage)
+        })?)
+}
+
+impl Takeover {
+    fn check(
+        agent: Option<Agent>,
+        snapshot: Snapshot,
+        files: &Files,
+        args: &TakeoverArgs,
+    ) -> anyhow::Result<Takeover> {
+        let cluster_key = &snapshot.contents.cluster_key;
+        let own_key = files
+            .k3s
+            .as_ref()
+            .and_then(|path| secret_file::read(path).ok());
+        let mut is_proved = own_key.is_some();
+        ensure!(
+            own_key.is_none_or(|key| key == *cluster_key),
+            diagnostic!(E_RESTORE_PROOF, file = snapshot.origin)
+        );
+        let lost = agent.as_ref().and_then(Agent::known_master);
+        let mut settings = Settings::new(
+            &snapshot.config,
+            agent.as_ref().map(|agent| &agent.table),
+            &lost.map(|known| known.endpoints).unwrap_or_default(),
+            args.k3s.as_deref(),
+        );
+        let mut agent_changes = toml::Table::new();
+        if let Some(agent) = &agent {
+            snapshot.check_against(agent)?;
+            is_proved |= agent.accepts_key(cluster_key) == Some(true);
+            if files.config.exists() {
+                // The limits are divided only once.
+                let earlier = Progress::read(&files.config).and_then(|progress| progress.takeover);
+                agent_changes = earlier.unwrap_or_default().agent_changes;
+            } else {
+                let [master, rest] = resources::share_limits(agent)?;
+                fill_in(&mut settings.other, &master);
+                agent_changes = rest;
+            }
+        }
+        ensure!(
+            is_proved || args.unproved || args.dry_run,
+            diagnostic!(E_TAKEOVER_SNAPSHOT::unproved, cluster = snapshot.cluster)
+        );
+        // A dry run without an agent may be on a computer that will never be the master.
+        if agent.is_some() || !args.dry_run {
+            resources::check_memory(MIN_MASTER_MEMORY)?;
+            let storage = args
+                .setup
+                .storage
+                .as_deref()
+                .unwrap_or(Path::new(DEFAULT_STORAGE));
+            resources::check_disk(
+                &std::path::absolute(storage)?,
+                snapshot.contents.unpacked_bytes,
+            )?;
+        }
+        Ok(Takeover {
+            agent,
+            snapshot,
+            settings,
+            agent_changes,
+            is_proved,
+        })
+    }
+
+    fn describe(&self) -> String {
+        let Snapshot {
+            origin,
+            cluster,
+            master,
+            contents,
+            ..
+        } = &self.snapshot;
+        let mut text = format!("The key opens {origin}, and its datastore is intact.\n");
+        if !self.is_proved {
+            text += "This machine has no key to verify that the master created it.\n";
+        }
+        let time = rfc3339(contents.metadata.created_at.0);
+        text += &format!(
+            "\nThe plan:\n  - Restore {master}, the master of {cluster}, as it was at {time}.\n"
+        );
+        if let Some(agent) = self.agent.as_ref().map(|agent| &agent.run.node) {
+            text += &format!("  - Run it as a second node on this machine, beside {agent}.\n");
+            if let Some(limits) = self.agent_changes.get("limits") {
+                text += &format!(
+                    "  - Give it a share of the owner's limits, which leaves {agent} {limits}.\n"
+                );
+            }
+        }
+        text + "  - Restart the lost node's applications from their newest backups.\n\n"
+    }
+}

@@ -1,0 +1,106 @@
+//! Starts the restored master, recovers its applications, and reports the result.
+
+use std::fs::OpenOptions;
+use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, ExitCode, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::bail;
+use hepto_config::Config;
+use hepto_config::paths::RunDirectory;
+use hepto_config::secret_file::quote;
+use hepto_diagnostic::diagnostic;
+
+use crate::cli::{print, volume};
+use crate::control::Client;
+use crate::node_selection::{self, Target};
+use crate::setup::Progress;
+use crate::status::format::{join, rfc3339};
+use crate::systemd::{self, systemctl};
+use crate::volumes::block_lost_directories;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn start_and_recover(config: &Config, force: bool) -> anyhow::Result<ExitCode> {
+    let (cluster, master) = (&config.cluster.name, &config.node.name);
+    let run = RunDirectory::new(cluster.as_str(), master.as_str());
+    let is_running = node_selection::connect(&run).is_ok();
+    if !is_running {
+        let directory = config.node_directory();
+        block_lost_directories(&directory).map_err(|error| {
+            diagnostic!(E_RESTORE_WRITE::storage, path = directory.display(), error)
+        })?;
+    }
+    let mut warnings = Vec::new();
+    if let Some(unit) = systemd::unit(&config.path) {
+        systemctl(&["enable", "--now", &unit])
+            .map_err(|error| diagnostic!(E_SETUP_START, unit, error))?;
+    } else {
+        let file = config.node_directory().join("hepto-node.log");
+        let log = file.display();
+        if !is_running {
+            start_in_background(config, &file)
+                .map_err(|error| diagnostic!(E_TAKEOVER_START, error, log))?;
+        }
+        warnings.push(diagnostic!(
+            W_TAKEOVER_SYSTEMD,
+            log,
+            path = quote(&config.path)
+        ));
+    }
+    let target = Target {
+        config: Some(config.path.clone()),
+        node: None,
+    };
+    let code = volume::recover_master(&target, force)?;
+
+    let progress = Progress::read(&config.path).and_then(|progress| progress.takeover);
+    let progress = progress.unwrap_or_default();
+    let mesh = node_selection::status(&run)?.mesh;
+    if !progress.dropped_settings.is_empty() {
+        warnings.push(diagnostic!(
+            W_TAKEOVER_SETTINGS,
+            settings = join(progress.dropped_settings)
+        ));
+    }
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
+    let text = format!(
+        "\n{master} is the master of {cluster} on this machine, and reaches {} of {} nodes on UDP port {}.\n\
+         Changes to Kubernetes objects after {} are lost.\n\
+         Remove the operator key from this machine, then check: hepto-node status --node {master}\n",
+        mesh.reachable,
+        mesh.members,
+        mesh.port,
+        rfc3339(progress.snapshot_time),
+    );
+    print(text.as_bytes())?;
+    Ok(code)
+}
+
+/// Starts a node that outlives this command and its terminal, and waits until it responds.
+fn start_in_background(config: &Config, log: &Path) -> anyhow::Result<()> {
+    let log = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(log)?;
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["run", "--config"]).arg(&config.path);
+    command
+        .current_dir("/")
+        .process_group(0)
+        .stdin(Stdio::null());
+    let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
+    while Client::connect(&config.run_directory()).is_err() {
+        if let Some(status) = child.try_wait()? {
+            bail!(status);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}

@@ -1,0 +1,157 @@
+//! Fetches and verifies the snapshot of a takeover, without writing to a disk.
+
+use std::fs::File;
+use std::io::Seek;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use hepto_age::Identity;
+use hepto_base::name::{ClusterName, NodeName};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_master_snapshot::archive::{self, Contents};
+use hepto_master_snapshot::fetch::{self, Stored};
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use super::agent::{Agent, Survey};
+use super::resources;
+use crate::status::format::join;
+
+/// A snapshot that the operator key opens, with an intact datastore.
+pub struct Snapshot {
+    file: File,
+    /// The file's name, and the node that had it.
+    pub origin: String,
+    pub contents: Contents,
+    pub cluster: ClusterName,
+    pub master: NodeName,
+    /// The lost master's config.
+    pub config: toml::Table,
+}
+
+impl Snapshot {
+    /// Opens a file. The caller still has to check its cluster key.
+    pub fn open(path: &Path, keys: &[Identity]) -> anyhow::Result<Snapshot> {
+        let file = File::open(path)
+            .map_err(|error| diagnostic!(E_RESTORE_READ::open, file = path.display(), error))?;
+        Snapshot::verify(file, path.display().to_string(), keys, &|_| true)
+    }
+
+    /// Downloads the snapshot `wanted`, or the newest, from the first node with a valid copy. It
+    /// never falls back to an older one, which loses more.
+    pub fn fetch(
+        agent: &Agent,
+        survey: &Survey,
+        wanted: Option<&str>,
+        keys: &[Identity],
+    ) -> anyhow::Result<Snapshot> {
+        let copies = fetch::newest_first(
+            survey
+                .listings
+                .iter()
+                .map(|(node, listing)| (node, listing)),
+        );
+        let mut names = Vec::from_iter(copies.iter().map(|(_, stored)| stored.name.as_str()));
+        names.dedup();
+        let Some(newest) = names.first() else {
+            bail!(diagnostic!(
+                E_TAKEOVER_SNAPSHOT::none,
+                master = agent.master()
+            ));
+        };
+        let name = wanted.unwrap_or(newest);
+        let mut errors = Vec::new();
+        for (node, stored) in copies.iter().filter(|(_, stored)| stored.name == name) {
+            if let Some(error) = errors.last() {
+                eprintln!("warning: {error:#}");
+            }
+            match Snapshot::download(agent, node, stored, keys) {
+                Ok(snapshot) => return Ok(snapshot),
+                Err(error) => errors.push(error),
+            }
+        }
+        let Some(error) = errors.pop() else {
+            bail!(diagnostic!(
+                E_TAKEOVER_SNAPSHOT::unknown,
+                name,
+                names = join(&names)
+            ));
+        };
+        let is_wrong_key = error.downcast_ref().map(Diagnostic::code) == Some(Code::E_RESTORE_KEY);
+        let older = names.iter().skip_while(|other| **other != name).nth(1);
+        if let Some(older) = older.filter(|_| !is_wrong_key) {
+            eprintln!("To use the previous snapshot, pass --snapshot {older}");
+        }
+        Err(error)
+    }
+
+    fn download(
+        agent: &Agent,
+        node: &NodeName,
+        stored: &Stored,
+        keys: &[Identity],
+    ) -> anyhow::Result<Snapshot> {
+        resources::check_memory(stored.size)?;
+        let name = format!("{} on {node}", stored.name);
+        let mut file = File::from(memfd_create("snapshot", MemfdFlags::CLOEXEC)?);
+        let route = agent.members.route(node.as_str())?;
+        let (wanted, mut writer) = (stored.clone(), file.try_clone()?);
+        let downloaded = agent
+            .network
+            .run(move || fetch::download(route, &wanted, &mut writer))?;
+        downloaded.map_err(|error| diagnostic!(E_TAKEOVER_SNAPSHOT::download, name, error))?;
+        file.rewind()?;
+        let accepts_key = |key: &str| agent.accepts_key(key) != Some(false);
+        let snapshot = Snapshot::verify(file, name.clone(), keys, &accepts_key)?;
+        ensure!(
+            stored.matches(&snapshot.contents.metadata),
+            diagnostic!(E_TAKEOVER_SNAPSHOT::renamed, name)
+        );
+        Ok(snapshot)
+    }
+
+    fn verify(
+        file: File,
+        origin: String,
+        keys: &[Identity],
+        accepts_key: &dyn Fn(&str) -> bool,
+    ) -> anyhow::Result<Snapshot> {
+        let contents = archive::inspect(&file, keys, accepts_key, true)
+            .map_err(|error| error.diagnostic(Path::new(&origin)))?;
+        let config = contents.config.parse()?;
+        ensure!(
+            hepto_config::masters_in(&config).len() <= 1,
+            diagnostic!(E_TAKEOVER_MASTERS)
+        );
+        Ok(Snapshot {
+            cluster: contents.metadata.cluster.parse()?,
+            master: contents.metadata.node.parse()?,
+            file,
+            origin,
+            contents,
+            config,
+        })
+    }
+
+    /// Rejects a snapshot that is not of the agent's current master.
+    pub fn check_against(&self, agent: &Agent) -> anyhow::Result<()> {
+        ensure!(
+            agent.accepts_key(&self.contents.cluster_key) != Some(false),
+            diagnostic!(E_RESTORE_PROOF, file = self.origin)
+        );
+        let is_trusted = agent.known_master().is_none_or(|known| {
+            let pinned = hepto_mesh::identity::fingerprint(&known.identity);
+            !known.is_revoked && pinned == self.contents.metadata.identity
+        });
+        ensure!(
+            is_trusted && self.master == *agent.master(),
+            diagnostic!(E_TAKEOVER_REVOKED, master = self.master)
+        );
+        Ok(())
+    }
+
+    /// A path under which this process can read the encrypted file again.
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
+    }
+}

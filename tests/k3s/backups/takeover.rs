@@ -1,0 +1,319 @@
+//! `takeover` after the loss of the only master, which is also the only anchor and runs the pod.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use hepto_lab::{Home, LAN};
+use hepto_tests::{
+    Filter, Machine, Node, Outcome, assert_contains, isolated_for, serve_dns, shell, until,
+};
+use serde_json::json;
+
+use super::application::{DATA, journal, selected_node};
+use super::fixture::{Cluster, NODES, OFFER};
+use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
+use crate::k3s_node::{generate_operator_key, node_path};
+use crate::master_snapshot::{create_master_snapshot, wait_for_copies};
+
+/// A machine on which the master is taken over.
+struct Site {
+    master: Node,
+}
+
+impl Site {
+    fn new(cluster: &Cluster, name: &str, home: &std::sync::Arc<Home>) -> Site {
+        shell(
+            home.space(),
+            &format!("ip route replace default via 192.168.77.254 dev {LAN}"),
+        );
+        let master = Machine::new(&cluster.lab, name, home.clone()).node("mars");
+        Site { master }
+    }
+
+    fn command(&self, key: &Path, options: &[&str]) -> Command {
+        let mut command = self.master.command(&["takeover", "--identity"]);
+        command.arg(key).args(options);
+        command
+            .arg("--out")
+            .arg(self.master.config.parent().unwrap());
+        command.arg("--storage").arg(&self.master.spec.storage);
+        command
+    }
+
+    fn run(&self, key: &Path, options: &[&str]) -> Outcome {
+        Outcome::in_space(self.master.home().space(), &mut self.command(key, options))
+    }
+
+    #[track_caller]
+    fn assert_no_change(&self, key: &Path, options: &[&str], code: i32, output: &[&str]) {
+        self.run(key, options).assert(code, output);
+        assert!(!self.master.config.parent().unwrap().exists());
+        assert_eq!(fs::read_dir(&self.master.spec.storage).unwrap().count(), 0);
+    }
+
+    /// Kills a takeover as soon as `has_reached` is true.
+    fn kill_when(&self, key: &Path, step: &str, mut has_reached: impl FnMut() -> bool) {
+        let mut command = self.command(key, &["--yes"]);
+        let mut child = self.master.home().space().spawn(&mut command).unwrap();
+        until(OPERATION_TIMEOUT, step, || {
+            let status = child.try_wait().unwrap();
+            assert!(
+                status.is_none_or(|status| status.success()),
+                "{step}: {status:?}"
+            );
+            has_reached()
+        });
+        child.kill().unwrap();
+        child.wait().unwrap();
+    }
+
+    fn shell(&self, script: &str) {
+        shell(self.master.home().space(), script);
+    }
+}
+
+#[test]
+fn agent_takes_over_despite_kills_and_the_old_master_stops() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut cluster = Cluster::start_with(&NODES, |spec| {
+            spec.with("backup", OFFER).with("limits", "pids = 3000")
+        });
+        cluster.lab.serve_dns_roots();
+        serve_dns(cluster.lab.internet.space(), &["192.168.77.254"]);
+        cluster.deploy_on("mars", &json!({}), &["data"]);
+        cluster.wait_for_backups(DATA, &["pluto", "venus"]);
+        create_master_snapshot(cluster.master());
+        wait_for_copies(cluster.master(), &["pluto", "venus"]);
+        // The key and the backup are newer than the snapshot.
+        cluster.master().run(&["keys", "rotate", "--yes"]).success();
+        cluster.wait_until_ready();
+        let acknowledged = cluster.acknowledged();
+        cluster.run_with_retries("backup blog");
+        let old_directory = cluster.directory(DATA);
+        let offline = Filter::offline(&cluster.lab.internet, cluster.master().home());
+
+        let (venus, key) = (cluster.node("venus"), &cluster.key);
+        let site = Site::new(&cluster, "next", venus.home());
+        let agent_config = || fs::read_to_string(&venus.config).unwrap();
+        let preflight = format!("ip -n hepto-{}.mars.preflight address", cluster.lab.cluster);
+        site.kill_when(key, "preflight holds the address", || {
+            shell(venus.home().space(), &format!("{preflight} || true")).contains("192.168.77.")
+        });
+        site.kill_when(key, "the limits are divided", || {
+            agent_config().contains("pids = 2000")
+        });
+        site.kill_when(key, "the snapshot is restored", || {
+            node_path(&site.master, "identity").exists()
+        });
+        site.kill_when(key, "the failover has started", || {
+            let volumes = site.master.run(&["volume", "list", "--json"]).stdout;
+            volumes.contains("\"step\"")
+                || volumes.contains("\"primary\"") && !volumes.contains("\"primary\": \"mars\"")
+        });
+        let outcome = site.run(key, &["--yes"]);
+        println!("{}", outcome.text);
+        outcome.assert(0, &["blog", "reaches 3 of 3 nodes", "backup.space"]);
+        assert_contains(agent_config(), &["pids = 2000"]);
+        assert_contains(
+            fs::read_to_string(&site.master.config).unwrap(),
+            &["pids = 1000", "recipient"],
+        );
+        // Without --node, it selects the master among the two nodes.
+        Outcome::in_space(
+            venus.home().space(),
+            &mut venus.command(&["kubectl", "get", "nodes"]),
+        )
+        .assert(0, &["pluto"]);
+
+        let mut old = std::mem::replace(&mut cluster.nodes[0], site.master);
+        let primary = selected_node(&cluster.persistent_volume(DATA)).to_owned();
+        cluster.wait_for_write(&primary);
+        assert_eq!(
+            journal(&cluster.directory(DATA)).check_contains(&acknowledged),
+            Ok(())
+        );
+
+        let late_writes = journal(&old_directory);
+        drop(offline);
+        assert!(!old.wait_for_exit(OPERATION_TIMEOUT).success());
+        assert_contains(old.log(), &["E-MESH-MOVED"]);
+        assert_eq!(journal(&old_directory).check_contains(&late_writes), Ok(()));
+        cluster.wait_until_ready();
+        cluster.run_with_retries("backup blog");
+        stop(cluster);
+    });
+}
+
+#[test]
+fn refusals_change_nothing_and_a_new_machine_takes_over() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut cluster = Cluster::start();
+        cluster.lab.serve_dns_roots();
+        let key = &cluster.key.clone();
+        let agent = Site::new(&cluster, "agent", cluster.node("venus").home());
+        agent.assert_no_change(key, &["--dry-run"], 1, &["E-TAKEOVER-SNAPSHOT"]);
+        create_application(&cluster, "shop");
+        cluster.create_namespace("cache", &json!({ "hepto-node/backup": "false" }));
+        cluster.create_volume_on("mars", "cache/data", &json!({}));
+        let snapshot = create_master_snapshot(cluster.master());
+        wait_for_copies(cluster.master(), &["pluto", "venus"]);
+        agent.assert_no_change(key, &["--dry-run"], 0, &["intact", "still responds"]);
+        agent.assert_no_change(
+            key,
+            &["--yes", "--force"],
+            1,
+            &["E-TAKEOVER-ALIVE", "pluto"],
+        );
+        let new = Site::new(&cluster, "new", &cluster.lab.home(4));
+        let from = &format!("--from={}", snapshot.display());
+        new.assert_no_change(
+            key,
+            &[from, "--dry-run"],
+            0,
+            &["intact", "no key to verify"],
+        );
+        new.assert_no_change(
+            key,
+            &[from, "--yes", "--unproved"],
+            1,
+            &["E-TAKEOVER-ALIVE"],
+        );
+        check_bad_snapshots(&cluster, &agent, &snapshot);
+        check_resources(key, &agent);
+        // The snapshot lacks this one.
+        create_application(&cluster, "wiki");
+
+        cluster.nodes[2].shut_down();
+        let offline = Filter::offline(&cluster.lab.internet, cluster.master().home());
+        agent.assert_no_change(key, &["--yes"], 1, &["E-TAKEOVER-UNREACHABLE", "pluto"]);
+        agent.assert_no_change(key, &["--force"], 2, &["E-TAKEOVER-ASK"]);
+        cluster.nodes[2].start();
+        new.assert_no_change(key, &["--yes"], 1, &["E-TAKEOVER-SNAPSHOT", "--from"]);
+        new.assert_no_change(
+            key,
+            &[from, "--yes"],
+            1,
+            &["E-TAKEOVER-SNAPSHOT", "--unproved"],
+        );
+        new.run(key, &[from, "--yes", "--unproved"]).assert(
+            0,
+            &[
+                "W-TAKEOVER-SYSTEMD",
+                "shop: restored",
+                "wiki: restored",
+                "[W-VOLUME-LOST] cache/data",
+            ],
+        );
+        let mut old = std::mem::replace(&mut cluster.nodes[0], new.master);
+        cluster.wait_until_ready();
+        for name in ["shop/data", "wiki/data"] {
+            assert_eq!(
+                fs::read_to_string(cluster.directory(name).join("file")).unwrap(),
+                name
+            );
+        }
+        // A second administrator comes too late.
+        agent.assert_no_change(key, &["--yes"], 1, &["E-TAKEOVER-ALIVE"]);
+        drop(offline);
+        assert!(!old.wait_for_exit(OPERATION_TIMEOUT).success());
+        stop(cluster);
+    });
+}
+
+/// Creates a volume on the master, and backs it up.
+fn create_application(cluster: &Cluster, namespace: &str) {
+    let name = format!("{namespace}/data");
+    cluster.create_namespace(namespace, &json!({}));
+    fs::write(
+        cluster
+            .create_volume_on("mars", &name, &json!({}))
+            .join("file"),
+        &name,
+    )
+    .unwrap();
+    cluster.wait_for_backups(&name, &["pluto", "venus"]);
+    cluster.run_with_retries(&format!("backup {namespace}"));
+}
+
+fn check_bad_snapshots(cluster: &Cluster, site: &Site, snapshot: &Path) {
+    let (key, dry_run) = (&cluster.key, &["--dry-run"]);
+    let (other_key, _) = generate_operator_key(&cluster.lab, "other.key");
+    site.assert_no_change(&other_key, dry_run, 1, &["E-RESTORE-KEY"]);
+
+    let (name, bytes) = (
+        snapshot.file_name().unwrap().to_str().unwrap(),
+        fs::read(snapshot).unwrap(),
+    );
+    let [local, remote] = ["venus", "pluto"].map(|node| node_path(cluster.node(node), "snapshots"));
+    let newer = remote.join("mars-20990101T000000Z.age");
+    for (content, error) in [
+        (&bytes[..bytes.len() / 2], "E-RESTORE-DAMAGED"),
+        (&bytes, "renamed"),
+    ] {
+        fs::write(&newer, content).unwrap();
+        site.assert_no_change(key, dry_run, 1, &[error, &format!("--snapshot {name}")]);
+    }
+
+    // A complete snapshot of the same master, made with another cluster key.
+    let forger = cluster.lab.directory.join("forger");
+    fs::create_dir(&forger).unwrap();
+    let master = cluster.master();
+    cluster.lab.secret("forged.key", &"f".repeat(32));
+    let config = fs::read_to_string(&master.config)
+        .unwrap()
+        .replace("/cluster.key", "/forged.key");
+    let config = config.replace(
+        master.spec.storage.to_str().unwrap(),
+        forger.to_str().unwrap(),
+    );
+    fs::write(forger.join("mars.toml"), config).unwrap();
+    site.shell(&format!(
+        "cd {forger:?} && mkdir mars && age -d -i {key:?} {snapshot:?} | tar xz -C mars --strip-components=1 node && \
+         {} snapshot now --config mars.toml --out forged.age",
+        crate::PROGRAM
+    ));
+    let forged = forger.join("forged.age");
+    fs::copy(&forged, &newer).unwrap();
+    site.assert_no_change(key, dry_run, 1, &["E-RESTORE-PROOF"]);
+    let from = format!("--from={}", forged.display());
+    site.assert_no_change(
+        key,
+        &["--dry-run", "--unproved", &from],
+        1,
+        &["E-RESTORE-PROOF"],
+    );
+
+    // One intact copy suffices.
+    fs::write(local.join(name), &bytes[..bytes.len() / 2]).unwrap();
+    site.assert_no_change(key, &["--dry-run", "--snapshot", name], 0, &["intact"]);
+    fs::write(local.join(name), &bytes).unwrap();
+    fs::remove_file(newer).unwrap();
+}
+
+fn check_resources(key: &Path, site: &Site) {
+    let storage = &site.master.spec.storage;
+    site.shell(&format!(
+        "mount --no-mtab -t tmpfs -o size=1G tmpfs {storage:?}"
+    ));
+    site.assert_no_change(
+        key,
+        &["--dry-run"],
+        1,
+        &["E-TAKEOVER-RESOURCES", "--storage"],
+    );
+    let meminfo = storage.with_file_name("meminfo");
+    site.shell(&format!(
+        "umount --no-mtab {storage:?} && sed 's/^MemAvailable:.*/MemAvailable: 500000 kB/' /proc/meminfo >{meminfo:?} && \
+         mount --no-mtab --bind {meminfo:?} /proc/meminfo"
+    ));
+    site.assert_no_change(key, &["--dry-run"], 1, &["E-TAKEOVER-RESOURCES", "memory"]);
+    site.shell("umount --no-mtab /proc/meminfo");
+}
+
+/// Stops a cluster whose master is not a child of the test.
+fn stop(mut cluster: Cluster) {
+    let master = cluster.nodes.remove(0);
+    cluster.nodes.iter_mut().for_each(Node::shut_down);
+    master.run(&["stop"]).success();
+}
