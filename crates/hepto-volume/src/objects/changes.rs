@@ -25,7 +25,7 @@ pub fn is_equal(saved: &Value, current: &Value) -> bool {
     content(saved) == content(&clean(current))
 }
 
-/// Deleting a claim, a custom resource or the owner of a claim could delete data.
+/// Deleting a claim, a CSI snapshot, a custom resource or the owner of a claim could delete data.
 pub fn may_delete(object: &Value, live: &Live) -> bool {
     let claims = live
         .objects
@@ -33,6 +33,7 @@ pub fn may_delete(object: &Value, live: &Live) -> bool {
         .filter(|other| other.built_in_kind() == CLAIM);
     let mut owners = claims.flat_map(Object::owners);
     !matches!(object.built_in_kind(), "" | CLAIM)
+        && !object.group().ends_with("snapshot.storage.k8s.io")
         && object.owners().is_empty()
         && !owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
 }

@@ -103,6 +103,7 @@ fn revert_deletes_newer_objects_except_those_that_hold_data() {
         ("apps/v1 Deployment web", json!({ "spec": 2 })),
         ("apps/v1 StatefulSet set", json!({})),
         ("db.example.org/v1 Cluster db", json!({})),
+        ("snapshot.storage.k8s.io/v1 VolumeSnapshot csi", json!({})),
         (
             "v1 ConfigMap same",
             json!({ "metadata": { "resourceVersion": "9" } }),
@@ -117,11 +118,11 @@ fn revert_deletes_newer_objects_except_those_that_hold_data() {
     };
     assert_eq!(
         summary(false),
-        "Keep set, Keep db, Keep claim, Keep v2, Create lost, Keep web"
+        "Keep set, Keep db, Keep csi, Keep claim, Keep v2, Create lost, Keep web"
     );
     assert_eq!(
         summary(true),
-        "Keep set, Keep db, Keep claim, Delete v2, Create lost, Create v1, Revert web"
+        "Keep set, Keep db, Keep csi, Keep claim, Delete v2, Create lost, Create v1, Revert web"
     );
 }
 
@@ -207,6 +208,15 @@ fn export_counts_from_the_change_and_not_from_its_discovery() {
     assert_eq!(next(2, 100, 130), Some(id(130, 2)));
     assert_eq!(next(2, 90, 100), None);
     assert_eq!(next(2, 105, 9000), Some(id(9000, 2)));
+}
+
+#[test]
+fn status_updates_and_annotations_of_the_namespace_do_not_date_an_export() {
+    let write = |second: u8, subresource: &str| json!({ "time": format!("1970-01-01T00:00:{second}Z"), "subresource": subresource });
+    let metadata = json!({ "managedFields": [write(10, ""), write(20, "status")] });
+    let mut now = live(&[("apps/v1 Deployment web", json!({ "metadata": metadata }))]);
+    now.namespace["metadata"]["managedFields"] = json!([write(30, "")]);
+    assert_eq!(now.changed_at(), Some(Timestamp(10)));
 }
 
 #[test]
