@@ -20,7 +20,8 @@
 #                                   websites with HTTPS and DNS failover. HEPTO_K3S_IMAGES also has the images of Traefik and
 #                                   cert-manager, and those of examples/wordpress.yaml. HEPTO_CHARTS is a directory with the
 #                                   charts of the first two, from `helm pull`;
-#                                   HEPTO_INGRESS_ROWS selects scenarios (see tests/cluster/ingress.rs)
+#                                   HEPTO_INGRESS_ROWS and HEPTO_TAKEOVER_ROWS select scenarios (see ingress.rs and
+#                                   ingress/takeover.rs in tests/cluster)
 #   HEPTO_K3S=... scripts/cluster.sh images
 #                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail
@@ -60,7 +61,7 @@ mkdir -p "$built"
 programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != ingress ] ||
-    programs+=(curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
+    programs+=(age:age curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
 [ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs curl:curl ipset:ipset)
 scripts/toolchain.sh "${programs[@]}" >/dev/null
 
