@@ -9,7 +9,9 @@
 //!   writer is alive. So a node that sees a change to an address that it cannot reach starts a
 //!   *hold-down*, during which it does not take over.
 //! - For the same reason, a standby that can serve none of the sites waits until it can. Visitors
-//!   would gain nothing after an outage, and would lose the sites in a partition.
+//!   would gain nothing after an outage, and would lose the sites in a partition. It does
+//!   not wait if the active node is connected but has stopped announcing itself, like a master that
+//!   was restored in another home. The TTL then expires while the sites are being restored.
 
 mod outage_detection;
 mod tenure;
@@ -33,6 +35,8 @@ use tenure::{Tenure, is_same_home};
 const TAKEOVER_DELAY: u64 = 45;
 /// If the active node reports its own failure, or the name has no record.
 const SHORT_TAKEOVER_DELAY: u64 = 15;
+/// A connected node that has missed three announcements is no longer an ingress node.
+const WITHDRAWAL_TIMEOUT: u64 = 35;
 /// Added for each standby with a higher priority, so that its announcement arrives first.
 const RANK_DELAY: u64 = 12;
 /// The checks for a takeover start this long before the provider permits its update.
@@ -96,6 +100,8 @@ pub(crate) struct Failover {
     looked_up_at: Option<u64>,
     /// The addresses that an active peer last announced.
     announced: Vec<IpAddr>,
+    /// That peer, and when it last announced itself or was offline.
+    active_peer: Option<(NodeName, u64)>,
     /// When a peer last announced itself, or else when this node started.
     contact_at: u64,
     /// When the provider's limits last forbade an update.
@@ -111,6 +117,7 @@ impl Failover {
             is_taking_over: false,
             looked_up_at: None,
             announced: Vec::new(),
+            active_peer: None,
             contact_at: now,
             blocked_at: 0,
         }
@@ -119,6 +126,7 @@ impl Failover {
     pub fn poll(&mut self, context: &Context<'_>, now: u64) -> Decision {
         let Context { offer, record, .. } = *context;
         let was_taking_over = std::mem::take(&mut self.is_taking_over);
+        let has_withdrawn = self.poll_withdrawal(context.members, now);
         if self.is_active() || offer.is_empty() {
             self.monitor.cancel();
             return Decision::default();
@@ -160,10 +168,10 @@ impl Failover {
         };
         self.is_taking_over = (may_take_over || was_taking_over)
             && self.monitor.has_failed(now)
-            && (is_certain || self.monitor.serves_a_site())
+            && (is_certain || has_withdrawn || self.monitor.serves_a_site())
             && self.monitor.unserved_time(now) >= delay + rank_delay
-// Standbys that wait for the same rate limit keep their order.
-&& now >= self.blocked_at + rank_delay;
+            // Standbys that wait for the same rate limit keep their order.
+            && now >= self.blocked_at + rank_delay;
         let is_candidate = checks.is_some() && may_take_over;
         Decision {
             checks_provider: is_candidate,
@@ -172,6 +180,18 @@ impl Failover {
             starts_takeover: self.is_taking_over && !was_taking_over,
             has_adopted: false,
         }
+    }
+
+    /// Returns whether the active peer is connected, but no longer an ingress node.
+    fn poll_withdrawal(&mut self, members: &[Member], now: u64) -> bool {
+        let Some((name, since)) = &mut self.active_peer else {
+            return false;
+        };
+        let is_connected = |member: &Member| member.is_live && member.name == *name;
+        if !members.iter().any(is_connected) {
+            *since = now;
+        }
+        now >= *since + WITHDRAWAL_TIMEOUT
     }
 
     /// `is_serving` is this node's own state.
@@ -193,8 +213,10 @@ impl Failover {
             self.monitor.reset(now);
         }
         if !peer.is_active {
+            self.active_peer.take_if(|(name, _)| name == from);
             return;
         }
+        self.active_peer = Some((from.clone(), now));
         self.announced.clone_from(&peer.addresses);
         // An active peer may not have seen a takeover yet, so its word alone is not enough.
         if (self.state.record.as_ref()).is_some_and(|it| self.is_announced(it)) {
@@ -221,7 +243,7 @@ impl Failover {
         if !has_moved {
             return;
         }
-        self.state.tenure = None;
+        (self.state.tenure, self.active_peer) = (None, None);
         self.monitor.reset(now);
         if is_witnessed && !self.is_announced(record) {
             let state = &mut self.state;

@@ -83,6 +83,22 @@ fn standby_takes_over_once_the_site_has_failed_over() {
 }
 
 #[test]
+fn name_moves_before_the_site_if_the_active_node_is_restored_without_ingress() {
+    for home in [1, 2] {
+        simulate("A B c", |world| {
+            world.internet.replicas = Some(Vec::new());
+            world.internet.homes[0].is_online = false;
+            world.run(600);
+            assert_eq!(world.moves(), "");
+            world.restore_in(0, home);
+            world.run(110);
+            world.internet.replicas = Some(vec![2]);
+            assert_eq!((world.run(300), world.moves()), (0, "B".into()));
+        });
+    }
+}
+
+#[test]
 fn witness_in_a_third_home_prevents_the_move() {
     simulate("A B c", |world| {
         world.internet.cut(0, 1);

@@ -164,6 +164,13 @@ impl World {
         }
     }
 
+    /// Starts a node in another home, without ingress.
+    pub fn restore_in(&mut self, index: usize, home: usize) {
+        self.nodes[index].name.make_ascii_lowercase();
+        self.internet.machines[index].home = home;
+        self.start(index);
+    }
+
     pub fn stop(&mut self, index: usize) {
         let node = &mut self.nodes[index];
         if let Some(ingress) = node.ingress.take() {
