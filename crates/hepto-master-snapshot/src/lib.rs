@@ -43,7 +43,7 @@ use transfer::SendError;
 
 pub use create::Job;
 pub use status::{InterimSnapshot, MasterSnapshot, MasterSnapshotStatus};
-pub use store::MasterSnapshotStore;
+pub use store::{MasterSnapshotStore, parse_name};
 
 /// The time that a stopping node waits for the producer. Unfinished files are removed at the next
 /// start.

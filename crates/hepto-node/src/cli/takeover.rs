@@ -1,7 +1,7 @@
 //! `hepto-node takeover`: checks, then `create`'s setup, `restore` and `volume failover`.
 //!
-//! The restore ends with one rename. Before it, another run starts over; after it, another run
-//! continues with the start.
+//! The restore ends with one rename. Until the master has started, another run starts over, since
+//! the cluster may have moved on; after that, it continues with the applications.
 
 mod install;
 mod start;
@@ -11,10 +11,11 @@ use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use clap::Args;
+use hepto_base::Timestamp;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_master_snapshot::restore;
+use hepto_master_snapshot::{parse_name, restore};
 
 use super::new_node::SetupArgs;
 use super::{confirmed, expect_root, print};
@@ -96,8 +97,12 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
         (None, None) => bail!(no_agent()),
     };
     let files = Files::new(&std::path::absolute(&args.setup.out)?, names, true);
+    let wanted = file
+        .as_ref()
+        .map(|snapshot| snapshot.contents.metadata.created_at);
+    let wanted = wanted.or_else(|| Some(parse_name(args.snapshot.as_ref()?)?.1));
     if !args.dry_run
-        && let Some(config) = restored_master(&files, agent.as_ref())?
+        && let Some(config) = restored_master(&files, agent.as_ref(), wanted)?
     {
         eprintln!(
             "{} is already restored on this machine; continuing.",
@@ -181,9 +186,13 @@ fn default_to_agent(setup: &mut SetupArgs, agent: &Config) {
     }
 }
 
-/// Returns the config of a master that an earlier run restored here, unless another machine has
-/// taken over since.
-fn restored_master(files: &Files, agent: Option<&Agent>) -> anyhow::Result<Option<Config>> {
+/// Returns the config of a master that an earlier run set up here, if it is the cluster's current
+/// one. `wanted` is the time of a snapshot that the command names.
+fn restored_master(
+    files: &Files,
+    agent: Option<&Agent>,
+    wanted: Option<Timestamp>,
+) -> anyhow::Result<Option<Config>> {
     let Some(table) = files.existing_config()? else {
         return Ok(None);
     };
@@ -194,26 +203,22 @@ fn restored_master(files: &Files, agent: Option<&Agent>) -> anyhow::Result<Optio
         return Ok(None);
     }
     let config = install::read_config(files)?;
-    let known = agent
-        .and_then(Agent::known_master)
-        .map(|known| known.generation);
-    if known > Some(restore::generation(&config)) {
+    // It has never joined the mesh, or another machine has taken over since: its data may be stale.
+    if !config.run_directory().exists()
+        && let Some(known) = agent.and_then(Agent::known_master)
+        && known.generation != restore::generation(&config)
+    {
         return Ok(None);
     }
+    let earlier = Progress::read(&files.config).and_then(|progress| progress.takeover);
     ensure!(
-        Progress::read(&files.config).is_some_and(|progress| progress.takeover.is_some()),
+        earlier.is_some_and(|earlier| wanted.is_none_or(|time| time.0 == earlier.snapshot_time)),
         diagnostic!(
             E_TAKEOVER_ALIVE::local,
             master = files.node,
             path = directory.display()
         )
     );
-    // The old master may have returned since the interrupted run.
-    if let Some(agent) = agent.filter(|_| !config.run_directory().exists())
-        && let Some(error) = agent.survey()?.obstacle(&files.node, true)
-    {
-        bail!(error);
-    }
     Ok(Some(config))
 }
 
@@ -330,6 +335,12 @@ impl Takeover {
                     "  - Give it a share of the owner's limits, which leaves {agent} {limits}.\n"
                 );
             }
+        }
+        if !self.settings.dropped.is_empty() {
+            text += &format!(
+                "  - Leave out the lost machine's {}.\n",
+                join(&self.settings.dropped)
+            );
         }
         text + "  - Restart the lost node's applications from their newest backups.\n\n"
     }

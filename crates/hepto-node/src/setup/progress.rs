@@ -30,7 +30,7 @@ pub struct TakeoverProgress {
     pub snapshot_time: u64,
     /// The lost master's settings that were not taken over.
     pub dropped_settings: Vec<String>,
-    /// The settings that change in the local agent's config.
+    /// The settings that have yet to change in the local agent's config.
     pub agent_changes: Table,
 }
 

@@ -108,6 +108,8 @@ impl Agent {
         if survey.outdated.contains(own) && has_session {
             survey.witnesses.push(own.clone());
         }
+        let others = survey.outdated.iter().filter(|node| *node != own);
+        survey.unreachable.extend(others.cloned());
         Ok(survey)
     }
 }
@@ -118,6 +120,7 @@ pub struct Survey {
     pub listings: Vec<(NodeName, Listing)>,
     /// The nodes that are online, but do not support the request.
     pub outdated: Vec<NodeName>,
+    /// The nodes whose view of the master is unknown.
     unreachable: Vec<NodeName>,
     /// The nodes that reach the master.
     witnesses: Vec<NodeName>,

@@ -22,8 +22,10 @@ const FROM_AGENT: [&str; 9] = [
     "k3s.airgap_images",
     "limits.auto_shaping",
 ];
-/// Services that end with the lost machine.
-const DROPPED: [&str; 6] = [
+/// Services and files that end with the lost machine.
+const DROPPED: [&str; 8] = [
+    "k3s.ca_file",
+    "k3s.airgap_images",
     "node.data",
     "network.open",
     "backup.space",
@@ -112,12 +114,13 @@ impl Settings {
         let is_on = |value: &Value| *value != false.into() && *value != "0".into();
         let dropped = DROPPED
             .into_iter()
-            .filter(|path| get(master, path).is_some_and(is_on));
+            .filter(|path| get(master, path).is_some_and(is_on) && get(&other, path).is_none())
+            .collect();
         Settings {
             inherited,
             k3s_binary: k3s_binary.map(PathBuf::from),
             other,
-            dropped: dropped.collect(),
+            dropped,
         }
     }
 }

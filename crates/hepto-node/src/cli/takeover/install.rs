@@ -26,7 +26,7 @@ impl Takeover {
         keys: &[Identity],
     ) -> anyhow::Result<Option<Config>> {
         let _lock = files.lock()?;
-        if let Some(config) = restored_master(files, self.agent.as_ref())? {
+        if let Some(config) = restored_master(files, self.agent.as_ref(), None)? {
             return Ok(Some(config));
         }
         let Takeover {
@@ -37,6 +37,7 @@ impl Takeover {
             ..
         } = self;
         let contents = &snapshot.contents;
+        let old = Plan::from_config(&snapshot.config, true);
         let request = Request {
             names: (snapshot.cluster.clone(), snapshot.master.clone()),
             is_master: true,
@@ -44,7 +45,8 @@ impl Takeover {
             settings: settings.inherited,
             anchors: args.anchor,
             k3s_binary: settings.k3s_binary,
-            snapshot_recipient: None,
+            // As an option, it also replaces the key in a config that an earlier master left here.
+            snapshot_recipient: old.snapshot_recipient,
             needs_ipv6: false,
         };
         let mut new = NewNode::new(request, args.setup)?;
@@ -56,11 +58,7 @@ impl Takeover {
                     .overlay
                     .clone_from(&agent.config.cluster.key_files.overlay),
                 // The agents keep trying the old port, and the home may be the same.
-                None => {
-                    new.plan.port = new
-                        .local_nodes
-                        .free_port(Plan::from_config(&snapshot.config, true).port)
-                }
+                None => new.plan.port = new.local_nodes.free_port(old.port),
             }
         }
         let cluster_key = new.files.add_k3s_key().to_owned();
@@ -90,6 +88,12 @@ impl Takeover {
             survivors.peer_store = agent.peer_store();
             if !agent_changes.is_empty() {
                 reconfigure(agent, &agent_changes)?;
+                new.progress
+                    .takeover
+                    .get_or_insert_default()
+                    .agent_changes
+                    .clear();
+                new.save()?;
             }
         }
         if !new.files.has_key(&new.files.overlay) {

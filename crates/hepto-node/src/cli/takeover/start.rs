@@ -36,7 +36,9 @@ pub(super) fn start_and_recover(config: &Config, force: bool) -> anyhow::Result<
     }
     let mut warnings = Vec::new();
     if let Some(unit) = systemd::unit(&config.path) {
-        systemctl(&["enable", "--now", &unit])
+        // A master that fails to start must not replace another one at a later boot.
+        systemctl(&["start", &unit])
+            .and_then(|()| systemctl(&["enable", &unit]))
             .map_err(|error| diagnostic!(E_SETUP_START, unit, error))?;
     } else {
         let file = config.node_directory().join("hepto-node.log");

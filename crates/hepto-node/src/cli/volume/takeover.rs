@@ -54,6 +54,10 @@ pub fn recover_master(target: &Target, force: bool) -> anyhow::Result<ExitCode> 
     for warning in &takeover.warnings {
         println!("warning: {warning}");
     }
+    for ((application, node), volume) in &takeover.offline {
+        println!("warning: {application} is on {node}, which does not respond");
+        println!("  fix: if that machine is lost too, run `hepto-node volume failover {volume}`");
+    }
     for (application, error) in &takeover.failed {
         eprintln!("error: {application} has not recovered: {error}");
     }
