@@ -12,6 +12,7 @@ mod fixture;
 mod k3s_node;
 mod master_snapshots;
 mod membership;
+mod restored_master;
 mod volumes;
 
 use std::fs;

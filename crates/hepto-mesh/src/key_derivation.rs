@@ -188,6 +188,15 @@ impl DerivedKeys {
         };
         hmac(&self.psk_root, &[low, high])
     }
+
+    /// Like [`DerivedKeys::preshared`], but specific to the nodes' `generations` unless that is 0.
+    pub(crate) fn preshared_in(&self, generations: u64, keys: [&[u8; 32]; 2]) -> [u8; 32] {
+        let key = Zeroizing::new(self.preshared(keys[0], keys[1]));
+        match generations {
+            0 => *key,
+            _ => hmac(&*key, &[&b"generations"[..], &generations.to_be_bytes()]),
+        }
+    }
 }
 
 impl fmt::Debug for DerivedKeys {

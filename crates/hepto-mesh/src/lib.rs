@@ -10,6 +10,7 @@
 pub mod address;
 mod anchor;
 pub mod core;
+mod generation;
 pub mod identity;
 #[cfg(feature = "internals")]
 #[doc(hidden)]

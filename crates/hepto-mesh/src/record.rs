@@ -178,6 +178,9 @@ pub const FLAG_SUPPORTS_ROTATION: u16 = 1 << 4;
 /// node keeps the highest sequence of each kind and name.
 pub const FLAG_MERGES: u16 = 1 << 5;
 
+/// Flag bit: the node derives preshared keys from the logical generations of both ends.
+pub const FLAG_GENERATIONS: u16 = 1 << 6;
+
 /// The etcd state of one of several masters. Encoded in two flag bits, which older releases leave
 /// clear.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -217,8 +220,7 @@ impl Datastore {
 pub struct Content {
     /// Collision counter from which the node's overlay addresses are derived.
     pub attempt: u8,
-    /// Bits: [`FLAG_SETTLED`], [`FLAG_WESHER`], [`FLAG_SUPPORTS_ROTATION`], [`FLAG_MERGES`] and
-    /// those of [`Datastore`]. Unknown bits are ignored.
+    /// The `FLAG_*` bits and those of [`Datastore`]. Unknown bits are ignored.
     pub flags: u16,
     /// The node's name.
     pub name: NodeName,
@@ -238,7 +240,7 @@ pub struct Content {
     pub tail: Vec<u8>,
 }
 
-/// Tail type: Unix time of the node's last restore from a snapshot, 8 bytes.
+/// Tail type: the node's generation, 8 bytes.
 const TAIL_RESTORED: u8 = 1;
 /// Tail type: Unix time of the last cluster reset of this master's etcd, 8 bytes.
 const TAIL_RESET_AT: u8 = 2;
@@ -246,10 +248,15 @@ const TAIL_RESET_AT: u8 = 2;
 const TAIL_SERVER_SETTINGS: u8 = 3;
 
 impl Content {
-    /// Unix time of the node's last restore from a snapshot, or 0. If two machines share an
-    /// identity, the one restored later is the node.
+    /// The generation, which each restore from a snapshot raises; at first 0. If two machines share
+    /// an identity, the one with the higher generation is the node.
     pub fn restored(&self) -> u64 {
         self.timestamp(TAIL_RESTORED)
+    }
+
+    /// Sort key for the records of one node: oldest first.
+    pub(crate) fn version(&self) -> (u64, Sequence) {
+        (self.restored(), self.sequence)
     }
 
     /// Unix time of the last cluster reset of this master's etcd, or 0. If two etcd clusters exist,
@@ -289,7 +296,7 @@ pub(crate) fn tail_value(tail: &[u8], wanted: u8) -> Option<&[u8]> {
     None
 }
 
-/// Encodes a tail with the times of the last restore and cluster reset. Zero values are omitted.
+/// Encodes a tail with the generation and the last cluster reset. Zero values are omitted.
 pub(crate) fn tail(restored: u64, reset_at: u64) -> Vec<u8> {
     let mut tail = Vec::new();
     for (kind, timestamp) in [(TAIL_RESTORED, restored), (TAIL_RESET_AT, reset_at)] {

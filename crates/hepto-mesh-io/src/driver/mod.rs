@@ -58,7 +58,7 @@ pub struct Settings {
     pub anchors: Vec<Anchor>,
     /// Endpoints from the configuration (port forwards).
     pub endpoints: Vec<SocketAddr>,
-    /// Unix time in seconds at which this node was last restored from a snapshot; 0 if never.
+    /// The generation from this node's last restore from a snapshot; 0 if there was none.
     pub restored: u64,
     /// Whether this node relays traffic between other members. `None`: only if it is an anchor.
     pub relay: Option<bool>,

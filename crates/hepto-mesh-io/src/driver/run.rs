@@ -72,9 +72,9 @@ pub(super) struct Driver {
     disk: Option<Diagnostic>,
     /// Deadline for the next write of the peer store.
     save_at: Option<Instant>,
-    /// This node's state as last written: starts, attempt, settled. Outgoing datagrams depend on
-    /// it.
-    saved_own_state: Option<(u32, u8, bool)>,
+    /// This node's state as last written: starts, attempt, settled, superseded by. The outputs that
+    /// follow depend on it.
+    saved_own_state: Option<(u32, u8, bool, u64)>,
 }
 
 /// The cause of a loop iteration.
@@ -402,8 +402,13 @@ fn dial(bytes: &[u8], to: SocketAddr, from: Option<IpAddr>) -> io::Result<()> {
     socket.send_to(bytes, to).map(drop)
 }
 
-fn own_state(saved: &Saved) -> (u32, u8, bool) {
-    (saved.starts, saved.attempt, saved.settled)
+fn own_state(saved: &Saved) -> (u32, u8, bool, u64) {
+    (
+        saved.starts,
+        saved.attempt,
+        saved.settled,
+        saved.superseded_by,
+    )
 }
 
 async fn sleep_until_or_pending(time: Option<Instant>) {

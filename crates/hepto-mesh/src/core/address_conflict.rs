@@ -7,7 +7,9 @@ use hepto_diagnostic::Code;
 
 use super::{Core, Effect, Notice, Output, Settings};
 use crate::address::Addressing;
-use crate::record::{Datastore, FLAG_MERGES, FLAG_SETTLED, FLAG_SUPPORTS_ROTATION, FLAG_WESHER};
+use crate::record::{
+    Datastore, FLAG_GENERATIONS, FLAG_MERGES, FLAG_SETTLED, FLAG_SUPPORTS_ROTATION, FLAG_WESHER,
+};
 
 /// The flags of our own record.
 pub(super) fn flags(settings: &Settings, settled: bool, datastore: Datastore) -> u16 {
@@ -15,6 +17,7 @@ pub(super) fn flags(settings: &Settings, settled: bool, datastore: Datastore) ->
     let flag = |set: bool, bit: u16| if set { bit } else { 0 };
     FLAG_SUPPORTS_ROTATION
         | FLAG_MERGES
+        | FLAG_GENERATIONS
         | flag(settled, FLAG_SETTLED)
         | flag(wesher, FLAG_WESHER)
         | datastore.flags()

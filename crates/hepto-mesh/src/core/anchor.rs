@@ -168,6 +168,7 @@ impl Anchors {
         &self,
         is_own: impl Fn(SocketAddr) -> bool,
         lacks_family: impl Fn(SocketAddr) -> bool,
+        is_obsolete: impl Fn(&[SocketAddr]) -> bool,
         now: Instant,
     ) -> Vec<AnchorReport> {
         let report = |state: &State| AnchorReport {
@@ -176,6 +177,7 @@ impl Anchors {
             state: match state {
                 state if state.is_this_node(&is_own) => AnchorState::ThisNode,
                 state if state.is_responsive(now) => AnchorState::Responsive,
+                state if is_obsolete(&state.addresses) => AnchorState::Obsolete,
                 state if state.addresses.is_empty() => AnchorState::Unresolved,
                 state if state.lacks_family(&lacks_family) => AnchorState::OtherFamily,
                 state if state.is_pending(now) => AnchorState::Pending,

@@ -220,7 +220,15 @@ impl Core {
                     );
                 }
                 Part::Wants(wanted) => offers.extend(wanted),
-                Part::Own(_) | Part::Record(_) | Part::Statement(_) | Part::Key(_) => {}
+                // Digests have no generations, so the sender may consider its record the newer one.
+                Part::Own(raw) | Part::Record(raw) => {
+                    if let Ok(record) = Unverified::parse(raw)
+                        && self.store.is_superseded(record.content())
+                    {
+                        offers.push((KIND_RECORD, name_hash(Some(&record.content().name))));
+                    }
+                }
+                Part::Statement(_) | Part::Key(_) => {}
             }
         }
         wants.retain(|want| exchange.requested.insert(*want));
@@ -243,7 +251,8 @@ impl Core {
         self.exchanges.put(exchange, now);
     }
 
-    /// Responds to a HELLO with our own record, and with the digest if the stores differ.
+    /// Responds to a HELLO with our own record, and with the digest if the stores differ. A node
+    /// that runs on two machines also gets the record of the other one.
     pub(super) fn start_exchange(
         &mut self,
         mut exchange: Exchange,
@@ -257,11 +266,17 @@ impl Core {
             && !self
                 .exchanges
                 .sent_digest_recently(exchange.boot, exchange.remote, now);
+        let entry = exchange.name.as_ref().and_then(|name| self.store.get(name));
+        let other_machine = match flags & FLAG_REFUSED {
+            0 => entry.and_then(|entry| entry.superseded.as_ref()),
+            _ => entry.map(|entry| &entry.record),
+        };
         let items = &self.store.digest(flags & FLAG_LOG != 0).items;
         let batch = SyncBatch {
             own: Some(self.store.own().raw()),
             key: (exchange.name.as_ref()).and_then(|name| self.key_for_peer(name)),
             digest: digest.then(|| window(items, &mut self.rng)),
+            objects: other_machine.map(Object::Record).into_iter().collect(),
             ..SyncBatch::default()
         };
         let (datagrams, _) = self.write(&batch, &mut exchange, counter, flags, now);

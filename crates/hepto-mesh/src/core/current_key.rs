@@ -134,6 +134,13 @@ impl Core {
     fn switch_key(&mut self, key: &OverlayKey, grace: Duration, now: Instant) {
         self.keyring
             .replace(key.derive(&self.settings.cluster), now + grace, now);
+        // A preshared key with this ID is from a colliding key, so mark it for replacement.
+        let id = self.keyring.newest().key_id;
+        let peers = self.membership.peers.values_mut();
+        peers
+            .filter(|state| state.peer.key_id == id)
+            .for_each(|state| state.peer.key_id = !id);
+        self.store_changed = true;
         self.keys.leave_void_at = None;
         self.keys.is_rotation_reported = self.rotated_key().is_some();
         self.remember_key(now);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use crate::address::Prefixes;
-use crate::record::{ENDPOINTS_MAX, Endpoint, EndpointKind};
+use crate::record::{Content, ENDPOINTS_MAX, Endpoint, EndpointKind};
 use crate::wire::{canonical, canonical_socket};
 use hepto_base::name::NodeName;
 
@@ -45,6 +45,8 @@ pub(super) struct Endpoints {
     /// Port mappings that the home's router reported.
     mapped: Vec<SocketAddr>,
     interface: Vec<IpAddr>,
+    /// The public IPv4 address of a peer behind the same NAT.
+    inferred: Option<IpAddr>,
     observations: BTreeMap<(NodeName, bool), Observation>,
 }
 
@@ -68,6 +70,7 @@ impl Endpoints {
             configured,
             mapped: Vec::new(),
             interface: Vec::new(),
+            inferred: None,
             observations: BTreeMap::new(),
         }
     }
@@ -169,6 +172,7 @@ impl Endpoints {
         }
         let before = std::mem::replace(&mut self.interface, addresses);
         self.observations.clear();
+        self.inferred = None;
         self.remembered.clear();
         if before.iter().all(|ip| self.interface.contains(ip)) {
             Change::Added
@@ -218,6 +222,15 @@ impl Endpoints {
         let at = now;
         self.observations
             .insert(key, Observation { address, since, at });
+    }
+
+    /// Adopts the public IPv4 address of a peer that sees us at the private address `observed`.
+    /// Without an anchor, no other home can observe us before it knows where to punch a hole.
+    pub fn infer_public_ip(&mut self, peer: &Content, observed: SocketAddr) {
+        if is_private(canonical(observed.ip())) {
+            let mut ips = peer.endpoints.iter().map(|endpoint| endpoint.address.ip());
+            self.inferred = ips.find(|ip| ip.is_ipv4() && !is_private(*ip));
+        }
     }
 
     /// Returns the public addresses to publish. For each family, this is the confirmed address or
@@ -296,8 +309,12 @@ impl Endpoints {
         let configured = self
             .forwarded()
             .map(|address| Endpoint::new(EndpointKind::Configured, *address));
-        let observed = self
-            .reflexive_candidates(now)
+        let mut observed = self.reflexive_candidates(now);
+        if !observed.iter().any(SocketAddr::is_ipv4) {
+            // Most NATs preserve the port.
+            observed.extend(self.inferred.map(|ip| SocketAddr::new(ip, self.port)));
+        }
+        let observed = observed
             .into_iter()
             .map(|address| Endpoint::new(EndpointKind::Observed, address));
         let mut interface = self.interface.clone();

@@ -38,7 +38,7 @@ pub struct Settings {
     pub anchors: Vec<Anchor>,
     /// Endpoints from the configuration (port forwards).
     pub endpoints: Vec<SocketAddr>,
-    /// Unix time of this node's last restore from a snapshot; 0 if there was none.
+    /// The generation from this node's last restore from a snapshot; 0 if there was none.
     pub restored: u64,
     /// Whether this node relays for other members. With `None`, it relays if it is an anchor.
     pub relay: Option<bool>,
@@ -232,6 +232,8 @@ pub enum Effect {
     Hosts(Vec<(NodeName, Vec<IpAddr>)>),
     /// Our overlay addresses are now derived from this collision counter.
     Attempt(u8),
+    /// Our generation was raised. Store it as [`Settings::restored`].
+    Generation(u64),
     /// Resolve the anchors that are DNS names in the host's namespace, and respond with
     /// [`Update::Anchors`].
     ResolveAnchors,

@@ -14,6 +14,8 @@ use super::peer_store::{Entry, PeerStore};
 use super::peer_store_format::SavedMember;
 use super::relay_state::Relayed;
 use crate::address::Prefixes;
+use crate::generation;
+use crate::record::FLAG_GENERATIONS;
 use crate::seal::message::LOG_HASH_LENGTH;
 use hepto_base::name::NodeName;
 
@@ -88,6 +90,8 @@ pub(super) struct PeerState {
     tokenless_hello_at: Option<Instant>,
     /// ID of the overlay key from which the next session's preshared key is derived.
     next_key: u8,
+    /// The [`generations`] from which the preshared key is derived.
+    generations: u64,
     /// Time at which the last session was lost.
     pub lost_at: Instant,
     /// Time of the next HELLO while a path is needed.
@@ -111,6 +115,7 @@ impl PeerState {
         Self {
             next_key: peer.key_id,
             peer,
+            generations: 0,
             ready: false,
             gossip: GossipState::Absent,
             boot: None,
@@ -261,6 +266,19 @@ impl PeerState {
     }
 }
 
+/// Combines our generation with a peer's, for their preshared key. A superseded machine has the
+/// same WireGuard key as its successor, and could otherwise complete a handshake.
+fn generations(store: &PeerStore, peer: &NodeName) -> u64 {
+    let peer = store.get(peer).map(|entry| entry.record.content());
+    let peer = peer.filter(|peer| peer.flags & FLAG_GENERATIONS != 0);
+    let both = peer.map(|peer| [peer.restored(), store.own().content().restored()]);
+    let logical = both
+        .into_iter()
+        .flatten()
+        .filter(|value| generation::is_logical(*value));
+    logical.fold(0, u64::wrapping_add)
+}
+
 /// All peers of the tunnel, by WireGuard key.
 #[derive(Debug, Default)]
 pub(super) struct Membership {
@@ -354,7 +372,9 @@ impl Membership {
             .collect();
         let mut outputs = Vec::new();
         self.peers.retain(|public_key, state| {
-            let kept = wanted.contains_key(public_key);
+            // A new generation inherits no session, endpoint or handshake timestamp.
+            let kept = wanted.contains_key(public_key)
+                && state.generations == generations(store, &state.peer.name);
             if !kept {
                 let (name, public_key) = (state.peer.name.clone(), *public_key);
                 outputs.push(Output::Effect(Effect::Peer(PeerChange::Removed {
@@ -375,7 +395,8 @@ impl Membership {
                 state.ready &= state.peer.preshared_key == peer.preshared_key;
                 state.peer = peer.clone();
             } else {
-                let state = PeerState::new(peer.clone(), now);
+                let mut state = PeerState::new(peer.clone(), now);
+                state.generations = generations(store, &peer.name);
                 self.peers.insert(public_key, state);
             }
             outputs.push(Output::Effect(Effect::Peer(PeerChange::Set(peer))));
@@ -400,11 +421,13 @@ impl Membership {
     ) -> (Peer, u8) {
         let content = entry.record.content();
         let keys = keyring.common(content.key_ids);
+        let generations = generations(store, &content.name);
         let known = self.peers.get(&content.wireguard);
+        let known = known.filter(|state| state.generations == generations);
         let known =
             known.filter(|state| state.peer.key_id == keys.key_id || state.has_session(now));
-        let preshared =
-            || Zeroizing::new(keys.preshared(&store.own().content().wireguard, &content.wireguard));
+        let public_keys = [&store.own().content().wireguard, &content.wireguard];
+        let preshared = || Zeroizing::new(keys.preshared_in(generations, public_keys));
         let peer = Peer {
             name: content.name.clone(),
             public_key: content.wireguard,

@@ -25,10 +25,12 @@ mod handshake;
 mod hole_punching;
 mod invitation;
 mod keyring;
+mod lost_anchor;
 mod membership;
 mod notice;
 mod offline_timeout;
 mod operator;
+mod own_generation;
 mod own_record;
 mod path_probe_responder;
 mod peer_store;
@@ -43,6 +45,7 @@ mod roster;
 mod rotation;
 mod source_limit;
 mod stopwatch;
+mod succession;
 mod sync_batch;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -74,6 +77,7 @@ pub use refusal::Refusal;
 pub use report::{AnchorReport, AnchorState, Counters, Enforcement, Member, Report};
 pub use roster::Roster;
 pub use rotation::Rotation;
+pub use succession::{KnownMaster, Succession};
 pub use trust::Holder;
 pub use unreachable::{Unreachable, UnreachableReason};
 
@@ -86,6 +90,7 @@ use fallback_port::SourcePort;
 use keyring::Keyring;
 use membership::Membership;
 use operator::Enforced;
+use own_generation::{GenerationState, TENTATIVE_PERIOD};
 use own_record::{SEQUENCE_ADVANCE_BURST, SEQUENCE_ADVANCE_INTERVAL, sequence_after};
 use peer_store::{PeerStore, RecordOutcome};
 use pending_hello::PendingHellos;
@@ -93,6 +98,7 @@ use timers::Schedule;
 use trust::{Authorities, StatementOutcome, Trust};
 use unauthenticated_limits::Admission;
 
+use crate::generation;
 use crate::identity::{Identity, fingerprint};
 use crate::key_derivation::OverlayKey;
 use crate::record::{
@@ -113,6 +119,7 @@ pub struct Core {
     drop_unkeyed_at: Option<Instant>,
     keys: KeyState,
     enforced: Enforced,
+    generation: GenerationState,
     /// Source address and key ID of the message being handled.
     current_request: Option<(SocketAddr, u8)>,
     rng: ChaCha20Rng,
@@ -157,7 +164,7 @@ impl Core {
     /// The first outputs save the incremented start counter, report the `attempt` of our own
     /// addresses, and list the known peers.
     pub fn new(
-        settings: Settings,
+        mut settings: Settings,
         identity: Identity,
         saved: Saved,
         boot: BootId,
@@ -167,6 +174,11 @@ impl Core {
         let mut rng = ChaCha20Rng::from_seed(seed);
         let mut secret = [0; 32];
         rng.fill_bytes(&mut secret);
+        let published = saved.own.filter(|own| *own.name() == settings.node);
+        let published = published.map_or(0, |own| own.content().restored());
+        let is_tentative =
+            settings.restored > published && generation::is_tentative(settings.restored);
+        settings.restored = settings.restored.max(published);
         let sequence = sequence_after(saved.starts, settings.restored, &mut rng);
         let content = Content {
             attempt: saved.attempt,
@@ -190,6 +202,12 @@ impl Core {
             drop_unkeyed_at: None,
             keys: KeyState::default(),
             enforced: Enforced::default(),
+            generation: GenerationState {
+                tentative_until: is_tentative.then(|| now + TENTATIVE_PERIOD),
+                superseded_by: saved.superseded_by,
+                higher: None,
+                stop_at: None,
+            },
             current_request: None,
             rng,
             boot,
@@ -227,6 +245,9 @@ impl Core {
             settings,
             identity,
         };
+        if saved.superseded_by > core.settings.restored {
+            core.notice(Notice::Moved);
+        }
         core.resume_statements();
         core.resume_keys(saved.key_history, saved.earlier_keys, now);
         core.run(now);
@@ -305,6 +326,8 @@ impl Core {
                 .map(|(key, remaining)| EarlierKey { key, remaining })
                 .collect(),
             written: 0,
+            own: Some(self.store.own().clone()),
+            superseded_by: self.generation.superseded_by,
         }
     }
 
@@ -406,7 +429,7 @@ impl Core {
                     self.advance_sequence(*sequence);
                 }
             }
-            Ok(RecordOutcome::Moved) => self.notice(Notice::Moved),
+            Ok(RecordOutcome::Moved { generation }) => self.on_higher_generation(*generation, now),
             Err(refusal) => self.report_refusal(refusal),
         }
         outcome

@@ -9,7 +9,7 @@ use super::{Core, Notice, Output, address_conflict};
 use crate::record::{Content, Record, Sequence, put_membership_hash, tail};
 
 /// Time after the first session by which peers have sent all records that they have.
-const INITIAL_SYNC_TIME: Duration = Duration::from_secs(10);
+pub(super) const INITIAL_SYNC_TIME: Duration = Duration::from_secs(10);
 
 /// Rate limit for advancing past a newer record of our own. Two machines that run as the same node
 /// would do this forever, with a disk write each time.
@@ -22,10 +22,11 @@ pub(super) const SEQUENCE_ADVANCE_INTERVAL: Duration = Duration::from_secs(600);
 /// The change counter starts at a random value. After a restored backup or a full disk, two runs
 /// share a start counter, and peers would never exchange two records with the same sequence.
 pub(super) fn sequence_after(seen: u32, restored: u64, rng: &mut ChaCha20Rng) -> Sequence {
-    let step = if restored == 0 { 1 } else { 1 << 12 };
+    // Concurrent restores of one snapshot always share a start counter, so they get more bits.
+    let (step, shift) = if restored == 0 { (1, 16) } else { (1 << 12, 1) };
     Sequence {
         start: seen.saturating_add(step),
-        change: rng.next_u32() >> 16,
+        change: rng.next_u32() >> shift,
     }
 }
 

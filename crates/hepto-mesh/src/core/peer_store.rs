@@ -48,10 +48,10 @@ pub(super) enum RecordOutcome {
     /// The store has this record or a newer one.
     Known,
     /// Our own record, with a higher sequence than our storage has. `restored` is the signing
-    /// machine's restore time.
+    /// machine's generation.
     OwnAhead { sequence: Sequence, restored: u64 },
     /// Our own record, signed by a machine that was restored from a snapshot of this one.
-    Moved,
+    Moved { generation: u64 },
 }
 
 /// Returns the endpoints in `before` whose address is missing from `after`.
@@ -88,6 +88,9 @@ impl OverlayAddresses {
 pub(super) struct Entry {
     pub record: Record,
     pub overlay: OverlayAddresses,
+    /// A record from a lower generation with a higher sequence. Earlier releases prefer it, so it
+    /// is sent to the node, which then advances its sequence.
+    pub superseded: Option<Record>,
     /// Hash of the name, as used in digests.
     hash: u64,
     /// Members that also know the node, while it is provisional.
@@ -106,6 +109,7 @@ impl Entry {
             overlay: OverlayAddresses::of(&record, prefixes),
             hash: name_hash(Some(record.name())),
             record,
+            superseded: None,
             vouchers: Vec::new(),
             confirmed: false,
             last_seen: None,
@@ -316,8 +320,8 @@ impl PeerStore {
         now: Instant,
     ) -> Result<RecordOutcome, Refusal> {
         let content = offered.content();
-        let (name, sequence, presented) =
-            (content.name.clone(), content.sequence, content.identity);
+        let (name, presented) = (content.name.clone(), content.identity);
+        let (generation, sequence) = content.version();
         let wireguard = content.wireguard;
         if name == *self.own.name() {
             return self.offer_own(offered);
@@ -326,7 +330,13 @@ impl PeerStore {
             .entries
             .get(&name)
             .map(|entry| entry.record.content().identity);
-        if pinned == Some(presented) && self.entries[&name].record.content().sequence >= sequence {
+        if let Some(entry) = self.entries.get_mut(&name)
+            && pinned == Some(presented)
+            && entry.record.content().version() >= (generation, sequence)
+        {
+            if sequence > entry.record.content().sequence {
+                entry.superseded = Some(offered.verify(self.prefixes.cluster())?);
+            }
             return Ok(RecordOutcome::Known);
         }
         let record = offered.verify(self.prefixes.cluster())?;
@@ -353,6 +363,8 @@ impl PeerStore {
             entry.overlay = OverlayAddresses::of(&record, &self.prefixes);
             let before = std::mem::replace(&mut entry.record, record);
             let removed = removed_endpoints(before.content(), entry.record.content());
+            let mut earlier = entry.superseded.take().into_iter().chain([before]);
+            entry.superseded = earlier.find(|record| record.content().sequence > sequence);
             // The node is alive and may need us to contact it, because our NAT may drop its
             // packets.
             self.update_entry(&name, now, |_| {});
@@ -378,6 +390,15 @@ impl PeerStore {
         Ok(RecordOutcome::New)
     }
 
+    /// Whether a higher generation of this record's node is known.
+    pub fn is_superseded(&self, record: &Content) -> bool {
+        let known = self
+            .get(&record.name)
+            .map_or(&self.own, |entry| &entry.record)
+            .content();
+        known.identity == record.identity && known.restored() > record.restored()
+    }
+
     fn offer_own(&self, offered: Unverified<'_>) -> Result<RecordOutcome, Refusal> {
         let own = self.own.content();
         let (sequence, presented) = (offered.content().sequence, offered.content().identity);
@@ -396,7 +417,9 @@ impl PeerStore {
             });
         }
         if restored > self.own.content().restored() {
-            return Ok(RecordOutcome::Moved);
+            return Ok(RecordOutcome::Moved {
+                generation: restored,
+            });
         }
         Ok(RecordOutcome::OwnAhead { sequence, restored })
     }

@@ -12,6 +12,7 @@
 //! - 254: whether it is a claim 1, and a statement of the log.
 //! - 253: a master's identity 32, and its name.
 //! - 252: the last overlay key that worked 32, and 4 for each key before it.
+//! - 251: the generation that superseded this machine 8, and its own record.
 //!
 //! The plain statements are those that an older release should enforce after a rollback. They are
 //! read only if there is no log.
@@ -35,6 +36,7 @@ const EARLIER_KEY: u8 = 255;
 const LOGGED: u8 = 254;
 const MASTER: u8 = 253;
 const KEY_HISTORY: u8 = 252;
+const OWN_RECORD: u8 = 251;
 /// The limit of older releases: four kinds for each of 256 names, a lock and a rotation.
 const MAX_PLAIN_STATEMENTS: usize = 1026;
 /// Unix time of 2020-01-01. A clock before that was never set.
@@ -78,6 +80,10 @@ pub struct Saved {
     pub earlier_keys: Vec<EarlierKey>,
     /// Unix time of the write by the machine's clock; 0 if unknown.
     pub written: u64,
+    /// This node's own record, which earlier releases do not store.
+    pub own: Option<Record>,
+    /// The generation for which this machine has stopped, or 0.
+    pub superseded_by: u64,
 }
 
 /// An entry of the statement log.
@@ -188,10 +194,13 @@ impl Saved {
         let master = |(name, identity): &(NodeName, [u8; 32])| {
             [&[MASTER][..], identity, name.as_str().as_bytes()].concat()
         };
+        let superseded_by = self.superseded_by.to_be_bytes();
+        let own = |record: &Record| [&[OWN_RECORD][..], &superseded_by, record.raw()].concat();
         let extensions: Vec<Vec<u8>> = (self.earlier_keys.iter().map(EarlierKey::encode))
             .chain(self.log.iter().map(logged))
             .chain(self.masters.iter().map(master))
             .chain(self.key_history.iter().map(KeyHistory::encode))
+            .chain(self.own.iter().map(own))
             .collect();
         let statements = self
             .statements
@@ -263,6 +272,13 @@ impl Saved {
                 }
                 [MASTER, master @ ..] => saved.masters.extend(decode_master(master)),
                 [KEY_HISTORY, history @ ..] => saved.key_history = KeyHistory::decode(history),
+                [OWN_RECORD, own @ ..] => {
+                    let (superseded_by, raw) = own.split_first_chunk()?;
+                    if let Ok(record) = Record::open(raw, cluster) {
+                        saved.superseded_by = u64::from_be_bytes(*superseded_by);
+                        saved.own = Some(record);
+                    }
+                }
                 statement => saved.statements.extend(Statement::open(statement, cluster)),
             }
         }
@@ -336,6 +352,8 @@ mod tests {
                 remaining: Duration::from_secs(99),
             }],
             written: MIN_VALID_CLOCK,
+            own: Some(testing::record("pluto", 1, &[])),
+            superseded_by: 6,
         }
     }
 

@@ -6,12 +6,16 @@ use std::time::{Duration, Instant};
 use super::anti_entropy::{Exchange, Rejected};
 use super::event::GossipState;
 use super::membership::DeferredHello;
+use super::peer_store::RecordOutcome;
 use super::refusal::Refusal;
 use super::unauthenticated_limits::Verdict;
 use super::{BootId, Core, Notice};
-use crate::record::{RecordError, Unverified};
+use crate::record::{Content, RecordError, Unverified};
 use crate::seal::DATAGRAM_MAX;
-use crate::seal::message::{FLAG_LOG, HELLO_MIN, Header, Hello, Kind, Part, Sync, TokenReply};
+use crate::seal::message::{
+    FLAG_LOG, FLAG_REFUSED, FLAG_SUCCESSOR_LIVE, HELLO_MIN, Header, Hello, Kind, Part, Sync,
+    TokenReply,
+};
 use crate::wire::{canonical, canonical_socket};
 use hepto_base::name::NodeName;
 
@@ -110,6 +114,10 @@ impl Core {
             Err(refusal) => Err(refusal),
         };
         match outcome {
+            Ok(RecordOutcome::Moved { .. }) => self.on_other_generation(&applicant, deferred, now),
+            Ok(_) if self.store.is_superseded(&applicant) => {
+                self.on_other_generation(&applicant, deferred, now)
+            }
             // Our own record under another boot id: an earlier run of ours, or a copy of our
             // storage.
             Ok(_) if name == self.settings.node => {}
@@ -122,6 +130,20 @@ impl Core {
             }
         }
         Some(())
+    }
+
+    /// Responds to a HELLO from a superseded machine, or from our successor. No session follows,
+    /// but a sync does, so that the loser's last statements are not lost.
+    fn on_other_generation(&mut self, sender: &Content, hello: DeferredHello, now: Instant) {
+        let successor = self.membership.by_name(&sender.name);
+        let is_self = sender.name == self.settings.node && self.store.is_superseded(sender);
+        let mut flags = FLAG_REFUSED | hello.log_hash.map_or(0, |_| FLAG_LOG);
+        if is_self || successor.is_some_and(|state| state.is_live(now)) {
+            flags |= FLAG_SUCCESSOR_LIVE;
+        }
+        let mut exchange = Exchange::inbound(hello.from, hello.to, hello.boot, now);
+        exchange.name = Some(sender.name.clone());
+        self.start_exchange(exchange, hello.counter, true, flags, now);
     }
 
     /// Whether the payload may be parsed. A sender that has not validated `from` gets a token to
@@ -276,6 +298,9 @@ impl Core {
         if request.is_some() {
             self.on_anchor_response(from, now);
         }
+        if sync.flags & FLAG_SUCCESSOR_LIVE != 0 {
+            self.on_successor_live(now);
+        }
         for part in &sync.parts {
             if let Part::Own(raw) = part {
                 exchange.name = self.on_sender_record(raw, sync, header, from, now);
@@ -305,7 +330,8 @@ impl Core {
             }
         };
         let name = record.content().name.clone();
-        let is_allowed = self.check_key(&record).is_ok();
+        let is_allowed =
+            self.check_key(&record).is_ok() && !self.store.is_superseded(record.content());
         if !is_allowed || self.offer_record(record, now).is_err() || name == self.settings.node {
             return None;
         }
@@ -318,11 +344,11 @@ impl Core {
         let own_key = self.own_key();
         let state = self.membership.by_name_mut(&name)?;
         state.on_hello_response(from, sync.flags, own_key, now);
-        if self
-            .store
-            .get(&name)
-            .is_some_and(|entry| entry.is_confirmed())
-        {
+        if let Some(entry) = self.store.get(&name).filter(|entry| entry.is_confirmed()) {
+            if self.runs_without_anchor(now) {
+                self.endpoints
+                    .infer_public_ip(entry.record.content(), sync.observed);
+            }
             self.endpoints.observe(&name, sync.observed, now);
             self.republish(now);
         }

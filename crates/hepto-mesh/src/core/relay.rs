@@ -280,9 +280,11 @@ impl Core {
         candidates.map(|(key, _)| *key)
     }
 
-    /// Whether this node relays for others: as configured, or by default if it is an anchor.
+    /// Whether this node relays for others: as configured, or by default if it is an anchor or the
+    /// anchors were lost with the master.
     fn is_relay_enabled(&self) -> bool {
-        self.settings.relay.unwrap_or_else(|| self.is_anchor())
+        let by_default = || self.is_anchor() || self.runs_without_anchor(self.now);
+        self.settings.relay.unwrap_or_else(by_default)
     }
 
     /// Returns the relay of a peer seen at `address`: a member whose record lists that address

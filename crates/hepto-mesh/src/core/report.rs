@@ -128,6 +128,8 @@ pub enum AnchorState {
     OtherFamily,
     /// The anchor has not responded in the last minute.
     Unresponsive,
+    /// The anchor does not respond, the master has moved, and no member has this address.
+    Obsolete,
     /// The anchor responds.
     Responsive,
     /// The anchor is this node.
@@ -186,6 +188,7 @@ impl Core {
             anchors: self.anchors.report(
                 |address| self.is_own_endpoint(address),
                 |address| self.lacks_family(address, now),
+                |addresses| self.is_obsolete_anchor(addresses, now),
                 now,
             ),
             observed: self.endpoints.observed(now),

@@ -92,7 +92,17 @@ impl Core {
             return vec![id];
         }
         match self.node_at(to) {
-            Some(content) => vec![self.keyring.common(content.key_ids).key_id],
+            Some(content) => {
+                let mut ids = vec![self.keyring.common(content.key_ids).key_id];
+                // Two machines that ran as one master may have rotated to keys with the same ID.
+                let may_collide = self.has_restored_master() || self.generation.stop_at.is_some();
+                let previous = self
+                    .keyring
+                    .ids()
+                    .find(|id| *id == content.key_ids[1] && *id != ids[0]);
+                ids.extend(previous.filter(|_| may_collide));
+                ids
+            }
             None => self.keyring.ids().collect(),
         }
     }

@@ -164,6 +164,7 @@ impl Core {
         let mut next = schedule.save_at;
         next = self.keys_due().map_or(next, |due| next.min(due));
         next = (self.enforced.drop_unaccepted_at).map_or(next, |due| next.min(due));
+        next = self.generation.stop_at.map_or(next, |due| next.min(due));
         if self.anchors.need_resolver() {
             next = next.min(self.resolve_at(self.now));
         }
@@ -202,6 +203,7 @@ impl Core {
     pub(super) fn run(&mut self, now: Instant) {
         self.now = now;
         self.record_sessions(now);
+        self.update_generation(now);
         self.update_keys(now);
         self.reconcile_store(now);
         self.start_handshakes(now);
@@ -534,7 +536,7 @@ impl Core {
         let lacks_family = |address| self.lacks_family(address, now);
         let is_unresponsive =
             !self.anchors.any_responsive(now) && self.anchors.any_usable(lacks_family);
-        let interval = if is_unresponsive || has_lost_one() {
+        let interval = if is_unresponsive && !self.runs_without_anchor(now) || has_lost_one() {
             RESOLVE_RETRY_INTERVAL
         } else {
             RESOLVE_INTERVAL

@@ -37,6 +37,8 @@ pub const FLAG_MORE: u8 = 4;
 /// HELLO flag: the sender keeps the whole statement log, and its hash follows the record. SYNC
 /// flag: the digest lists that log, and not the highest sequence of each kind and name.
 pub const FLAG_LOG: u8 = 8;
+/// SYNC flag: the sender is, or reaches, a higher generation of the receiver's node.
+pub const FLAG_SUCCESSOR_LIVE: u8 = 16;
 /// Bytes of the log's hash in a HELLO.
 pub const LOG_HASH_LENGTH: usize = 16;
 

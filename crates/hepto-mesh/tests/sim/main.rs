@@ -32,6 +32,7 @@ mod probe;
 mod relay;
 mod rotation;
 mod router;
+mod takeover;
 mod topology;
 mod trust;
 mod tunnel;

@@ -29,7 +29,7 @@ pub struct Router {
     pub public: Ipv4Addr,
     pub mapping: Mapping,
     pub filtering: Filtering,
-    /// The outer port is the inner one, as on Linux. Only for a router with one node behind it.
+    /// The outer port is the inner one, as on Linux. Its nodes need different ports.
     pub preserves_ports: bool,
     /// Mappings and firewall state expire after this time without outbound traffic.
     pub lifetime: Duration,

@@ -201,7 +201,7 @@ impl World {
         it.tunnel = Tunnel::new(it.identity.wireguard_public());
         it.run += 1;
         it.timeout = None;
-        (it.port, it.port_since) = (PORT, now);
+        (it.port, it.port_since) = (it.settings.port, now);
         it.ready.clear();
         let run = it.run;
         self.relay_requests.retain(|(relay, ..)| *relay != node);

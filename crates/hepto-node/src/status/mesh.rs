@@ -111,6 +111,8 @@ pub enum AnchorContact {
     Ipv6Only,
     #[serde(rename = "is this node")]
     ThisNode,
+    #[serde(rename = "is obsolete: the master has moved")]
+    Obsolete,
     #[default]
     #[serde(other, rename = "")]
     Unknown,
@@ -142,8 +144,9 @@ impl AnchorStatus {
         [AnchorContact::Ipv4Only, AnchorContact::Ipv6Only].contains(&self.state)
     }
 
-    /// Whether it was contacted, so that a missing response is meaningful.
+    /// Whether it was contacted and should respond, so that a missing response is meaningful.
     pub fn was_contacted(&self) -> bool {
-        self.state != AnchorContact::Pending && !self.lacks_common_family()
+        ![AnchorContact::Pending, AnchorContact::Obsolete].contains(&self.state)
+            && !self.lacks_common_family()
     }
 }

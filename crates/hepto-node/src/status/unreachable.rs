@@ -113,7 +113,7 @@ pub fn add_connectivity_problems(
     port: u16,
     egress: UdpEgress,
 ) {
-    clear_if_anchors_are_this_node(problems, &mesh.anchors);
+    clear_if_no_response_is_expected(problems, &mesh.anchors);
     let is_about_anchors = |problem: &Diagnostic| problem.code() == Code::E_MESH_ANCHORS;
     let anchors_unresponsive = problems.iter().any(is_about_anchors);
     let isolated = isolation_problem(&mesh.members, anchors_unresponsive, egress);
@@ -132,10 +132,12 @@ pub fn add_connectivity_problems(
 
 /// Only an anchor's response clears `E-MESH-ANCHORS`. Behind a router without hairpinning none
 /// comes from the node's own public address, even after a peer has observed the node there.
-fn clear_if_anchors_are_this_node(problems: &mut Vec<Diagnostic>, anchors: &[AnchorReport]) {
+/// Nor does one come from a lost master.
+fn clear_if_no_response_is_expected(problems: &mut Vec<Diagnostic>, anchors: &[AnchorReport]) {
     let is_never_contacted =
         |it: &AnchorReport| matches!(it.state, AnchorState::ThisNode | AnchorState::OtherFamily);
-    if anchors.iter().all(is_never_contacted) {
+    let is_obsolete = |anchor: &AnchorReport| anchor.state == AnchorState::Obsolete;
+    if anchors.iter().all(is_never_contacted) || anchors.iter().any(is_obsolete) {
         problems.retain(|problem| problem.code() != Code::E_MESH_ANCHORS);
     }
 }

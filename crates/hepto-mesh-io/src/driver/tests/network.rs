@@ -339,6 +339,7 @@ impl MainLoop {
             | Effect::SourcePort { .. }
             | Effect::Attempt(_)
             | Effect::ResolveAnchors
+            | Effect::Generation(_)
             | Effect::ProbeEgress(_) => {}
         }
     }

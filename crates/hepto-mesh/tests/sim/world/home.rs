@@ -168,8 +168,7 @@ impl World {
             segment = Some(router);
         }
         let is_destination = |it: &Node| it.router == segment && it.addresses.contains(&to.ip());
-        let node = self.nodes.iter().position(is_destination);
-        node.filter(|node| to.port() == self.nodes[*node].port)
+        (self.nodes.iter()).position(|node| is_destination(node) && node.port == to.port())
     }
 
     fn router_at(&self, segment: Segment, ip: IpAddr) -> Option<usize> {

@@ -3,7 +3,7 @@
 use hepto_mesh::core::{Core, Effect, Output, PeerChange};
 
 use super::event::Event;
-use super::{PORT, Payload, World, cluster, millis};
+use super::{Payload, World, cluster, millis};
 
 impl World {
     pub(super) fn drain(&mut self, node: usize) {
@@ -73,9 +73,11 @@ impl World {
                 Output::Effect(Effect::SourcePort { configured }) => {
                     let other = u16::try_from(20_000 + self.random_below(10_000)).expect("a port");
                     let it = &mut self.nodes[node];
-                    (it.port, it.port_since) = (if configured { PORT } else { other }, now);
+                    (it.port, it.port_since) =
+                        (if configured { it.settings.port } else { other }, now);
                     self.at(millis(1), Event::Port { node, run });
                 }
+                Output::Effect(Effect::Generation(generation)) => it.settings.restored = generation,
                 Output::Effect(Effect::ProbeEgress(addresses)) => it.egress_probes.push(addresses),
                 // Write the key file, and persist the rotation's statements with it.
                 Output::OverlayKeys => {

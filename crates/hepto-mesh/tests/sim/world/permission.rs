@@ -44,7 +44,7 @@ impl World {
         );
     }
 
-    /// Whether a node relays: as configured, or by default if it is an anchor.
+    /// Whether a node relays: as configured, or by default if it is an anchor or after a takeover.
     pub fn relays(&self, node: usize) -> bool {
         let settings = &self.nodes[node].settings;
         let published = self.published_addresses(node);
@@ -56,6 +56,10 @@ impl World {
                 addresses.any(|address| published.contains(address))
             }
         });
-        settings.relay.unwrap_or(is_anchor)
+        let after_takeover = self
+            .nodes
+            .iter()
+            .any(|node| node.settings.restored >> 32 != 0);
+        settings.relay.unwrap_or(is_anchor || after_takeover)
     }
 }

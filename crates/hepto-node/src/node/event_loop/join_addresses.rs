@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use hepto_mesh::core::Report;
-use hepto_mesh::record::Endpoint;
+use hepto_mesh::record::{Endpoint, EndpointKind};
 use hepto_portmap::is_public;
 
 /// Max addresses of each kind: public IPv6, public IPv4, and private. Each lengthens the token.
@@ -15,7 +15,11 @@ const MAX_OWN: usize = 2;
 pub fn join_addresses(report: &Report) -> Vec<SocketAddr> {
     let addresses = |endpoints: &[Endpoint]| endpoints.iter().map(|it| it.address).collect();
     let direct = (report.members.iter()).filter(|it| it.live && it.relay.is_none());
-    let peers = direct.map(|member| {
+    // Members with a port forward come first: the others may drop a new machine's packets.
+    let is_forward = |endpoint: &Endpoint| endpoint.kind == EndpointKind::Configured;
+    let (open, others): (Vec<_>, Vec<_>) =
+        direct.partition(|member| member.endpoints.iter().any(is_forward));
+    let peers = open.into_iter().chain(others).map(|member| {
         let advertised: Vec<SocketAddr> = addresses(&member.endpoints);
         // The address in use is known to work, at least from here.
         member.endpoint.into_iter().chain(advertised).collect()

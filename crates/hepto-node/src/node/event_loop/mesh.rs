@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use hepto_base::atomic_file;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, log, text};
 use hepto_k3s::server_settings::SettingsDigest;
@@ -62,6 +63,11 @@ impl EventLoop<'_> {
                 self.refresh_members();
             }
             Effect::Attempt(attempt) => self.readdress(attempt).await,
+            Effect::Generation(generation) => {
+                let path = settings::mesh_directory(self.setup.config).join("restored");
+                // The peer store has it too, and a failure to write that is reported and retried.
+                let _ = atomic_file::write(&path, 0o600, format!("{generation}\n").as_bytes());
+            }
             Effect::ResolveAnchors => self.resolver.start(settings::anchors(self.setup.config)),
             Effect::ProbeEgress(addresses) => self.egress.start(addresses),
             Effect::Notice(Notice::Moved) => {

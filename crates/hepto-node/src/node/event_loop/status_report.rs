@@ -250,6 +250,7 @@ fn anchor_status(report: &core::AnchorReport) -> AnchorStatus {
         AnchorState::Responsive => AnchorContact::Responsive,
         AnchorState::Unresponsive => AnchorContact::Unresponsive,
         AnchorState::Unresolved => AnchorContact::Unresolved,
+        AnchorState::Obsolete => AnchorContact::Obsolete,
         AnchorState::Pending => AnchorContact::Pending,
         AnchorState::OtherFamily if has_ipv6 => AnchorContact::Ipv6Only,
         AnchorState::OtherFamily => AnchorContact::Ipv4Only,

@@ -1,0 +1,75 @@
+//! Agents of both versions, behind NAT, follow a master that was their only anchor.
+
+use std::fs;
+use std::process::Command;
+use std::time::Instant;
+
+use hepto_tests::{Lab, Node, NodeSpec, Router, TIMEOUT, isolated_for, wait_for_mesh};
+
+use crate::{PROGRAM, released_binary, start_with, wait_for_gossip};
+
+/// A first takeover that reached two nodes.
+const GENERATION: u64 = 1 << 32 | 2 << 24;
+
+fn check(nat: bool) {
+    let lab = Lab::new(PROGRAM);
+    let homes = [2, 3].map(|number| Router::create(&lab, number));
+    let agent = |index: usize, name, nat| {
+        let (router, home) = &homes[index];
+        router.drop_family("ip6");
+        let spec = router.spec(&lab, name).with_master("mars");
+        for (default, gateway) in ["0.0.0.0/0", "::/0"].into_iter().zip(spec.gateways) {
+            let default = default.parse().expect("a network");
+            home.space().route(default, gateway, None).expect("a route");
+        }
+        lab.node(home, NodeSpec { nat, ..spec })
+    };
+    let mut nodes = vec![agent(0, "venus", nat), agent(1, "pluto", false)];
+    let mut old = lab.nodes(&["mars"]).remove(0);
+    old.start();
+    nodes[0].start();
+    start_with(&lab, &mut nodes[1], &released_binary());
+    wait_for_mesh(nodes.iter().chain([&old]));
+    old.shut_down();
+
+    let spec = NodeSpec {
+        nat,
+        ..homes[0].0.second_spec(&lab, "mars")
+    };
+    let mut master = lab.node_at(&homes[0].1, spec, lab.directory.join("restored.toml"));
+    let [from, to] = [&old, &master].map(|node| node.spec.storage.join("mars"));
+    let copied = Command::new("cp").arg("-a").args([&from, &to]).status();
+    assert!(copied.expect("cp").success());
+    fs::write(to.join("mesh/restored"), format!("{GENERATION}\n")).expect("the storage");
+    master.start();
+    nodes.push(master);
+    let connect = |nodes: &[Node], event| {
+        let time = Node::wait_for_mesh(&Vec::from_iter(nodes), Instant::now(), 3 * TIMEOUT);
+        println!("connected {time:?} after the {event}");
+    };
+    connect(&nodes, "takeover");
+
+    old.start();
+    assert_eq!(old.wait_for_exit(3 * TIMEOUT).code(), Some(78));
+    connect(&nodes, "old master's return");
+
+    // This also upgrades pluto, which changes its preshared key with the master.
+    nodes.iter_mut().for_each(Node::shut_down);
+    nodes[1].start();
+    nodes[1].wait_for_problem("E-MESH-ANCHORS", TIMEOUT);
+    nodes[0].start();
+    nodes[2].start();
+    connect(&nodes, "reboot");
+    nodes[1].wait_for_no_problem("E-MESH-ANCHORS", TIMEOUT);
+    wait_for_gossip(&nodes);
+}
+
+#[test]
+fn agents_follow_a_second_node_with_its_own_address() {
+    isolated_for(12 * TIMEOUT, || check(false));
+}
+
+#[test]
+fn agents_follow_a_second_node_in_nat_mode() {
+    isolated_for(12 * TIMEOUT, || check(true));
+}
