@@ -195,7 +195,7 @@ fn describe_repositories(node: &str, directory: &Path, consequence: &str) -> Str
 /// Returns the warning for removing the machine of `node` from the cluster: `node forget`, `node
 /// revoke`, and `node accept` for a name in use. `target` is the node on which the command runs.
 pub fn removal_warning(target: &Target, node: &str) -> String {
-    let Some((run, api)) = node_selection::resolve(target).ok().and_then(|run| {
+    let Some((run, api)) = node_selection::resolve_master(target).ok().and_then(|run| {
         let api = api_target::last_started(&RunRecord::read(&run.path)?.directory)?;
         Some((run, api))
     }) else {

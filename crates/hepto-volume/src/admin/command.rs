@@ -159,7 +159,10 @@ pub(super) fn find_application(view: &View, name: &str) -> Result<String, Diagno
 }
 
 /// Returns the volumes that the command affects.
-fn select<'a>(world: World<'a>, command: &Command) -> Result<Vec<&'a Assignment>, Diagnostic> {
+pub(super) fn select<'a>(
+    world: World<'a>,
+    command: &Command,
+) -> Result<Vec<&'a Assignment>, Diagnostic> {
     let (view, name) = (world.view, command.subject());
     let application = find_application(view, name)?;
     let unassigned = || diagnostic!(E_VOLUME_REFUSED::no_backup_node, volume = name);

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
+use super::command::select;
 use super::{Admin, Command, ObjectMode, Plan, all_nodes, api_error, plan};
-use crate::core::checks::Pods;
+use crate::core::checks::{Group, Pods};
 use crate::core::placement::World;
 use crate::history::Selector;
 use crate::model::{Assignment, Cancel, Lifecycle, Operation, Step};
@@ -21,6 +22,8 @@ use crate::system::now;
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
 /// An operation fails if a node reports a newer assignment meanwhile.
 const MAX_ATTEMPTS: u8 = 2;
+/// An older orphan is from an earlier restore, and its application may have been deleted since.
+const MAX_ORPHAN_SECONDS: u64 = 24 * 3600;
 
 /// What an application needs next.
 #[derive(Debug, PartialEq, Eq)]
@@ -111,7 +114,12 @@ pub(crate) fn next_action<'a>(
         && orphans
             .clone()
             .all(|volume| volume.primary == master && volume.volume.claim().is_some());
-    if is_new && orphans.any(has_backup) {
+    let entries = record
+        .into_iter()
+        .flat_map(|record| record.volumes.values());
+    let mut times = entries.filter_map(|entry| entry.orphaned_at);
+    let is_recent = times.any(|time| time.0.abs_diff(world.now.wall.0) < MAX_ORPHAN_SECONDS);
+    if is_new && is_recent && orphans.any(has_backup) {
         Action::Restore
     } else {
         Action::Done
@@ -128,6 +136,8 @@ pub struct Takeover {
     pub recovered: BTreeMap<String, Timestamp>,
     /// By application.
     pub failed: BTreeMap<String, Diagnostic>,
+    /// By application and unreachable primary: one of its volumes there.
+    pub offline: BTreeMap<(String, String), String>,
     /// What is lost or unprotected.
     pub warnings: Vec<Diagnostic>,
 }
@@ -166,16 +176,25 @@ impl Takeover {
                 Err(error) => drop(self.failed.insert(application, error)),
             }
         }
-        // They may have backups of claims that the master snapshot lacks.
+        // Without these nodes, the result would miss backups and list applications as offline.
         let may_wait = self.started.get_or_insert_with(Instant::now).elapsed() < NODE_TIMEOUT;
         for (name, node) in &view.cluster.nodes {
-            if may_wait && node.offer.space > 0 && peers.is_failing(name) {
+            let is_primary = view.assignments().any(|volume| volume.primary == *name);
+            if may_wait && (is_primary || node.offer.space > 0) && peers.is_failing(name) {
                 steps.push(format!("waiting for {name}"));
             }
         }
         self.warnings = status::cluster(view, peers, now).problems;
+        self.offline.clear();
         for (id, found) in &view.found {
             let namespace = found.volume.application();
+            if let Some(node) = found.node.clone().filter(|node| peers.is_failing(node))
+                && found.volume.claim().is_some()
+                && found.policy.interval.is_some()
+            {
+                self.offline
+                    .insert((namespace.clone(), node), found.volume.name());
+            }
             if let Some(claim) = found.volume.claim()
                 && found.node.as_deref() == Some(master)
                 && !self.failed.contains_key(&namespace)
@@ -258,11 +277,8 @@ impl Takeover {
                         .map_err(api_error)?,
                     scheduler: admin.storage.scheduler().await.map_err(api_error)?,
                 };
-                let failover = |force| {
-                    let (name, to) = (name.clone(), None);
-                    plan(world, &Command::Failover { name, to, force }, pods)
-                };
-                failover(false).or_else(|_| failover(force && since.elapsed() >= NODE_TIMEOUT))?
+                let force = force && since.elapsed() >= NODE_TIMEOUT;
+                plan_failover(world, &name, force, pods)?
             }
             Action::Restore => Box::pin(plan_restore(admin, application)).await?,
         };
@@ -270,6 +286,26 @@ impl Takeover {
         (*since, *attempts) = (Instant::now(), *attempts + 1);
         Ok(Some(Step::Start.describe()))
     }
+}
+
+/// Unlike in `volume failover`, `force` only overrides an unreachable backup node.
+pub(crate) fn plan_failover(
+    world: World,
+    name: &str,
+    force: bool,
+    pods: &Pods,
+) -> Result<Plan, Diagnostic> {
+    let command = |to, force| Command::Failover {
+        name: name.into(),
+        to,
+        force,
+    };
+    let volumes = &select(world, &command(None, false))?;
+    let group = Group { world, volumes };
+    let force = force && group.check_failover(false).is_err();
+    group.check_failover(force)?;
+    let (to, _) = group.failover_plan(None, false, pods)?;
+    plan(world, &command(Some(to.into()), force), pods)
 }
 
 /// Plans to restore the newest backup, even a triggered one, on the node that has it.

@@ -346,7 +346,7 @@ impl Node {
             needs_password: uses_password && self.password(id).is_none(),
             is_primary_alive: self.is_primary_alive(assignment, now),
             tasks: entry.tasks.clone(),
-            failure: failure.map(|failure| (failure.count, failure.error.to_string())),
+            failure: failure.map(|failure| (failure.count, failure.describe())),
             is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent()),
             diverged: diverged.map(|copy| copy.epoch).collect(),
             holds_data: entry.has_directories() || facts.repository.is_some(),

@@ -119,6 +119,9 @@ pub struct Entry {
     /// Where the assignment's lineage has started, unless that was adopted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkPoint>,
+    /// When a restored master found the volume without its claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub orphaned_at: Option<Timestamp>,
 }
 
 impl Entry {
@@ -130,6 +133,7 @@ impl Entry {
             manifest,
             template,
             fork: None,
+            orphaned_at: None,
         }
     }
 }

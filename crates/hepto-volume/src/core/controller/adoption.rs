@@ -71,6 +71,7 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         adopted.insert(id);
         if is_new && own.lifecycle == Lifecycle::Bound && !view.exists(id) {
             own.lifecycle = Lifecycle::Orphaned;
+            entry.orphaned_at = Some(context.world.now.wall);
             adopted.remove(&id);
         }
         let note = format!("adopted epoch {} on {}", own.version.epoch, own.primary);

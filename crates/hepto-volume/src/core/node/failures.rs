@@ -19,6 +19,16 @@ pub const RETRY_BACKOFF: Backoff = Backoff::from_secs(1, 300);
 /// How long `status` shows a permanent error after its operation has given up.
 const ABANDONED_RETENTION: Duration = Duration::from_secs(3600);
 
+impl Failure {
+    /// Names the backup node too, since the error may be about its disk.
+    pub(super) fn describe(&self) -> String {
+        match &self.job {
+            Job::Backup { capture, .. } => format!("{} (backup to {})", self.error, capture.to),
+            _ => self.error.to_string(),
+        }
+    }
+}
+
 impl Node {
     /// Returns the failed jobs that need a person's attention.
     pub fn reported_failures(&self, now: Now) -> impl Iterator<Item = (&Job, &JobError)> {

@@ -68,6 +68,7 @@ fn pod_keeps_running_if_no_node_has_room_for_the_safety_backup() {
         assert_eq!(execute(&mut world, &command), expected);
         assert_eq!(world.machines[CERES].pod == pod, expected.is_some());
     }
+    assert!(last_error(&world).contains("(backup to "));
 }
 
 #[test]

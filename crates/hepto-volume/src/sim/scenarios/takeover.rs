@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::admin::takeover::{Action, next_action};
+use crate::admin::takeover::{Action, next_action, plan_failover};
 use crate::core::placement;
 use crate::model::Version;
 use crate::sim::api::Datastore;
@@ -191,6 +191,9 @@ fn volumes_that_the_snapshot_lacks_are_found_on_the_backup_nodes() {
         let action = recover(&mut world, false);
         assert_eq!(action == Action::Restore, !has_claims);
         assert_eq!(is_pod_ready(&world), has_claims);
+        // A later takeover does not bring back what this one has found.
+        world.machines[MARS].clock_offset += 2 * DAY;
+        assert_eq!(recover(&mut world, false), Action::Done);
     }
 }
 
@@ -265,4 +268,19 @@ fn takeover_that_has_not_failed_over_adopts_the_other_primary() {
     recover(&mut world, false);
     assert_eq!(world.api.attached_to(), Some(PLUTO));
     world.check_recovery();
+}
+
+#[test]
+fn force_overrides_an_unreachable_backup_node_but_not_the_checks_of_the_pods() {
+    let mut world = on_master(1, "manual");
+    let snapshot = world.api.data.clone();
+    replace_master(&mut world, snapshot, "ceres", [0, 0, 0, 1]);
+    world.run(20 * SECOND);
+    let ((view, peers), now) = (&world.observe(MARS), world.now(MARS));
+    let (mut pods, world) = (world.api.pods(), placement::World { view, peers, now });
+    assert!(plan_failover(world, "blog/db", false, &pods).is_err());
+    let plan = plan_failover(world, "blog/db", true, &pods).unwrap();
+    assert_eq!(plan.target.as_deref(), Some("ceres"));
+    pods.workloads.pods[0].workload = "Pod/blog-0".into();
+    assert!(plan_failover(world, "blog/db", true, &pods).is_err());
 }
