@@ -13,6 +13,7 @@ mod removal;
 pub mod services;
 mod site;
 mod streams;
+pub mod takeover;
 pub mod tutorial;
 pub mod visitor;
 

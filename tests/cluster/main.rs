@@ -362,3 +362,10 @@ fn ingress_tutorial() {
         Report::new("The website tutorial").run(ingress::tutorial::check);
     });
 }
+
+#[test]
+fn ingress_after_a_takeover() {
+    isolated_for(3 * TEST_TIMEOUT, || {
+        Report::new("The tutorial's master is lost").run(ingress::takeover::check);
+    });
+}

@@ -285,7 +285,17 @@ fn schedulable(cluster: &Cluster) -> Result<String, String> {
 fn start_old_master(cluster: &Cluster, old: &mut Node) -> Result<String, String> {
     let pod_states = pods::list(cluster.master())?;
     let before = k3s_pids(&cluster.nodes)?;
-    let cgroup = format!("hepto-{}.old", cluster.lab.cluster);
+    let result = start_replaced_node(old)?;
+    assert_undisturbed(cluster, &pod_states)?;
+    let current = k3s_pids(&cluster.nodes)?;
+    (current == before)
+        .then_some(result)
+        .ok_or_else(|| format!("k3s was {before:?} and is {current:?}"))
+}
+
+/// Starts a node that now runs on another machine, and checks that it exits for that reason.
+pub fn start_replaced_node(old: &mut Node) -> Result<String, String> {
+    let cgroup = format!("hepto-{}.old", old.spec.cluster);
     let home = old.home().clone();
     cgroups(&home, ENTER, &cgroup)?;
     let start = Instant::now();
@@ -296,11 +306,7 @@ fn start_old_master(cluster: &Cluster, old: &mut Node) -> Result<String, String>
     if status.code() != Some(78) || !old.log().contains("E-MESH-MOVED") {
         return Err(format!("{status}\n{}", old.log()));
     }
-    assert_undisturbed(cluster, &pod_states)?;
-    let current = k3s_pids(&cluster.nodes)?;
-    (current == before)
-        .then(|| format!("`E-MESH-MOVED`, exited after {took:.1} s"))
-        .ok_or_else(|| format!("k3s was {before:?} and is {current:?}"))
+    Ok(format!("`E-MESH-MOVED`, exited after {took:.1} s"))
 }
 
 /// Gives a home a private subtree of each cgroup hierarchy, as a separate machine would have. On a

@@ -169,6 +169,15 @@ impl<'a> Outage<'a> {
         Outage::new(lab, &format!("iifname {links} oifname {links} drop"))
     }
 
+    /// Keeps a home, counted from 0, from reaching the DNS provider.
+    pub fn provider(lab: &'a Lab, home: usize) -> Outage<'a> {
+        let rule = format!(
+            "iifname isp{} oifname services tcp dport 443 drop",
+            home + 1
+        );
+        Outage::new(lab, &rule)
+    }
+
     fn new(lab: &'a Lab, rules: &str) -> Outage<'a> {
         let hook = "type filter hook forward priority -1";
         let table = format!("table inet outage {{ chain forward {{ {hook}; {rules}; }}; }}\n");

@@ -7,6 +7,7 @@
 
 use std::fs;
 use std::os::unix::fs::symlink;
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -27,10 +28,10 @@ use crate::report::Report;
 
 const PAGE: &str = include_str!("../../../docs/guide/first-website.md");
 const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
-const NODES: [&str; 3] = ["grumpy", "sleepy", "happy"];
-const URL: &str = "https://acides.dedyn.io/";
+pub const NODES: [&str; 3] = ["grumpy", "sleepy", "happy"];
+pub const URL: &str = "https://acides.dedyn.io/";
 const TITLE: &str = "Acides";
-const VOLUMES: [&str; 2] = ["site/files", "site/database"];
+pub const VOLUMES: [&str; 2] = ["site/files", "site/database"];
 /// Repository and source of each image that this test needs besides those of [`Services`].
 const IMAGES: [(&str, &str); 4] = [
     ("rancher/local-path-provisioner", K3S),
@@ -44,71 +45,98 @@ const FROM_EXAMPLE: &str =
 const SITE_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub fn check(report: &mut Report) {
-    Images::read_required(&IMAGES);
-    let [
-        keys,
-        create,
-        invite,
-        join_sleepy,
-        join_happy,
-        enable,
-        deploy,
-        password,
-    ] = blocks();
     let mut cluster = Cluster::new(&[]);
-    let lab = &cluster.lab;
-    let services = Services::start(lab);
-    let homes = Homes::new(lab);
-    let [grumpy, sleepy, happy] = homes.machines(lab);
-    let visitor = Visitor::new(lab);
-    let shell = Shell::new(lab);
-    let on_master = |block: &str| shell.run(grumpy.home.space(), block);
+    let tutorial = Tutorial::new(&cluster.lab);
+    let machines = tutorial.homes.machines(&cluster.lab);
     let start = Instant::now();
-
-    let printed = shell.run(visitor.space(), &keys);
-    let recipient = printed.split('"').find(|part| part.starts_with("age1"));
-    let create = create.replace("RECIPIENT", recipient.expect("a public key"));
-    let create = create.replace("create acides", &format!("create {}", lab.cluster));
-    let mut nodes = vec![shell.set_up(&grumpy, NODES[0], &create)];
-    // With systemd, `create` waits for this.
-    let ready = run_cli(&nodes[0], &["wait", "--for=ready", "--timeout=10m"]);
-    ready.expect("the master is ready");
-
-    let invitations = on_master(&invite);
-    let lines = invitations.lines();
-    let mut tokens = lines.filter_map(|line| line.strip_prefix("hepto-node join "));
-    for (machine, name, join) in [
-        (&sleepy, NODES[1], join_sleepy),
-        (&happy, NODES[2], join_happy),
-    ] {
-        let join = join.replace("TOKEN", tokens.next().expect("a join token"));
-        nodes.push(shell.set_up(machine, name, &join));
-    }
-
-    let prepared = services.prepare_cluster(&nodes[0]);
-    prepared.expect("the admission policy is enforced");
-    wait_for_opt_in(&nodes[0], "grumpy sleepy");
-    let enable = format!("{enable} {}", services.acme_flags().join(" "));
-    let dialog = [("(it is not shown): ", DNS_TOKEN), ("[y/N] ", "y")];
-    let shown = on_terminal(grumpy.home.space(), &shell.script(&enable), &dialog);
-    let shown = shown.unwrap_or_else(|error| panic!("{enable}\n{error}"));
-    assert!(!shown.contains(DNS_TOKEN), "{shown}");
-    on_master(&deploy.replace("/usr/share/doc/hepto-node", REPOSITORY));
-    let challenge = retry(SITE_TIMEOUT, || {
-        let arguments = ["-L", "--no-fail", "-o/dev/null", "-w%{http_code}", URL];
-        let status = visitor.get_with(Family::Ipv4, &arguments)?;
-        verdict(status == "401", format!("status {status}"))
-    });
-    challenge.unwrap_or_else(|error| panic!("{URL}: {error}\n{}", describe(&nodes[0])));
+    cluster.nodes = tutorial.create_cluster(&cluster.lab, &machines);
+    tutorial.enable_ingress(cluster.master());
+    tutorial.deploy(cluster.master());
+    let password = tutorial.wait_for_installer(cluster.master());
     report.record(
         "from the first command to the installer's password prompt, with a valid certificate",
         &seconds_since(start),
     );
-
-    let password = on_master(&password);
-    cluster.nodes = nodes;
-    check_site(&cluster, &visitor, &password, report);
+    check_site(&cluster, &tutorial.visitor, &password, report);
     cluster.stop(report);
+}
+
+/// The tutorial's network, and its steps. A step panics if it fails.
+pub struct Tutorial {
+    pub services: Services,
+    pub homes: Homes,
+    pub visitor: Visitor,
+    pub shell: Shell,
+    blocks: [String; 8],
+}
+
+impl Tutorial {
+    pub fn new(lab: &Lab) -> Tutorial {
+        Images::read_required(&IMAGES);
+        Tutorial {
+            blocks: blocks(),
+            services: Services::start(lab),
+            homes: Homes::new(lab),
+            visitor: Visitor::new(lab),
+            shell: Shell::new(lab),
+        }
+    }
+
+    /// Generates the operator key, and starts the [`NODES`].
+    pub fn create_cluster(&self, lab: &Lab, machines: &[Machine<'_>; 3]) -> Vec<Node> {
+        let [keys, create, invite, join_sleepy, join_happy, ..] = &self.blocks;
+        let ([grumpy, sleepy, happy], shell) = (machines, &self.shell);
+        let printed = shell.run(self.visitor.space(), keys);
+        let recipient = printed.split('"').find(|part| part.starts_with("age1"));
+        let create = create.replace("RECIPIENT", recipient.expect("a public key"));
+        let create = create.replace("create acides", &format!("create {}", lab.cluster));
+        let mut nodes = vec![shell.set_up(grumpy, NODES[0], &create)];
+        // With systemd, `create` waits for this.
+        let ready = run_cli(&nodes[0], &["wait", "--for=ready", "--timeout=10m"]);
+        ready.expect("the master is ready");
+
+        let invitations = shell.run(grumpy.home.space(), invite);
+        let lines = invitations.lines();
+        let mut tokens = lines.filter_map(|line| line.strip_prefix("hepto-node join "));
+        for (machine, name, join) in [
+            (sleepy, NODES[1], join_sleepy),
+            (happy, NODES[2], join_happy),
+        ] {
+            let join = join.replace("TOKEN", tokens.next().expect("a join token"));
+            nodes.push(shell.set_up(machine, name, &join));
+        }
+        nodes
+    }
+
+    pub fn enable_ingress(&self, master: &Node) {
+        let [.., enable, _, _] = &self.blocks;
+        let prepared = self.services.prepare_cluster(master);
+        prepared.expect("the admission policy is enforced");
+        wait_for_opt_in(master, "grumpy sleepy");
+        let enable = format!("{enable} {}", self.services.acme_flags().join(" "));
+        let dialog = [("(it is not shown): ", DNS_TOKEN), ("[y/N] ", "y")];
+        let shown = on_terminal(master.home().space(), &self.shell.script(&enable), &dialog);
+        let shown = shown.unwrap_or_else(|error| panic!("{enable}\n{error}"));
+        assert!(!shown.contains(DNS_TOKEN), "{shown}");
+    }
+
+    pub fn deploy(&self, master: &Node) {
+        let [.., deploy, _] = &self.blocks;
+        let deploy = deploy.replace("/usr/share/doc/hepto-node", REPOSITORY);
+        self.shell.run(master.home().space(), &deploy);
+    }
+
+    /// Waits until the installer prompts the visitor for its password, and returns that.
+    pub fn wait_for_installer(&self, master: &Node) -> String {
+        let challenge = retry(SITE_TIMEOUT, || {
+            let arguments = ["-L", "--no-fail", "-o/dev/null", "-w%{http_code}", URL];
+            let status = self.visitor.get_with(Family::Ipv4, &arguments)?;
+            verdict(status == "401", format!("status {status}"))
+        });
+        challenge.unwrap_or_else(|error| panic!("{URL}: {error}\n{}", describe(master)));
+        let [.., password] = &self.blocks;
+        self.shell.run(master.home().space(), password)
+    }
 }
 
 /// Checks what the page promises after its last command.
@@ -146,7 +174,7 @@ fn check_site(cluster: &Cluster, visitor: &Visitor, password: &str, report: &mut
 }
 
 /// Submits the form of WordPress's installer.
-fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
+pub fn install(visitor: &Visitor, password: &str) -> Result<String, String> {
     let form = format!(
         "weblog_title={TITLE}&user_name=admin&admin_email=admin@example.org\
          &admin_password=for-this-test&admin_password2=for-this-test"
@@ -177,7 +205,7 @@ fn upload(cluster: &Cluster, visitor: &Visitor) -> Result<String, String> {
 }
 
 /// Waits until both address families serve the title, which comes from the database.
-fn wait_for_home_page(visitor: &Visitor) -> Result<String, String> {
+pub fn wait_for_home_page(visitor: &Visitor) -> Result<String, String> {
     for family in Family::BOTH {
         wait_for(|| {
             let page = visitor.get(family, URL)?;
@@ -190,7 +218,7 @@ fn wait_for_home_page(visitor: &Visitor) -> Result<String, String> {
 }
 
 /// Returns the nodes that do not run the site.
-fn backup_nodes(master: &Node) -> Result<Vec<&'static str>, String> {
+pub fn backup_nodes(master: &Node) -> Result<Vec<&'static str>, String> {
     let path = "-ojsonpath={.items[*].spec.nodeName}";
     let primary = master.kubectl(&["-n", "site", "get", "pods", "-lapp=wordpress", path])?;
     let others: Vec<_> = NODES
@@ -201,7 +229,7 @@ fn backup_nodes(master: &Node) -> Result<Vec<&'static str>, String> {
 }
 
 /// Returns the state of the pods and of ingress, for a failure message.
-fn describe(master: &Node) -> String {
+pub fn describe(master: &Node) -> String {
     let results = [
         master.kubectl(&["get", "pods,certificates", "-A", "-owide"]),
         master.kubectl(&["-n", "site", "events"]),
@@ -223,18 +251,18 @@ fn blocks<const N: usize>() -> [String; N] {
 }
 
 /// Runs code blocks with the program under test in the `PATH`.
-struct Shell<'a>(&'a Lab);
+pub struct Shell(PathBuf);
 
-impl<'a> Shell<'a> {
-    fn new(lab: &'a Lab) -> Shell<'a> {
+impl Shell {
+    fn new(lab: &Lab) -> Shell {
         let bin = lab.directory.join("bin");
         fs::create_dir(&bin).expect("create the directory");
         symlink(program_under_test(), bin.join("hepto-node")).expect("create the link");
-        Shell(lab)
+        Shell(lab.directory.clone())
     }
 
-    fn script(&self, block: &str) -> String {
-        let directory = self.0.directory.display();
+    pub fn script(&self, block: &str) -> String {
+        let directory = self.0.display();
         format!("cd {directory}; PATH={directory}/bin:$PATH\n{block}")
     }
 
@@ -242,7 +270,7 @@ impl<'a> Shell<'a> {
     ///
     /// # Panics
     /// If a command fails, because the tutorial cannot continue.
-    fn run(&self, space: &Namespaces, block: &str) -> String {
+    pub fn run(&self, space: &Namespaces, block: &str) -> String {
         let script = self.script(block);
         let result = output(space, Command::new("sh").args(["-euc", &script]), "");
         result.unwrap_or_else(|error| panic!("{block}\n{error}"))
