@@ -322,8 +322,7 @@ done"#;
 const LEAVE: &str = r#"for root in $roots; do
     [ -e "$root/cgroup.procs" ] && [ ! -L "$root" ] || continue
     umount "$root" || exit 1
-    rmdir "$root/$name/hepto" 2>/dev/null
-    rmdir "$root/$name" || exit 1
+    find "$root/$name" -depth -type d -delete || exit 1
 done"#;
 
 fn cgroups(home: &Home, script: &str, name: &str) -> Result<(), String> {

@@ -323,6 +323,8 @@ impl Scenario<'_> {
 fn clear_runtime_state(machine: &Machine<'_>) {
     shell(
         machine.home.space(),
-        "ip -all netns delete; rm -rf /run/hepto",
+        // Orphaned sockets keep a namespace alive for minutes, and with it the uplink's MAC address.
+        "ip -all netns exec sh -c 'ip -brief link | grep @ | cut -d@ -f1 | xargs -rn1 ip link delete'
+         ip -all netns delete; rm -rf /run/hepto",
     );
 }
