@@ -204,9 +204,13 @@ impl Core {
     }
 
     fn refused_by(&self, state: &PeerState) -> Option<NodeName> {
-        let mut statuses = state.relay_statuses();
-        let (key, _) = statuses.find(|(_, status)| *status == RelayStatus::Disabled)?;
-        Some(self.membership.peers.get(key)?.peer.name.clone())
+        // A member that has gone offline since could not relay anyway.
+        state
+            .relay_statuses()
+            .filter(|(_, status)| *status == RelayStatus::Disabled)
+            .filter_map(|(key, _)| self.membership.peers.get(key))
+            .find(|member| member.is_live(self.now))
+            .map(|member| member.peer.name.clone())
     }
 }
 
