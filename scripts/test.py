@@ -8,6 +8,7 @@ Each test program runs as cargo would run it. What it says is printed whole once
 import json
 import os
 import re
+import resource
 import signal
 import subprocess
 import sys
@@ -85,6 +86,9 @@ def main() -> int:
     """Runs everything, two test programs at a time: more would keep the processor from one another, and time out."""
     # The tests mostly wait, for a cable to be pulled and a k3s to be ready: two a core keep the cores busy.
     os.environ.setdefault("RUST_TEST_THREADS", str(2 * (os.cpu_count() or 1)))
+    # The port scans need more than the 1,024 open files of a login session.
+    _, max_files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(max_files, 1 << 16), max_files))
     # Otherwise insta runs cargo, which root may not have.
     os.environ["INSTA_WORKSPACE_ROOT"] = str(ROOT)
     # The tests run the binaries, including the k3s stand-in.
