@@ -36,7 +36,7 @@ impl Site {
         command.arg(key).args(options);
         command
             .arg("--out")
-            .arg(self.master.config.parent().unwrap());
+            .arg(self.master.config.parent().expect("a directory"));
         command.arg("--storage").arg(&self.master.spec.storage);
         command
     }
@@ -48,24 +48,34 @@ impl Site {
     #[track_caller]
     fn assert_no_change(&self, key: &Path, options: &[&str], code: i32, output: &[&str]) {
         self.run(key, options).assert(code, output);
-        assert!(!self.master.config.parent().unwrap().exists());
-        assert_eq!(fs::read_dir(&self.master.spec.storage).unwrap().count(), 0);
+        assert!(!self.master.config.parent().expect("a directory").exists());
+        assert_eq!(
+            fs::read_dir(&self.master.spec.storage)
+                .expect("a directory")
+                .count(),
+            0
+        );
     }
 
     /// Kills a takeover as soon as `has_reached` is true.
     fn kill_when(&self, key: &Path, step: &str, mut has_reached: impl FnMut() -> bool) {
         let mut command = self.command(key, &["--yes"]);
-        let mut child = self.master.home().space().spawn(&mut command).unwrap();
+        let mut child = self
+            .master
+            .home()
+            .space()
+            .spawn(&mut command)
+            .expect("the command starts");
         until(OPERATION_TIMEOUT, step, || {
-            let status = child.try_wait().unwrap();
+            let status = child.try_wait().expect("the child process exists");
             assert!(
                 status.is_none_or(|status| status.success()),
                 "{step}: {status:?}"
             );
             has_reached()
         });
-        child.kill().unwrap();
-        child.wait().unwrap();
+        child.kill().expect("the child process exists");
+        child.wait().expect("the child process exists");
     }
 
     fn shell(&self, script: &str) {
@@ -231,7 +241,7 @@ fn create_application(cluster: &Cluster, namespace: &str) {
             .join("file"),
         &name,
     )
-    .unwrap();
+    .expect("write the file");
     cluster.wait_for_backups(&name, &["pluto", "venus"]);
     cluster.run_with_retries(&format!("backup {namespace}"));
 }
@@ -242,8 +252,12 @@ fn check_bad_snapshots(cluster: &Cluster, site: &Site, snapshot: &Path) {
     site.assert_no_change(&other_key, dry_run, 1, &["E-RESTORE-KEY"]);
 
     let (name, bytes) = (
-        snapshot.file_name().unwrap().to_str().unwrap(),
-        fs::read(snapshot).unwrap(),
+        snapshot
+            .file_name()
+            .expect("a UTF-8 path")
+            .to_str()
+            .expect("a UTF-8 path"),
+        fs::read(snapshot).expect("read the file"),
     );
     let [local, remote] = ["venus", "pluto"].map(|node| node_path(cluster.node(node), "snapshots"));
     let newer = remote.join("mars-20990101T000000Z.age");
@@ -251,30 +265,30 @@ fn check_bad_snapshots(cluster: &Cluster, site: &Site, snapshot: &Path) {
         (&bytes[..bytes.len() / 2], "E-RESTORE-DAMAGED"),
         (&bytes, "renamed"),
     ] {
-        fs::write(&newer, content).unwrap();
+        fs::write(&newer, content).expect("write the file");
         site.assert_no_change(key, dry_run, 1, &[error, &format!("--snapshot {name}")]);
     }
 
     // A complete snapshot of the same master, made with another cluster key.
     let forger = cluster.lab.directory.join("forger");
-    fs::create_dir(&forger).unwrap();
+    fs::create_dir(&forger).expect("a directory");
     let master = cluster.master();
     cluster.lab.secret("forged.key", &"f".repeat(32));
     let config = fs::read_to_string(&master.config)
-        .unwrap()
+        .expect("read the file")
         .replace("/cluster.key", "/forged.key");
     let config = config.replace(
-        master.spec.storage.to_str().unwrap(),
-        forger.to_str().unwrap(),
+        master.spec.storage.to_str().expect("a UTF-8 path"),
+        forger.to_str().expect("a UTF-8 path"),
     );
-    fs::write(forger.join("mars.toml"), config).unwrap();
+    fs::write(forger.join("mars.toml"), config).expect("write the file");
     site.shell(&format!(
         "cd {forger:?} && mkdir mars && age -d -i {key:?} {snapshot:?} | tar xz -C mars --strip-components=1 node && \
          {} snapshot now --config mars.toml --out forged.age",
         crate::PROGRAM
     ));
     let forged = forger.join("forged.age");
-    fs::copy(&forged, &newer).unwrap();
+    fs::copy(&forged, &newer).expect("write the file");
     site.assert_no_change(key, dry_run, 1, &["E-RESTORE-PROOF"]);
     let from = format!("--from={}", forged.display());
     site.assert_no_change(
@@ -285,10 +299,10 @@ fn check_bad_snapshots(cluster: &Cluster, site: &Site, snapshot: &Path) {
     );
 
     // One intact copy suffices.
-    fs::write(local.join(name), &bytes[..bytes.len() / 2]).unwrap();
+    fs::write(local.join(name), &bytes[..bytes.len() / 2]).expect("write the file");
     site.assert_no_change(key, &["--dry-run", "--snapshot", name], 0, &["intact"]);
-    fs::write(local.join(name), &bytes).unwrap();
-    fs::remove_file(newer).unwrap();
+    fs::write(local.join(name), &bytes).expect("write the file");
+    fs::remove_file(newer).expect("remove the file");
 }
 
 fn check_resources(key: &Path, site: &Site) {
