@@ -20,7 +20,14 @@ fi
 # No paths of this machine in it, so that others get the same bytes.
 RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$PWD=. --remap-path-prefix=${CARGO_HOME:-$HOME/.cargo}=cargo"
 export RUSTFLAGS
-cargo build --release --locked --package hepto-node --target "$target"
+# The datastore of k3s uses none of these SQLite extensions.
+for extension in DBSTAT_VTAB FTS3 FTS5 RTREE STAT4; do
+    export LIBSQLITE3_FLAGS="${LIBSQLITE3_FLAGS:-} -USQLITE_ENABLE_$extension"
+done
+# Packed relocations need musl 1.2.4, which Rust has had since 1.93. Older linkers ignore the option.
+set --
+[ "$target" != x86_64-unknown-linux-musl ] || set -- -C link-arg=-Wl,-z,pack-relative-relocs
+cargo rustc --release --locked --package hepto-node --bin hepto-node --target "$target" -- "$@"
 binary=target/$target/release/hepto-node
 cp "$binary" target/hepto-node
 
