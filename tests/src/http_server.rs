@@ -1,7 +1,7 @@
 //! The HTTP server of all mocks. Handlers write raw bytes, so they can also break the protocol.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::thread;
@@ -10,7 +10,7 @@ use rcgen::{Certificate, KeyPair};
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// The head of an HTTP/1.1 request.
+/// An HTTP/1.1 request.
 #[derive(Debug)]
 pub struct HttpRequest {
     /// The method.
@@ -21,6 +21,8 @@ pub struct HttpRequest {
     pub version: u8,
     /// The headers, with names in lower case.
     pub headers: BTreeMap<String, String>,
+    /// The body. Only [`serve_http`] reads it.
+    pub body: Vec<u8>,
 }
 
 impl HttpRequest {
@@ -44,7 +46,16 @@ impl HttpRequest {
             target: request.path.unwrap_or_default().to_owned(),
             version: request.version.unwrap_or_default(),
             headers: headers.collect(),
+            body: Vec::new(),
         })
+    }
+
+    fn read_with_body(mut stream: impl BufRead) -> io::Result<HttpRequest> {
+        let mut request = HttpRequest::read(&mut stream)?;
+        let length = request.headers.get("content-length");
+        let length = length.and_then(|length| length.parse().ok()).unwrap_or(0);
+        stream.take(length).read_to_end(&mut request.body)?;
+        Ok(request)
     }
 }
 
@@ -57,12 +68,12 @@ where
     let serve = Arc::new(move |mut stream: TcpStream| {
         let client = stream.peer_addr()?;
         let Some(config) = tls.clone() else {
-            let request = HttpRequest::read(BufReader::new(&stream))?;
+            let request = HttpRequest::read_with_body(BufReader::new(&stream))?;
             return handler(request, client, &mut stream);
         };
         let session = ServerConnection::new(config).map_err(io::Error::other)?;
         let mut stream = StreamOwned::new(session, stream);
-        let request = HttpRequest::read(BufReader::new(&mut stream))?;
+        let request = HttpRequest::read_with_body(BufReader::new(&mut stream))?;
         handler(request, client, &mut stream)
     });
     thread::spawn(move || {

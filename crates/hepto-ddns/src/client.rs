@@ -6,12 +6,12 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, SystemTime};
 
 use hepto_base::host_name::absolute;
-use hepto_http::client::{self, Resolver};
+use hepto_http::client::{self, Resolver, parse_retry_after};
 use ureq::tls::RootCerts;
 
 use crate::address::Update;
 use crate::request::{Request, exchange};
-use crate::response::{Receipt, Response, parse_retry_after};
+use crate::response::{Receipt, Response};
 use crate::retry::Failure;
 use crate::settings::Settings;
 

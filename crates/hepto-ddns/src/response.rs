@@ -2,7 +2,6 @@
 //! addresses are taken from it.
 
 use std::net::Ipv4Addr;
-use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
@@ -123,25 +122,8 @@ fn reports_success(body: &str) -> Option<bool> {
     })
 }
 
-/// Parses `Retry-After` (RFC 9110 §10.2.3): seconds, or a date in the IMF-fixdate format.
-pub(crate) fn parse_retry_after(value: &str, now: SystemTime) -> Option<u64> {
-    const MONTHS: &str = "Jan Feb Mar Apr May Jun Jul Aug Sep Oct Nov Dec";
-    match value.split_whitespace().collect::<Vec<_>>()[..] {
-        [seconds] => seconds.parse().ok(),
-        [_, day, month, year, time, "GMT"] => {
-            let month = MONTHS.split(' ').position(|name| name == month)? + 1;
-            let date = format!("{year}-{month:02}-{day}T{time}Z");
-            let date = humantime::parse_rfc3339(&date).ok()?;
-            Some(date.duration_since(now).unwrap_or_default().as_secs())
-        }
-        _ => None,
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     type Outcome = Result<Receipt, Failure>;
@@ -260,20 +242,6 @@ mod tests {
             for body in bodies {
                 check(Provider::Url, &[(200, None, body, expected.clone())]);
             }
-        }
-    }
-
-    #[test]
-    fn retry_after_is_seconds_or_a_date() {
-        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
-        for (value, expected) in [
-            ("120", Some(120)),
-            ("Fri, 02 Jan 1970 00:02:00 GMT", Some(120)),
-            ("Thu, 01 Jan 1970 00:02:00 GMT", Some(0)),
-            ("-1", None),
-            ("", None),
-        ] {
-            assert_eq!(parse_retry_after(value, now), expected, "{value}");
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use ureq::config::ConfigBuilder;
 use ureq::tls::{RootCerts, TlsConfig, TlsConfigBuilder, TlsProvider};
@@ -42,4 +43,33 @@ pub fn read_text(body: &mut Body, max_bytes: u64) -> io::Result<String> {
     let mut bytes = Vec::new();
     body.as_reader().take(max_bytes).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Parses `Retry-After` (RFC 9110 §10.2.3), which is a number of seconds or a date, into seconds.
+pub fn parse_retry_after(value: &str, now: SystemTime) -> Option<u64> {
+    match httpdate::parse_http_date(value) {
+        Ok(date) => Some(date.duration_since(now).unwrap_or_default().as_secs()),
+        Err(_) => value.trim().parse().ok(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn retry_after_is_seconds_or_a_date() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(86_400);
+        for (value, expected) in [
+            ("120", Some(120)),
+            ("Fri, 02 Jan 1970 00:02:00 GMT", Some(120)),
+            ("Thu, 01 Jan 1970 00:02:00 GMT", Some(0)),
+            ("-1", None),
+            ("", None),
+        ] {
+            assert_eq!(parse_retry_after(value, now), expected, "{value}");
+        }
+    }
 }

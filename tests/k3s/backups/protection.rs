@@ -1,4 +1,4 @@
-//! A lack of protection shows in `status`, in its exit code, and in the guide's email alerts.
+//! A lack of protection shows in `status` and in its exit code.
 
 use std::fs;
 use std::process::Command;
@@ -9,11 +9,8 @@ use serde_json::json;
 use super::application::{BLOG, DATA};
 use super::fixture::{Cluster, NODES, OFFER};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::PROGRAM;
 
-const GUIDE: &str = include_str!("../../../docs/guide/monitoring.md");
-
-/// Runs a script on a node's host, with cron's environment.
+/// Runs a script on a node's host.
 fn shell(node: &Node, script: &str) -> String {
     let mut command = Command::new("/bin/sh");
     command
@@ -24,33 +21,21 @@ fn shell(node: &Node, script: &str) -> String {
     output.expect("enter the home").expect(script)
 }
 
-/// Installs the binary where `make install` does.
-fn install(node: &Node) {
-    shell(
-        node,
-        &format!("mount -t tmpfs tmpfs /usr/local/bin && ln -s {PROGRAM} /usr/local/bin"),
-    );
-}
-
-/// Waits until the output of the guide's crontab contains `expected`, or is empty for `None`.
-fn wait_for_mail(node: &Node, expected: Option<&str>) {
-    let crontab = GUIDE.split("```").find(|block| block.contains("MAILTO="));
-    let crontab = crontab.expect("the guide has a crontab");
-    assert!(!crontab.contains('%'), "cron ends a command there");
-    let script = format!("exec 2>&1{}", crontab.replace("*/15 * * * * root ", ""));
-    within(
-        OPERATION_TIMEOUT,
-        &format!("{} mails {expected:?}", node.name()),
-        || {
-            let mail = shell(node, &script);
-            let is_expected = expected.map_or(mail.is_empty(), |text| mail.contains(text));
-            is_expected.then_some(()).ok_or(mail)
-        },
-    );
+/// Waits until a strict check fails with `expected` in its output, or passes for `None`.
+fn wait_for_check(node: &Node, expected: Option<&str>) {
+    let what = format!("{} reports {expected:?}", node.name());
+    within(OPERATION_TIMEOUT, &what, || {
+        let check = node.run(&["status", "--check", "--strict"]);
+        let has_failed_with = |text| check.code != 0 && check.text.contains(text);
+        ensure(
+            expected.map_or(check.code == 0, has_failed_with),
+            &check.text,
+        )
+    });
 }
 
 fn assert_only_strict_check_fails(node: &Node, code: &str) {
-    wait_for_mail(node, Some(code));
+    wait_for_check(node, Some(code));
     within(OPERATION_TIMEOUT, "only --strict fails", || {
         let commands = [
             &["status", "--check"][..],
@@ -62,16 +47,15 @@ fn assert_only_strict_check_fails(node: &Node, code: &str) {
 }
 
 #[test]
-fn email_recipe_reports_claims_without_backups_and_offline_nodes() {
+fn strict_check_reports_claims_without_backups_and_a_stopped_node() {
     isolated_for(TEST_TIMEOUT, || {
         let mut cluster = Cluster::start_with(&NODES, |spec| spec);
         for node in &cluster.nodes {
-            install(node);
-            wait_for_mail(node, None);
+            wait_for_check(node, None);
         }
         let exclude = |name: &str| {
             cluster.annotate(name, "hepto-node/backup", "false");
-            wait_for_mail(cluster.master(), None);
+            wait_for_check(cluster.master(), None);
         };
         cluster.create_namespace(BLOG, &json!({}));
         cluster.create_volume(DATA, &json!({}));
@@ -92,8 +76,7 @@ fn email_recipe_reports_claims_without_backups_and_offline_nodes() {
 
         let mut pluto = cluster.nodes.pop().unwrap();
         pluto.shut_down();
-        wait_for_mail(&pluto, Some("[E-"));
-        wait_for_mail(cluster.node("venus"), Some("pluto: offline"));
+        wait_for_check(&pluto, Some("[E-"));
         cluster.stop();
     });
 }
@@ -109,7 +92,6 @@ fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
             "pluto" => spec.with("backup", OFFER).with("backup", &directory),
             _ => spec.with("backup", OFFER),
         });
-        cluster.nodes.iter().for_each(install);
         cluster.create_namespace(BLOG, &json!({ "hepto-node/backup-interval": "1h" }));
         cluster.create_volume(DATA, &json!({}));
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
@@ -134,7 +116,7 @@ fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
             assert!(after.iter().any(|new| new["snapshot"] == old["snapshot"]));
         }
         for node in &cluster.nodes {
-            wait_for_mail(node, None);
+            wait_for_check(node, None);
         }
         cluster.stop();
     });

@@ -1,0 +1,168 @@
+//! `hepto-node notify`.
+
+use std::io;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use hepto_diagnostic::{Exit, diagnostic};
+use hepto_notify::{Command, Endpoint, NotifyReport};
+
+use super::{confirmed, print_report};
+use crate::control::{Request, Response};
+use crate::node_selection::{self, Target};
+
+/// Enough for a test in which every target hangs.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(600);
+
+const URLS: &str = "URLs:
+  ntfy     https://ntfy.sh/TOPIC
+           ntfy+https://TOKEN@example.org/TOPIC
+  Matrix   matrix+https://TOKEN@example.org/#ROOM:example.org
+  Email    smtp://USER:PASSWORD@example.org?from=ADDRESS&to=ADDRESS
+           smtps://... for port 465
+  Webhook  any other https:// URL: Mattermost, Slack, Gotify";
+
+/// Subcommands of `notify`.
+#[derive(Debug, Subcommand)]
+pub enum NotifyCommand {
+    /// Send the cluster's problems to ntfy, Matrix, email or a webhook
+    #[command(after_help = URLS)]
+    Add {
+        #[command(flatten)]
+        args: UrlArgs,
+        /// The language of the messages
+        #[arg(long, default_value = "en", value_parser = ["en", "fr"])]
+        language: String,
+        /// The agents that store the URLs and send messages, besides the masters
+        #[arg(long, value_name = "NODES", value_delimiter = ',')]
+        senders: Option<Vec<String>>,
+        /// Approve the suggested agent without a prompt
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Show the targets, the senders and delivery failures
+    List(CommonArgs),
+    /// Remove a target or the heartbeat
+    Remove {
+        /// Its name in `notify list`
+        name: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Send a test message to every target, from every sender
+    Test(CommonArgs),
+    /// Request a URL every ten minutes, so that a monitor notices the loss of all senders
+    Heartbeat(UrlArgs),
+    /// Replace the agents that store the URLs and send messages
+    Senders {
+        /// Their names, or '' for none
+        #[arg(required = true, value_delimiter = ',')]
+        nodes: Vec<String>,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+/// Options of all subcommands.
+#[derive(Debug, Args)]
+pub struct CommonArgs {
+    #[command(flatten)]
+    target: Target,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// A new target.
+#[derive(Debug, Args)]
+pub struct UrlArgs {
+    /// The URL; `-` reads it from standard input, which keeps it out of the shell's history
+    url: String,
+    /// Store the URL without testing it
+    #[arg(long)]
+    no_test: bool,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+/// Runs the subcommand.
+pub fn run(subcommand: NotifyCommand) -> anyhow::Result<ExitCode> {
+    let mut command = Command::default();
+    let common = match subcommand {
+        NotifyCommand::Add {
+            args,
+            language,
+            senders,
+            yes,
+        } => {
+            (command.add, command.test) = (Some(read_url(args.url)?), !args.no_test);
+            (command.french, command.senders) = (language == "fr", senders);
+            if command.senders.is_none() {
+                command.senders = approve_sender(&args.common.target, yes)?;
+            }
+            args.common
+        }
+        NotifyCommand::Heartbeat(args) => {
+            (command.add, command.test) = (Some(read_url(args.url)?), !args.no_test);
+            command.heartbeat = true;
+            args.common
+        }
+        NotifyCommand::List(common) => common,
+        NotifyCommand::Remove { name, common } => {
+            command.remove = Some(name);
+            common
+        }
+        NotifyCommand::Test(common) => {
+            command.test = true;
+            common
+        }
+        NotifyCommand::Senders { nodes, common } => {
+            command.senders = Some(nodes);
+            common
+        }
+    };
+    let report = request(&common.target, command.clone())?;
+    print_report(common.json, &report, || report.text())?;
+    if command.test && command.add.is_none() && !report.problems.is_empty() {
+        return Ok(ExitCode::FAILURE);
+    }
+    if command.test {
+        eprintln!("The test was delivered.");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read_url(mut url: String) -> anyhow::Result<String> {
+    if url == "-" {
+        eprintln!("Enter the URL:");
+        url = io::stdin().lines().next().transpose()?.unwrap_or_default();
+    }
+    if !Endpoint::parse(url.trim())?.is_encrypted {
+        eprintln!("warning: without TLS, others on the network can read the URL and the messages");
+    }
+    Ok(url.trim().into())
+}
+
+/// Offers to add a sender if all are in one home. Returns the new list.
+fn approve_sender(target: &Target, yes: bool) -> anyhow::Result<Option<Vec<String>>> {
+    let report = request(target, Command::default())?;
+    let Some(node) = report.suggested_sender else {
+        return Ok(None);
+    };
+    let prompt = format!(
+        "Only a node in another home can report that this one is offline.\n\
+         Store the targets on {node} too? Its owner can then read their URLs. [y/N] "
+    );
+    let no_terminal = || diagnostic!(E_NOTIFY_APPROVAL, node).with_exit(Exit::Usage);
+    let is_approved = yes || confirmed("y", &prompt, no_terminal)?;
+    Ok(is_approved.then(|| [report.senders, vec![node]].concat()))
+}
+
+fn request(target: &Target, command: Command) -> anyhow::Result<NotifyReport> {
+    let mut client = node_selection::connect(&node_selection::resolve_master(target)?)?;
+    match client.request_with_timeout(Request::Notify(command), RESPONSE_TIMEOUT)? {
+        Response::Notify(report) => Ok(report),
+        response => Err(response.unexpected()),
+    }
+}

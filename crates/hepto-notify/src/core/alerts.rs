@@ -1,0 +1,183 @@
+//! The replicated table of alerts, which is also the delivery queue.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use hepto_cluster_status::Problem;
+use hepto_diagnostic::{Code, text};
+use serde::{Deserialize, Serialize};
+
+use crate::message::{MAX_LINE_BYTES, sanitize, translate};
+
+pub const HOUR: u64 = 3600;
+pub const DAY: u64 = 24 * HOUR;
+/// Applies to offline nodes and to problems separately.
+pub const MAX_ALERTS: usize = 256;
+/// An alert that has not changed for this many seconds is dropped, even if undelivered.
+const RETENTION: u64 = 7 * DAY;
+/// A message that is later than this many seconds says so.
+const NOTABLE_DELAY: u64 = 600;
+
+/// The kind of an alert's latest message. The order breaks ties between senders.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Phase {
+    Firing,
+    Flapping,
+    Reminder,
+    Resolved,
+}
+
+/// The latest message about one condition.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Alert {
+    /// Counts the messages, so that two senders that decide the same create the same revision.
+    pub revision: u64,
+    pub phase: Phase,
+    /// How often the condition has started without a quiet day in between.
+    pub episodes: u8,
+    /// By the clock of the node that holds this copy.
+    pub changed_at: u64,
+    pub node: String,
+    /// Dropped once a closed alert has reached all targets.
+    pub problem: Option<Problem>,
+    /// The targets that have received this revision.
+    pub delivered: BTreeSet<String>,
+}
+
+/// Whether a key stands for an offline node.
+pub fn is_outage(key: &str) -> bool {
+    !key.contains(' ')
+}
+
+/// Whether a problem is a failed delivery to this target.
+pub fn is_failure_of(problem: &Problem, target: &str) -> bool {
+    problem.code == Code::W_NOTIFY_DELIVERY.as_str()
+        && problem.what.contains(&format!(" {target}: "))
+}
+
+impl Alert {
+    pub fn is_open(&self) -> bool {
+        matches!(self.phase, Phase::Firing | Phase::Reminder)
+    }
+
+    pub fn age(&self, now: u64) -> u64 {
+        now.saturating_sub(self.changed_at)
+    }
+
+    /// A target's own failure goes only to the others.
+    pub fn is_pending(&self, target: &str) -> bool {
+        let is_own_failure = |problem| is_failure_of(problem, target);
+        !self.delivered.contains(target) && !self.problem.as_ref().is_none_or(is_own_failure)
+    }
+
+    /// Returns its paragraph of a message.
+    pub fn lines(&self, french: bool, now: u64) -> Vec<String> {
+        let Some(problem) = &self.problem else {
+            return Vec::new();
+        };
+        let what = problem
+            .what_fr
+            .as_ref()
+            .filter(|_| french)
+            .unwrap_or(&problem.what);
+        let fix = problem
+            .fix_fr
+            .as_ref()
+            .filter(|_| french)
+            .or(problem.fix.as_ref());
+        let what = if what.split(' ').next() == Some(&self.node) {
+            what.clone()
+        } else {
+            format!("{}: {what}", self.node)
+        };
+        let mut lines = vec![match self.phase {
+            Phase::Firing | Phase::Flapping => what,
+            Phase::Reminder => translate(&text!(notify_reminder, what), french),
+            Phase::Resolved => translate(&text!(notify_resolved, what), french),
+        }];
+        let (fix, delay) = (
+            fix.filter(|_| self.phase != Phase::Resolved),
+            Duration::from_secs(self.age(now)),
+        );
+        let notes = [
+            fix.map(|fix| text!(notify_fix, fix = format!("{fix} [{}]", problem.code))),
+            (self.phase == Phase::Flapping).then(|| text!(notify_flapping)),
+            (delay.as_secs() > NOTABLE_DELAY).then(|| text!(notify_delayed, delay)),
+        ];
+        lines.extend(notes.iter().flatten().map(|note| translate(note, french)));
+        lines
+    }
+}
+
+/// Alerts by key. The methods that change them return whether anything changed.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Alerts(pub BTreeMap<String, Alert>);
+
+impl Alerts {
+    /// Stores an alert, unless the table is full of open or undelivered ones.
+    pub fn insert(&mut self, key: &str, mut alert: Alert) -> bool {
+        let similar = self
+            .0
+            .iter()
+            .filter(|(other, _)| is_outage(other) == is_outage(key));
+        if !self.0.contains_key(key) && similar.clone().count() >= MAX_ALERTS {
+            let finished =
+                similar.filter(|(_, old)| old.problem.is_none() && alert.problem.is_some());
+            let Some((oldest, _)) = finished.min_by_key(|(_, old)| old.changed_at) else {
+                return false;
+            };
+            self.0.remove(&oldest.clone());
+        }
+        if let Some(Problem {
+            what,
+            fix,
+            what_fr,
+            fix_fr,
+            ..
+        }) = &mut alert.problem
+        {
+            for text in [fix, what_fr, fix_fr].into_iter().flatten().chain([what]) {
+                *text = sanitize(text, MAX_LINE_BYTES);
+            }
+        }
+        self.0.insert(key.into(), alert);
+        true
+    }
+
+    /// Merges the table that another sender sent at `sent_at` by its own clock.
+    pub fn merge(&mut self, other: Alerts, sent_at: u64, now: u64) -> bool {
+        let mut has_changed = false;
+        for (key, mut theirs) in other.0 {
+            theirs.changed_at = now.saturating_sub(theirs.age(sent_at));
+            let version = (theirs.revision, theirs.phase);
+            match self.0.get_mut(&key) {
+                Some(ours) if (ours.revision, ours.phase) > version => {}
+                Some(ours) if (ours.revision, ours.phase) == version => {
+                    has_changed |= !theirs.delivered.is_subset(&ours.delivered);
+                    ours.delivered.extend(theirs.delivered);
+                }
+                _ => has_changed |= self.insert(&key, theirs),
+            }
+        }
+        has_changed
+    }
+
+    /// Drops what no target needs any more. Every sender does so by itself.
+    pub fn prune(&mut self, targets: &[&str], now: u64) {
+        self.0.retain(|_, alert| {
+            if !alert.is_open() && !targets.iter().any(|target| alert.is_pending(target)) {
+                alert.problem = None;
+            }
+            alert.age(now) < RETENTION && !targets.is_empty()
+        });
+    }
+
+    /// Returns the queue of a target: new alerts first, and among them offline nodes.
+    pub fn pending(&self, target: &str) -> Vec<(&String, &Alert)> {
+        let pending = self.0.iter().filter(|(_, alert)| alert.is_pending(target));
+        let mut pending = Vec::from_iter(pending);
+        pending.sort_by_key(|(key, alert)| (alert.phase, !is_outage(key)));
+        pending
+    }
+}

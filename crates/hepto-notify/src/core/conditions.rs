@@ -1,0 +1,234 @@
+//! Selects the conditions in the cluster's status that deserve an alert.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hepto_cluster_status::{ClusterStatus, Node, Problem};
+use hepto_diagnostic::{Code, Text, diagnostic, text};
+
+use super::alerts::{DAY, HOUR, is_failure_of};
+use super::inputs::{Inputs, Reachability};
+use crate::settings::HEARTBEAT;
+
+/// Seconds after an outage or a pause in which pods start and backups catch up.
+const RECOVERY_PERIOD: u64 = 300;
+/// These always lead to another alert: an offline node, or a late backup.
+const REDUNDANT: [Code; 2] = [Code::W_MESH_ALONE, Code::W_BACKUP_FAILED];
+/// No other message would reveal that this protection has ended.
+const SENT_HINTS: [Code; 1] = [Code::W_NOTIFY_SENDERS];
+/// Any offline node can cause these, and they do not name it.
+const CAUSED_BY_ANY_NODE: [Code; 2] = [Code::E_MESH_ANCHORS, Code::W_SNAPSHOT_COPIES];
+
+// The remaining lists hold the starts of codes, without the severity.
+
+/// Problems that follow when the Kubernetes API is unavailable.
+const CAUSED_BY_API: &str = "K3S-DEGRADED K3S-SLOW K3S-BACKOFF K3S-MASTER K3S-DNS K3S-HOMES K3S-DEPARTED \
+    K3S-BALANCER INGRESS-SYNC OBJECTS VOLUME-FENCED CLUSTER-INVENTORY";
+/// Problems that an outage explains if they name its node, applications or sites.
+const CAUSED_BY_NAMED: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE INGRESS K3S-MASTER K3S-QUORUM \
+    MESH-FAMILY NOTIFY-SYNC";
+/// Problems that several nodes may report about the same thing.
+const CLUSTER_WIDE: &str = "VOLUME SITE WORKLOAD OBJECTS IMAGE PULL ADMIN UPGRADE MESH NOTIFY \
+    INGRESS-CERTIFICATE INGRESS-DNS INGRESS-HELM INGRESS-OUTDATED";
+/// Problems whose wording changes as they get worse. Their subject contains a slash or a dot.
+const KEYED_BY_SUBJECT: &str = "VOLUME-LATE WORKLOAD INGRESS-CERTIFICATE";
+
+/// The first and last time of each node's current series of outages and pauses.
+pub type Downtimes = BTreeMap<String, (u64, u64)>;
+
+/// The conditions at one instant.
+#[derive(Default)]
+pub struct Conditions {
+    /// Each with its node, by a key that is the same on all senders.
+    pub present: BTreeMap<String, (String, Problem)>,
+    /// Nodes that are offline, paused or recovering, with their applications and sites.
+    affected: BTreeSet<String>,
+    is_api_down: bool,
+}
+
+impl Conditions {
+    pub fn observe(inputs: &Inputs, downtimes: &mut Downtimes, now: u64) -> Conditions {
+        let (status, mut conditions) = (&inputs.status, Conditions::default());
+        let down = down_nodes(inputs, downtimes, now);
+        for node in &down {
+            conditions.affected.extend(dependents(status, &node.name));
+            conditions.affected.insert(node.name.clone());
+        }
+        let masters = status.nodes.iter().filter(|node| node.master).count();
+        conditions.is_api_down = 2 * down.iter().filter(|node| node.master).count() >= masters;
+        for node in &status.nodes {
+            match inputs.reachability(&node.name) {
+                Reachability::Online => conditions.add_problems(node, node.name == status.node),
+                // Its owner may have paused it in order to turn it off.
+                Reachability::Offline if !is_paused(node) || node.offline_s > Some(DAY) => {
+                    let condition = (node.name.clone(), offline(status, node));
+                    conditions.present.insert(node.name.clone(), condition);
+                }
+                _ => {}
+            }
+        }
+        conditions
+    }
+
+    fn add_problems(&mut self, node: &Node, is_own: bool) {
+        for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
+            // The hints of other nodes may be outdated. A paused node still stores backups.
+            if (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
+                && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY"))
+                && !has_code(problem, &REDUNDANT)
+                // Its monitor reports that.
+                && !is_failure_of(problem, HEARTBEAT)
+                && !self.is_consequence(problem)
+            {
+                let entry = self.present.entry(key(&node.name, problem));
+                entry.or_insert_with(|| (node.name.clone(), problem.clone()));
+            }
+        }
+    }
+
+    fn is_consequence(&self, problem: &Problem) -> bool {
+        let is_affected = |name| self.affected.contains(name);
+        (has_code(problem, &CAUSED_BY_ANY_NODE) && !self.affected.is_empty())
+            || (is_listed(problem, CAUSED_BY_API) && self.is_api_down)
+            || (is_listed(problem, CAUSED_BY_NAMED) && names(&problem.what).any(is_affected))
+    }
+
+    /// Returns the text that resolves an absent condition, unless it may only be hidden.
+    pub fn resolution(&self, inputs: &Inputs, node: &str, problem: &Problem) -> Option<Problem> {
+        let Some(member) = inputs.node(node) else {
+            return Some(Problem::from(&diagnostic!(
+                I_NOTIFY_RESOLVED::removed,
+                node
+            )));
+        };
+        if inputs.reachability(node) != Reachability::Online {
+            return None;
+        }
+        if has_code(problem, &[Code::W_NOTIFY_OFFLINE]) {
+            return Some(Problem::from(&diagnostic!(I_NOTIFY_RESOLVED::online, node)));
+        }
+        let is_ready = member.summary.as_ref()?.ready && !is_paused(member);
+        let is_current = !problem.hint || node == inputs.status.node;
+        (is_ready && is_current && !self.is_consequence(problem)).then(|| problem.clone())
+    }
+}
+
+/// Returns the nodes that are offline, paused or recovering. Outages that are too short for an
+/// alert hide their consequences for one day at most.
+fn down_nodes<'a>(inputs: &'a Inputs, downtimes: &mut Downtimes, now: u64) -> Vec<&'a Node> {
+    downtimes.retain(|_, (_, last)| now < *last + HOUR);
+    let is_down = |node: &&Node| {
+        if inputs.reachability(&node.name) == Reachability::Offline || is_paused(node) {
+            let is_lasting = is_paused(node) || node.offline_s >= Some(RECOVERY_PERIOD);
+            let series = downtimes.get(&node.name).filter(|_| !is_lasting);
+            let first = series.map_or(now, |(first, _)| *first);
+            downtimes.insert(node.name.clone(), (first, now));
+        }
+        let series = downtimes.get(&node.name);
+        series.is_some_and(|(first, last)| now < first + DAY && now < last + RECOVERY_PERIOD)
+    };
+    inputs.status.nodes.iter().filter(is_down).collect()
+}
+
+/// Returns the words that may be names. That excludes the noun in "the site", and the second part
+/// of `namespace/name`.
+fn names(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(' ');
+    let pairs = [""].into_iter().chain(words.clone()).zip(words);
+    let pairs = pairs.filter(|(before, _)| !["a", "the", "this", "no", "newest"].contains(before));
+    pairs.filter_map(|(_, word)| word.split(['/', ',', ':', ';', ')']).next())
+}
+
+/// Contains a space, unlike the key of an offline node, which is its name.
+fn key(node: &str, problem: &Problem) -> String {
+    if !is_listed(problem, CLUSTER_WIDE) {
+        return format!("{node} {}", problem.code);
+    }
+    // The cause after the colon may change while the problem lasts.
+    let summary = problem.what.split(": ").next().unwrap_or_default();
+    let subject = summary
+        .split([' ', ','])
+        .find(|word| word.contains(['/', '.']));
+    let subject = subject.filter(|_| is_listed(problem, KEYED_BY_SUBJECT));
+    let mut stable = problem.clone();
+    stable.what = subject.unwrap_or(summary).into();
+    format!("* {}", stable.key())
+}
+
+fn has_code(problem: &Problem, codes: &[Code]) -> bool {
+    codes.iter().any(|code| code.as_str() == problem.code)
+}
+
+fn is_listed(problem: &Problem, prefixes: &str) -> bool {
+    let code = problem.code.get(2..).unwrap_or_default();
+    prefixes.split(' ').any(|prefix| code.starts_with(prefix))
+}
+
+fn is_paused(node: &Node) -> bool {
+    node.summary.as_ref().is_some_and(|summary| summary.paused)
+}
+
+/// Returns the applications and sites that depend on a node.
+fn dependents(status: &ClusterStatus, node: &str) -> Vec<String> {
+    let Some(inventory) = &status.inventory else {
+        return Vec::new();
+    };
+    let applications = inventory
+        .applications
+        .iter()
+        .map(|application| (&application.namespace, &application.nodes));
+    let sites = inventory.sites.iter().map(|site| (&site.host, &site.nodes));
+    let dependents = applications
+        .chain(sites)
+        .filter(|(_, nodes)| nodes.contains(node));
+    dependents.map(|(name, _)| name.clone()).collect()
+}
+
+fn offline(status: &ClusterStatus, node: &Node) -> Problem {
+    let is_only_master = status
+        .nodes
+        .iter()
+        .all(|other| other.master == (other.name == node.name));
+    let (node, names) = (&node.name, dependents(status, &node.name).join(", "));
+    let impact = if names.is_empty() {
+        Text::verbatim("")
+    } else {
+        text!(notify_impact, names)
+    };
+    Problem::from(&if is_only_master {
+        diagnostic!(W_NOTIFY_OFFLINE::only_master, node, impact)
+    } else if names.is_empty() {
+        diagnostic!(W_NOTIFY_OFFLINE::node, node, impact)
+    } else {
+        diagnostic!(W_NOTIFY_OFFLINE::applications, node, impact)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nouns_are_not_names() {
+        let names = Vec::from_iter(names("the site a.test: the Service blog/web"));
+        assert_eq!(names, ["the", "a.test", "the", "blog"]);
+    }
+
+    #[test]
+    fn every_listed_prefix_matches_a_code() {
+        for prefix in [
+            CAUSED_BY_API,
+            CAUSED_BY_NAMED,
+            CLUSTER_WIDE,
+            KEYED_BY_SUBJECT,
+        ]
+        .join(" ")
+        .split(' ')
+        {
+            let matches = |code: &Code| code.as_str()[2..].starts_with(prefix);
+            assert!(
+                !prefix.is_empty() && Code::ALL.iter().any(matches),
+                "{prefix}"
+            );
+        }
+    }
+}

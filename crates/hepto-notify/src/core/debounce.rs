@@ -1,0 +1,142 @@
+//! Decides when a condition has lasted, or been absent, long enough for a message.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hepto_cluster_status::Problem;
+use hepto_diagnostic::Code;
+
+use super::alerts::{Alert, Alerts, DAY, HOUR, Phase, is_outage};
+use super::conditions::Conditions;
+use super::inputs::Inputs;
+
+/// Seconds until a change causes a message, and until it may join another change's message.
+struct Delay {
+    due: u64,
+    early: u64,
+}
+
+const OFFLINE: Delay = Delay {
+    due: 300,
+    early: 240,
+};
+const ONLINE: Delay = Delay {
+    due: 120,
+    early: 30,
+};
+/// Also for its resolution: a restarted master needs five minutes to find all problems again.
+const PROBLEM: Delay = Delay {
+    due: 600,
+    early: 360,
+};
+const IMMEDIATE: Delay = Delay { due: 0, early: 0 };
+const WHILE_FLAPPING: Delay = Delay {
+    due: 2 * HOUR,
+    early: 2 * HOUR - 300,
+};
+const REMINDER: Delay = Delay {
+    due: DAY,
+    early: DAY / 2,
+};
+/// A problem that disappears for fewer seconds, as in a crash loop, counts as continuous.
+const MAX_GAP: u64 = 120;
+const FLAPPING_EPISODES: u8 = 3;
+
+/// An uninterrupted observation.
+struct Timer {
+    /// The alert's revision, and whether its condition is present.
+    state: (u64, bool),
+    since: u64,
+    seen_at: u64,
+}
+
+/// This sender's timers, by key.
+#[derive(Default)]
+pub struct Debouncer(BTreeMap<String, Timer>);
+
+impl Debouncer {
+    /// Applies the changes that are due, and returns whether there were any.
+    pub fn update(
+        &mut self,
+        alerts: &mut Alerts,
+        conditions: &Conditions,
+        inputs: &Inputs,
+        now: u64,
+    ) -> bool {
+        let (mut changes, mut is_due) = (Vec::new(), false);
+        let mut observe = |key: &String, node: &String, problem: &Problem, is_present| {
+            let old = alerts.0.get(key);
+            let revision = old.map_or(0, |old| old.revision);
+            let lasted = self.measure(key, (revision, is_present), now);
+            let (phase, episodes) = next_phase(old, is_present, now);
+            let (elapsed, delay) = match (phase, old) {
+                (Phase::Reminder, _) if problem.hint => return,
+                (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
+                (Phase::Reminder, Some(old)) if lasted >= OFFLINE.due => (old.age(now), REMINDER),
+                (Phase::Reminder, _) => return,
+                (Phase::Firing, _) if problem.code == Code::E_UPGRADE_STOPPED.as_str() => {
+                    (lasted, IMMEDIATE)
+                }
+                _ if !is_outage(key) => (lasted, PROBLEM),
+                (Phase::Resolved, _) => (lasted, ONLINE),
+                _ => (lasted, OFFLINE),
+            };
+            is_due |= elapsed >= delay.due;
+            if elapsed >= delay.early {
+                let alert = Alert {
+                    revision: revision.saturating_add(1),
+                    phase,
+                    episodes,
+                    changed_at: now,
+                    node: node.clone(),
+                    problem: Some(problem.clone()),
+                    delivered: BTreeSet::new(),
+                };
+                changes.push((key.clone(), alert));
+            }
+        };
+        for (key, (node, problem)) in &conditions.present {
+            observe(key, node, problem, true);
+        }
+        for (key, alert) in &alerts.0 {
+            if alert.is_open()
+                && !conditions.present.contains_key(key)
+                && let Some(problem) = &alert.problem
+                && let Some(resolution) = conditions.resolution(inputs, &alert.node, problem)
+            {
+                observe(key, &alert.node, &resolution, false);
+            }
+        }
+        self.0
+            .retain(|key, timer| now <= timer.seen_at + if is_outage(key) { 0 } else { MAX_GAP });
+        let due = changes.into_iter().filter(|_| is_due);
+        due.fold(false, |has_changed, (key, alert)| {
+            alerts.insert(&key, alert) | has_changed
+        })
+    }
+
+    /// Returns for how many seconds `state` has been observed.
+    fn measure(&mut self, key: &str, state: (u64, bool), now: u64) -> u64 {
+        let running = self.0.get(key).filter(|timer| timer.state == state);
+        let since = running.map_or(now, |timer| timer.since);
+        self.0.insert(
+            key.into(),
+            Timer {
+                state,
+                since,
+                seen_at: now,
+            },
+        );
+        now - since
+    }
+}
+
+/// Returns the phase and the episode count of an alert's next message.
+fn next_phase(old: Option<&Alert>, is_present: bool, now: u64) -> (Phase, u8) {
+    match old.filter(|old| old.is_open() || old.age(now) < DAY) {
+        None => (Phase::Firing, 1),
+        Some(old) if !is_present => (Phase::Resolved, old.episodes),
+        Some(old) if old.phase != Phase::Resolved => (Phase::Reminder, old.episodes),
+        Some(old) if old.episodes < FLAPPING_EPISODES - 1 => (Phase::Firing, old.episodes + 1),
+        Some(_) => (Phase::Flapping, FLAPPING_EPISODES),
+    }
+}

@@ -1,0 +1,130 @@
+//! Schedules messages, heartbeats and their retries.
+
+use hepto_base::Backoff;
+use serde::{Deserialize, Serialize};
+
+use super::alerts::{HOUR, Phase};
+use super::{Action, Notifier};
+use crate::message::{Message, sanitize};
+use crate::settings::{HEARTBEAT, Target};
+
+/// Seconds after a start in which the other senders report what they have delivered.
+const STARTUP_DELAY: u64 = 60;
+/// Seconds that each online sender has for a delivery before the next one tries.
+const FAILOVER_DELAY: u64 = 90;
+const HEARTBEAT_INTERVAL: u64 = 600;
+const BACKOFF: Backoff = Backoff::from_secs(30, 600);
+const MAX_RETRY_AFTER: u64 = 6 * HOUR;
+const MAX_ERROR_BYTES: usize = 200;
+
+/// One attempt to reach a target.
+pub struct Delivery {
+    /// The destination.
+    pub target: Target,
+    /// A heartbeat ignores it.
+    pub message: Message,
+    /// The key and version of each alert in the message.
+    alerts: Vec<(String, (u64, Phase))>,
+}
+
+/// Why an attempt failed.
+#[derive(Debug)]
+pub struct Failure {
+    /// Contains no secret.
+    pub error: String,
+    /// The server's `Retry-After` in seconds, or 0.
+    pub retry_after: u64,
+}
+
+impl Failure {
+    /// Creates a failure from untrusted text.
+    pub fn new(error: impl ToString) -> Failure {
+        Failure {
+            error: sanitize(&error.to_string(), MAX_ERROR_BYTES),
+            retry_after: 0,
+        }
+    }
+}
+
+/// The backoff of a target that fails.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Retry {
+    pub error: String,
+    count: u32,
+    at: u64,
+}
+
+impl Notifier {
+    pub(super) fn deliver(&mut self, now: u64, actions: &mut Vec<Action>) {
+        let senders = self.senders();
+        let predecessors = senders
+            .iter()
+            .filter(|name| **name < self.name && self.inputs.is_online(name));
+        let delay = predecessors.count() as u64 * FAILOVER_DELAY;
+        for target in &self.state.settings.targets {
+            let (name, mut pending) = (&target.name, Vec::new());
+            let mut is_due = now >= self.next_heartbeat_at;
+            if name != HEARTBEAT {
+                pending = self.state.alerts.pending(name);
+                is_due = now >= self.started_at + STARTUP_DELAY + delay
+                    && pending.iter().any(|(_, alert)| alert.age(now) >= delay);
+                if pending.is_empty() {
+                    self.state.retries.remove(name);
+                }
+            }
+            let may_retry = self
+                .state
+                .retries
+                .get(name)
+                .is_none_or(|retry| now >= retry.at);
+            if is_due && may_retry && self.in_flight.insert(name.clone()) {
+                let paragraphs = pending
+                    .iter()
+                    .map(|(_, alert)| alert.lines(target.french, now));
+                let versions = pending
+                    .iter()
+                    .map(|(key, alert)| (key.to_string(), (alert.revision, alert.phase)));
+                actions.push(Action::Deliver(Delivery {
+                    target: target.clone(),
+                    message: Message::new(
+                        &self.inputs.status.cluster,
+                        &Vec::from_iter(paragraphs),
+                        target.french,
+                    ),
+                    alerts: versions.collect(),
+                }));
+            }
+        }
+    }
+
+    /// Reports the result of an [`Action::Deliver`].
+    pub fn on_delivered(&mut self, delivery: Delivery, result: Result<(), Failure>, now: u64) {
+        let name = &delivery.target.name;
+        self.in_flight.remove(name);
+        if !self.state.settings.targets.contains(&delivery.target) {
+            return;
+        }
+        if let Err(Failure { error, retry_after }) = result {
+            let retry = self.state.retries.entry(name.clone()).or_default();
+            let delay = retry_after.clamp(BACKOFF.delay(retry.count).as_secs(), MAX_RETRY_AFTER);
+            *retry = Retry {
+                error,
+                count: retry.count + 1,
+                at: now + delay,
+            };
+            self.retry_changes += 1;
+            return;
+        }
+        self.retry_changes += u64::from(self.state.retries.remove(name).is_some());
+        if name == HEARTBEAT {
+            self.next_heartbeat_at = now + HEARTBEAT_INTERVAL;
+        }
+        for (key, version) in delivery.alerts {
+            let alert = self.state.alerts.0.get_mut(&key);
+            if let Some(alert) = alert.filter(|alert| (alert.revision, alert.phase) == version) {
+                alert.delivered.insert(name.clone());
+                self.generation += 1;
+            }
+        }
+    }
+}

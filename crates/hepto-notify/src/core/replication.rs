@@ -1,0 +1,131 @@
+//! Copies the settings and the alerts between senders.
+
+use hepto_base::Backoff;
+use hepto_rpc::{Request, access};
+use serde::{Deserialize, Serialize};
+
+use super::alerts::{Alerts, HOUR};
+use super::{Action, Notifier, State};
+use crate::settings::Settings;
+
+/// Seconds between pushes without a change.
+const REFRESH_INTERVAL: u64 = 6 * HOUR;
+const BACKOFF: Backoff = Backoff::from_secs(5, 900);
+const MAX_PUSHES_PER_POLL: usize = 8;
+
+/// A sender's whole state. Other members get only the version, which erases older settings.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Push {
+    settings: Settings,
+    alerts: Alerts,
+    sent_at: u64,
+    /// Requests a push in return, after a restart or a reconnection.
+    is_first: bool,
+}
+
+impl Request for Push {
+    const RULE: access::Rule = access::NOTIFY_PUSH;
+    type Response = ();
+}
+
+/// The progress of replication to an online member.
+#[derive(Default)]
+pub struct Peer {
+    /// The settings' version and the generation in the last push.
+    sent: Option<(u64, u64)>,
+    is_acknowledged: bool,
+    is_in_flight: bool,
+    next_push_at: u64,
+    retries: u32,
+    pub error: Option<String>,
+}
+
+impl Notifier {
+    pub(super) fn replicate(&mut self, now: u64, actions: &mut Vec<Action>) {
+        self.peers.retain(|name, _| self.inputs.is_online(name));
+        let (version, limit) = (
+            self.state.settings.version,
+            actions.len() + MAX_PUSHES_PER_POLL,
+        );
+        let senders = self.senders();
+        let others = self
+            .inputs
+            .members
+            .keys()
+            .filter(|_| self.masters.contains(&self.name));
+        for name in senders.iter().chain(others) {
+            if *name == self.name || !self.inputs.is_online(name) || actions.len() == limit {
+                continue;
+            }
+            let (is_sender, peer) = (
+                senders.contains(name),
+                self.peers.entry(name.clone()).or_default(),
+            );
+            let current = Some((version, if is_sender { self.generation } else { 0 }));
+            if peer.is_in_flight || (peer.sent == current && now < peer.next_push_at) {
+                continue;
+            }
+            (peer.sent, peer.is_in_flight) = (current, true);
+            let mut push = Push::default();
+            (push.settings.version, push.sent_at, push.is_first) =
+                (version, now, !peer.is_acknowledged);
+            if is_sender {
+                (push.settings, push.alerts) =
+                    (self.state.settings.clone(), self.state.alerts.clone());
+            }
+            actions.push(Action::Push(name.clone(), push));
+        }
+    }
+
+    /// Reports the result of an [`Action::Push`].
+    pub fn on_pushed(&mut self, name: &str, result: Result<(), hepto_rpc::Error>, now: u64) {
+        // An older release has nothing to erase.
+        let error = result
+            .err()
+            .filter(|error| self.is_sender(name) || !error.is_unsupported());
+        let Some(peer) = self.peers.get_mut(name) else {
+            return;
+        };
+        (peer.is_in_flight, peer.error) = (false, error.map(|error| error.to_string()));
+        if peer.error.is_some() {
+            peer.next_push_at = now + BACKOFF.delay(peer.retries).as_secs();
+            peer.retries += 1;
+        } else {
+            (peer.next_push_at, peer.retries, peer.is_acknowledged) =
+                (now + REFRESH_INTERVAL, 0, true);
+        }
+    }
+
+    /// Handles a push from any member.
+    pub fn on_push(&mut self, from: &str, push: Push, now: u64) {
+        let is_trusted = self.is_master(from) || push.settings.is_signed_with(&self.key);
+        if is_trusted && push.settings.supersedes(&self.state.settings) {
+            if self.is_master(&self.name) || push.settings.agents.contains_key(&self.name) {
+                // A master that does not know of this node's promotion sends only the version.
+                if !push.settings.mac.is_empty() {
+                    self.set_settings(push.settings);
+                }
+            } else if self.is_configured() {
+                self.state = State::default();
+                self.set_settings(Settings::default());
+            }
+        }
+        if self.is_configured() && self.is_sender(from) {
+            self.generation += u64::from(self.state.alerts.merge(push.alerts, push.sent_at, now));
+        }
+        if let Some(peer) = self.peers.get_mut(from).filter(|_| push.is_first) {
+            peer.sent = None;
+        }
+    }
+
+    /// Whether a sender is known to have the current settings.
+    pub(crate) fn is_synced(&self, name: &str) -> bool {
+        let is_current = |peer: &Peer| {
+            let version = peer.sent.map(|(version, _)| version);
+            version == Some(self.state.settings.version)
+                && !peer.is_in_flight
+                && peer.error.is_none()
+        };
+        name == self.name || self.peers.get(name).is_some_and(is_current)
+    }
+}

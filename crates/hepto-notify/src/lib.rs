@@ -1,0 +1,23 @@
+//! Notifications about offline nodes and lasting problems.
+//!
+//! The masters and the approved agents are *senders*. Each watches its own copy of the cluster's
+//! status, raises alerts, and replicates them to the others. The first online sender delivers them,
+//! and the next takes over if they stay undelivered, so there is no election.
+//!
+//! [`core`] makes all decisions and does no I/O. [`Service`] runs it in a node.
+
+mod commands;
+pub mod core;
+mod endpoint;
+mod message;
+mod service;
+mod settings;
+#[cfg(test)]
+mod simulation;
+mod transport;
+
+pub use commands::{Command, NotifyReport};
+pub use endpoint::Endpoint;
+pub use message::Message;
+pub use service::Service;
+pub use settings::{Settings, Target};
