@@ -2,6 +2,8 @@
 # Tries what scripts/dist.sh made: what is in the packages, what Debian's and rpm's own checkers say of them, and their
 # life (installed, upgraded, removed, purged) with a stand-in for systemctl that writes down what it is told. All of it
 # happens in a view of this machine to which writes are private, and which is gone at the end. Root, on Debian.
+#
+#   ONLY=apt    checks only the apt repository
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -10,14 +12,14 @@ fail() { say "$*"; exit 1; }
 
 [ "$(id -u)" = 0 ] || fail "it needs root, for a root of its own to install into; try: sudo -E make dist-check"
 if [ "${1:-}" != inside ]; then
-    scripts/toolchain.sh lintian:lintian rpm:rpm rpmlint:rpmlint >/dev/null
-    exec unshare --mount --propagation private "$0" inside
+    [ "${ONLY:-}" = apt ] || scripts/toolchain.sh lintian:lintian rpm:rpm rpmlint:rpmlint >/dev/null
+    exec unshare --mount --net --propagation private "$0" inside
 fi
 
 view=$PWD/target/dist-check
 deb=$(echo target/dist/*_"$(dpkg --print-architecture)".deb)
 rpm=$(echo target/dist/*."$(uname -m)".rpm)
-[[ -e $deb && -e $rpm ]] || fail "there is no deb or no rpm of this machine's architecture in target/dist; first: make dist"
+[[ -e $deb && (-e $rpm || ${ONLY:-} = apt) ]] || fail "there is no deb or no rpm of this machine's architecture in target/dist; first: make dist"
 node=hepto-node@mars.service
 
 # --- What is in them.
@@ -144,15 +146,17 @@ status() {
     chroot "$root" dpkg-query --show --showformat '${db:Status-Status} ${Version}' hepto-node 2>/dev/null || echo absent
 }
 
-deb_life() {
-    local dpkg=(dpkg --force-unsafe-io) next
+prepare_debs() {
     cp "$deb" "$root/packages/first.deb"
     # The same, but of a later version.
     dpkg-deb --raw-extract "$deb" "$view/next"
     next=$(sed -n 's/^Version: //p' "$view/next/DEBIAN/control").1
     sed -i "s/^Version: .*/Version: $next/" "$view/next/DEBIAN/control"
     dpkg-deb --build -Znone "$view/next" "$root/packages/next.deb" >/dev/null
+}
 
+deb_life() {
+    local dpkg=(dpkg --force-unsafe-io)
     step "deb: installed, nothing is started"
     inside "${dpkg[@]}" --install /packages/first.deb
     told daemon-reload
@@ -230,6 +234,56 @@ deb_life() {
     rm -r "$root/etc/hepto" "$root/srv/check" "$root/run/nodes"
 }
 
+# --- The apt repository, on the loopback interface of a private network namespace.
+
+apt_life() {
+    local site=$view/site url=http://127.0.0.1:8000 apt=(apt-get --yes --no-install-recommends)
+    publish() { APT_KEY='' XDG_DATA_HOME=$view scripts/dist-apt.sh "$site" "$root/packages/next.deb"; }
+    rejected() { inside sh -c "! apt-get --yes $1"; }
+    cp -r target/dist/apt "$site"
+    ip link set lo up
+    python3 -m http.server --bind 127.0.0.1 --directory "$site" 8000 &>/dev/null &
+    server=$!
+    trap 'kill $server' EXIT
+    # Neither this machine's sources nor its proxy are reachable.
+    rm -rf "$root"/etc/apt/{sources.list,sources.list.d/*,apt.conf.d/*}
+    export no_proxy=127.0.0.1
+    curl --silent --fail --retry 5 --retry-connrefused --output "$root/hepto-node.gpg" $url/hepto-node.gpg
+
+    step "apt: the guide's commands install the package"
+    inside sh -ec "$(sed -n "/^install -D/,/^apt install/{s|https://example.org/apt|$url|;s/^apt install/& -y/;p}" docs/guide/upgrade.md)"
+    [ "$(status)" = "installed ${next%.1}" ] || fail "$step: dpkg reports $(status)"
+
+    step "apt: another signing key is rejected"
+    ! publish 2>"$view/said" || fail "$step: it was used"
+    said "subscribers trust another key"
+    rm "$site/hepto-node.gpg"
+    publish
+    rejected "update --error-on=any"
+    said "is not updated"
+
+    step "apt: a modified package is rejected"
+    cp "$site/hepto-node.gpg" "$root/etc/apt/keyrings/"
+    inside "${apt[@]}" update --error-on=any
+    printf x 1<>"$site/hepto-node_${next}_$(dpkg --print-architecture).deb"
+    rejected upgrade
+    said "Hash Sum mismatch"
+
+    step "apt: an upgrade reloads the running nodes"
+    publish
+    nodes
+    inside "${apt[@]}" upgrade
+    [ "$(status)" = "installed $next" ] || fail "$step: dpkg reports $(status)"
+    both_reloaded
+    keeps
+
+    step "apt: the previous version is still available"
+    inside "${apt[@]}" install --allow-downgrades "hepto-node=${next%.1}"
+    both_reloaded
+    inside dpkg --purge hepto-node
+    rm -r "$root/etc/hepto" "$root/srv/check" "$root/run/nodes"
+}
+
 # --- The rpm. Debian's packages are not in rpm's books, so nothing is asked of those.
 
 rpm_life() {
@@ -266,10 +320,13 @@ rpm_life() {
 rm -rf "$view"
 mkdir -p "$view"
 mount -t tmpfs tmpfs "$view"
+machine
+prepare_debs
+apt_life
+[ "${ONLY:-}" != apt ] || exit 0
 contents
 step "lintian, rpm, rpmlint"
 checkers
-machine
 deb_life
 rpm_life
 say "deb and rpm are as they should be"

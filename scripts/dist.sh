@@ -1,12 +1,14 @@
 #!/bin/bash
-# Builds what a release consists of, in target/dist: deb, rpm, static tarball, SBOM, SHA256SUMS.
+# Builds what a release consists of, in target/dist: deb, rpm, static tarball, SBOM, SHA256SUMS, and an apt repository.
 #
 #   PROGRAM=PATH      packs this program and builds none
-#   ONLY="deb rpm"    makes these alone, of deb, rpm, tarball, sbom
+#   ONLY="deb rpm"    makes these alone, of deb, apt (after deb), rpm, tarball, sbom
+#   REVISION=2        the Debian revision; apt upgrades only to a higher version or revision
+#   APT_KEY=ID        see scripts/dist-apt.sh
 #   OUT=FOLDER        in place of target/dist
 #   ARCH=x86_64       for these architectures alone, of aarch64, x86_64
 #
-# The same commit, built by the same toolchain, gives the same bytes.
+# The same commit, built by the same toolchain, gives the same packages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -16,7 +18,7 @@ fail() { say "$*"; exit 1; }
 version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 own=$(uname -m)
 out=${OUT:-target/dist} package=target/package root=target/package/root tools=$PWD/target/tools
-parts=${ONLY:-deb rpm tarball sbom}
+parts=${ONLY:-deb apt rpm tarball sbom} revision=${REVISION:-1}
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct)}
 export SOURCE_DATE_EPOCH LC_ALL=C
 umask 022
@@ -71,7 +73,7 @@ debian_files() {
     } >$root/deb/copyright
     rm $root/deb/expat
     {
-        echo "hepto-node ($version-1) unstable; urgency=medium"
+        echo "hepto-node ($version-$revision) unstable; urgency=medium"
         echo
         echo "  * What has changed is in changelog.gz."
         echo
@@ -90,7 +92,13 @@ lay_out_scripts() {
 
 deb() {
     tool cargo-deb 3.8.0 1
-    "$tools/bin/cargo-deb" --no-build --no-strip --quiet --package hepto-node --target "$target" --output "$out/"
+    "$tools/bin/cargo-deb" --no-build --no-strip --quiet --package hepto-node --target "$target" --output "$out/" \
+        --deb-revision "$revision"
+}
+
+apt() {
+    scripts/toolchain.sh gpg:gpg gpg-agent:gpg-agent dpkg-scanpackages:dpkg-dev >/dev/null
+    scripts/dist-apt.sh "$out/apt" "$out"/*.deb
 }
 
 rpm() {
@@ -170,6 +178,6 @@ built_for=$(scripts/toolchain.sh | tail -n 1)
 rm -rf "$out"/hepto-node[_-]* "$out/SHA256SUMS"
 mkdir -p "$out"
 for wanted in ${ARCH:-$(architectures)}; do pack "$wanted"; done
-(cd "$out" && sha256sum -- * >SHA256SUMS && cat SHA256SUMS)
+(cd "$out" && sha256sum -- hepto-node[_-]* >SHA256SUMS && cat SHA256SUMS)
 tell_k3s
 [ -z "${warning:-}" ] || say "$warning"

@@ -1,4 +1,5 @@
 # Builds the packages and SHA256SUMS as a workflow artifact. A maintainer publishes them, so no job needs write access.
+# The apt repository needs the signing key, so the maintainer builds it from the artifact, with scripts/dist-apt.sh.
 #
 # make runs as root, because it installs missing packages and the tests create network namespaces.
 # PATH and HOME are passed on so that root uses the runner's Rust and Go toolchains.
@@ -20,7 +21,7 @@ jobs:
         with:
           persist-credentials: false
       - run: TAG="$GITHUB_REF_NAME" make check-tag
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" make dist ARCH="aarch64 x86_64"
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" make dist ARCH="aarch64 x86_64" ONLY="deb rpm tarball sbom"
       - uses: actions/upload-artifact@b7c566a772e6b6bfb58ed0dc250532a479d7789f # v6.0.0
         with:
           name: packages

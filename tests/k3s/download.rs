@@ -11,7 +11,7 @@ use std::thread;
 use std::time::Duration;
 
 use hepto_tests::{
-    Fault, Home, HttpRequest, Identity, Lab, Mirror, Node, enter, isolated, sha256, stand_in,
+    Fault, Home, HttpRequest, Identity, Lab, Mirror, Node, enter, isolated, stand_in,
 };
 
 use crate::{PROGRAM, TIMEOUT, k3s_log, start_count, start_ready, stop_node, wait_for_state};
@@ -39,19 +39,8 @@ impl Fixture {
         fs::write(lab.directory.join("mirror.pem"), &mirror.authority).expect("file access");
         let fixture = Fixture { lab, home, mirror };
         let program = fs::read(stand_in(PROGRAM)).expect("the stand-in");
-        fixture.publish(VERSION, &program);
+        fixture.mirror.publish(VERSION, &program);
         fixture
-    }
-
-    fn publish(&self, version: &str, program: &[u8]) {
-        let file = self.lab.directory.join("program");
-        fs::write(&file, program).expect("file access");
-        let digest = sha256(&file);
-        self.mirror
-            .put(&format!("/{version}/{}", ASSETS[0]), program);
-        let sums = format!("{digest}  {}\n", ASSETS[0]);
-        self.mirror
-            .put(&format!("/{version}/{}", ASSETS[1]), sums.as_bytes());
     }
 
     /// Creates a node that downloads this k3s version from the mirror.
@@ -174,7 +163,7 @@ fn wrong_digest_does_not_affect_the_running_k3s() {
         let before = wait_for_state(&node, "ready")["pid"].clone();
         // The next supervisor is configured with another version, which the mirror corrupts.
         let expected = "v1.34.0+k3s1";
-        fixture.publish(expected, b"another program");
+        fixture.mirror.publish(expected, b"another program");
         fixture
             .mirror
             .fault(&format!("/{expected}/{}", ASSETS[0]), Some(Fault::Tampered));

@@ -14,7 +14,7 @@ use rcgen::{
 };
 use rustls::ServerConfig;
 
-use crate::{HttpRequest, serve_http, tls_config, write_response};
+use crate::{HttpRequest, Node, enter, serve_http, tls_config, write_response};
 
 /// A fault to inject into a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +119,38 @@ impl Mirror {
         let mut state = self.state();
         state.generation += 1;
         state.files.insert(path.to_owned(), content.to_owned());
+    }
+
+    /// Adds a release with this binary, for this machine's architecture.
+    pub fn publish(&self, version: &str, program: &[u8]) {
+        let file = crate::directory().join("published-k3s");
+        std::fs::write(&file, program).expect("write the binary");
+        let (binary, architecture) = match std::env::consts::ARCH {
+            "aarch64" => ("k3s-arm64", "arm64"),
+            _ => ("k3s", "amd64"),
+        };
+        let sums = format!("{}  {binary}\n", crate::sha256(&file));
+        self.put(&format!("/{version}/{binary}"), program);
+        self.put(
+            &format!("/{version}/sha256sum-{architecture}.txt"),
+            sums.as_bytes(),
+        );
+    }
+
+    /// Serves on the host of home 1, and makes `nodes` download `version` instead of `k3s.binary`.
+    #[must_use]
+    pub fn for_nodes(nodes: &[Node], version: &str) -> Mirror {
+        let listener = enter(nodes[0].home().space(), || {
+            TcpListener::bind("192.168.77.1:0")
+        });
+        let mirror = Mirror::start(listener, Identity::Valid);
+        let (url, ca_file) = (&mirror.url, crate::directory().join("mirror.pem"));
+        std::fs::write(&ca_file, &mirror.authority).expect("write the certificate");
+        let lines = format!("version = {version:?}\nmirror = {url:?}\nca_file = {ca_file:?}");
+        for node in nodes {
+            node.edit_config("binary = ", &format!("{lines}\n#binary = "));
+        }
+        mirror
     }
 
     /// Removes a file.

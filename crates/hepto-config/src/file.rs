@@ -254,6 +254,8 @@ pub struct K3sSection {
     pub drain: Option<Text>,
     /// The time allowed for a new k3s version to become ready before it is rolled back.
     pub upgrade_timeout: Option<Text>,
+    /// If `true`, `hepto-node cluster upgrade` may install a newer release than `version`.
+    pub cluster_upgrades: Option<Spanned<bool>>,
 }
 
 /// `[limits]`: limits on the node's use of the host's resources.

@@ -279,6 +279,8 @@ pub struct K3s {
     pub drain: Duration,
     /// The time allowed for a new k3s version to become ready before it is rolled back.
     pub upgrade_timeout: Duration,
+    /// Whether the owner has opted in to `cluster upgrade`.
+    pub cluster_upgrades: bool,
 }
 
 /// Limits on the node's use of the host's resources; `None` means unlimited.

@@ -159,6 +159,8 @@ struct K3s {
     #[serde(skip_serializing_if = "Option::is_none")]
     drain: Option<String>,
     upgrade_timeout: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cluster_upgrades: Option<bool>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -390,6 +392,7 @@ fn k3s(k3s: Option<&super::K3s>) -> K3s {
         args: k3s.map(|k3s| k3s.args.clone()).unwrap_or_default(),
         drain: k3s.map(|k3s| format!("{}s", k3s.drain.as_secs())),
         upgrade_timeout: k3s.map(|k3s| format!("{}s", k3s.upgrade_timeout.as_secs())),
+        cluster_upgrades: k3s.and_then(|k3s| k3s.cluster_upgrades.then_some(true)),
     }
 }
 

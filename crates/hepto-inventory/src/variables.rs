@@ -88,6 +88,12 @@ pub const VARIABLES: &[(&str, &str, &str, Kind)] = &[
     ("k3s_args", "k3s", "args", Kind::List),
     ("k3s_drain", "k3s", "drain", Kind::Text),
     ("k3s_upgrade_timeout", "k3s", "upgrade_timeout", Kind::Text),
+    (
+        "k3s_cluster_upgrades",
+        "k3s",
+        "cluster_upgrades",
+        Kind::Bool,
+    ),
     ("limits_memory", "limits", "memory", Kind::Text),
     ("limits_cpu", "limits", "cpu", Kind::Number),
     ("limits_pids", "limits", "pids", Kind::Integer),

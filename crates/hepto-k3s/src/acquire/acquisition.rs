@@ -19,6 +19,8 @@ use super::{
 pub struct Failure {
     /// The error.
     pub diagnostic: Diagnostic,
+    /// Whether a retry may succeed without manual repair.
+    pub is_transient: bool,
     /// Time of the next attempt.
     pub retry_at: Instant,
 }
@@ -174,6 +176,7 @@ impl Task {
                 status.fallback = fallback;
                 status.failure = Some(Failure {
                     diagnostic: error.diagnostic(),
+                    is_transient: error.is_transient(),
                     retry_at: Instant::now() + delay,
                 });
             });

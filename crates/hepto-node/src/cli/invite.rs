@@ -185,7 +185,12 @@ fn expect_free(membership: &MembershipState, name: &NodeName) -> Result<(), Diag
 fn running_config(node: &RunDirectory) -> Result<(Config, InheritedSettings), Diagnostic> {
     let (config, table) = node_selection::running_config(node)
         .map_err(|error| diagnostic!(E_INVITE_CONFIG::invalid, error).with_exit(Exit::BadConfig))?;
-    Ok((config, InheritedSettings::of(&table)))
+    let mut settings = InheritedSettings::of(&table);
+    if let Some(version) = hepto_rollout::follower::version_override(&config) {
+        settings.set("k3s.version", version.to_string());
+        settings.remove("k3s.sha256");
+    }
+    Ok((config, settings))
 }
 
 /// The keys for a new node: never the cluster key.

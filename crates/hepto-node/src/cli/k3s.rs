@@ -1,4 +1,4 @@
-//! `hepto-node k3s fetch`: downloads k3s before a node needs it.
+//! `hepto-node k3s`: downloads k3s before a node needs it, and decides who upgrades it.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -9,6 +9,7 @@ use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_k3s::acquire::{AcquireRequest, Acquired, Cancel, Error, Stage, acquire, retry_delay};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::opt_in::{OptInArgs, run_upgrades};
 use crate::{node, state};
 
 /// Maximum number of attempts for a download that keeps being interrupted.
@@ -23,11 +24,19 @@ pub enum K3sCommand {
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Let the administrator upgrade k3s on this node, with `cluster upgrade`
+    OptIn(OptInArgs),
+    /// Keep the current k3s until you change the config
+    OptOut(OptInArgs),
 }
 
 /// Runs the subcommand.
 pub fn run(command: K3sCommand) -> anyhow::Result<ExitCode> {
-    let K3sCommand::Fetch { config } = command;
+    let config = match command {
+        K3sCommand::Fetch { config } => config,
+        K3sCommand::OptIn(args) => return run_upgrades(&args, true),
+        K3sCommand::OptOut(args) => return run_upgrades(&args, false),
+    };
     let Ok((config, _)) = super::config::read(&config) else {
         return Ok(Exit::BadConfig.into());
     };

@@ -26,8 +26,8 @@ use super::{Target, print};
 use crate::join_token::InheritedSettings;
 use crate::setup::{
     Address, BACKUP_QUESTION, Draft, Files, INGRESS_QUESTION, LocalNodes, Machine, Options, Plan,
-    Progress, Redeemed, Reply, apply_changes, cluster_networks, fill_in, parse_backup_space,
-    prompt, summary,
+    Progress, Redeemed, Reply, UPGRADES_QUESTION, apply_changes, cluster_networks, fill_in,
+    parse_backup_space, prompt, summary,
 };
 use crate::state;
 use crate::systemd::CONFIG_DIR;
@@ -62,6 +62,9 @@ pub struct SetupArgs {
     /// Let visitors reach the cluster's websites through this node, on TCP ports 80 and 443
     #[arg(long)]
     pub ingress: bool,
+    /// Let the administrator upgrade k3s on this node, with `cluster upgrade`
+    #[arg(long)]
+    pub cluster_upgrades: bool,
     /// Where to write the config file and the keys
     #[arg(long, value_name = "DIR", default_value = CONFIG_DIR)]
     pub out: PathBuf,
@@ -144,6 +147,7 @@ impl NewNode {
             backup_space: args.backup_space,
             snapshot_recipient: request.snapshot_recipient,
             ingress: args.ingress.then_some(true),
+            cluster_upgrades: args.cluster_upgrades.then_some(true),
         };
         let mut new = NewNode {
             plan: Plan::new(request.is_master, local_nodes.free_port(DEFAULT_PORT)),
@@ -318,6 +322,10 @@ impl NewNode {
         }
         if asks_for_offers && self.plan.ingress.is_none() {
             print(INGRESS_QUESTION.as_bytes())?;
+        }
+        let is_pinned = self.plan.k3s_binary.is_some() || self.settings.get("k3s.sha256").is_some();
+        if asks_for_offers && !is_pinned && self.plan.cluster_upgrades.is_none() {
+            print(UPGRADES_QUESTION.as_bytes())?;
         }
         let names = self.connections.iter().map(|it| it.interface.name.as_str());
         let names: Vec<&str> = names.collect();

@@ -1,13 +1,14 @@
-//! `hepto-node ingress opt-in` and `opt-out`: change `ingress.enabled` in the config, and reload.
+//! `opt-in` and `opt-out` of `ingress` and `k3s`: change the config, and reload.
 
 use std::os::unix::fs::{MetadataExt, chown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fmt, fs, io};
 
 use clap::Args;
 use hepto_base::atomic_file;
-use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
+use hepto_rollout::follower;
 use toml::{Table, Value};
 
 use super::reload::{self, ReloadArgs};
@@ -15,63 +16,125 @@ use crate::node_selection::{self, Target};
 use crate::setup::apply_changes;
 use crate::state::RunRecord;
 
-/// Arguments of `ingress opt-in` and `ingress opt-out`.
+/// Arguments of `opt-in` and `opt-out`.
 #[derive(Debug, Args)]
 pub struct OptInArgs {
     #[command(flatten)]
     pub target: Target,
 }
 
-/// Sets `ingress.enabled`, and reloads the node if it is running. If the node does not accept the
-/// change, the file is restored.
+/// Sets `ingress.enabled`.
 pub fn run(args: &OptInArgs, enabled: bool) -> anyhow::Result<ExitCode> {
-    let run_directory = node_selection::resolve(&args.target)?;
-    let not_running = match node_selection::connect(&run_directory) {
-        Ok(_) => None,
-        Err(error) if error.code() == Code::E_NOT_RUNNING => Some(error),
-        Err(error) => return Err(error.into()),
-    };
-    let recorded = RunRecord::read(&run_directory.path).map(|record| record.config);
-    let is_running = not_running.is_none();
-    let path = match (recorded.or(args.target.config.clone()), not_running) {
-        (Some(path), _) => path,
-        (None, Some(error)) => return Err(error.into()),
-        (None, None) => anyhow::bail!("cannot find the node's config file; name it with --config"),
-    };
+    let file = ConfigFile::find(&args.target)?;
     let failed =
-        |error: &dyn fmt::Display| diagnostic!(E_INGRESS_OPT_IN, path = path.display(), error);
-    let before = hepto_config::read_text(&path).map_err(|error| failed(&error))?;
-    let after =
-        with_setting(&before, enabled).ok_or_else(|| failed(&"it is not a valid config"))?;
-    if after != before {
-        replace(&path, &after).map_err(|error| failed(&error))?;
+        |error: &dyn fmt::Display| diagnostic!(E_INGRESS_OPT_IN, path = file.path.display(), error);
+    let outcome = if enabled {
+        "is an ingress node. `hepto-node status` shows whether visitors reach it"
+    } else {
+        "is not an ingress node"
+    };
+    file.edit(&|text| with_setting(text, enabled), &failed, outcome)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Sets `k3s.cluster_upgrades`. An opt-out also moves the cluster's version into `k3s.version`.
+pub fn run_upgrades(args: &OptInArgs, enabled: bool) -> anyhow::Result<ExitCode> {
+    let file = ConfigFile::find(&args.target)?;
+    let Ok((config, _)) = super::config::read_as_is(&file.path) else {
+        return Ok(Exit::BadConfig.into());
+    };
+    let path = file.path.display();
+    if enabled && !follower::is_eligible(&config) {
+        return Err(diagnostic!(E_UPGRADE_OPT_IN::config, path).into());
     }
-    let node = &run_directory.node;
-    if !is_running {
-        eprintln!("{node} is not running; the setting applies at its next start");
-        return Ok(ExitCode::SUCCESS);
+    let mut change = format!("[k3s]\ncluster_upgrades = {enabled}\n");
+    let (directory, mut removed) = (config.node_directory(), "");
+    if let Some(requested) = follower::version_override(&config).filter(|_| !enabled) {
+        // An installation that is in progress is abandoned.
+        let version = follower::last_good(&directory).unwrap_or(requested);
+        follower::version_file(&directory).save(&version)?;
+        change += &format!("version = \"{version}\"");
+        removed = "k3s.sha256 = ''";
     }
-    let reloaded = reload::run(ReloadArgs {
-        target: args.target.clone(),
-        wait: true,
-        timeout: None,
-    });
-    if let Err(error) = reloaded {
-        if after != before && !runs_new_config(&error) {
-            match replace(&path, &before) {
-                Ok(()) => eprintln!("{} is unchanged", path.display()),
-                Err(error) => eprintln!("{}", failed(&error)),
-            }
-        }
-        return Err(error);
-    }
-    match enabled {
-        true => eprintln!(
-            "{node} is an ingress node. `hepto-node status` shows whether visitors reach it"
-        ),
-        false => eprintln!("{node} is not an ingress node"),
+    let edit = |text: &str| apply_changes(text, &removed.parse().ok()?, &change.parse().ok()?);
+    let failed = |error: &dyn fmt::Display| diagnostic!(E_UPGRADE_OPT_IN::file, path, error);
+    if enabled {
+        file.edit(&edit, &failed, "accepts upgrades of k3s from the masters")?;
+    } else {
+        file.edit(&edit, &failed, "runs only the k3s in its config")?;
+        follower::version_file(&directory).remove()?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// The config of a node that may be running.
+struct ConfigFile<'a> {
+    target: &'a Target,
+    node: String,
+    path: PathBuf,
+    is_running: bool,
+}
+
+impl ConfigFile<'_> {
+    fn find(target: &Target) -> anyhow::Result<ConfigFile<'_>> {
+        let run_directory = node_selection::resolve(target)?;
+        let not_running = match node_selection::connect(&run_directory) {
+            Ok(_) => None,
+            Err(error) if error.code() == Code::E_NOT_RUNNING => Some(error),
+            Err(error) => return Err(error.into()),
+        };
+        let recorded = RunRecord::read(&run_directory.path).map(|record| record.config);
+        let is_running = not_running.is_none();
+        let path = match (recorded.or(target.config.clone()), not_running) {
+            (Some(path), _) => path,
+            (None, Some(error)) => return Err(error.into()),
+            (None, None) => {
+                anyhow::bail!("cannot find the node's config file; name it with --config")
+            }
+        };
+
+        Ok(ConfigFile {
+            target,
+            node: run_directory.node,
+            path,
+            is_running,
+        })
+    }
+
+    /// Edits the file and reloads the node. If that does not accept the change, restores the file.
+    fn edit(
+        &self,
+        edit: &dyn Fn(&str) -> Option<String>,
+        failed: &dyn Fn(&dyn fmt::Display) -> Diagnostic,
+        outcome: &str,
+    ) -> anyhow::Result<()> {
+        let (path, node) = (&self.path, &self.node);
+        let before = hepto_config::read_text(path).map_err(|error| failed(&error))?;
+        let after = edit(&before).ok_or_else(|| failed(&"it is not a valid config"))?;
+        if after != before {
+            replace(path, &after).map_err(|error| failed(&error))?;
+        }
+        if !self.is_running {
+            eprintln!("{node} is not running; the setting applies at its next start");
+            return Ok(());
+        }
+        let reloaded = reload::run(ReloadArgs {
+            target: self.target.clone(),
+            wait: true,
+            timeout: None,
+        });
+        if let Err(error) = reloaded {
+            if after != before && !runs_new_config(&error) {
+                match replace(path, &before) {
+                    Ok(()) => eprintln!("{} is unchanged", path.display()),
+                    Err(error) => eprintln!("{}", failed(&error)),
+                }
+            }
+            return Err(error);
+        }
+        eprintln!("{node} {outcome}");
+        Ok(())
+    }
 }
 
 /// Whether a reload took place and only the wait for peers or k3s failed.

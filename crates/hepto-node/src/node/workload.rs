@@ -4,6 +4,7 @@
 //! to the acquisition of that binary, the sandbox and the supervisor. [`driver`] executes its
 //! actions and waits for its timers.
 
+mod cluster_upgrade;
 mod disk;
 mod driver;
 mod external_addresses;
@@ -54,6 +55,8 @@ pub struct Workload {
     action: Option<Action>,
     /// Provides the configured k3s binary. `None` on a mesh-only node.
     acquisition: Option<Acquisition>,
+    /// `None` until the first [`Workload::sync_cluster_upgrade`].
+    cluster_upgrade: Option<cluster_upgrade::ClusterUpgrade>,
     /// Disk space for pods.
     disk: Disk,
     /// The sandbox while k3s unpacks itself, before its first start.
@@ -113,6 +116,7 @@ impl Workload {
             lifecycle,
             action: None,
             acquisition: None,
+            cluster_upgrade: None,
             disk: Disk::new(config, run_directory),
             sandbox: None,
             supervisor: None,

@@ -128,6 +128,10 @@ pub const BACKUP_QUESTION: &str = "Volumes survive the loss of a home only if ot
 pub const INGRESS_QUESTION: &str = "Visitors reach the cluster's websites through ingress nodes, which open TCP ports 80 and 443.\n\
     May they come in through this node? Type ingress to allow it; by default, no.\n\n";
 
+/// Shown before [`prompt`], like [`BACKUP_QUESTION`].
+pub const UPGRADES_QUESTION: &str = "k3s needs regular upgrades. May the administrator install them on this node?\n\
+    Type upgrades to allow it; by default, you install them yourself.\n\n";
+
 /// Prompts until the reply is valid. `interfaces` are offered for line 1. The line for anchors
 /// exists only with `has_anchors`.
 ///
@@ -148,6 +152,12 @@ pub fn prompt(
             "" => return Ok(Reply::Accept),
             "q" => return Ok(Reply::Cancel),
             "ingress" => return Ok(Reply::Change(ingress_options(true))),
+            "upgrades" => {
+                return Ok(Reply::Change(Options {
+                    cluster_upgrades: Some(true),
+                    ..Options::default()
+                }));
+            }
             "1" if interfaces.is_empty() => "The interface that leads to your router: ",
             "1" => &format!(
                 "The interface that leads to your router ({}): ",
@@ -321,6 +331,11 @@ mod tests {
             panic!("{joining:?}");
         };
         assert_eq!(options.backup_space.as_deref(), Some("1T"));
+    }
+
+    #[test]
+    fn upgrades_are_allowed_by_name() {
+        assert_eq!(changed("upgrades\n").cluster_upgrades, Some(true));
     }
 
     #[test]

@@ -58,6 +58,7 @@ impl Draft<'_> {
         let endpoints = plan.endpoints.iter().map(ToString::to_string).collect();
         let mesh = port.into_iter().chain(list("endpoints", endpoints));
         let binary = plan.k3s_binary.iter().map(|it| ("binary", path(it)));
+        let upgrades = (plan.cluster_upgrades).map(|value| ("cluster_upgrades", value.into()));
         let space = plan.backup_space.as_deref().map(|it| ("space", it.into()));
         let recipient = plan.snapshot_recipient.iter();
         let recipient = recipient.map(|it| ("recipient", it.as_str().into()));
@@ -69,7 +70,7 @@ impl Draft<'_> {
             ("mesh", mesh.collect()),
             ("snapshot", recipient.collect()),
             ("backup", space.into_iter().collect()),
-            ("k3s", binary.collect()),
+            ("k3s", binary.chain(upgrades).collect()),
             ("ingress", ingress.into_iter().collect()),
         ];
         for (name, entries) in &mut sections {

@@ -18,7 +18,7 @@ mod plan;
 mod progress;
 mod uplink;
 
-pub use dialog::{BACKUP_QUESTION, INGRESS_QUESTION, Reply, prompt, summary};
+pub use dialog::{BACKUP_QUESTION, INGRESS_QUESTION, Reply, UPGRADES_QUESTION, prompt, summary};
 pub use draft::Draft;
 pub use edit::{apply_changes, fill_in};
 pub use fallback::Fallbacks;

@@ -71,6 +71,8 @@ pub struct Options {
     pub snapshot_recipient: Option<String>,
     /// `ingress.enabled`.
     pub ingress: Option<bool>,
+    /// `k3s.cluster_upgrades`.
+    pub cluster_upgrades: Option<bool>,
 }
 
 /// Normalizes a size that the owner typed, such as `200 GB`, into a value of `backup.space`.
@@ -108,6 +110,7 @@ impl Options {
             backup_space: changed(&self.backup_space, &earlier.backup_space),
             snapshot_recipient: changed(&self.snapshot_recipient, &earlier.snapshot_recipient),
             ingress: changed(&self.ingress, &earlier.ingress),
+            cluster_upgrades: changed(&self.cluster_upgrades, &earlier.cluster_upgrades),
         }
     }
 }

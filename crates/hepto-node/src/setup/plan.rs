@@ -36,6 +36,8 @@ pub struct Plan {
     pub snapshot_recipient: Option<String>,
     /// `ingress.enabled`; `None` until the owner has decided.
     pub ingress: Option<bool>,
+    /// `k3s.cluster_upgrades`, likewise.
+    pub cluster_upgrades: Option<bool>,
 }
 
 impl Plan {
@@ -53,6 +55,7 @@ impl Plan {
             backup_space: None,
             snapshot_recipient: None,
             ingress: None,
+            cluster_upgrades: None,
         }
     }
 
@@ -79,6 +82,7 @@ impl Plan {
             backup_space: text("backup", "space"),
             snapshot_recipient: text("snapshot", "recipient"),
             ingress: value("ingress", "enabled").and_then(Value::as_bool),
+            cluster_upgrades: value("k3s", "cluster_upgrades").and_then(Value::as_bool),
         }
     }
 
@@ -114,6 +118,7 @@ impl Plan {
             snapshot_recipient: (options.snapshot_recipient.clone())
                 .or(self.snapshot_recipient.clone()),
             ingress: options.ingress.or(self.ingress),
+            cluster_upgrades: options.cluster_upgrades.or(self.cluster_upgrades),
             ..self.clone()
         };
         if !options.anchors.is_empty() {

@@ -125,7 +125,7 @@ fn register(
         .collect();
     let node = json!({
         "metadata": { "name": config.node, "registered": report.is_some(), "labels": labels },
-        "status": { "addresses": config.addresses },
+        "status": { "addresses": config.addresses, "version": crate::version::current() },
         "report": report,
     });
     let auth = Auth::Mutual(&ca, &certificate, &key);

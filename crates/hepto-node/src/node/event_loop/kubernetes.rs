@@ -5,10 +5,11 @@ use std::time::Instant;
 use super::EventLoop;
 
 impl EventLoop<'_> {
-    /// Updates etcd learners, path metrics and the pause label. Call this every second.
+    /// Updates etcd learners, upgrades, path metrics and the pause label. Call this every second.
     pub(super) fn sync_kubernetes(&mut self) {
         let workload = &mut self.parts.workload;
         workload.promote_learners(self.core.joining());
+        workload.sync_cluster_upgrade(self.setup.config, self.parts.requests);
         workload.publish_pause(self.setup.config, self.mesh_view.subscribe());
         if workload.is_ready()
             && let Some(metrics) = self.path_metrics.take(self.core.members(), Instant::now())

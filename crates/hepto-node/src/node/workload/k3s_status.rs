@@ -117,6 +117,8 @@ impl Workload {
     /// Problems that keep the configured k3s from running, or any k3s from becoming ready.
     pub fn problems(&self, config: &Config) -> Vec<Diagnostic> {
         let mut problems: Vec<Diagnostic> = self.start_error.iter().cloned().collect();
+        let upgrade = self.cluster_upgrade.as_ref();
+        problems.extend(upgrade.and_then(|upgrade| upgrade.problem.clone()));
         let acquisition = self.acquisition.as_ref();
         if let Some(failure) = acquisition.and_then(|acquisition| acquisition.status().failure) {
             problems.push(failure.diagnostic);

@@ -4,9 +4,10 @@ use std::path::Path;
 
 use hepto_base::helper_process::SELF_EXE;
 use hepto_config::{Cluster, ClusterSecret, Config, FirewallMode, K3s};
-use hepto_k3s::acquire::{AcquireRequest, Store, Timeouts};
+use hepto_k3s::acquire::{AcquireRequest, Source, Store, Timeouts};
 use hepto_k3s::{self as k3s, Arguments, Join, Role, Secret};
 use hepto_mesh::key_derivation::{AgentKey, OverlayKey};
+use hepto_rollout::follower::version_override;
 use hepto_sandbox as sandbox;
 use zeroize::Zeroizing;
 
@@ -17,8 +18,13 @@ use crate::node::settings::{self, OVERLAY_LINK};
 /// The k3s binary and images to acquire; `None` for a mesh-only node.
 pub fn acquire_request(config: &Config) -> Option<AcquireRequest> {
     let k3s = config.k3s.as_ref()?;
+    let mut source = k3s.source.clone();
+    if let (Source::Release(release), Some(version)) = (&mut source, version_override(config)) {
+        // The digest belongs to the configured version.
+        (release.version, release.pin) = (version, None);
+    }
     Some(AcquireRequest {
-        source: k3s.source.clone(),
+        source,
         images: k3s.images.clone(),
         timeouts: Timeouts::default(),
         storage: config.node.storage.clone(),

@@ -64,6 +64,7 @@ impl Api {
                 let value = value.as_str().unwrap_or_default().to_owned();
                 node.labels.insert(label.clone(), value);
             }
+            node.kubelet_version = body["status"]["version"].as_str().unwrap_or("").into();
             let addresses = body["status"]["addresses"].clone();
             node.addresses = serde_json::from_value(addresses).unwrap_or_default();
             node.version = next_version(node.version);

@@ -26,6 +26,7 @@ pub struct Node {
     /// Contents of `/etc/rancher/node/password` at the first join. Later joins must match it.
     pub password: String,
     pub addresses: Vec<String>,
+    pub kubelet_version: String,
     pub registered: bool,
     /// Time of the registration, in Unix microseconds. It is also the UID.
     pub created: u64,
@@ -148,7 +149,10 @@ fn object(name: &str, node: &Node, etcd: Option<&Etcd>) -> Value {
     let addresses: Value = node.addresses.iter().map(address).collect();
     json!({
         "metadata": metadata, "spec": spec,
-        "status": { "addresses": addresses, "conditions": conditions },
+        "status": {
+            "addresses": addresses, "conditions": conditions,
+            "nodeInfo": { "kubeletVersion": node.kubelet_version },
+        },
     })
 }
 

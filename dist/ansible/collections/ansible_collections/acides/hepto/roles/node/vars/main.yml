@@ -53,6 +53,7 @@ hepto_variables:
   - k3s_args
   - k3s_drain
   - k3s_upgrade_timeout
+  - k3s_cluster_upgrades
   - limits_memory
   - limits_cpu
   - limits_pids

@@ -1,0 +1,125 @@
+//! `cluster upgrade`, and the owners' opt-in.
+
+use std::fs;
+
+use hepto_tests::{Lab, Mirror, Node, Outcome, assert_contains, isolated_for, stand_in, until};
+
+use crate::k3s_node::generate_operator_key;
+use crate::{
+    PAIR, PROGRAM, TIMEOUT, TRIO, add_setting, node_path, start_all, start_count, start_pod,
+    stop_node, wait_for_pid, with_k3s,
+};
+
+const OLD: &str = "v1.36.2+k3s1";
+const NEW: &str = "v1.37.0+k3s1";
+
+/// Starts nodes that download the stand-in. The masters have opted in.
+fn start(names: &[&str], masters: usize) -> (Lab, Vec<Node>) {
+    let lab = Lab::new(PROGRAM);
+    let (_, recipient) = generate_operator_key(&lab, "operator.key");
+    let mut nodes = Vec::from_iter((1..).zip(names).map(|(number, name)| {
+        let mut spec = with_k3s(lab.spec(number, name).with_master(names[0]));
+        if masters > 1 {
+            spec.masters = names[..masters].iter().map(ToString::to_string).collect();
+        }
+        lab.node(&lab.home(number), spec.with("snapshot", &recipient))
+    }));
+    let mirror = Mirror::for_nodes(&nodes, OLD);
+    for version in [OLD, NEW] {
+        let mut program = fs::read(stand_in(PROGRAM)).expect("the stand-in");
+        program.extend(format!("\nk3s={version}").bytes());
+        mirror.publish(version, &program);
+    }
+    for master in &nodes[..masters] {
+        add_setting(master, "k3s", "cluster_upgrades = true");
+    }
+    start_all(&mut nodes);
+    (lab, nodes)
+}
+
+fn upgrade(node: &Node, version: &str) -> Outcome {
+    node.run(&[
+        "cluster",
+        "upgrade",
+        "--yes",
+        "--min-ready=1s",
+        "--k3s",
+        version,
+    ])
+}
+
+#[test]
+fn upgrade_follows_the_owners_decisions() {
+    isolated_for(6 * TIMEOUT, || {
+        let (_lab, nodes) = start(&PAIR, 1);
+        let (mars, venus) = (&nodes[0], &nodes[1]);
+        let (pod, starts) = (start_pod(venus), || [mars, venus].map(start_count));
+        upgrade(venus, NEW).assert_fails(&["[E-UPGRADE-COMMAND]"]);
+        upgrade(mars, "v1.38.0+k3s1").assert_fails(&["[E-UPGRADE-REFUSED]"]);
+        mars.run(&["cluster", "upgrade", "--k3s", NEW])
+            .assert(2, &["k3s opt-in", "--yes"]);
+
+        upgrade(mars, "v1.37.99+k3s1").assert_fails(&["[E-UPGRADE-STOPPED]", OLD]);
+        mars.wait_for_problem("E-UPGRADE-STOPPED", TIMEOUT);
+        assert_eq!((starts(), mars.problem("E-K3S-RELEASE")), ([1, 1], None));
+        mars.run(&["cluster", "upgrade", "--cancel"]).success();
+        until(TIMEOUT, "the stop is dismissed", || {
+            mars.problem("E-UPGRADE-STOPPED").is_none()
+        });
+
+        upgrade(mars, NEW).assert(0, &[".age", "[W-UPGRADE-PENDING]"]);
+        assert_eq!(starts(), [2, 1]);
+        venus.run(&["k3s", "opt-in"]).success();
+        upgrade(mars, NEW).assert(0, &["complete"]);
+
+        // Neither the config's old version and digest nor an opt-out causes a downgrade.
+        mars.edit_config("cluster_upgrades = true", &format!("sha256 = '{:064}'", 0));
+        mars.reload();
+        venus.run(&["k3s", "opt-out"]).success();
+        assert_contains(fs::read_to_string(&venus.config).unwrap(), &[NEW]);
+        assert!(!node_path(venus, "k3s-version.json").exists());
+        assert_eq!((starts(), wait_for_pid(venus, "pod")), ([2, 2], pod));
+        nodes.into_iter().rev().for_each(stop_node);
+    });
+}
+
+#[test]
+#[ignore = "waits for elections: make test-slow"]
+fn three_masters_upgrade_through_changes_of_leader() {
+    isolated_for(10 * TIMEOUT, || {
+        let (_lab, nodes) = start(&TRIO, 3);
+        let expected = Vec::from_iter(nodes.iter().map(|node| start_count(node) + 1));
+        until(TIMEOUT, "the plan is accepted", || {
+            nodes[1].run(&["cluster", "upgrade", "--k3s", NEW]).code == 2
+        });
+        upgrade(&nodes[1], NEW).assert(0, &["complete"]);
+        assert_eq!(Vec::from_iter(nodes.iter().map(start_count)), expected);
+        nodes.into_iter().for_each(stop_node);
+    });
+}
+
+#[test]
+#[ignore = "upgrades and restores a master: make test-slow"]
+fn restored_master_runs_the_version_of_its_snapshot() {
+    isolated_for(6 * TIMEOUT, || {
+        let (lab, mut nodes) = start(&["mars"], 1);
+        let path = |name| lab.directory.join(name).display().to_string();
+        nodes[0]
+            .run(&["snapshot", "now", "--out", &path(OLD)])
+            .success();
+        upgrade(&nodes[0], NEW).assert(0, &["complete"]);
+        nodes[0]
+            .run(&["snapshot", "now", "--out", &path(NEW)])
+            .success();
+        for version in [NEW, OLD] {
+            nodes[0].shut_down();
+            let (from, key) = (path(version), path("operator.key"));
+            nodes[0]
+                .run(&["restore", "--force", "--from", &from, "--identity", &key])
+                .success();
+            start_all(&mut nodes);
+            assert_contains(nodes[0].kubectl(&["get", "nodes"]).unwrap(), &[version]);
+        }
+        nodes.into_iter().for_each(stop_node);
+    });
+}
