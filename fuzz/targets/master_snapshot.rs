@@ -76,7 +76,9 @@ fn with_checksums(tar: &[u8]) -> Vec<u8> {
 fn read(file: &[u8]) -> bool {
     let proved = archive::read(file, &*IDENTITY, Some("a key that no seed knows"), None);
     assert!(proved.is_err(), "the input lacks the cluster key");
-    if let Ok(contents) = archive::inspect(file, &*IDENTITY, &|_key| true, false) {
+    let metadata = archive::read_metadata(&mut &*file, &*IDENTITY);
+    if let Ok(contents) = archive::inspect(file, &*IDENTITY, &|_key| true) {
+        assert_eq!(metadata.ok().as_ref(), Some(&contents.metadata));
         let key = Some(contents.cluster_key.as_str());
         assert!(archive::read(file, &*IDENTITY, key, None).is_ok());
     }

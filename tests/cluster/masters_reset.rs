@@ -7,9 +7,11 @@ use hepto_tests::Node;
 
 use crate::check::{retry, seconds_since, wait_for};
 use crate::cluster::{Cluster, check_same_cluster, cluster_id, ready_nodes};
+use crate::ingress::takeover::snapshots;
+use crate::masters_change::change_masters;
 use crate::node::{
-    data_dir, generate_operator_key, restore_master, run_with_config, stop, take_master_snapshot,
-    wait_for_master_snapshot_copies, wait_for_state,
+    data_dir, generate_operator_key, restore_master, run_with_config, set_config, stop,
+    take_master_snapshot, wait_for_master_snapshot_copies, wait_for_state,
 };
 use crate::report::Report;
 use crate::{TIMEOUT, pods};
@@ -40,6 +42,16 @@ pub fn check(report: &mut Report) {
     report.check(
         "two of three homes are offline: the third recovers on command, and the others rejoin when they return",
         || recover_alone(&cluster),
+    );
+    report.check(
+        "a single master on etcd takes a snapshot only after a change",
+        || {
+            let master = cluster.master();
+            set_config(master, "snapshot", "every", "\"6h\"")?;
+            change_masters(&cluster, &["mars"], &[0, 1, 2, 3], &[])?;
+            snapshots::stay_idle(master)?;
+            snapshots::follow_change(master, master)
+        },
     );
     cluster.stop(report);
 }

@@ -152,6 +152,8 @@ impl Names {
             let record = &self.names[slot.name].record;
             if !record.as_ref().is_some_and(is_own) {
                 slot.updater.invalidate(record.clone());
+                // Caches keep the old record, however long it has been wrong already.
+                self.names[slot.name].mismatch_since = None;
             }
         }
     }

@@ -107,6 +107,20 @@ pub fn send(
     .map_err(unreachable)
 }
 
+/// Opens a mutual TLS connection with the limits of a probe, for a streaming response.
+pub fn connect(
+    address: SocketAddr,
+    credentials: &Credentials,
+) -> std::io::Result<impl Read + Write + use<>> {
+    let session = session(address, credentials).map_err(std::io::Error::other)?;
+    let socket = DeadlineStream {
+        socket: TcpStream::connect_timeout(&address, IO_TIMEOUT)?,
+        deadline: Instant::now() + REQUEST_TIMEOUT,
+        io_timeout: IO_TIMEOUT,
+    };
+    Ok(StreamOwned::new(session, socket))
+}
+
 /// A TCP stream with a deadline that applies even while data keeps arriving.
 struct DeadlineStream {
     socket: TcpStream,

@@ -170,8 +170,7 @@ pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error>
     let bump = || {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut connection = Connection::open_with_flags(datastore, flags)?;
-        let table = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = 'kine'";
-        if connection.query_row(table, [], |row| row.get::<_, i64>(0))? == 0 {
+        if !connection.table_exists(None, "kine")? {
             return Ok(());
         }
         let transaction = connection.transaction()?;
@@ -192,6 +191,20 @@ pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error>
         path: datastore.to_owned(),
         source,
     })
+}
+
+/// Returns the encoded PersistentVolumes, concatenated.
+///
+/// # Errors
+/// Fails if the file is not a database, or on a disk error.
+pub fn persistent_volumes(datastore: &Path) -> rusqlite::Result<Vec<u8>> {
+    let connection = Connection::open_with_flags(datastore, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    if !connection.table_exists(None, "kine")? {
+        return Ok(Vec::new());
+    }
+    let query = "SELECT CAST(coalesce(group_concat(value, ''), '') AS BLOB) FROM kine WHERE NOT deleted AND id IN
+                 (SELECT max(id) FROM kine WHERE name GLOB '/registry/persistentvolumes/*' GROUP BY name)";
+    connection.query_row(query, [], |row| row.get(0))
 }
 
 /// Loads a copy of `length` bytes into memory and checks it. `path` names it in errors.

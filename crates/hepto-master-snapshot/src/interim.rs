@@ -37,6 +37,8 @@ impl Bucket {
 /// The changes that no snapshot contains yet. A limit defers them, but never drops them.
 pub struct Changes {
     pub next_poll: Instant,
+    /// Failed snapshots in a row.
+    pub failures: u32,
     total: Bucket,
     /// The objects that changed recently, and whether they have since the last snapshot.
     objects: BTreeMap<String, (Bucket, bool)>,
@@ -51,6 +53,7 @@ impl Changes {
     pub fn new(now: Instant) -> Changes {
         Changes {
             next_poll: now,
+            failures: 0,
             total: Bucket(now),
             objects: BTreeMap::new(),
             has_other_change: false,
@@ -63,13 +66,10 @@ impl Changes {
     /// Reads what was written to the datastore and the peer store since the last poll.
     pub fn poll(&mut self, job: &Job, now: Instant) {
         self.next_poll = now + POLL_INTERVAL;
-        let path = datastore::path(&job.directory);
-        // Without a WAL, k3s is stopped or uses etcd. Opening the database would create one.
-        if path.with_extension("db-wal").exists() {
-            match datastore::changes::scan(&path, self.revision, &mut |key| self.record(key, now)) {
-                Ok(revision) => self.revision = Some(revision),
-                Err(error) => tracing::debug!(%error, "cannot read the datastore's changes"),
-            }
+        let since = self.revision;
+        match datastore::changes::poll(&job.directory, since, &mut |key| self.record(key, now)) {
+            Ok(revision) => self.revision = Some(revision),
+            Err(error) => tracing::debug!(%error, "cannot read the datastore's changes"),
         }
         let path = job.directory.join("mesh/book");
         let modified = fs::metadata(&path).and_then(|file| file.modified()).ok();
@@ -107,7 +107,7 @@ impl Changes {
     /// Records a snapshot of either kind, which contains the changes up to the last poll.
     pub fn on_snapshot(&mut self, now: Instant) {
         self.total.take(TOTAL_LIMIT, now);
-        self.has_other_change = false;
+        (self.has_other_change, self.failures) = (false, 0);
         self.objects.retain(|_, (bucket, is_changed)| {
             if std::mem::take(is_changed) {
                 bucket.take(OBJECT_LIMIT, now);

@@ -57,72 +57,69 @@ pub(super) fn run(
         .map(|last| last.made.until(Timestamp::now()));
     let schedule = Schedule::new(every, agents, age.map(Duration::from_secs), Instant::now());
     let (mut scheduled, mut interim) = (Track::new(schedule, latest), None::<Track>);
-    let (mut interim_failures, mut generation) = (0, job.generation());
+    let mut generation = job.generation();
     while !shared.stopping() {
         let (members, now) = (shared.members.peers(), Instant::now());
         let is_raised = std::mem::replace(&mut generation, job.generation()) < generation;
         if !shared.lock().requests.is_empty() || (is_raised && every.is_some()) {
             scheduled.schedule.request(now);
         }
-        let actions = (
-            scheduled.next(&members),
-            interim.as_mut().map(|track| track.next(&members)),
-        );
+        let action = scheduled.next(&members);
+        let interim_action = interim.as_mut().map(|track| track.next(&members));
         scheduled.latest = publish(shared, job, &scheduled.schedule, interim.as_ref());
         // Two kinds of copies are each checked half as often, so idle traffic stays the same.
-        let check_delay = CHECK_INTERVAL * u32::from(interim.is_some());
-        match (actions, &mut interim) {
-            ((Action::Create, _), _) => {
+        let delay = CHECK_INTERVAL * u32::from(interim.is_some());
+        match (action, interim_action.zip(interim.as_mut()), &mut changes) {
+            (Action::Create, _, changes) => {
                 let (outcome, _) = create(shared, job, changes.as_mut(), false);
                 scheduled.schedule.record_outcome(outcome, Instant::now());
                 interim.take_if(|_| outcome == Outcome::Created);
             }
-            ((Action::Push(agent), _), _) => {
+            (Action::Push(agent), ..) => {
                 let sent = push(shared, job, &agent, &mut scheduled, rate);
                 let errors = &mut shared.lock().report.push_errors;
                 errors.remove(&agent);
                 errors.extend(sent.err().map(|error| (agent, Arc::new(error))));
             }
-            ((Action::Check(agent), _), _) => {
-                check(shared, job, &agent, &mut scheduled, check_delay)
-            }
-            ((_, Some(Action::Push(agent))), Some(track)) => {
-                drop(push(shared, job, &agent, track, rate))
-            }
-            ((_, Some(Action::Check(agent))), Some(track)) => {
-                check(shared, job, &agent, track, check_delay)
-            }
+            (Action::Check(agent), ..) => check(shared, job, &agent, &mut scheduled, delay),
+            (_, Some((Action::Push(to), track)), _) => drop(push(shared, job, &to, track, rate)),
+            (_, Some((Action::Check(agent), track)), _) => check(shared, job, &agent, track, delay),
             // Changes come last, so that a snapshot reaches its agents before the next replaces it.
-            ((Action::Wait(until), other), _) => match &mut changes {
-                Some(changes) if changes.next_poll <= now => {
-                    if !changes.is_due(now) || scheduled.latest.is_none() {
-                        changes.poll(job, now);
-                    } else if let (_, Some(latest)) = create(shared, job, Some(changes), true) {
-                        interim = Some(Track::new(
-                            scheduled.schedule.for_interim(now),
-                            Some(latest),
-                        ));
-                        interim_failures = 0;
-                    } else {
-                        changes.next_poll = now + CREATE_BACKOFF.delay(interim_failures);
-                        interim_failures += 1;
-                    }
+            (.., Some(changes)) if changes.next_poll <= now => {
+                interim = follow_changes(shared, job, changes, &scheduled).or(interim);
+            }
+            (Action::Wait(until), other, changes) => {
+                let mut times = vec![until, changes.as_ref().map(|changes| changes.next_poll)];
+                if let Some((Action::Wait(until), _)) = other {
+                    times.push(until);
                 }
-                changes => {
-                    let other = if let Some(Action::Wait(until)) = other {
-                        until
-                    } else {
-                        None
-                    };
-                    let poll = changes.as_ref().map(|changes| changes.next_poll);
-                    let until = [until, other, poll].into_iter().flatten().min();
-                    shared
-                        .wakeup
-                        .wait(&[], until.map(|until| until.saturating_duration_since(now)));
-                }
-            },
+                let until = times.into_iter().flatten().min();
+                let timeout = until.map(|until| until.saturating_duration_since(now));
+                shared.wakeup.wait(&[], timeout);
+            }
         }
     }
+}
+
+/// Takes an interim snapshot if one is due, or else polls for changes.
+fn follow_changes(
+    shared: &Shared,
+    job: &Job,
+    changes: &mut Changes,
+    scheduled: &Track,
+) -> Option<Track> {
+    let now = Instant::now();
+    if !changes.is_due(now) || scheduled.latest.is_none() {
+        changes.poll(job, now);
+        return None;
+    }
+    let (_, latest) = create(shared, job, Some(changes), true);
+    if latest.is_none() {
+        changes.next_poll = now + CREATE_BACKOFF.delay(changes.failures);
+        changes.failures += 1;
+        return None;
+    }
+    Some(Track::new(scheduled.schedule.for_interim(now), latest))
 }
 
 /// Lists the scheduled and requested snapshots, oldest first.

@@ -108,9 +108,17 @@ impl Receiver {
         let mut report = lock(&self.report);
         (report.activity, report.last_error) = (None, None);
         if let Err(reason) = result {
-            log!(WARN, diagnostic!(W_SNAPSHOT_NOT_KEPT::log), why = %reason, %master);
             let rejection = Reason::Failed.with(&reason);
-            report.last_error = Some(diagnostic!(W_SNAPSHOT_NOT_KEPT::status, master, reason));
+            if matches!(
+                reason,
+                ReceiveError::Interrupted(_) | ReceiveError::Truncated(_)
+            ) {
+                // Nothing is wrong here. The master resumes, and reports missing copies.
+                tracing::info!(%reason, %master, "a master's snapshot is incomplete");
+            } else {
+                log!(WARN, diagnostic!(W_SNAPSHOT_NOT_KEPT::log), why = %reason, %master);
+                report.last_error = Some(diagnostic!(W_SNAPSHOT_NOT_KEPT::status, master, reason));
+            }
             return Err(rejection.into());
         }
         let (name, bytes) = (&offer.name, offer.size);

@@ -126,6 +126,18 @@ pub fn restore<L>(
         return Err(error.with_exit(Exit::BadConfig));
     };
     let contents = verify(file, keys, Some(cluster_key.expose()))?;
+    restore_verified(config, (file, contents), keys, survivors, force, lock)
+}
+
+/// Like [`restore`], for a snapshot that the caller has verified with the config's cluster key.
+pub fn restore_verified<L>(
+    config: &Config,
+    (file, contents): (&Path, Contents),
+    keys: &[hepto_age::Identity],
+    survivors: &Survivors,
+    force: bool,
+    lock: impl FnOnce(&Path) -> Result<L, Diagnostic>,
+) -> Result<Restored, Diagnostic> {
     check_matches_config(config, &contents)?;
     let directory = config.node_directory();
     // Held until the end, so that the old node cannot start while it is moved aside.
@@ -139,16 +151,8 @@ pub fn restore<L>(
         .node
         .storage
         .join(format!(".restore-{}", config.node.name));
-    let restored = stage(
-        config,
-        file,
-        keys,
-        cluster_key.expose(),
-        &staging,
-        &contents,
-        survivors,
-    )
-    .and_then(|()| swap_into_place(&staging, &directory));
+    let restored = stage(config, file, keys, &staging, &contents, survivors)
+        .and_then(|()| swap_into_place(&staging, &directory));
     let backup = match restored {
         Ok(backup) => backup,
         Err(error) => {
@@ -268,7 +272,6 @@ fn stage(
     config: &Config,
     file: &Path,
     keys: &[hepto_age::Identity],
-    cluster_key: &str,
     staging: &Path,
     contents: &Contents,
     survivors: &Survivors,
@@ -280,7 +283,7 @@ fn stage(
     };
     created.map_err(|error| write_error(staging, &error))?;
     // Verify again: the file may have changed since the first pass.
-    read(file, keys, Some(cluster_key), Some(staging))?;
+    read(file, keys, Some(&contents.cluster_key), Some(staging))?;
     let identity = Identity::load(&staging.join("identity"))?;
     let fingerprint = identity.map(|identity| identity.fingerprint());
     let datastore = contents.kind.path(staging);

@@ -125,6 +125,9 @@ impl State {
         };
         check_not_moved(&directory)?;
         owner::check_not_copied(&directory, config)?;
+        if config.k3s.is_some() && !config.is_master() && !has_started_k3s(&directory) {
+            inherit_volumes(config)?;
+        }
         let run_directory = config.run_directory();
         let created =
             create_directory(&run_directory).and_then(|()| write_record(&run_directory, config));
@@ -252,6 +255,26 @@ pub fn mark_moved(config: &Config) -> std::io::Result<()> {
         0o644,
         text.as_bytes(),
     )
+}
+
+/// Whether k3s has run in this node directory. A snapshot does not have the path that shows it.
+pub fn has_started_k3s(directory: &Path) -> bool {
+    directory.join("rancher/agent/client-kubelet.crt").exists()
+}
+
+/// Gives a new agent the volumes of a replaced master of its cluster in the same storage.
+fn inherit_volumes(config: &Config) -> Result<(), Diagnostic> {
+    for master in config.cluster.masters.iter() {
+        let old = config.node.storage.join(master.as_str());
+        let cluster = fs::read_to_string(old.join("cluster")).unwrap_or_default();
+        if old.join(MOVED_MARKER).exists()
+            && cluster.trim() == config.cluster.name.as_str()
+            && let Err(error) = hepto_volume::inherit_volumes(&old, &config.node_directory())
+        {
+            return Err(diagnostic!(W_TAKEOVER_VOLUMES, path = old.display(), error));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if the node has moved to another machine.

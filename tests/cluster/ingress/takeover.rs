@@ -8,7 +8,7 @@
 //! `power-off` and `power-on` restart the nodes, and their disks can be saved or restored between
 //! the two. `on-happy` moves the takeover to the home behind CGNAT.
 
-mod snapshots;
+pub mod snapshots;
 
 use std::io::{BufRead, BufReader};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -214,6 +214,14 @@ impl Scenario<'_> {
         let took = visit.join().expect("the visitor does not panic");
         let took = took.map_err(|error| format!("{error}\n{}", describe(self.master())))?;
         self.visit()?;
+        let zone = r"-ojsonpath={.metadata.labels.topology\.kubernetes\.io/zone}";
+        wait_for(|| {
+            let zone = self.master().kubectl(&["get", "node", NODES[0], zone])?;
+            ensure(
+                zone.trim() == NODES[self.host],
+                format!("the master is in zone {zone}"),
+            )
+        })?;
         let name = seconds(self.name_points_to(1)?.saturating_duration_since(start));
         let took = check_target(took, TARGET)?;
         Ok(format!(

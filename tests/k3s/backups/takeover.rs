@@ -1,19 +1,22 @@
 //! `takeover` after the loss of the only master, which is also the only anchor and runs the pod.
 
+mod guide;
+
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use hepto_lab::{Home, LAN};
 use hepto_tests::{
-    Filter, Machine, Node, Outcome, assert_contains, isolated_for, serve_dns, shell, until,
+    Filter, Machine, Node, Outcome, Transactions, assert_contains, isolated_for, serve_dns, shell,
+    until, within,
 };
 use serde_json::json;
 
 use super::application::{DATA, journal, selected_node};
-use super::fixture::{Cluster, NODES, OFFER};
+use super::fixture::{Cluster, NODES, OFFER, text};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
-use crate::k3s_node::{generate_operator_key, node_path};
+use crate::k3s_node::{generate_operator_key, node_path, with_k3s};
 use crate::master_snapshot::{create_master_snapshot, wait_for_copies};
 
 /// A machine on which the master is taken over.
@@ -106,6 +109,8 @@ fn agent_takes_over_despite_kills_and_the_old_master_stops() {
         let (venus, key) = (cluster.node("venus"), &cluster.key);
         let site = Site::new(&cluster, "next", venus.home());
         let agent_config = || fs::read_to_string(&venus.config).unwrap();
+        let peer_store = node_path(venus, "mesh/book");
+        let stale_store = fs::read(&peer_store).unwrap();
         let preflight = format!("ip -n hepto-{}.mars.preflight address", cluster.lab.cluster);
         site.kill_when(key, "preflight holds the address", || {
             shell(venus.home().space(), &format!("{preflight} || true")).contains("192.168.77.")
@@ -148,11 +153,40 @@ fn agent_takes_over_despite_kills_and_the_old_master_stops() {
         drop(offline);
         assert!(!old.wait_for_exit(OPERATION_TIMEOUT).success());
         assert_contains(old.log(), &["E-MESH-MOVED"]);
-        assert_eq!(journal(&old_directory).check_contains(&late_writes), Ok(()));
         cluster.wait_until_ready();
         cluster.run_with_retries("backup blog");
-        stop(cluster);
+        check_diverged_upload(&mut cluster, &old, &late_writes);
+
+        // An agent with a full disk has not stored the new generation.
+        let site = Site {
+            master: cluster.nodes.remove(0),
+        };
+        site.master.run(&["stop"]).success();
+        let stale = cluster.lab.directory.join("stale");
+        fs::write(&stale, stale_store).unwrap();
+        site.shell(&format!("mount --no-mtab --bind {stale:?} {peer_store:?}"));
+        site.run(&cluster.key, &["--yes"])
+            .assert(1, &["E-TAKEOVER-ALIVE", "has the data"]);
+        cluster.nodes.iter_mut().for_each(Node::shut_down);
     });
+}
+
+/// Starts an agent in the storage of the old master.
+fn check_diverged_upload(cluster: &mut Cluster, old: &Node, writes: &Transactions) {
+    let mut spec = with_k3s(cluster.lab.spec(5, "ceres").with_master("mars"));
+    spec.storage.clone_from(&old.spec.storage);
+    spec.anchors = vec!["2001:db8:77::1:2".into()];
+    let node = cluster.lab.node(old.home(), spec);
+    cluster.nodes.push(node);
+    cluster.restart("ceres");
+    let (entry, _) = within(OPERATION_TIMEOUT, "ceres uploads the last writes", || {
+        let mut history = cluster.master().volume_history(DATA)?.into_iter();
+        let found =
+            history.find(|entry| entry["kind"] == "diverged" && entry["primary"] == "ceres");
+        found.ok_or("no diverged snapshot".to_owned())
+    });
+    let exported = cluster.extract(&format!("{DATA} --snapshot {}", text(&entry, "snapshot")));
+    assert_eq!(journal(&exported).check_contains(writes), Ok(()));
 }
 
 #[test]
@@ -290,6 +324,8 @@ fn check_bad_snapshots(cluster: &Cluster, site: &Site, snapshot: &Path) {
     let forged = forger.join("forged.age");
     fs::copy(&forged, &newer).expect("write the file");
     site.assert_no_change(key, dry_run, 1, &["E-RESTORE-PROOF"]);
+    // The key is rejected before the datastore is read, so the damage at the end goes unnoticed.
+    site.shell(&format!("truncate --size=-1 {forged:?}"));
     let from = format!("--from={}", forged.display());
     site.assert_no_change(
         key,

@@ -91,7 +91,11 @@ fn name_moves_before_the_site_if_the_active_node_is_restored_without_ingress() {
             world.run(600);
             assert_eq!(world.moves(), "");
             world.restore_in(0, home);
-            world.run(110);
+            for _ in 0..110 {
+                world.run(1);
+                let has_warning = world.codes(1).contains(&Code::W_INGRESS_DNS);
+                assert!(!(has_warning && world.active() == "B"));
+            }
             world.internet.replicas = Some(vec![2]);
             assert_eq!((world.run(300), world.moves()), (0, "B".into()));
         });

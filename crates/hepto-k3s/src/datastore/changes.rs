@@ -1,21 +1,26 @@
-//! Finds changes to the cluster's desired state in kine's table, which has a row for every write,
-//! with the object before and after it. A value that cannot be decoded, such as an encrypted Secret,
-//! counts as a change.
+//! Finds changes to the cluster's desired state in kine's table or etcd's history. Both have
+//! every write, with the object before and after it. A value that cannot be decoded, such as an
+//! encrypted Secret, counts as a change.
 
+mod etcd;
+
+use std::io;
 use std::path::Path;
 
 use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
 
-/// Resources that Kubernetes writes by itself, as directories below `/registry`.
-const TRANSIENT: &str = "events/ leases/ masterleases/ peerserverleases/ jobs/ services/endpoints/";
+/// Resources that Kubernetes writes by itself, as directories below `/registry`. k3s writes the
+/// last two for each etcd snapshot, which must not cause the next one.
+const TRANSIENT: &str = "events/ leases/ masterleases/ peerserverleases/ jobs/ services/endpoints/ \
+    k3s.cattle.io/etcdsnapshotfiles/ configmaps/kube-system/k3s-etcd-snapshots";
 /// Resources that their controller recreates, if they have one.
 const RECREATED: &str = "pods/ endpointslices/";
 /// Prefixes of the labels, annotations and taints that report a status.
 const STATUS_KEYS: &str = "round-trip-ms.hepto-node/ mbit-s.hepto-node/ hepto-node/ingress-status \
     hepto-node/paused-since hepto-node/rehearsal-heartbeat node.kubernetes.io/unreachable \
     node.kubernetes.io/not-ready autoscaling.alpha.kubernetes.io/ \
-    control-plane.alpha.kubernetes.io/leader";
+    control-plane.alpha.kubernetes.io/leader etcd.k3s.cattle.io/ hepto-node/last-pull";
 
 // Field numbers, from `generated.proto` in k8s.io/apimachinery and k8s.io/api.
 const ENVELOPE_OBJECT: u64 = 2;
@@ -27,11 +32,22 @@ const MANAGED_FIELDS: u64 = 17;
 const MANAGED_SUBRESOURCE: u64 = 8;
 
 /// Reports the key of each object that changed after the revision `since`, or an empty key if those
-/// writes are unknown. Returns the current revision. It never blocks k3s.
+/// writes are unknown. Returns the current revision. It never blocks k3s. `directory` is
+/// `<storage>/<node>`, and the thread must be in the node's network namespace.
 ///
 /// # Errors
-/// The datastore is missing, locked or not kine's.
-pub fn scan(
+/// k3s is stopped, or its datastore is unavailable.
+pub fn poll(directory: &Path, since: Option<i64>, report: &mut dyn FnMut(&str)) -> io::Result<i64> {
+    if crate::ha::has_etcd(directory) {
+        return etcd::watch(directory, since, report);
+    }
+    let path = super::path(directory);
+    // Without a WAL, k3s is stopped. Opening the database would create one.
+    path.with_extension("db-wal").metadata()?;
+    scan(&path, since, report).map_err(io::Error::other)
+}
+
+fn scan(
     datastore: &Path,
     since: Option<i64>,
     report: &mut dyn FnMut(&str),

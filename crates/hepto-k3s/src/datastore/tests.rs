@@ -269,3 +269,19 @@ fn damage_is_found_in_memory() {
     bytes[8192..12288].fill(0);
     assert!(matches!(verify(&bytes), Err(Error::Corrupt { .. })));
 }
+
+#[test]
+fn current_persistent_volumes_are_read_whole_across_pages() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("state.db");
+    let kine = Connection::open(&path).unwrap();
+    kine.execute_batch("CREATE TABLE kine (id INTEGER PRIMARY KEY, name, deleted, value)")
+        .unwrap();
+    assert_eq!(persistent_volumes(&path), Ok(Vec::new()));
+    let large = b"k8s\0\xff\x12".repeat(3000);
+    let rows = "INSERT INTO kine VALUES (1, ?1 || 's/a', 0, 'old'), (2, ?1 || 's/a', 0, ?2), (3, ?1 || 's/b', 0, ?2),
+        (4, ?1 || 's/c', 0, 'gone'), (5, ?1 || 's/c', 1, 'gone'), (6, ?1 || 'claims/a', 0, 'claim')";
+    kine.execute(rows, ("/registry/persistentvolume", &large))
+        .unwrap();
+    assert!(persistent_volumes(&path) == Ok(large.repeat(2)));
+}

@@ -4,13 +4,16 @@
 /// rest: the API server and kubelet certificates are issued by the CAs in `tls`, the keys for
 /// encrypted Secrets are in `cred`, and `etc-rancher` has the node password, the tokens and the
 /// bootstrap settings.
-pub const INCLUDED_PATHS: [&str; 11] = [
+pub const INCLUDED_PATHS: [&str; 13] = [
     "cluster",
     // Records who drained the node. Without it, the stop before a move would leave it cordoned
     // forever.
     "drained",
     "identity",
+    // The version that `cluster upgrade` installed. An older k3s may not open the datastore.
+    "k3s-version.json",
     "mesh/book",
+    "notify.json",
     "etc-rancher",
     "rancher/server/token",
     "rancher/server/agent-token",

@@ -1,5 +1,15 @@
 //! Round trips, and rejection of corrupted and forged archives.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use hepto_config::secret_file::SystemRandom;
+use hepto_diagnostic::text;
+use tar::Builder;
+
+use super::writer::header;
 use super::*;
 
 const KEY: &str = "ClusterKeyClusterKeyClusterKey02";
@@ -342,9 +352,9 @@ fn snapshots_of_all_releases_pass_inspection() {
         let keys = fs::read_to_string(directory.join("operator.key")).unwrap();
         let keys = hepto_age::Identity::in_file(&keys).unwrap();
         let bytes = fs::read(directory.join("master.age")).unwrap();
-        let contents = inspect(&bytes[..], &keys, &|_key| true, true).unwrap();
+        let contents = inspect(&bytes[..], &keys, &|_key| true).unwrap();
         assert!(contents.config.contains("[cluster]") && !contents.peer_store.is_empty());
-        let error = inspect(&bytes[..bytes.len() - 100], &keys, &|_key| true, true).unwrap_err();
+        let error = inspect(&bytes[..bytes.len() - 100], &keys, &|_key| true).unwrap_err();
         assert!(
             matches!(error, Error::Age(hepto_age::Error::Corrupted)),
             "{error:?}"
@@ -360,17 +370,19 @@ fn inspection_checks_the_key_before_the_datastore() {
             format,
             ..metadata()
         });
-        let run = |expected: &str, check| {
-            inspect(&snapshot[..], &fixture.keys, &|key| key == expected, check)
-        };
-        let contents = run(KEY, false).unwrap();
+        let run = |expected: &str| inspect(&snapshot[..], &fixture.keys, &|key| key == expected);
+        let contents = read(&snapshot[..], &fixture.keys, Some(KEY), None).unwrap();
+        assert_eq!(
+            read_metadata(&mut &snapshot[..], &fixture.keys).unwrap(),
+            contents.metadata
+        );
         assert_eq!(
             (&*contents.config, &contents.peer_store[..]),
             ("[node]\n", &b"book"[..])
         );
         assert!((300_000..301_000).contains(&contents.unpacked_bytes));
-        assert!(matches!(run("another", true), Err(Error::Unauthenticated)));
-        assert!(matches!(run(KEY, true), Err(Error::Datastore(_))));
+        assert!(matches!(run("another"), Err(Error::Unauthenticated)));
+        assert!(matches!(run(KEY), Err(Error::Datastore(_))));
     }
 }
 
@@ -383,7 +395,7 @@ fn inspection_rejects_a_false_proof_and_a_late_or_second_key() {
             names.iter().for_each(|name| file(tar, name, KEY));
             file(tar, MAC_ENTRY, &"0".repeat(64));
         });
-        inspect(&forged[..], &fixture.keys, &|_key| true, false).unwrap_err()
+        inspect(&forged[..], &fixture.keys, &|_key| true).unwrap_err()
     };
     assert!(matches!(
         rejection(&[OVERLAY_KEY, CLUSTER_KEY]),

@@ -95,6 +95,7 @@ fn interrupted_transfer_resumes_and_stored_snapshot_is_not_resent() {
     drop(stream);
     drop(lock(&pair.agent.transfer));
     assert!(pair.agent.store.list().is_empty(), "it is partial");
+    assert!(lock(&pair.agent.report).last_error.is_none());
     let progress = pair.send(&offer, FAST).unwrap();
     assert_eq!(progress[0], 10_000 + BUFFER_LEN as u64);
     assert_eq!(contents(&pair.agent.store, &offer), data);

@@ -9,7 +9,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
 use super::{Target, confirmed, expect_root, print, stop};
 use crate::node_selection;
-use crate::state::RunRecord;
+use crate::state::{MOVED_MARKER, RunRecord};
 use crate::uninstall::{NodeInfo, Options, Plan, plan};
 use crate::volumes::{self, Outage};
 
@@ -47,6 +47,7 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
     let plan = plan(&info, &options)?;
     let master_warning = match info.masters {
         0 => String::new(),
+        _ if info.directory.join(MOVED_MARKER).exists() => String::new(),
         1 => master_warning(args.purge).to_owned(),
         masters => multi_master_warning(&info.node, masters),
     };

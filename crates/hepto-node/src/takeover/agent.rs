@@ -50,9 +50,9 @@ impl Agent {
         self.config.cluster.masters.first()
     }
 
-    /// Whether the agent's key derives from `cluster_key`; `None` if it runs no k3s and has no key.
-    pub fn accepts_key(&self, cluster_key: &str) -> Option<bool> {
-        Some(match &self.config.k3s.as_ref()?.secret {
+    /// Whether the agent's key derives from `cluster_key`. Without k3s, it has no key to check.
+    pub fn accepts_key(&self, cluster_key: &str) -> bool {
+        self.config.k3s.iter().all(|k3s| match &k3s.secret {
             ClusterSecret::Master(own) => own.expose() == cluster_key,
             ClusterSecret::Agent(own) => (cluster_key.parse::<ClusterKey>())
                 .is_ok_and(|key| key.agent(&self.config.cluster.name) == *own),

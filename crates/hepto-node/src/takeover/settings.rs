@@ -11,7 +11,7 @@ use crate::join_token::InheritedSettings;
 /// What only the master's config has, and holds on any machine.
 const FROM_MASTER: [&str; 3] = ["snapshot", "k3s.drain", "k3s.upgrade_timeout"];
 /// What the owner chose for this machine.
-const FROM_AGENT: [&str; 9] = [
+const FROM_AGENT: [&str; 10] = [
     "network.dns",
     "network.firewall",
     "network.host_link",
@@ -20,6 +20,7 @@ const FROM_AGENT: [&str; 9] = [
     "mesh.relay",
     "k3s.ca_file",
     "k3s.airgap_images",
+    "k3s.cluster_upgrades",
     "limits.auto_shaping",
 ];
 /// Services and files that end with the lost machine.

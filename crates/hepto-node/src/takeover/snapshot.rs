@@ -9,13 +9,16 @@ use anyhow::{bail, ensure};
 use hepto_age::Identity;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
-use hepto_master_snapshot::archive::{self, Contents};
+use hepto_master_snapshot::archive::{self, Contents, Metadata};
 use hepto_master_snapshot::fetch::{self, Stored};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::agent::{Agent, Survey};
 use super::resources;
 use crate::status::format::join;
+
+/// Whether a cluster key matches the keys on this machine.
+type KeyCheck<'a> = &'a dyn Fn(&str) -> bool;
 
 /// A snapshot that the operator key opens, with an intact datastore.
 pub struct Snapshot {
@@ -30,11 +33,14 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// Opens a file. The caller still has to check its cluster key.
-    pub fn open(path: &Path, keys: &[Identity]) -> anyhow::Result<Snapshot> {
-        let file = File::open(path)
-            .map_err(|error| diagnostic!(E_RESTORE_READ::open, file = path.display(), error))?;
-        Snapshot::verify(file, path.display().to_string(), keys, &|_| true)
+    /// Reads which cluster a file claims to be of. That selects the keys that verify it.
+    pub fn metadata(path: &Path, keys: &[Identity]) -> Result<Metadata, Diagnostic> {
+        archive::read_metadata(&mut open(path)?, keys).map_err(|error| error.diagnostic(path))
+    }
+
+    /// Opens a file. SQLite reads it only after `accepts_key` has accepted its cluster key.
+    pub fn open(path: &Path, keys: &[Identity], accepts_key: KeyCheck) -> anyhow::Result<Snapshot> {
+        Snapshot::verify(open(path)?, path.display().to_string(), keys, accepts_key)
     }
 
     /// Downloads the snapshot `wanted`, or the newest, from the first node with a valid copy. It
@@ -44,6 +50,7 @@ impl Snapshot {
         survey: &Survey,
         wanted: Option<&str>,
         keys: &[Identity],
+        accepts_key: KeyCheck,
     ) -> anyhow::Result<Snapshot> {
         let copies = fetch::newest_first(
             survey
@@ -65,7 +72,7 @@ impl Snapshot {
             if let Some(error) = errors.last() {
                 eprintln!("warning: {error:#}");
             }
-            match Snapshot::download(agent, node, stored, keys) {
+            match Snapshot::download(agent, node, stored, keys, accepts_key) {
                 Ok(snapshot) => return Ok(snapshot),
                 Err(error) => errors.push(error),
             }
@@ -90,6 +97,7 @@ impl Snapshot {
         node: &NodeName,
         stored: &Stored,
         keys: &[Identity],
+        accepts_key: KeyCheck,
     ) -> anyhow::Result<Snapshot> {
         resources::check_memory(stored.size)?;
         let name = format!("{} on {node}", stored.name);
@@ -101,8 +109,7 @@ impl Snapshot {
             .run(move || fetch::download(route, &wanted, &mut writer))?;
         downloaded.map_err(|error| diagnostic!(E_TAKEOVER_SNAPSHOT::download, name, error))?;
         file.rewind()?;
-        let accepts_key = |key: &str| agent.accepts_key(key) != Some(false);
-        let snapshot = Snapshot::verify(file, name.clone(), keys, &accepts_key)?;
+        let snapshot = Snapshot::verify(file, name.clone(), keys, accepts_key)?;
         ensure!(
             stored.matches(&snapshot.contents.metadata),
             diagnostic!(E_TAKEOVER_SNAPSHOT::renamed, name)
@@ -114,15 +121,11 @@ impl Snapshot {
         file: File,
         origin: String,
         keys: &[Identity],
-        accepts_key: &dyn Fn(&str) -> bool,
+        accepts_key: KeyCheck,
     ) -> anyhow::Result<Snapshot> {
-        let contents = archive::inspect(&file, keys, accepts_key, true)
+        let contents = archive::inspect(&file, keys, accepts_key)
             .map_err(|error| error.diagnostic(Path::new(&origin)))?;
         let config = contents.config.parse()?;
-        ensure!(
-            hepto_config::masters_in(&config).len() <= 1,
-            diagnostic!(E_TAKEOVER_MASTERS)
-        );
         Ok(Snapshot {
             cluster: contents.metadata.cluster.parse()?,
             master: contents.metadata.node.parse()?,
@@ -135,10 +138,6 @@ impl Snapshot {
 
     /// Rejects a snapshot that is not of the agent's current master.
     pub fn check_against(&self, agent: &Agent) -> anyhow::Result<()> {
-        ensure!(
-            agent.accepts_key(&self.contents.cluster_key) != Some(false),
-            diagnostic!(E_RESTORE_PROOF, file = self.origin)
-        );
         let is_trusted = agent.known_master().is_none_or(|known| {
             let pinned = hepto_mesh::identity::fingerprint(&known.identity);
             !known.is_revoked && pinned == self.contents.metadata.identity
@@ -154,4 +153,9 @@ impl Snapshot {
     pub fn path(&self) -> PathBuf {
         format!("/proc/self/fd/{}", self.file.as_raw_fd()).into()
     }
+}
+
+fn open(path: &Path) -> Result<File, Diagnostic> {
+    File::open(path)
+        .map_err(|error| diagnostic!(E_RESTORE_READ::open, file = path.display(), error))
 }

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use hepto_k3s::{datastore, etcd_snapshot};
+use hepto_k3s::{datastore, etcd_snapshot, ha};
 use hepto_sandbox::disk::VOLUMES;
 
 /// In protobuf, this tag of `HostPathVolumeSource.type` follows the path.
@@ -18,10 +18,18 @@ const TYPE_VALUE: &[u8] = b"\x11DirectoryOrCreate";
 /// `directory` is `<storage>/<node>`, before the first start.
 pub fn block_lost_directories(directory: &Path) -> io::Result<()> {
     let volumes = hepto_sandbox::host_path(directory, Path::new(VOLUMES)).unwrap_or_default();
-    let datastore = File::open(etcd_snapshot::restore_path(directory))
-        .or_else(|_| File::open(datastore::path(directory)))?;
+    let objects: Box<dyn BufRead> = match File::open(etcd_snapshot::restore_path(directory)) {
+        // Unlike SQLite, etcd stores each value contiguously.
+        Ok(snapshot) => Box::new(BufReader::new(snapshot)),
+        // k3s has restored the snapshot, so this is not the first start.
+        Err(_) if ha::has_etcd(directory) => return Ok(()),
+        Err(_) => {
+            let rows = datastore::persistent_volumes(&datastore::path(directory));
+            Box::new(io::Cursor::new(rows.map_err(io::Error::other)?))
+        }
+    };
     let (prefix, mut previous) = (format!("{VOLUMES}/pvc-"), Vec::new());
-    for part in BufReader::new(datastore).split(TYPE_TAG) {
+    for part in objects.split(TYPE_TAG) {
         let part = part?;
         if part.starts_with(TYPE_VALUE)
             && let Some((_, name)) = String::from_utf8_lossy(&previous).rsplit_once(&prefix)
@@ -56,7 +64,7 @@ mod tests {
         ]
         .map(|name| format!("\n\x2b{VOLUMES}{name}\x12\x11DirectoryOrCreate"));
         let local = format!("\n\x2e{VOLUMES}/pvc-3_blog_local\x12\x00");
-        fs::write(database.join("state.db"), local + &host_paths.concat()).unwrap();
+        fs::write(database.join("restored-etcd"), local + &host_paths.concat()).unwrap();
         for _ in 0..2 {
             block_lost_directories(directory.path()).unwrap();
         }

@@ -20,6 +20,8 @@ use crate::system::now;
 
 /// For the nodes to follow the new master. `--force` applies only afterwards.
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
+/// For the new zone, on which the final warnings depend.
+const ZONE_TIMEOUT: Duration = Duration::from_secs(20);
 /// An operation fails if a node reports a newer assignment meanwhile.
 const MAX_ATTEMPTS: u8 = 2;
 /// An older orphan is from an earlier restore, and its application may have been deleted since.
@@ -36,6 +38,8 @@ pub(crate) enum Action<'a> {
     Failover(String),
     /// All its claims are newer than the master snapshot.
     Restore,
+    /// It runs again, and its first backups are in progress.
+    AwaitBackup,
     Done,
 }
 
@@ -119,8 +123,19 @@ pub(crate) fn next_action<'a>(
         .flat_map(|record| record.volumes.values());
     let mut times = entries.filter_map(|entry| entry.orphaned_at);
     let is_recent = times.any(|time| time.0.abs_diff(world.now.wall.0) < MAX_ORPHAN_SECONDS);
+    let is_backing_up = |volume: &Assignment| {
+        let nodes = volume.backup_nodes.iter();
+        let mut reports = nodes.filter_map(|node| peers.volume(node, volume.id()));
+        volume.primary != master
+            && reports.any(|report| {
+                let newest = report.newest().first();
+                newest.is_none_or(|newest| newest.epoch < volume.version.epoch)
+            })
+    };
     if is_new && is_recent && orphans.any(has_backup) {
         Action::Restore
+    } else if may_wait && bound.clone().any(is_backing_up) {
+        Action::AwaitBackup
     } else {
         Action::Done
     }
@@ -132,6 +147,7 @@ pub struct Takeover {
     /// By application: when it last made progress, and how many operations were started.
     attempts: BTreeMap<String, (Instant, u8)>,
     started: Option<Instant>,
+    zone_reset: Option<Instant>,
     /// By application: the time of the backup that it has started from.
     pub recovered: BTreeMap<String, Timestamp>,
     /// By application.
@@ -205,6 +221,24 @@ impl Takeover {
                     .push(diagnostic!(W_VOLUME_LOST, namespace, claim));
             }
         }
+        let has_zone = view
+            .cluster
+            .nodes
+            .get(master)
+            .is_some_and(|node| node.zone.is_some());
+        if steps.is_empty()
+            && self
+                .zone_reset
+                .is_none_or(|time| !has_zone && time.elapsed() < ZONE_TIMEOUT)
+        {
+            // Only now has the master seen the other nodes of its home, whose disks must not count
+            // as backups in another home.
+            if self.zone_reset.is_none() {
+                admin.storage.reset_zone(master).await.map_err(api_error)?;
+                self.zone_reset = Some(Instant::now());
+            }
+            steps.push(format!("waiting for the zone of {master}"));
+        }
         Ok(steps)
     }
 
@@ -227,6 +261,7 @@ impl Takeover {
         let error = record.and_then(|record| record.finished.last()?.error.clone());
         let plan = match next_action(world, master, application, may_wait) {
             Action::Wait => return Ok(Some(Step::Start.describe())),
+            Action::AwaitBackup => return Ok(Some(Step::Backup.describe())),
             Action::Follow(operation) => {
                 if let Some(nodes) = operation.waiting_for.first() {
                     let operation = operation.kind.name();

@@ -14,6 +14,11 @@ use serde::{Deserialize, Serialize};
 use crate::core::node::{Capture, RETRY_BACKOFF};
 use crate::model::{Assignment, Destination, Epoch, Lifecycle, Now, Phase, SnapshotKind, VolumeId};
 
+/// A new volume is backed up before its application has written to it. While it is empty, a few
+/// more backups follow at this interval.
+const EMPTY_INTERVAL: Duration = Duration::from_secs(180);
+const MAX_EMPTY_REPEATS: u8 = 3;
+
 /// The last result of each capture. Only successes are stored.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Schedule(Vec<Entry>);
@@ -31,6 +36,8 @@ struct Entry {
     /// The failures since then, and the boot time of the last one.
     #[serde(skip)]
     failures: (u32, Duration),
+    #[serde(default)]
+    successes: u8,
     /// Unlike the fields above, it outlasts a change of the volumes or their epochs.
     #[serde(default)]
     period: Option<Period>,
@@ -155,6 +162,16 @@ impl Schedule {
         regular.unwrap_or_default().max(retry)
     }
 
+    /// Returns the interval for a capture whose last backup of a new volume was empty.
+    pub fn interval_while_empty(&self, capture: &Capture, interval: Duration) -> Duration {
+        let is_new = |entry: &Entry| entry.is_for(capture) && entry.successes <= MAX_EMPTY_REPEATS;
+        if self.0.iter().any(is_new) {
+            interval.min(EMPTY_INTERVAL)
+        } else {
+            interval
+        }
+    }
+
     /// Records a capture that started at the boot time `boot`.
     pub fn succeeded(&mut self, capture: &Capture, boot: Duration, is_triggered: bool, now: Now) {
         let wall = Timestamp(
@@ -171,6 +188,7 @@ impl Schedule {
             ));
         }
         entry.succeeded = Some(wall);
+        entry.successes = entry.successes.saturating_add(1);
         entry.age = Some((Duration::ZERO, boot));
         entry.failures = (0, Duration::ZERO);
     }
@@ -285,6 +303,18 @@ mod tests {
         let mut schedule: Schedule = serde_json::from_str(&json).unwrap();
         schedule.resume(now);
         schedule
+    }
+
+    #[test]
+    fn empty_first_backup_is_repeated_soon_but_not_forever() {
+        let (mut schedule, capture) = (Schedule::default(), &capture(1));
+        let times = [(); 5].map(|()| {
+            let due = schedule.due(capture, schedule.interval_while_empty(capture, INTERVAL));
+            back_up(&mut schedule, capture, due.as_secs());
+            schedule = restart(&schedule, at(due.as_secs(), due.as_secs()));
+            due.as_secs()
+        });
+        assert_eq!(times, [0, 180, 360, 540, 1440]);
     }
 
     #[test]

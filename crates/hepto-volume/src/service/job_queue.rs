@@ -110,6 +110,12 @@ impl JobQueue {
         let mut captures = state.node.captures();
         captures.retain(|_| state.sandbox.is_some());
         for (capture, time) in &mut captures {
+            let facts = &state.node.facts.volumes;
+            let mut sent =
+                (capture.volumes.iter()).filter_map(|(id, _)| facts.get(id)?.sent.get(&capture.to));
+            if sent.any(|snapshot| snapshot.epoch == 1 && snapshot.size == 0) {
+                *time = state.schedule.interval_while_empty(capture, *time);
+            }
             *time = state.schedule.due(capture, *time);
         }
         captures.sort_by_key(|(_, time)| *time);

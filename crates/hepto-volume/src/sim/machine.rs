@@ -57,7 +57,7 @@ pub struct Machine {
     pub kubelet_stalled_until: u64,
     /// The guard enforces them while the service is not running, too.
     gates: BTreeMap<VolumeId, Gate>,
-    saved: Saved,
+    pub saved: Saved,
     /// With the number of each run.
     jobs: Vec<(Job, u64)>,
     next_backup: u64,

@@ -45,6 +45,7 @@ fn labels_and_taints_count_unless_they_report_a_status() {
     let old = object(&[&status], &[], "");
     for (key, expected) in [
         ("disk", true),
+        ("etcd.k3s.cattle.io/local-snapshots-timestamp", false),
         ("hepto-node/backup", true),
         ("round-trip-ms.hepto-node/venus", false),
         ("node.kubernetes.io/unreachable", false),
@@ -71,6 +72,12 @@ fn creations_and_deletions_count_unless_kubernetes_repeats_them() {
         ("/registry/jobs/a/b", &plain, false),
         ("/registry/leases/a/b", &plain, false),
         ("/registry/events.example.org/sources/a", &plain, true),
+        ("/registry/k3s.cattle.io/etcdsnapshotfiles/a", &plain, false),
+        (
+            "/registry/configmaps/kube-system/k3s-etcd-snapshots",
+            &plain,
+            false,
+        ),
         ("gap-7", &plain, false),
     ] {
         assert_eq!(is_change(key, &[], value), expected, "{key}");

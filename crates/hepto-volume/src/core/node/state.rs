@@ -19,6 +19,25 @@ pub struct Saved {
     pub(super) last_copy: u64,
 }
 
+impl Saved {
+    /// Converts a replaced master's state for the node that gets its directories. Like a former
+    /// primary, that node sets them aside, and uploads them as diverged.
+    pub fn into_inherited(mut self) -> Saved {
+        self.volumes.retain(|_, entry| {
+            if entry.directory.is_live() || entry.directory == Directory::Installing {
+                self.last_copy += 1;
+                entry.directory = Directory::Retiring {
+                    copy: self.last_copy,
+                    epoch: entry.assignment.version.epoch,
+                    final_backup: None,
+                };
+            }
+            entry.has_directories() && entry.assignment.volume.claim().is_some()
+        });
+        self
+    }
+}
+
 /// Names a directory that was set aside. Unique on its node.
 pub type CopyId = u64;
 

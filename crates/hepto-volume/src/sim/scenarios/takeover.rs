@@ -14,6 +14,7 @@ use crate::sim::machine::Disk;
 use crate::sim::{Faults, MAX_DELAY};
 
 const MARS: usize = 0;
+const VENUS: usize = 1;
 
 /// Returns a world whose application runs on mars, with backups on ceres and pluto.
 fn on_master(seed: u64, failover: &str) -> World {
@@ -61,7 +62,7 @@ fn recover(world: &mut World, force: bool) -> Action<'static> {
             NAMESPACE,
             !force || second < 20,
         ) {
-            Action::Wait | Action::Follow(_) => {}
+            Action::Wait | Action::AwaitBackup | Action::Follow(_) => {}
             Action::Cancel => world.cancel(),
             Action::Failover(name) => {
                 let command = Command::Failover {
@@ -136,6 +137,7 @@ fn application_fails_over_to_the_backup_node_beside_the_new_master() {
         assert_eq!(recover(&mut world, false), Action::Done);
         assert_seconds(world.time - start, 0..30);
         assert!(is_pod_ready(&world));
+        assert!(!problems(&mut world).contains(&Code::W_VOLUME_DEGRADED));
         assert!(BTreeSet::from_iter(writes(&world, 0)).is_superset(&saved));
         let before = version(&world).epoch;
         recover(&mut world, false);
@@ -222,6 +224,39 @@ fn later_writes_of_the_old_master_are_kept_as_diverged() {
         replace_master(&mut world, snapshot, "ceres", [0, 1, 0, 1]);
         recover(&mut world, true);
         assert_ceres_wins(&mut world, loser);
+    }
+}
+
+#[test]
+fn old_machine_uploads_its_last_writes_under_another_name() {
+    for policy in ["manual", "automatic"] {
+        let mut world = on_master(1, policy);
+        let snapshot = world.api.data.clone();
+        world.sides[MARS] = 1;
+        world.run(20 * SECOND);
+        let late =
+            &BTreeSet::from_iter(writes(&world, 0)) - &backed_up(&world, SnapshotKind::Regular);
+        assert!(!late.is_empty());
+        let old = &mut world.machines[MARS];
+        let (saved, data) = (
+            old.saved.clone(),
+            volume_ids().map(|id| (id, old.disk(id).live.clone())),
+        );
+        world.power_off(VENUS);
+        replace_master(&mut world, snapshot, "ceres", [0; 4]);
+        recover(&mut world, false);
+        let primary = world.primary();
+
+        world.machines[VENUS].saved = saved.into_inherited();
+        for (id, live) in data {
+            world.machines[VENUS].disk(id).live = live;
+        }
+        world.boot(VENUS);
+        let is_uploaded =
+            |world: &mut World| backed_up(world, SnapshotKind::Diverged).is_superset(&late);
+        assert!(world.run_until(10 * MINUTE, is_uploaded));
+        assert!(world.status().volumes[0].diverged.contains("venus"));
+        assert_eq!(world.primary(), primary);
     }
 }
 
