@@ -23,7 +23,8 @@ pub struct Counters {
     pub unroutable: u64,
     /// Encrypted datagrams that the kernel rejected.
     pub send_failed: u64,
-    /// Inbound packets whose inner source address is not in the peer's allowed IPs.
+    /// Inbound packets whose inner source address is not in the peer's allowed IPs, or that a
+    /// client sent to anything but its service.
     pub spoofed: u64,
     /// Authenticated messages that contained no IP packet.
     pub malformed: u64,

@@ -1,6 +1,6 @@
 //! Reads the addresses of inner IP packets, for routing.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddrV6};
 
 /// Returns the source address, or `None` if this is not an IP packet.
 pub(crate) fn source(packet: &[u8]) -> Option<IpAddr> {
@@ -10,6 +10,14 @@ pub(crate) fn source(packet: &[u8]) -> Option<IpAddr> {
 /// Returns the destination address, or `None` if this is not an IP packet.
 pub(crate) fn destination(packet: &[u8]) -> Option<IpAddr> {
     address(packet, 16, 24)
+}
+
+/// Whether the packet is a TCP segment to `service`, without extension headers.
+pub(crate) fn is_tcp_to(packet: &[u8], service: SocketAddrV6) -> bool {
+    const TCP: u8 = 6;
+    destination(packet) == Some((*service.ip()).into())
+        && packet[6] == TCP
+        && packet.get(42..44) == Some(&service.port().to_be_bytes())
 }
 
 /// Reads the address at offset `v4` of an IPv4 header or offset `v6` of an IPv6 header.
@@ -30,6 +38,22 @@ fn address(packet: &[u8], v4: usize, v6: usize) -> Option<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_filter_needs_family_protocol_address_and_port() {
+        let service: SocketAddrV6 = "[fd00::1]:7951".parse().unwrap();
+        let mut packet = [0; 60];
+        (packet[0], packet[6]) = (0x60, 6);
+        packet[24..40].copy_from_slice(&service.ip().octets());
+        packet[42..44].copy_from_slice(&7951_u16.to_be_bytes());
+        assert!(is_tcp_to(&packet, service));
+        assert!((0..44).all(|length| !is_tcp_to(&packet[..length], service)));
+        for (offset, value) in [(0, 0x45), (6, 17), (6, 43), (6, 44), (39, 2), (43, 0)] {
+            let mut other = packet;
+            other[offset] = value;
+            assert!(!is_tcp_to(&other, service), "{offset}");
+        }
+    }
 
     #[test]
     fn addresses_of_both_families() {

@@ -1,7 +1,7 @@
 //! A peer: its session, endpoint, packet queue and traffic counters.
 
 use std::fmt;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, SocketAddrV6};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -115,6 +115,8 @@ pub(crate) struct Peer {
     pub(crate) public_key: [u8; 32],
     pub(crate) index: u32,
     pub(crate) traffic: Traffic,
+    /// Set for a client: the only destination of its packets.
+    pub(crate) only_service: Option<SocketAddrV6>,
     preshared_key: Zeroizing<[u8; 32]>,
     endpoint: ArcSwapOption<Endpoint>,
     learned: AtomicBool,
@@ -151,6 +153,7 @@ impl Peer {
             public_key: config.public_key,
             index,
             traffic: Traffic::default(),
+            only_service: None,
             preshared_key: Zeroizing::new(config.preshared_key),
             endpoint: ArcSwapOption::new(endpoint),
             learned: AtomicBool::new(false),
@@ -162,6 +165,10 @@ impl Peer {
     /// so poisoning is never observed.
     pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+
+    pub(crate) fn is_client(&self) -> bool {
+        self.only_service.is_some()
     }
 
     pub(crate) fn has_preshared_key(&self, key: &[u8; 32]) -> bool {

@@ -14,6 +14,7 @@ use crate::counter::Reason;
 use crate::delay_probe::{Probe, Timestamp};
 use crate::ecn;
 use crate::idle::IdleDetector;
+use crate::packet::is_tcp_to;
 use crate::peer::{Peer, State};
 use crate::priority::Class;
 use crate::protocol::{Admission, MAX_HANDSHAKE_BYTES, Message, Opened};
@@ -229,6 +230,13 @@ impl Receiver {
                     .protocol
                     .open(datagram, Message::Data { index: peer.index }, out)
                 {
+                    Opened::Packet { length, .. }
+                        if (peer.only_service)
+                            .is_some_and(|service| !is_tcp_to(&out[..length], service)) =>
+                    {
+                        shared.counters.add(Reason::Spoofed, 1);
+                    }
+                    Opened::Missing { .. } if peer.is_client() => run_stats.malformed += 1,
                     Opened::Packet { length, source } => {
                         let meta = self.recv_batch.meta(slice.message_index);
                         if let Some(probe) = Probe::parse(&out[..length])

@@ -68,22 +68,30 @@ pub(crate) fn run(shared: &Shared) {
         let peers = if suspects > 0 {
             1
         } else {
-            table.entries().len()
+            table
+                .entries()
+                .iter()
+                .filter(|entry| !entry.peer.is_client())
+                .count()
         };
         suspects = 0;
         for entry in table.entries() {
             let route = EchoRoute::between(&addresses, &entry.allowed_ips);
+            let route = route.filter(|_| !entry.peer.is_client());
             let is_higher = shared.handshake_filter.public_key() > entry.peer.public_key;
             let idle_timeout = IdleTimeout::new(peers, is_higher);
             let output = entry
                 .peer
                 .tick(now, &shared.timeouts, route, idle_timeout, &mut out);
-            changed |= output.changed;
-            live.extend(output.live);
             shared.counters.add(Reason::NoSession, output.dropped);
             if let Some((length, endpoint)) = output.message {
                 send(&out[..length], endpoint, &mut blocked, &entry.peer, shared);
             }
+            if entry.peer.is_client() {
+                continue;
+            }
+            changed |= output.changed;
+            live.extend(output.live);
             suspects += usize::from(output.suspicion.is_some());
             if output.suspicion == Some(Suspicion::Announce) && suspects <= MAX_ANNOUNCED_SUSPECTS {
                 report_missing(&entry.peer, &table, shared);
@@ -107,7 +115,7 @@ pub(crate) fn run(shared: &Shared) {
 fn report_missing(suspect: &Peer, table: &Table, shared: &Shared) {
     let mut out = [0; MAX_HANDSHAKE_BYTES];
     let others = table.entries().iter().map(|entry| &entry.peer);
-    for peer in others.filter(|peer| peer.public_key != suspect.public_key) {
+    for peer in others.filter(|peer| peer.public_key != suspect.public_key && !peer.is_client()) {
         if let Some((length, endpoint)) = peer.report_missing(&suspect.public_key, &mut out) {
             // A peer that does not receive this detects the failure with its own probes.
             let _ = shared.socket.try_send(&out[..length], &endpoint);

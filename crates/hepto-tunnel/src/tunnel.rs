@@ -32,6 +32,7 @@ use crate::table::{Entry, Table};
 use crate::tun::Tun;
 use crate::tx::Sender;
 
+mod clients;
 mod shaping;
 
 /// A farewell is sent several times, because datagrams can be lost.
@@ -127,7 +128,7 @@ impl Tunnel {
                 return Some(entries);
             };
             let mut entry = entries.remove(slot as usize);
-            if !entry.peer.has_preshared_key(&config.preshared_key) {
+            if entry.peer.is_client() || !entry.peer.has_preshared_key(&config.preshared_key) {
                 let replacement =
                     Peer::new(&self.shared.handshake_filter, &config, table.free_index());
                 replacement.inherit(&entry.peer);
@@ -229,6 +230,7 @@ impl Tunnel {
             .load()
             .entries()
             .iter()
+            .filter(|entry| !entry.peer.is_client())
             .map(|entry| entry.peer.report(now))
             .collect()
     }

@@ -190,7 +190,8 @@ impl Sender {
         });
         let is_settled = state.path_mtu.is_settled();
         let mtu = shared.mtu().min(max_len);
-        let gso_size_limit = if state.burst_probe.loses_bursts() {
+        // The path to a client is not probed.
+        let gso_size_limit = if state.burst_probe.loses_bursts() || peer.is_client() {
             0
         } else {
             shared.capabilities.gso_size_limit()

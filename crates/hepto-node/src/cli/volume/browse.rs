@@ -18,6 +18,7 @@ use serde::Serialize;
 use super::progress::Progress;
 use super::session::{LocalNode, Session};
 use super::{history, names, time};
+use crate::cli::remote::Remote;
 use crate::node_selection::Target;
 use crate::status::format::{bytes, rfc3339};
 
@@ -159,20 +160,25 @@ pub fn files(args: &FilesArgs) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Runs `volume export`.
-pub fn export(args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let summary = match args.output.as_deref().filter(|path| *path != "-") {
-        Some(path) => export_to_file(args, path)?,
+/// Runs `volume export`, on this master or through `remote`, and writes the archive here.
+pub fn export(args: &ExportArgs, remote: Option<&Remote>) -> anyhow::Result<ExitCode> {
+    let is_file = |path: &&Path| *path != "-" && hepto_admin::command::caller().is_none();
+    let summary = match args.output.as_deref().filter(is_file) {
+        Some(path) => export_to_file(args, remote, path)?,
         None if io::stdout().is_terminal() => {
             return Err(diagnostic!(E_BACKUP_OUTPUT::terminal).into());
         }
-        None => write_archive(args, &mut io::stdout(), STDOUT.as_ref())?,
+        None => write_archive(args, remote, &mut io::stdout(), STDOUT.as_ref())?,
     };
-    eprintln!("{summary}");
+    eprint!("{summary}");
     Ok(ExitCode::SUCCESS)
 }
 
-fn export_to_file(args: &ExportArgs, path: &Path) -> anyhow::Result<String> {
+fn export_to_file(
+    args: &ExportArgs,
+    remote: Option<&Remote>,
+    path: &Path,
+) -> anyhow::Result<String> {
     let check_unused = || match path.symlink_metadata() {
         Ok(_) => Err(diagnostic!(E_BACKUP_OUTPUT::exists, path = path.display())),
         Err(_) => Ok(()),
@@ -186,7 +192,7 @@ fn export_to_file(args: &ExportArgs, path: &Path) -> anyhow::Result<String> {
         .mode(0o600)
         .open(&partial);
     let mut file = file.map_err(write_error(path))?;
-    let result = write_archive(args, &mut file, path).and_then(|summary| {
+    let result = write_archive(args, remote, &mut file, path).and_then(|summary| {
         check_unused()?;
         atomic_file::commit(&partial, path).map_err(write_error(path))?;
         Ok(summary)
@@ -194,12 +200,16 @@ fn export_to_file(args: &ExportArgs, path: &Path) -> anyhow::Result<String> {
     result.inspect_err(|_| drop(fs::remove_file(&partial)))
 }
 
-/// Returns a summary.
+/// Returns a summary, unless a remote master has printed it.
 fn write_archive(
     args: &ExportArgs,
+    remote: Option<&Remote>,
     output: &mut (dyn Write + Send),
     name: &Path,
 ) -> anyhow::Result<String> {
+    if let Some(remote) = remote {
+        return remote.run(output).map(|_| String::new());
+    }
     let (backup, mut display) = (open(&args.source)?, Progress::default());
     display.update("exporting", None);
     let report = backup.export(&args.path, output, &mut |progress| {
@@ -210,7 +220,7 @@ fn write_archive(
     if report.skipped > 0 {
         summary += &format!("; skipped sockets and devices: {}", report.skipped);
     }
-    Ok(summary)
+    Ok(summary + "\n")
 }
 
 /// Selects the backup that a restore of this volume would use, and describes it on stderr.

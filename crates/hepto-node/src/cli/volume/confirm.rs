@@ -1,7 +1,7 @@
 //! Describes what an operation deletes or interrupts, and prompts for confirmation.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, IsTerminal};
+use std::io::{self, BufRead};
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Exit, diagnostic};
@@ -22,7 +22,7 @@ pub fn confirm(description: &str, yes: bool) -> anyhow::Result<bool> {
     if yes {
         return Ok(true);
     }
-    if !io::stdin().is_terminal() {
+    if !crate::cli::remote::has_terminal() {
         return Err(diagnostic!(E_VOLUME_CONFIRM).with_exit(Exit::Usage).into());
     }
     eprint!("Continue? [y/N] ");

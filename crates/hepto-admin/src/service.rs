@@ -1,0 +1,193 @@
+//! The node's handle, the request handlers, and the thread that replicates the list and serves
+//! connections.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::Ipv6Addr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use hepto_base::Timestamp;
+use hepto_base::name::NodeName;
+use hepto_base::sync::lock;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_rpc::{Call, Reason, Rejection};
+use tokio::sync::mpsc::{self, Receiver, Sender};
+
+use crate::gateway::Gateway;
+use crate::requests::{Exchange, Forward, Merged};
+use crate::server::{self, Forwarded};
+use crate::shared::{ConnectionLimits, POLL_INTERVAL, Settings, Shared};
+
+/// A tunnel outlives its grant, so that the client learns that its connections are closed.
+const TUNNEL_LINGER: Duration = Duration::from_secs(5);
+
+/// The service of one node. Its thread ends when the request service stops.
+pub struct Service {
+    shared: Arc<Shared>,
+    /// Moves to the thread when that starts.
+    connections: Option<Receiver<Forwarded>>,
+    clients: BTreeMap<[u8; 32], (Ipv6Addr, Instant)>,
+    thread: Option<io::Result<JoinHandle<()>>>,
+}
+
+impl Service {
+    /// Loads the list and registers the handlers. Call it in a runtime in the host's namespaces.
+    pub fn new(settings: Settings, requests: &hepto_rpc::Service) -> Service {
+        let shared = Arc::new(Shared::load(settings, requests.members().clone()));
+        let (sender, connections) = mpsc::channel(1);
+        let state = shared.clone();
+        requests.handle(move |call, request: Exchange| on_exchange(&state, &call.peer, request));
+        let state = shared.clone();
+        requests.handle_stream(move |call, request| on_forward(&state, call, &request, &sender));
+        Service {
+            shared,
+            connections: Some(connections),
+            clients: BTreeMap::new(),
+            thread: None,
+        }
+    }
+
+    /// Whether the cluster has ever had an administrator. Until then, [`Service::poll`] is not needed.
+    pub fn is_used(&self) -> bool {
+        !lock(&self.shared.replica).list.is_empty()
+    }
+
+    /// Takes the other members, each with whether it is reachable. Call it every second.
+    pub fn poll(&mut self, members: Vec<(NodeName, bool)>, is_k3s_ready: bool) {
+        lock(&self.shared.replica).set_members(members);
+        self.shared
+            .is_k3s_ready
+            .store(is_k3s_ready, Ordering::Relaxed);
+        if let Some(connections) = self.connections.take() {
+            let shared = self.shared.clone();
+            let thread = std::thread::Builder::new().name("hepto-admin".into());
+            self.thread = Some(thread.spawn(move || {
+                if let Err(error) = run(&shared, connections) {
+                    diagnostic!(E_ADMIN_LISTEN, error).log();
+                }
+            }));
+        }
+    }
+
+    /// Returns the WireGuard key and address of each administrator who may use this gateway.
+    pub fn clients(&mut self, overlay: Ipv6Addr) -> Vec<([u8; 32], Ipv6Addr)> {
+        self.clients
+            .retain(|_, (_, valid_at)| valid_at.elapsed() < TUNNEL_LINGER);
+        for grant in lock(&self.shared.replica).clients(Timestamp::now().0) {
+            self.clients
+                .insert(grant.public_key, (grant.address(overlay), Instant::now()));
+        }
+        self.clients
+            .iter()
+            .map(|(key, (address, _))| (*key, *address))
+            .collect()
+    }
+
+    /// Returns the problems for the node's status.
+    pub fn problems(&self) -> Vec<Diagnostic> {
+        let mut problems = Vec::from_iter(lock(&self.shared.store_error).clone());
+        problems.extend(lock(&self.shared.listen_error).clone());
+        if self.shared.settings.authority.is_some() {
+            problems.extend(lock(&self.shared.replica).problems(Timestamp::now().0));
+        }
+        problems
+    }
+
+    /// Whether the thread has failed, so that the node must restart.
+    pub fn has_failed(&self) -> bool {
+        (self.thread.iter()).any(|thread| thread.as_ref().map_or(true, JoinHandle::is_finished))
+    }
+}
+
+fn on_exchange(shared: &Shared, peer: &NodeName, request: Exchange) -> Result<Merged, Rejection> {
+    let settings = &shared.settings;
+    if settings.authority.is_none() && !settings.masters.contains(peer) {
+        return Err(Reason::Denied.with(format!("{peer} is not a master in the node's config")));
+    }
+    let mut replica = lock(&shared.replica);
+    replica.merge(request.entries, settings.authority.as_ref());
+    if let (Some(issued), Some(id)) = (&mut replica.recovery, request.issued)
+        && *peer == settings.node
+    {
+        issued.push(id);
+        replica.needs_save = true;
+    }
+    let entries = replica.list.entries();
+    drop(replica);
+    let is_stored = shared.save();
+    Ok(Merged { entries, is_stored })
+}
+
+/// Passes the socket to the service's thread, which frees the request's thread and slot.
+fn on_forward(
+    shared: &Shared,
+    call: &mut Call,
+    request: &Forward,
+    connections: &Sender<Forwarded>,
+) -> Result<(), hepto_rpc::Error> {
+    let gateway = call.peer.clone();
+    let grant = lock(&shared.replica)
+        .admit(request.0, Timestamp::now().0)
+        .cloned();
+    let grant = grant
+        .filter(|grant| shared.settings.authority.is_some() && grant.gateways.contains(&gateway));
+    let grant = grant.ok_or_else(|| Reason::Denied.with("the administrator is not admitted"))?;
+    call.connection
+        .respond::<Forward>(&shared.is_k3s_ready.load(Ordering::Relaxed))?;
+    let socket = call.connection.socket().try_clone()?;
+    // This fails only if the thread has ended, and then closes the socket.
+    let _ = connections.blocking_send(Forwarded {
+        socket,
+        grant,
+        gateway,
+    });
+    Ok(())
+}
+
+fn run(shared: &Arc<Shared>, mut connections: Receiver<Forwarded>) -> io::Result<()> {
+    (shared.settings.enter)()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.spawn(replicate(shared.clone()));
+    runtime.spawn(Gateway::default().run(shared.clone()));
+    let mut limits = ConnectionLimits::default();
+    while let Some(connection) = runtime.block_on(connections.recv()) {
+        if let Some(permit) = limits.acquire(&connection.grant, connection.gateway.clone()) {
+            runtime.spawn(server::serve(shared.clone(), connection, permit));
+        }
+    }
+    Ok(())
+}
+
+async fn replicate(shared: Arc<Shared>) {
+    loop {
+        let now = Instant::now();
+        for node in lock(&shared.replica).poll(now) {
+            tokio::spawn(exchange(shared.clone(), node, now));
+        }
+        if lock(&shared.replica).needs_save {
+            let shared = shared.clone();
+            let _ = tokio::task::spawn_blocking(move || shared.save()).await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+async fn exchange(shared: Arc<Shared>, node: NodeName, started: Instant) {
+    let (entries, issued) = (lock(&shared.replica).list.entries(), None);
+    let request = Exchange { entries, issued };
+    let result = async { shared.members.route(&node)?.call(&request).await }.await;
+    let mut replica = lock(&shared.replica);
+    match result {
+        Ok(response) => {
+            replica.merge(response.entries, shared.settings.authority.as_ref());
+            replica.on_response(&node, started);
+        }
+        Err(error) if error.is_unsupported() => replica.on_unsupported(&node, started),
+        Err(error) => tracing::debug!(%node, %error, "cannot exchange the administrator list"),
+    }
+}

@@ -1,0 +1,129 @@
+//! `--remote`: runs a command on a master, from an administrator's computer. Output files are
+//! written here, and the master ignores those options.
+
+use std::ffi::OsString;
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::{env, fs};
+
+use clap::ArgMatches;
+use hepto_admin::command::{self, policy};
+use hepto_admin::list::Scope;
+use hepto_admin::profile::Credentials;
+use hepto_diagnostic::{Exit, diagnostic};
+
+/// The command has failed on the master, and has printed why.
+#[derive(Debug, thiserror::Error)]
+#[error("the command exited with code {0}")]
+pub struct Failed(pub u8);
+
+/// Whether a person can respond to a prompt, here or on the administrator's computer.
+pub fn has_terminal() -> bool {
+    io::stdin().is_terminal() || command::caller_has_terminal()
+}
+
+/// Returns the value of `--remote`, which only precedes the subcommand, and the other arguments.
+fn split_arguments() -> (Option<OsString>, Vec<OsString>) {
+    let mut arguments = env::args_os().skip(1);
+    let first = arguments.next().unwrap_or_default();
+    let path = match first.to_string_lossy().strip_prefix("--remote") {
+        Some("") => arguments.next(),
+        Some(rest) => rest.strip_prefix('=').map(OsString::from),
+        None => return (None, env::args_os().skip(1).collect()),
+    };
+    (path, arguments.collect())
+}
+
+/// Returns the path in `--remote` or `HEPTO_REMOTE`.
+pub fn kubeconfig() -> Option<PathBuf> {
+    let variable = env::var_os("HEPTO_REMOTE").filter(|path| !path.is_empty());
+    split_arguments().0.or(variable).map(PathBuf::from)
+}
+
+/// A command that is meant for a master.
+pub struct Remote(PathBuf);
+
+impl Remote {
+    /// Returns `None` if the command runs here. With `HEPTO_REMOTE`, all those do that no master offers.
+    pub fn select(mut matches: &ArgMatches) -> anyhow::Result<Option<Remote>> {
+        let (option, arguments) = split_arguments();
+        let is_listed = policy::authorize(&Scope::Cluster, &arguments).is_some();
+        let is_pull = arguments.iter().take(2).eq(["volume", "pull"]);
+        let Some(path) = kubeconfig().filter(|_| is_listed || (option.is_some() && !is_pull))
+        else {
+            return Ok(None);
+        };
+        while let Some((_, inner)) = matches.subcommand() {
+            matches = inner;
+        }
+        if !is_listed || matches.ids().any(|id| id == "node" || id == "config") {
+            let commands = "admin, cluster status, cluster upgrade, logs, notify, volume";
+            return Err(diagnostic!(E_ADMIN_REMOTE::local, commands)
+                .with_exit(Exit::Usage)
+                .into());
+        }
+        Ok(Some(Remote(path)))
+    }
+
+    /// Runs this process's command line. An exit code other than 0 is the error [`Failed`].
+    pub fn run(&self, output: &mut dyn Write) -> anyhow::Result<ExitCode> {
+        let (credentials, arguments) = (read_credentials(&self.0)?, split_arguments().1);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        match runtime.block_on(command::run(credentials, arguments, output))? {
+            0 => Ok(ExitCode::SUCCESS),
+            code => Err(Failed(code).into()),
+        }
+    }
+}
+
+fn read_credentials(file: &Path) -> anyhow::Result<Credentials> {
+    let path = file.display();
+    let text =
+        fs::read_to_string(file).map_err(|error| diagnostic!(E_ADMIN_FILE::read, path, error))?;
+    Ok(Credentials::parse(&text).ok_or_else(|| diagnostic!(E_ADMIN_FILE::invalid, path))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, ValueHint};
+
+    use super::*;
+
+    /// A new path option would silently refer to the master's files.
+    #[test]
+    fn listed_commands_take_a_node_and_no_unexpected_path() {
+        let (root, mut paths) = (crate::cli::Cli::command(), Vec::new());
+        for name in policy::COMMANDS {
+            let command = name
+                .split(' ')
+                .try_fold(&root, |parent, word| parent.find_subcommand(word));
+            let arguments = Vec::from_iter(command.expect(name).get_arguments());
+            assert!(
+                arguments
+                    .iter()
+                    .any(|argument| argument.get_long() == Some("node")),
+                "{name}"
+            );
+            for argument in arguments {
+                if argument.get_value_hint() == ValueHint::AnyPath && argument.get_id() != "config"
+                {
+                    paths.push(format!("{name} {}", argument.get_id()));
+                }
+            }
+        }
+        // `path` is inside a volume.
+        assert_eq!(
+            paths,
+            [
+                "admin add output",
+                "volume export path",
+                "volume export output",
+                "volume files path",
+                "volume restore path"
+            ]
+        );
+    }
+}
