@@ -1,6 +1,7 @@
 //! Measures a node at ten times the typical size. `make scale` runs these tests with the release
 //! binary and writes the table.
 
+mod cluster_status;
 mod cost;
 mod datastore;
 mod inventory;

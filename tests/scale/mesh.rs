@@ -24,6 +24,15 @@ fn wait_reachable(nodes: &[Node], number: usize) {
     }
 }
 
+/// All nodes share a few CPUs, which a simultaneous start would overload.
+pub fn start_in_batches(nodes: &mut [Node]) {
+    for first in (0..nodes.len()).step_by(10) {
+        let started = nodes.len().min(first + 10);
+        nodes[first..started].iter_mut().for_each(Node::start);
+        wait_reachable(&nodes[..started], started);
+    }
+}
+
 /// Returns the average cost per node while `work` runs.
 fn average_cost(nodes: &[Node], work: impl FnOnce()) -> Cost {
     let cpu_time = || nodes.iter().map(cost::cpu_time).sum::<Duration>();
@@ -44,12 +53,7 @@ fn mesh(number: usize) -> [Cost; 3] {
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let mut nodes = lab.nodes(&names);
     let (newcomer, members) = nodes.split_last_mut().expect("nodes");
-    // Start in batches: all nodes share a few CPUs, which a simultaneous start would overload.
-    for first in (0..members.len()).step_by(10) {
-        let started = members.len().min(first + 10);
-        members[first..started].iter_mut().for_each(Node::start);
-        wait_reachable(&members[..started], started);
-    }
+    start_in_batches(members);
     thread::sleep(OBSERVATION / 3);
     // No status queries during the measurement: each response lists all nodes.
     let members_cost = average_cost(members, || {

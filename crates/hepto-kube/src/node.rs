@@ -8,6 +8,8 @@ use kube::ResourceExt;
 
 /// The well-known Kubernetes label for a node's zone.
 pub const ZONE: &str = "topology.kubernetes.io/zone";
+/// Records the zone that we assigned. A label with a different value was set by another client.
+pub const ASSIGNED_ZONE_ANNOTATION: &str = "hepto-node/zone";
 /// k3s sets this on each server (`setNodeLabelsAndAnnotations` in its pkg/server). A kubelet cannot.
 pub const CONTROL_PLANE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 

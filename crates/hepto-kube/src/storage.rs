@@ -14,8 +14,9 @@ mod view;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::Client;
 use kube::api::ListParams;
+use kube::{Client, ResourceExt};
+use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -29,6 +30,7 @@ pub use crate::backup_offer::Offer;
 pub use crate::client::FIELD_MANAGER;
 use crate::client::Https;
 use crate::context::{Change, Context};
+use crate::node::{ASSIGNED_ZONE_ANNOTATION, ZONE};
 use crate::{Error, MeshView, Target};
 
 /// A handle that may be used from any thread. Requests run on the runtime that created it.
@@ -50,6 +52,20 @@ impl Storage {
         let mut context = Context::new(target.clone(), MeshView::default(), transport);
         context.client = context.client_for([target.local_api]);
         Storage::new(context, Handle::current())
+    }
+
+    /// Removes the zone of a node that has moved, unless a person set it. The node then gets its
+    /// new home's zone at once, instead of after an hour.
+    pub async fn reset_zone(&self, name: &str) -> Result<(), Error> {
+        let node = self.context.nodes().get_opt(name).await?;
+        let is_assigned = node.is_some_and(|node| {
+            node.labels().get(ZONE) == node.annotations().get(ASSIGNED_ZONE_ANNOTATION)
+        });
+        if is_assigned {
+            let patch = json!({ "metadata": { "labels": { ZONE: null } } });
+            self.context.patch_node(name, &patch).await?;
+        }
+        Ok(())
     }
 
     /// Whether both handles come from the same client.

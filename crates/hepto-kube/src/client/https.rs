@@ -81,7 +81,7 @@ impl Transport for Https {
             let uri = format!("https://{address}{}", request.uri()).parse();
             *request.uri_mut() = uri.map_err(|error| Error::Protocol(format!("{error}")))?;
             let name = HeaderValue::from_static(FIELD_MANAGER);
-            request.headers_mut().insert(USER_AGENT, name);
+            request.headers_mut().entry(USER_AGENT).or_insert(name);
             let response = self.pool()?.request(request.map(Full::new)).await;
             let response = response.map_err(|error| Error::unreachable(address, &error))?;
             Ok(response.map(|body| {

@@ -4,6 +4,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use http::{Method, Request};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use super::Storage;
@@ -37,6 +38,11 @@ struct VersionList {
 #[derive(Deserialize)]
 struct VersionItem {
     metadata: ObjectVersion,
+}
+
+#[derive(Deserialize)]
+struct RawList {
+    items: Option<Vec<Box<RawValue>>>,
 }
 
 fn with_query(path: &str, query: &str) -> String {
@@ -81,6 +87,22 @@ impl Storage {
             let token = page["metadata"]["continue"].as_str();
             let token = token.filter(|token| !token.is_empty());
             next = token.map(|token| format!("{first}&continue={token}"));
+        }
+        Ok(())
+    }
+
+    /// Like [`Storage::visit`], from the API server's cache. That ignores `limit`, so the objects are
+    /// parsed one at a time.
+    pub async fn visit_cached(
+        &self,
+        path: &str,
+        visitor: &mut (dyn FnMut(Value) + Send),
+    ) -> Result<(), Error> {
+        let path = with_query(path, "resourceVersion=0");
+        let list = self.send::<RawList>(Method::GET, &path, JSON, None).await;
+        let items = tolerate(&[NOT_FOUND], list)?.and_then(|list| list.items);
+        for item in items.into_iter().flatten() {
+            visitor(serde_json::from_str(item.get()).unwrap_or_default());
         }
         Ok(())
     }

@@ -146,7 +146,7 @@ async fn route(request: server::Request, node: &RequestSender) -> server::Respon
         return response(StatusCode::METHOD_NOT_ALLOWED, &headers, "");
     }
     match request.uri().path() {
-        "/" => page(&request, node).await,
+        "/" | "/cluster" => page(&request, node).await,
         // DNS rebinding needs a browser. A scraper may use any name.
         "/metrics" if is_from_browser(&request) && !has_literal_host(&request) => {
             let body = "In a browser, use an IP address for the metrics, such as http://127.0.0.1:9586/metrics\n";
@@ -169,12 +169,12 @@ async fn page(request: &server::Request, node: &RequestSender) -> server::Respon
         let body = "Use an IP address for this page, such as http://127.0.0.1:9586/\n";
         return response(StatusCode::MISDIRECTED_REQUEST, &[TEXT], body);
     }
-    let Some((status, peers)) = query_node(node).await else {
+    let query = request.uri().query().unwrap_or_default();
+    let language = Language::negotiate(query, header(request, "accept-language"));
+    let Some(body) = render(request.uri().path(), language, node).await else {
         let body = "The node is stopping.\n";
         return response(StatusCode::SERVICE_UNAVAILABLE, &[TEXT], body);
     };
-    let query = request.uri().query().unwrap_or_default();
-    let language = Language::negotiate(query, header(request, "accept-language"));
     let headers: [(&str, &str); 8] = [
         ("Content-Type", "text/html; charset=utf-8"),
         ("Content-Language", language.code()),
@@ -185,8 +185,19 @@ async fn page(request: &server::Request, node: &RequestSender) -> server::Respon
         ("X-Content-Type-Options", "nosniff"),
         ("Cross-Origin-Resource-Policy", "same-origin"),
     ];
-    let body = page::html(&status, &peers, language);
     response(StatusCode::OK, &headers, body)
+}
+
+/// Renders the node's page or the cluster's. Returns `None` if the node is shutting down.
+async fn render(path: &str, language: Language, node: &RequestSender) -> Option<String> {
+    if path == "/" {
+        let (status, peers) = query_node(node).await?;
+        return Some(page::html(&status, &peers, language));
+    }
+    match node.request(Request::ClusterStatus).await? {
+        Response::ClusterStatus(status) => Some(page::cluster::html(&status, language)),
+        _ => None,
+    }
 }
 
 /// Fetches the node's status and peers. Returns `None` if the node is shutting down.

@@ -19,8 +19,13 @@ const LAN_PREFIX_LEN_V4: u8 = 24;
 
 /// Groups this node and all reachable nodes by home.
 pub(super) fn homes(report: &core::Report) -> Vec<Home> {
+    homes_of(report, |member| member.live)
+}
+
+/// Groups this node and the selected members by home.
+pub(super) fn homes_of(report: &core::Report, select: fn(&&core::Member) -> bool) -> Vec<Home> {
     let own = (&report.own.name, &report.own.endpoints[..]);
-    let members = report.members.iter().filter(|member| member.live);
+    let members = report.members.iter().filter(select);
     let others = members.map(|member| (&member.name, &member.endpoints[..]));
     let mut homes: Vec<(Home, Vec<Location>)> = Vec::new();
     for (name, endpoints) in std::iter::once(own).chain(others) {

@@ -4,6 +4,8 @@
 //! `health` selects the headline, and each section has its own module. All text is in `strings` and
 //! the message catalog. Input from peers, routers and logs is escaped by `html_escaping`.
 
+pub mod cluster;
+mod document;
 mod health;
 mod history;
 mod html_escaping;
@@ -27,12 +29,11 @@ use hepto_diagnostic::Diagnostic;
 use sha2::{Digest, Sha256};
 
 use crate::status::{PeerStatus, Status};
+use document::{Document, STYLE, section};
 use health::Health;
-use html_escaping::{Markup, tag, void};
+use html_escaping::{Markup, tag};
 pub use language::Language;
 use language::fill;
-
-const STYLE: &str = include_str!("page.css");
 
 /// Allows only the page's own style sheet, by its hash, and its inline icon (Content Security
 /// Policy Level 3).
@@ -46,57 +47,15 @@ pub static CONTENT_SECURITY_POLICY: LazyLock<String> = LazyLock::new(|| {
 /// Renders the complete HTML document.
 pub fn html(status: &Status, peers: &[PeerStatus], language: Language) -> String {
     let (strings, health) = (language.strings(), Health::of(status));
-    let sentence = health.headline(strings);
-    let title = format!("{}: {sentence}", status.node);
-    let head = [
-        void("meta", &[("charset", "utf-8")]),
-        void(
-            "meta",
-            &[("name", "viewport"), ("content", "width=device-width")],
-        ),
-        void(
-            "meta",
-            &[("name", "color-scheme"), ("content", "light dark")],
-        ),
-        void("meta", &[("http-equiv", "refresh"), ("content", "60")]),
-        void("link", &[("rel", "icon"), ("href", &icon(health))]),
-        tag("title", &[], title),
-        tag("style", &[], Markup::trusted(STYLE)),
-    ];
-    let body = [
-        header(status, language),
-        tag("main", &[], main(status, peers, health, language)),
-        tag(
-            "footer",
-            &[],
-            [
-                tag("p", &[], strings.footer),
-                tag("p", &[], format!("hepto-node {}", status.version)),
-            ],
-        ),
-    ];
-    let html = tag(
-        "html",
-        &[("lang", language.code())],
-        [tag("head", &[], head), tag("body", &[], body)],
-    );
-    format!("<!doctype html>\n{}\n", html.as_str())
-}
-
-/// Renders the node and cluster names, and the links to the other languages.
-fn header(status: &Status, language: Language) -> Markup {
-    let member = fill(language.strings().member, &[&status.node, &status.cluster]);
-    let other = |other: Language| {
-        let (code, address) = (other.code(), format!("/?lang={}", other.code()));
-        tag(
-            "a",
-            &[("href", &*address), ("lang", code), ("hreflang", code)],
-            other.name(),
-        )
+    let document = Document {
+        path: "/",
+        title: format!("{}: {}", status.node, health.headline(strings)),
+        class: health.css_class(),
+        node: &status.node,
+        cluster: &status.cluster,
+        language,
     };
-    let others = Language::ALL.into_iter().filter(|it| *it != language);
-    let others: Vec<Markup> = others.map(other).collect();
-    tag("header", &[], [tag("p", &[], member), others.into()])
+    document.html(main(status, peers, health, language))
 }
 
 fn main(status: &Status, peers: &[PeerStatus], health: Health, language: Language) -> Vec<Markup> {
@@ -115,8 +74,6 @@ fn main(status: &Status, peers: &[PeerStatus], health: Health, language: Languag
         let summary = format!("{} ({count})", strings.hints);
         tag("details", &[], [tag("summary", &[], summary), hints])
     });
-    let section =
-        |title: &str, content: Markup| tag("section", &[], [tag("h2", &[], title), content]);
     let wait = (health == Health::Starting).then(|| tag("p", &[], strings.wait));
     // A new node has no history yet.
     let day = (!status.history.is_empty()).then(|| {
@@ -170,17 +127,4 @@ fn summary(status: &Status, language: Language) -> String {
     let sentences = [reaches, up, zone].into_iter().chain(ddns);
     let sentences: Vec<String> = sentences.filter(|it| !it.is_empty()).collect();
     sentences.join(" ")
-}
-
-/// Returns the favicon: a dot in the headline's colour, so that the browser tab shows the health.
-fn icon(health: Health) -> String {
-    let colour = match health.css_class() {
-        "good" => "2e8b57",
-        "rest" => "6b7a90",
-        _ => "c2452d",
-    };
-    format!(
-        "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'%3E\
-         %3Ccircle cx='8' cy='8' r='7' fill='%23{colour}'/%3E%3C/svg%3E"
-    )
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::document::table;
 use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
 use crate::status::{Cause, PeerStatus, Status, UnreachableStatus};
@@ -28,20 +29,7 @@ pub fn nodes(status: &Status, peers: &[PeerStatus], language: Language) -> Marku
             row(peer, status.zone(&peer.name), unreached, language)
         })
         .collect();
-    let header = |text: &str| tag("th", &[("scope", "col")], text);
-    let headers = [
-        header(strings.node),
-        header(strings.path),
-        header(strings.delay),
-    ];
-    tag(
-        "table",
-        &[],
-        [
-            tag("thead", &[], tag("tr", &[], headers)),
-            tag("tbody", &[], rows),
-        ],
-    )
+    table(&[strings.node, strings.path, strings.delay], rows)
 }
 
 fn row(

@@ -50,7 +50,7 @@ fn localize(
 }
 
 /// Sets the parts between backticks as code. The style sheet makes one click select each of them.
-fn with_code_spans(text: &str) -> Markup {
+pub fn with_code_spans(text: &str) -> Markup {
     let mut parts = Vec::new();
     let mut rest = text;
     while let Some((prose, after)) = rest.split_once('`')
@@ -64,7 +64,7 @@ fn with_code_spans(text: &str) -> Markup {
 }
 
 /// Capitalizes the text, unless it starts with a node name, and adds a full stop.
-fn sentence(text: &str, names: &BTreeSet<&str>) -> String {
+pub fn sentence(text: &str, names: &BTreeSet<&str>) -> String {
     let first = text.split([' ', '\u{a0}']).next().unwrap_or_default();
     let is_letter = |c: char| c.is_alphabetic() || c == '’';
     let is_word = first.chars().all(is_letter) && !names.contains(first);

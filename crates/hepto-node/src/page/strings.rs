@@ -120,6 +120,47 @@ strings! {
     your_limit: "your limit", "votre limite";
     no_limit: "no limit set", "sans limite";
 
+    // The cluster page.
+    this_node: "This node", "Ce nœud";
+    whole_cluster: "Whole cluster", "Tout le cluster";
+    cluster_healthy: "The cluster is healthy.", "Le cluster va bien.";
+    cluster_degraded: "The cluster needs attention.", "Le cluster demande votre attention.";
+    nodes_online: "Nodes online: {0} of {1}. Select a home to see what depends on it.", "Nœuds en ligne : {0} sur {1}. Choisissez une maison pour voir ce qui en dépend.";
+    link_direct: "direct connection", "connexion directe";
+    link_relayed: "through a relay", "par un relais";
+    link_broken: "no connection", "pas de connexion";
+    home_online: "online", "en ligne";
+    home_offline: "offline", "hors ligne";
+    home_paused: "paused", "en pause";
+    home_degraded: "problem", "problème";
+    reported_by: "Reported by {0}", "Signalé par {0}";
+    last_known: "{0} (last known state)", "{0} (dernier état connu)";
+    homes: "Homes", "Maisons";
+    if_lost: "If this home is lost", "Si cette maison est perdue";
+    no_effect: "No application or site is affected.", "Aucune application ni aucun site n’est touché.";
+    unknown_effect: "The effect on applications is unknown.", "L’effet sur les applications est inconnu.";
+    state_ready: "Ready", "Prêt";
+    state_unreported: "Online, but reports no status", "En ligne, mais n’indique pas son état";
+    state_offline: "Offline for {0}", "Hors ligne depuis {0}";
+    state_unresponsive: "Unresponsive", "Ne répond pas";
+    state_ago: "{0} {1} ago", "{0} il y a {1}";
+    behind: "Upgrade available", "Mise à jour disponible";
+    applications: "Applications", "Applications";
+    application: "Application", "Application";
+    no_inventory: "No master has reported the applications and sites yet.", "Aucun master n’a encore indiqué les applications et les sites.";
+    stale_inventory: "Kubernetes is unavailable. This is the last known state, from {0} ago.", "Kubernetes est indisponible. Voici le dernier état connu, d’il y a {0}.";
+    ready_pods: "Pods ready: {0} of {1}", "Pods prêts : {0}/{1}";
+    no_volume: "No local volume", "Aucun volume local";
+    site: "Site", "Site";
+    site_up: "Up", "En service";
+    site_node_offline: "Node offline", "Nœud hors ligne";
+    site_down: "Down", "En panne";
+    certificate: "Certificate", "Certificat";
+    certificate_valid: "Valid until {0}", "Valide jusqu’au {0}";
+    certificate_expiring: "Expires on {0}", "Expire le {0}";
+    certificate_invalid: "No valid certificate", "Aucun certificat valide";
+    certificate_unknown: "Unknown", "Inconnu";
+
     // The footer.
     footer: "This page is read-only. It refreshes every minute.", "Cette page est en lecture seule. Elle se met à jour chaque minute.";
 }

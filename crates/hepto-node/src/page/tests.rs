@@ -4,6 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use hepto_cluster_status::testing::{self, node};
+use hepto_cluster_status::{ClusterStatus, NodeState};
 use hepto_diagnostic::{Code, diagnostic, text};
 
 use super::*;
@@ -249,12 +251,83 @@ fn every_page_is_well_formed() {
         let path = dir.as_ref().map(|dir| Path::new(dir).join(name));
         path.map(|path| fs::write(path, text).expect("writable directory"))
     };
-    for (name, status, peers) in samples() {
-        for language in Language::ALL {
-            let html = html(&status, &peers, language);
+    for language in Language::ALL {
+        let nodes = samples()
+            .into_iter()
+            .map(|(name, status, peers)| (name, html(&status, &peers, language)));
+        let clusters = cluster_samples()
+            .into_iter()
+            .map(|(name, status)| (name, cluster::html(&status, language)));
+        for (name, html) in nodes.chain(clusters) {
             assert!(is_well_formed(&html), "{html}");
             write(&format!("{name}.{}.html", language.code()), &html);
         }
     }
     write("policy", &CONTENT_SECURITY_POLICY);
+}
+
+fn cluster_samples() -> Vec<(&'static str, ClusterStatus)> {
+    let with = |count: usize, prefix: &str| {
+        let more = (4..=count).map(|number| node(&format!("{prefix}-{number:02}")));
+        let mut all = [testing::nodes(), more.collect()].concat();
+        (all[0].state, all[0].offline_s) = (NodeState::Offline, Some(1500));
+        all[0].summary_age_s = Some(1600);
+        let late = diagnostic!(
+            W_VOLUME_LATE::none,
+            node = "happy",
+            volume = "blog/data",
+            primary = "grumpy"
+        );
+        testing::summary(&mut all[1]).problems.push((&late).into());
+        for node in &mut all {
+            testing::summary(node).unreachable.push("grumpy".into());
+        }
+        testing::summary(&mut all[3])
+            .relays
+            .insert("happy".into(), "sleepy".into());
+        let last = all[count - 1].name.clone();
+        testing::summary(&mut all[2]).unreachable.push(last);
+        testing::summary(&mut all[3]).paused = true;
+        (all[4].state, all[4].summary) = (NodeState::OlderRelease, None);
+        let site = &mut testing::inventory(&mut all).sites[1];
+        (site.down_s, site.certificate) = (Some(90), Some("expiring".into()));
+        all
+    };
+    let long = "the-old-computer-below-the-stairs-of-the-association-next";
+    let cases = [
+        ("cluster-healthy", testing::nodes()),
+        ("cluster-outage", with(5, "home")),
+        ("cluster-new", vec![node("happy")]),
+        ("cluster-long", with(8, long)),
+        ("cluster-large", with(50, "home")),
+    ];
+    cases
+        .map(|(name, nodes)| (name, ClusterStatus::new("acides", "happy", nodes)))
+        .into()
+}
+
+#[test]
+fn cluster_text_during_an_outage() {
+    let (_, status) = &cluster_samples()[1];
+    let pages = Language::ALL.map(|language| visible_text(&cluster::html(status, language)));
+    insta::assert_snapshot!(format!("{}\n{}", status.text(), pages.join("\n")));
+}
+
+#[test]
+fn every_string_on_the_cluster_page_is_escaped() {
+    fn append_markup(value: &mut serde_json::Value) {
+        match value {
+            serde_json::Value::String(text) => *text += "`<script>`\" onclick=\"x",
+            serde_json::Value::Array(items) => items.iter_mut().for_each(append_markup),
+            serde_json::Value::Object(fields) => fields.values_mut().for_each(append_markup),
+            _ => {}
+        }
+    }
+    let mut status = serde_json::to_value(&cluster_samples()[1].1).unwrap();
+    append_markup(&mut status);
+    let status = serde_json::from_value(status).unwrap();
+    for html in Language::ALL.map(|language| cluster::html(&status, language)) {
+        assert!(!html.contains("<script") && !html.contains("\" onclick"));
+        assert!(html.contains("&lt;script&gt;") && is_well_formed(&html));
+    }
 }

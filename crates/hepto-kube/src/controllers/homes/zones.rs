@@ -15,10 +15,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Home;
-use crate::node::{NodeExt, ZONE};
+use crate::node::{ASSIGNED_ZONE_ANNOTATION, NodeExt, ZONE};
 
-/// Records the zone that we assigned. A label with a different value was set by another client.
-const ASSIGNED_ZONE_ANNOTATION: &str = "hepto-node/zone";
 /// k3s's cloud controller copies a zone that it finds while initializing a node to this label. From
 /// then on it resets the zone to the copy (`reconcileNodeLabels` in Kubernetes' cloud-provider).
 const BETA_ZONE: &str = "failure-domain.beta.kubernetes.io/zone";

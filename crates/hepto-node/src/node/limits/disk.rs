@@ -15,6 +15,8 @@ use crate::status::format::bytes;
 
 /// Same interval as kubelet's own check.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Limits the early warning on a large disk.
+const MAX_WARNING_MARGIN: u64 = 5 << 30;
 
 /// The result of one check.
 type Measurement = (Result<DiskStatus, sandbox::Error>, Option<HostDisk>);
@@ -35,14 +37,16 @@ impl HostDisk {
         })
     }
 
-    /// Whether a kubelet with k3s's default thresholds evicts pods. Once it has started, it
-    /// continues up to a higher threshold.
+    /// Whether a kubelet with k3s's default thresholds evicts pods, or soon will. Once it has
+    /// started, it continues up to a higher threshold.
     fn is_under_pressure(&self, was_under_pressure: bool) -> bool {
-        let percent = match was_under_pressure {
-            true => DEFAULT_THRESHOLD_PERCENT + DEFAULT_RECLAIM_PERCENT,
-            false => DEFAULT_THRESHOLD_PERCENT,
+        let threshold = self.size / 100 * DEFAULT_THRESHOLD_PERCENT;
+        let margin = if was_under_pressure {
+            self.size / 100 * DEFAULT_RECLAIM_PERCENT
+        } else {
+            threshold.min(MAX_WARNING_MARGIN)
         };
-        self.free < self.size / 100 * percent
+        self.free < threshold + margin
     }
 }
 
@@ -58,7 +62,7 @@ pub struct DiskMonitor {
     status: Result<DiskStatus, sandbox::Error>,
     /// Whether a kubelet runs with k3s's default thresholds if there is no limit.
     has_default_thresholds: bool,
-    /// The host's disk, while pods without a limit are evicted because it is full.
+    /// The host's disk, while it is nearly full and pods have no limit.
     host_pressure: Option<HostDisk>,
 }
 
@@ -186,12 +190,12 @@ mod tests {
     const GIB: u64 = 1 << 30;
 
     #[test]
-    fn host_disk_pressure_starts_at_5_percent_and_ends_at_15() {
+    fn host_disk_warning_starts_before_evictions_and_ends_after_them() {
         let pressure = |free: u64, before| {
             let (size, free) = (100 * GIB, free * GIB);
             HostDisk { size, free }.is_under_pressure(before)
         };
-        assert!(!pressure(6, false) && pressure(4, false));
+        assert!(!pressure(11, false) && pressure(9, false));
         assert!(pressure(14, true) && !pressure(16, true));
     }
 

@@ -1,0 +1,124 @@
+//! The applications and sites that a master knows, and the nodes that they depend on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, UNIX_EPOCH};
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// A master's last view of Kubernetes.
+#[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Inventory {
+    /// Seconds since the master read it.
+    pub age_s: u64,
+    /// The zone of each node that has one.
+    pub zones: BTreeMap<String, String>,
+    /// The version of each node's kubelet.
+    pub k3s_versions: BTreeMap<String, String>,
+    /// Sorted by namespace.
+    pub applications: Vec<Application>,
+    /// Sorted by host.
+    pub sites: Vec<Site>,
+}
+
+/// A namespace that has pods, volumes or sites.
+#[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Application {
+    /// Its name.
+    pub namespace: String,
+    /// The nodes of its pods and volumes; without any, the last known ones.
+    pub nodes: BTreeSet<String>,
+    /// The number of its pods, except those of Jobs and DaemonSets.
+    pub pods: u64,
+    /// How many of them are ready.
+    pub ready_pods: u64,
+    /// Its local-path volumes.
+    pub volumes: Vec<Volume>,
+}
+
+/// A volume and its backups.
+#[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Volume {
+    /// `NAMESPACE/CLAIM`.
+    pub name: String,
+    /// The node that holds the live data.
+    pub primary: String,
+    /// Whether an annotation disables its backups.
+    pub excluded: bool,
+    /// The age in seconds of the newest known backup, by backup node.
+    pub backups: BTreeMap<String, u64>,
+    /// Whether it fails over without an administrator.
+    pub automatic: bool,
+    /// The estimated seconds of a failover; `null` if no node could take over.
+    pub estimate_s: Option<u64>,
+}
+
+/// A host of an Ingress.
+#[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Site {
+    /// The host name.
+    pub host: String,
+    /// Its application.
+    pub namespace: String,
+    /// The nodes of that application.
+    pub nodes: BTreeSet<String>,
+    /// Seconds for which one of its Services has had no ready pod; `null` if all have one.
+    pub down_s: Option<u64>,
+    /// The certificate's state, as in `ingress status`; `null` without `ingress enable`.
+    pub certificate: Option<String>,
+    /// The certificate's expiry in seconds since the Unix epoch.
+    pub not_after: Option<u64>,
+}
+
+impl Inventory {
+    /// Whether several polls are missing, so that this is only the last known state.
+    pub fn is_stale(&self) -> bool {
+        self.age_s > 180
+    }
+
+    pub(crate) fn volumes_mut(&mut self) -> impl Iterator<Item = &mut Volume> {
+        (self.applications.iter_mut()).flat_map(|application| &mut application.volumes)
+    }
+
+    /// Advances the ages. They are relative, so the clocks of two nodes need not agree.
+    pub(crate) fn advance(&mut self, seconds: u64) {
+        self.age_s = self.age_s.saturating_add(seconds);
+        for age in self
+            .volumes_mut()
+            .flat_map(|volume| volume.backups.values_mut())
+        {
+            *age = age.saturating_add(seconds);
+        }
+    }
+
+    /// Clears what changes by itself: times, and the pod counts during a rollout.
+    pub(crate) fn without_times(mut self) -> Inventory {
+        self.advance(u64::MAX);
+        for volume in self.volumes_mut() {
+            volume.estimate_s = volume.estimate_s.and(Some(0));
+        }
+        for application in &mut self.applications {
+            (application.pods, application.ready_pods) = (0, application.ready_pods.min(1));
+        }
+        for site in &mut self.sites {
+            site.down_s = site.down_s.and(Some(0));
+        }
+        self
+    }
+}
+
+impl Site {
+    /// The day on which the certificate expires: `2027-03-25`.
+    pub fn expiry_date(&self) -> Option<String> {
+        const END_OF_YEAR_9999: u64 = 253_402_300_799;
+        let time = UNIX_EPOCH + Duration::from_secs(self.not_after?.min(END_OF_YEAR_9999));
+        Some(format!(
+            "{:.10}",
+            humantime::format_rfc3339(time).to_string()
+        ))
+    }
+}

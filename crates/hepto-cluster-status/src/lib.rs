@@ -1,0 +1,29 @@
+//! The status of a whole cluster. This crate does no I/O and reads no clock.
+//!
+//! Each node sends its [`Summary`] to all members when it changes. A master's includes the
+//! [`Inventory`]. Every node keeps the last ones in a [`Store`], so it can build a [`ClusterStatus`]
+//! without a master and without Kubernetes.
+
+mod home_loss;
+mod inventory;
+mod node;
+mod scan;
+mod status;
+mod store;
+mod summary;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+mod text;
+
+pub use inventory::{Application, Inventory, Site, Volume};
+pub use node::{Node, NodeState};
+pub use scan::Scan;
+pub use status::{ClusterStatus, Home};
+pub use store::{Exchange, Store, Summaries};
+pub use summary::{Problem, Summary};
+
+fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")
+}

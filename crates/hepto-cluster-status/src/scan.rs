@@ -1,0 +1,284 @@
+//! Builds the inventory from Kubernetes objects, and finds failing sites and workloads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hepto_base::Timestamp;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use serde_json::Value;
+
+use crate::inventory::{Application, Inventory, Site, Volume};
+
+/// A site must be down at two polls, so that a restart is not reported.
+const MIN_DOWN_SECONDS: u64 = 45;
+const MIN_RESTARTS: u64 = 3;
+/// After a run of this length, the kubelet resets a container's backoff.
+const STABLE_SECONDS: u64 = 600;
+const START_ERRORS: [&str; 6] = [
+    "ErrImagePull",
+    "ErrImageNeverPull",
+    "ImagePullBackOff",
+    "InvalidImageName",
+    "CreateContainerConfigError",
+    "CreateContainerError",
+];
+
+type AddObject = fn(&mut Scan, &Value);
+
+/// One pass over the objects. It keeps none of them.
+#[derive(Default)]
+pub struct Scan {
+    now: u64,
+    inventory: Inventory,
+    applications: BTreeMap<String, Application>,
+    unready_nodes: BTreeSet<String>,
+    /// As `NAMESPACE/NAME`.
+    ready_services: BTreeSet<String>,
+    /// By host: the namespace, and a Service without a ready pod.
+    sites: BTreeMap<String, (String, Option<String>)>,
+    /// By `NAMESPACE/WORKLOAD`.
+    failures: BTreeMap<String, Diagnostic>,
+}
+
+impl Scan {
+    /// The collections to list, in this order, each with the function that takes its objects.
+    pub const COLLECTIONS: [(&str, AddObject); 5] = [
+        ("/api/v1/nodes", Scan::add_node),
+        ("/api/v1/pods", Scan::add_pod),
+        ("/api/v1/services", Scan::add_service),
+        ("/apis/discovery.k8s.io/v1/endpointslices", Scan::add_slice),
+        ("/apis/networking.k8s.io/v1/ingresses", Scan::add_ingress),
+    ];
+
+    /// Starts with the cluster's volumes.
+    pub fn new(volumes: Vec<Volume>, Timestamp(now): Timestamp) -> Scan {
+        let mut scan = Scan {
+            now,
+            ..Scan::default()
+        };
+        for volume in volumes {
+            let application = scan.application(namespace_of(&volume.name));
+            application.nodes.insert(volume.primary.clone());
+            application.volumes.push(volume);
+        }
+        scan
+    }
+
+    fn application(&mut self, namespace: &str) -> &mut Application {
+        let application = self.applications.entry(namespace.into()).or_default();
+        application.namespace = namespace.into();
+        application
+    }
+
+    fn add_node(&mut self, node: &Value) {
+        let name = text(node, "/metadata/name");
+        if let Some(zone) = node["metadata"]["labels"]["topology.kubernetes.io/zone"].as_str() {
+            self.inventory.zones.insert(name.into(), zone.into());
+        }
+        if let Some(version) = node["status"]["nodeInfo"]["kubeletVersion"].as_str() {
+            let version = identifier(version);
+            self.inventory.k3s_versions.insert(name.into(), version);
+        }
+        if !is_ready(node) {
+            self.unready_nodes.insert(name.into());
+        }
+    }
+
+    fn add_pod(&mut self, pod: &Value) {
+        let (namespace, node) = (
+            text(pod, "/metadata/namespace"),
+            text(pod, "/spec/nodeName"),
+        );
+        let owner = text(pod, "/metadata/ownerReferences/0/kind");
+        let has_ended = matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
+            || pod["metadata"]["deletionTimestamp"].is_string();
+        if has_ended || owner == "Job" || is_acme_solver(pod) {
+            return;
+        }
+        if let Some(failure) = failure(pod, self.now)
+            && !self.unready_nodes.contains(node)
+        {
+            let key = format!("{namespace}/{}", workload(pod));
+            self.failures.insert(key, failure);
+        }
+        if owner != "DaemonSet" && !matches!(namespace, "kube-system" | "hepto-ingress") {
+            let application = self.application(namespace);
+            application.pods += 1;
+            application.ready_pods += u64::from(is_ready(pod));
+            application
+                .nodes
+                .extend((!node.is_empty()).then(|| node.into()));
+        }
+    }
+
+    fn add_service(&mut self, service: &Value) {
+        if service["spec"]["type"] == "ExternalName" {
+            let name = text(service, "/metadata/name");
+            self.ready_services.insert(qualified(service, name));
+        }
+    }
+
+    fn add_slice(&mut self, slice: &Value) {
+        // The API defines a missing condition as ready.
+        if items(slice, "/endpoints").any(|endpoint| endpoint["conditions"]["ready"] != false) {
+            let name = text(slice, "/metadata/labels/kubernetes.io~1service-name");
+            self.ready_services.insert(qualified(slice, name));
+        }
+    }
+
+    fn add_ingress(&mut self, ingress: &Value) {
+        let namespace = text(ingress, "/metadata/namespace");
+        let is_site = |rule: &&Value| rule["host"].is_string() && !is_acme_solver(ingress);
+        for rule in items(ingress, "/spec/rules").filter(is_site) {
+            let default = (rule["http"].is_null()).then_some(&ingress["spec"]["defaultBackend"]);
+            let backends = items(rule, "/http/paths").map(|path| &path["backend"]);
+            let down = (backends.chain(default))
+                .filter_map(|backend| backend["service"]["name"].as_str())
+                .find(|name| !self.ready_services.contains(&qualified(ingress, name)));
+            let host = text(rule, "/host");
+            if down.is_some() || !self.sites.contains_key(host) {
+                let site = (namespace.into(), down.map(String::from));
+                self.sites.insert(host.into(), site);
+            }
+            self.application(namespace);
+        }
+    }
+
+    /// Returns a node that explains an application's failures. That node is reported instead.
+    fn unready_node(&self, namespace: &str) -> Option<&String> {
+        let mut nodes = self.applications.get(namespace)?.nodes.iter();
+        nodes.find(|node| self.unready_nodes.contains(*node))
+    }
+
+    /// Returns the inventory, without certificates, and the problems.
+    pub fn finish(mut self, previous: &Inventory) -> (Inventory, Vec<Diagnostic>) {
+        for old in &previous.applications {
+            let new = self.applications.get_mut(&old.namespace);
+            if let Some(new) = new.filter(|new| new.nodes.is_empty()) {
+                new.nodes.clone_from(&old.nodes);
+            }
+        }
+        let mut problems = Vec::new();
+        for (host, (namespace, down)) in std::mem::take(&mut self.sites) {
+            let old = previous.sites.iter().find(|site| site.host == host);
+            let down_s = old.and_then(|site| site.down_s);
+            let down_s = down_s.map_or(0, |seconds| seconds.saturating_add(previous.age_s));
+            if let Some(service) = down.as_ref().filter(|_| down_s >= MIN_DOWN_SECONDS) {
+                problems.push(match self.unready_node(&namespace) {
+                    Some(node) => diagnostic!(W_SITE_WAITING, host, node, namespace),
+                    None => diagnostic!(W_SITE_DOWN, host, namespace, service),
+                });
+            }
+            let nodes = self.application(&namespace).nodes.clone();
+            let down_s = down.and(Some(down_s));
+            self.inventory.sites.push(Site {
+                host,
+                namespace,
+                nodes,
+                down_s,
+                ..Site::default()
+            });
+        }
+        for (workload, failure) in &self.failures {
+            if self.unready_node(namespace_of(workload)).is_none() {
+                problems.push(failure.clone());
+            }
+        }
+        self.inventory.applications = self.applications.into_values().collect();
+        (self.inventory, problems)
+    }
+}
+
+fn failure(object: &Value, now: u64) -> Option<Diagnostic> {
+    let (namespace, workload) = (text(object, "/metadata/namespace"), workload(object));
+    let pod = text(object, "/metadata/name");
+    let init = items(object, "/status/initContainerStatuses");
+    for status in init.chain(items(object, "/status/containerStatuses")) {
+        let reason = text(status, "/state/waiting/reason");
+        if START_ERRORS.contains(&reason) {
+            return Some(diagnostic!(
+                W_WORKLOAD_CRASHING::cannot_start,
+                namespace,
+                workload,
+                pod,
+                reason
+            ));
+        }
+        if is_crash_looping(status, now) {
+            let exit = &status["lastState"]["terminated"];
+            let code = exit["exitCode"].as_i64().unwrap_or_default();
+            let reason = format!("{} ({code})", identifier(text(exit, "/reason")));
+            let container = identifier(text(status, "/name"));
+            return Some(diagnostic!(
+                W_WORKLOAD_CRASHING::exits,
+                namespace,
+                workload,
+                pod,
+                container,
+                reason
+            ));
+        }
+    }
+    None
+}
+
+/// A container in a crash loop is waiting, terminated and running in turn. It has recovered once it
+/// clearly outlives its last run.
+fn is_crash_looping(status: &Value, now: u64) -> bool {
+    let time =
+        |pointer| Some(Timestamp::from(humantime::parse_rfc3339(text(status, pointer)).ok()?).0);
+    let finished = time("/lastState/terminated/finishedAt");
+    let last_run = time("/lastState/terminated/startedAt").zip(finished);
+    let last_run = last_run.map(|(start, end)| end.saturating_sub(start));
+    let short_run = last_run.filter(|seconds| *seconds < STABLE_SECONDS);
+    let is_looping = match time("/state/running/startedAt") {
+        Some(start) => short_run.is_some_and(|seconds| now.abs_diff(start) < seconds + 60),
+        // An init container that has completed is ready.
+        None => finished.is_some() && status["ready"] != true,
+    };
+    // `Unknown` means that the node was restarted.
+    let has_crashed = text(status, "/lastState/terminated/reason") != "Unknown";
+    is_looping && has_crashed && status["restartCount"].as_u64() >= Some(MIN_RESTARTS)
+}
+
+/// The name of the pod's Deployment or other owner, or else its own.
+fn workload(pod: &Value) -> String {
+    let owner = pod["metadata"]["ownerReferences"][0]["name"].as_str();
+    let name = owner.unwrap_or(text(pod, "/metadata/name"));
+    let suffix = format!("-{}", text(pod, "/metadata/labels/pod-template-hash"));
+    identifier(name.strip_suffix(&suffix).unwrap_or(name))
+}
+
+/// Restricts a name that the API server does not validate. It may become part of a command.
+fn identifier(name: &str) -> String {
+    let is_allowed = |letter: &char| letter.is_ascii_alphanumeric() || "-.+".contains(*letter);
+    name.chars().filter(is_allowed).take(253).collect()
+}
+
+fn is_ready(object: &Value) -> bool {
+    items(object, "/status/conditions")
+        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+fn is_acme_solver(object: &Value) -> bool {
+    object["metadata"]["labels"]["acme.cert-manager.io/http01-solver"].is_string()
+}
+
+fn qualified(object: &Value, name: &str) -> String {
+    format!("{}/{name}", text(object, "/metadata/namespace"))
+}
+
+fn namespace_of(name: &str) -> &str {
+    name.split('/').next().unwrap_or_default()
+}
+
+fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .unwrap_or("")
+}
+
+fn items<'a>(object: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
+    let array = object.pointer(pointer).and_then(Value::as_array);
+    array.map(|array| array.iter()).unwrap_or_default()
+}

@@ -1,0 +1,226 @@
+//! The last summary of every member, and the decision when to send this node's own.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use hepto_base::{Timestamp, TokenBucket};
+use hepto_rpc::{Error, Request, access};
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::inventory::Inventory;
+use crate::node::{Node, NodeState};
+use crate::status::ClusterStatus;
+use crate::summary::Summary;
+
+/// An unchanged summary is sent again after this time.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// Limits the traffic to one peer if a problem flaps, or if requests keep failing.
+const SEND_BURST: u32 = 20;
+const SEND_INTERVAL: Duration = Duration::from_secs(300);
+
+/// Delivers the caller's summary, requests the receiver's, or both.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Exchange {
+    /// The caller's summary.
+    pub summary: Option<Box<RawValue>>,
+    /// Whether the response must have the receiver's.
+    pub wants_summary: bool,
+}
+
+impl Request for Exchange {
+    const RULE: access::Rule = access::SUMMARY_EXCHANGE;
+    type Response = Option<Box<RawValue>>;
+}
+
+/// Each node's last summary, with its time of arrival by the local clock.
+pub type Summaries = BTreeMap<String, (Timestamp, Summary)>;
+
+struct Peer {
+    /// The result of the last exchange.
+    state: NodeState,
+    /// Whether it has sent a summary since this process started.
+    has_reported: bool,
+    /// The digest of the summary that it has from this node, and when that was sent.
+    sent: Option<(u64, Instant)>,
+    budget: TokenBucket,
+}
+
+/// What one node knows about the cluster.
+#[derive(Default)]
+pub struct Store {
+    cluster: String,
+    name: String,
+    members: Vec<Node>,
+    summaries: Summaries,
+    peers: BTreeMap<String, Peer>,
+    /// Whether the summaries differ from those on disk by more than their times.
+    pub is_dirty: bool,
+}
+
+impl Store {
+    /// Starts with the summaries of an earlier run.
+    pub fn new(cluster: &str, name: &str, summaries: Summaries) -> Store {
+        let (cluster, name) = (cluster.into(), name.into());
+        Store {
+            cluster,
+            name,
+            summaries,
+            ..Store::default()
+        }
+    }
+
+    /// Returns the state to save.
+    pub fn summaries(&self) -> &Summaries {
+        &self.summaries
+    }
+
+    /// Sets the members as the mesh sees them, including this node, and forgets all others.
+    pub fn set_members(&mut self, members: Vec<Node>, now: Instant) {
+        let is_member = |name: &String| members.iter().any(|member| member.name == *name);
+        self.summaries.retain(|name, _| is_member(name));
+        self.peers.retain(|name, _| is_member(name));
+        for member in members.iter().filter(|member| member.name != self.name) {
+            self.peers.entry(member.name.clone()).or_insert(Peer {
+                state: NodeState::Online,
+                has_reported: false,
+                sent: None,
+                budget: TokenBucket::new(SEND_BURST, SEND_INTERVAL, now),
+            });
+        }
+        self.members = members;
+    }
+
+    /// Sets this node's summary. Without an inventory, it keeps the previous one.
+    pub fn set_own(&mut self, mut summary: Summary, now: Timestamp) {
+        summary.inventory = summary.inventory.or_else(|| self.own_inventory(now));
+        summary.limit_problems();
+        let name = self.name.clone();
+        let is_stored = to_raw_value(&summary).is_ok_and(|json| self.receive(&name, &json, now));
+        // An inventory that is too large must not hide the problems.
+        if !is_stored && summary.inventory.take().is_some() {
+            self.summaries.remove(&name);
+            self.set_own(summary, now);
+        }
+    }
+
+    /// Returns this master's last inventory.
+    pub fn own_inventory(&self, now: Timestamp) -> Option<Inventory> {
+        let (time, summary) = self.summaries.get(&self.name)?;
+        let mut inventory = summary.inventory.clone()?;
+        inventory.advance(time.until(now));
+        Some(inventory)
+    }
+
+    /// Stores a member's summary. Returns whether it was valid.
+    pub fn receive(&mut self, name: &str, json: &RawValue, now: Timestamp) -> bool {
+        let member = self.members.iter().find(|member| member.name == name);
+        let Some((member, mut summary)) = member.zip(Summary::decode(json.get())) else {
+            return false;
+        };
+        summary.inventory.take_if(|_| !member.master);
+        let digest = summary.digest();
+        let old = self.summaries.insert(name.into(), (now, summary));
+        // Also saved once a day, so that the times on disk stay close.
+        let day = |time: Timestamp| time.0 / REFRESH_INTERVAL.as_secs();
+        self.is_dirty |=
+            old.map(|(time, old)| (day(time), old.digest())) != Some((day(now), digest));
+        if let Some(peer) = self.peers.get_mut(name) {
+            (peer.state, peer.has_reported) = (NodeState::Online, true);
+        }
+        true
+    }
+
+    /// Returns this node's summary for a peer that has requested it.
+    pub fn response_for(&mut self, name: &str) -> Option<Box<RawValue>> {
+        let (_, own) = self.summaries.get(&self.name)?;
+        // Otherwise the peer would keep a state that is over before the next push.
+        let sent = &mut self.peers.get_mut(name)?.sent;
+        sent.take_if(|(digest, _)| *digest != own.digest());
+        to_raw_value(own).ok()
+    }
+
+    fn connected_peers(&self) -> Vec<String> {
+        let is_connected = |node: &&Node| node.state == NodeState::Online && node.name != self.name;
+        Vec::from_iter(
+            self.members
+                .iter()
+                .filter(is_connected)
+                .map(|node| node.name.clone()),
+        )
+    }
+
+    /// Returns the requests that fetch all summaries.
+    pub fn queries(&self) -> Vec<(String, Exchange)> {
+        let (summary, wants_summary) = (None, true);
+        let requests = std::iter::repeat(Exchange {
+            summary,
+            wants_summary,
+        });
+        self.connected_peers().into_iter().zip(requests).collect()
+    }
+
+    /// Returns the requests for the peers that lack this node's current summary.
+    pub fn pushes(&mut self, now: Instant) -> Vec<(String, Exchange)> {
+        let Some((_, own)) = self.summaries.get(&self.name) else {
+            return Vec::new();
+        };
+        let (digest, mut requests) = (own.digest(), Vec::new());
+        let is_current =
+            |(sent, time): (u64, Instant)| sent == digest && now < time + REFRESH_INTERVAL;
+        for name in self.connected_peers() {
+            if let Some(peer) = self.peers.get_mut(&name)
+                && !peer.sent.is_some_and(is_current)
+                && peer.budget.take(now)
+            {
+                peer.sent = Some((digest, now));
+                let (summary, wants_summary) = (to_raw_value(own).ok(), !peer.has_reported);
+                requests.push((
+                    name,
+                    Exchange {
+                        summary,
+                        wants_summary,
+                    },
+                ));
+            }
+        }
+        requests
+    }
+
+    /// Records the result of a request. A failure makes a push due.
+    pub fn on_response(
+        &mut self,
+        name: &str,
+        result: Result<Option<Box<RawValue>>, Error>,
+        now: Timestamp,
+    ) {
+        let state = match result {
+            Ok(Some(json)) if !self.receive(name, &json, now) => NodeState::Unresponsive,
+            Ok(_) => NodeState::Online,
+            // After its upgrade, it requests this node's summary.
+            Err(error) if error.is_unsupported() => NodeState::OlderRelease,
+            Err(_) => NodeState::Unresponsive,
+        };
+        if let Some(peer) = self.peers.get_mut(name) {
+            peer.state = state;
+            peer.sent.take_if(|_| state == NodeState::Unresponsive);
+        }
+    }
+
+    /// Builds the status; `None` until the members are set.
+    pub fn status(&self, now: Timestamp) -> Option<ClusterStatus> {
+        let mut nodes = self.members.clone();
+        for node in &mut nodes {
+            let state = self.peers.get(&node.name).map(|peer| peer.state);
+            if node.state == NodeState::Online {
+                node.state = state.unwrap_or_default();
+            }
+            if let Some((time, summary)) = self.summaries.get(&node.name)
+                && node.state != NodeState::OlderRelease
+            {
+                (node.summary, node.summary_age_s) = (Some(summary.clone()), Some(time.until(now)));
+            }
+        }
+        (!nodes.is_empty()).then(|| ClusterStatus::new(&self.cluster, &self.name, nodes))
+    }
+}

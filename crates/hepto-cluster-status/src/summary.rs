@@ -1,0 +1,164 @@
+//! What a node reports about itself, and the checks that such a report passes.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use hepto_diagnostic::{Code, Diagnostic, Text};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::Inventory;
+
+const MAX_SUMMARY_BYTES: usize = 512 << 10;
+const MAX_PROBLEMS: usize = 64;
+/// Many late backups must not displace a full disk.
+const MAX_PROBLEMS_PER_CODE: usize = 12;
+const MAX_TEXT_BYTES: usize = 1000;
+
+/// A node's report about itself.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Summary {
+    /// The version of hepto-node.
+    pub version: String,
+    /// Whether everything that it is configured to run is ready.
+    pub ready: bool,
+    /// Whether its owner has paused it.
+    pub paused: bool,
+    /// Whether the cluster's DNS names send visitors to it.
+    pub ingress_active: bool,
+    /// Whether it would take over those names.
+    pub ingress_standby: bool,
+    /// On a master, the nodes that have confirmed a copy of its latest snapshot.
+    pub snapshot_on: Vec<String>,
+    /// Whether it stores a master snapshot.
+    pub has_snapshot: bool,
+    /// The age in seconds of the newest backup that it stores, by volume.
+    pub backups: BTreeMap<String, u64>,
+    /// On a master, the seconds since the last complete `volume pull`.
+    pub last_pull_age_s: Option<u64>,
+    /// The members that it cannot reach.
+    pub unreachable: Vec<String>,
+    /// The relay for each member that it cannot reach directly.
+    pub relays: BTreeMap<String, String>,
+    /// At most 64 problems, hints last.
+    pub problems: Vec<Problem>,
+    /// Only masters send it. A `ClusterStatus` has the newest one in a field of its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(skip)]
+    pub inventory: Option<Inventory>,
+}
+
+impl Summary {
+    /// Parses and sanitizes a summary. Returns `None` if it is malformed or too large.
+    pub fn decode(json: &str) -> Option<Summary> {
+        let json = (json.len() <= MAX_SUMMARY_BYTES).then(|| printable(json))?;
+        let mut summary: Summary = serde_json::from_slice(json.as_bytes()).ok()?;
+        summary.limit_problems();
+        Some(summary)
+    }
+
+    pub(crate) fn limit_problems(&mut self) {
+        let problems = |hint| self.problems.iter().filter(move |item| item.hint == hint);
+        let sorted = problems(false).chain(problems(true));
+        let mut kept = Vec::<Problem>::new();
+        for problem in sorted {
+            let similar = kept.iter().filter(|other| other.code == problem.code);
+            if kept.len() < MAX_PROBLEMS && similar.count() < MAX_PROBLEMS_PER_CODE {
+                kept.push(problem.clone());
+            }
+        }
+        for text in kept.iter_mut().flat_map(Problem::texts_mut) {
+            text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+        }
+        self.problems = kept;
+    }
+
+    /// Hashes what is worth sending at once. It omits what changes in a healthy cluster, and what
+    /// changes on all nodes together when one goes offline.
+    pub(crate) fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (&self.version, self.ready, self.paused, self.has_snapshot).hash(&mut hasher);
+        (self.ingress_active, self.ingress_standby).hash(&mut hasher);
+        // That hint causes a notification.
+        let is_urgent =
+            |problem: &&Problem| !problem.hint || problem.code == Code::W_NOTIFY_SENDERS.as_str();
+        let problems = self.problems.iter().filter(is_urgent);
+        problems.for_each(|problem| problem.key().hash(&mut hasher));
+        let inventory = self.inventory.clone();
+        inventory.map(Inventory::without_times).hash(&mut hasher);
+        hasher.finish()
+    }
+}
+
+/// Replaces control characters and bidirectional overrides. Working on the JSON text
+/// covers every string and key. Senders use `\u` only for control characters.
+fn printable(json: &str) -> String {
+    let (mut output, mut input) = (String::with_capacity(json.len()), json.chars());
+    while let Some(character) = input.next() {
+        match character {
+            '\\' => match input.next() {
+                Some(escaped @ ('"' | '\\' | '/')) => output.extend(['\\', escaped]),
+                Some('u') => output.extend(input.nth(3).map(|_| ' ')),
+                _ => output.push(' '),
+            },
+            _ => output.push(character),
+        }
+    }
+    hepto_base::plain_text(&output)
+}
+
+/// A message in both languages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Problem {
+    /// The message code, which is stable across versions.
+    pub code: String,
+    /// Whether the condition may be intended and permanent.
+    pub hint: bool,
+    /// The description.
+    pub what: String,
+    /// The suggested fix.
+    pub fix: Option<String>,
+    /// The description in French.
+    pub what_fr: Option<String>,
+    /// The fix in French.
+    pub fix_fr: Option<String>,
+}
+
+impl Problem {
+    /// Returns all of its strings.
+    pub fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
+        let optional = [&mut self.fix, &mut self.what_fr, &mut self.fix_fr];
+        (optional.into_iter().flatten()).chain([&mut self.code, &mut self.what])
+    }
+
+    /// Identifies the problem while it lasts: its code and text, without numbers and their units.
+    pub fn key(&self) -> String {
+        let (mut key, mut follows_number) = (self.code.clone(), false);
+        for word in self.what.split(' ') {
+            let is_number = word.contains(char::is_numeric) && !word.contains(char::is_alphabetic);
+            let is_unit = follows_number && word.trim_end_matches([',', ':', ';', ')']).len() <= 3;
+            if !is_number && !is_unit {
+                key.extend([" ", word]);
+            }
+            follows_number = is_number;
+        }
+        key
+    }
+}
+
+impl From<&Diagnostic> for Problem {
+    fn from(diagnostic: &Diagnostic) -> Problem {
+        let french = |text: &Text| Some(text.french()?.text);
+        Problem {
+            code: diagnostic.code().to_string(),
+            // As for `status --check --strict`, a volume without a backup node counts.
+            hint: diagnostic.code().is_hint() && diagnostic.code() != Code::W_VOLUME_NO_SPACE,
+            what: diagnostic.message(),
+            fix: diagnostic.fix(),
+            what_fr: french(diagnostic.message_text()),
+            fix_fr: diagnostic.fix_text().and_then(french),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests through the public interface.
+
+mod scan;
+mod status;
+mod store;

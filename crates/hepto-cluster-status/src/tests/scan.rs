@@ -1,0 +1,85 @@
+use hepto_base::Timestamp;
+use hepto_diagnostic::{Code, Diagnostic};
+use serde_json::{Value, json};
+
+use crate::{Inventory, Problem, Scan};
+
+/// A healthy Node, Pod, Service, EndpointSlice and Ingress.
+fn objects() -> [Value; 5] {
+    let status = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
+    let metadata = json!({
+        "namespace": "blog", "name": "web",
+        "labels": { "kubernetes.io/service-name": "web", "pod-template-hash": "5d9" },
+        "ownerReferences": [{ "kind": "ReplicaSet", "name": "php-5d9" }],
+    });
+    let paths = json!({ "paths": [{ "backend": { "service": { "name": "web" } } }] });
+    [
+        json!({ "metadata": { "name": "happy" }, "status": status }),
+        json!({ "metadata": metadata, "spec": { "nodeName": "happy" }, "status": status }),
+        json!({ "metadata": metadata }),
+        json!({ "metadata": metadata, "endpoints": [{ "conditions": { "ready": true } }] }),
+        json!({ "metadata": metadata, "spec": { "rules": [{ "host": "a.example", "http": paths }] } }),
+    ]
+}
+
+/// Polls at 01:00, a minute after the previous poll.
+fn poll(objects: &[Value; 5], inventory: &mut Inventory) -> Vec<Diagnostic> {
+    let mut scan = Scan::new(Vec::new(), Timestamp(3600));
+    for ((_, add), object) in Scan::COLLECTIONS.iter().zip(objects) {
+        add(&mut scan, object);
+    }
+    inventory.advance(60);
+    let (new, problems) = scan.finish(inventory);
+    *inventory = new;
+    problems
+}
+
+#[test]
+fn site_is_down_after_two_polls_unless_its_node_explains_it() {
+    let (mut objects, inventory) = (objects(), &mut Inventory::default());
+    assert_eq!(
+        [poll(&objects, inventory), poll(&objects, inventory)],
+        [[], []]
+    );
+    objects[3]["endpoints"][0]["conditions"]["ready"] = false.into();
+    assert_eq!(poll(&objects, inventory), []);
+    assert_eq!(poll(&objects, inventory)[0].code(), Code::W_SITE_DOWN);
+    // The node is paused, and the pod's replacement is pending.
+    objects[0]["status"].take();
+    objects[1]["spec"].take();
+    assert_eq!(poll(&objects, inventory)[0].code(), Code::W_SITE_WAITING);
+    objects[2]["spec"]["type"] = "ExternalName".into();
+    assert_eq!(poll(&objects, inventory), []);
+}
+
+#[test]
+fn crash_loop_is_one_problem_in_all_its_phases() {
+    let time = |time: &str| format!("1970-01-01T00:{time}Z");
+    let key = |state: &Value, reason: &str, restarts: u32| {
+        let last =
+            json!({ "startedAt": time("50:00"), "finishedAt": time("50:05"), "reason": reason });
+        let mut objects = objects();
+        objects[1]["status"]["containerStatuses"] = json!([{ "state": state, "lastState": { "terminated": last }, "restartCount": restarts }]);
+        Some(Problem::from(poll(&objects, &mut Inventory::default()).first()?).key())
+    };
+    let waiting = |reason| json!({ "waiting": { "reason": reason } });
+    let running = |start| json!({ "running": { "startedAt": time(start) } });
+    let first = key(&waiting("CrashLoopBackOff"), "Error", 3);
+    assert!(first.as_ref().unwrap().contains(" blog/php "));
+    assert_eq!(key(&running("59:58"), "OOMKilled", 4), first);
+    assert_eq!(key(&json!({ "terminated": {} }), "Error", 5), first);
+    assert_eq!(key(&running("55:00"), "Error", 6), None);
+    assert_eq!(key(&waiting("CrashLoopBackOff"), "Error", 2), None);
+    assert_eq!(key(&running("59:58"), "Unknown", 9), None);
+    assert!(key(&waiting("ImagePullBackOff"), "", 0).is_some());
+}
+
+#[test]
+fn jobs_and_daemon_sets_do_not_tie_an_application_to_a_node() {
+    for (kind, nodes) in [("Job", 0), ("DaemonSet", 0), ("StatefulSet", 1)] {
+        let (mut objects, inventory) = (objects(), &mut Inventory::default());
+        objects[1]["metadata"]["ownerReferences"][0]["kind"] = kind.into();
+        poll(&objects, inventory);
+        assert_eq!(inventory.sites[0].nodes.len(), nodes, "{kind}");
+    }
+}

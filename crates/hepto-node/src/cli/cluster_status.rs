@@ -1,0 +1,27 @@
+//! `hepto-node cluster status`.
+
+use std::process::ExitCode;
+
+use clap::Args;
+
+use super::status::request_with_retry;
+use super::{ReportArgs, print_report};
+use crate::control::Client;
+
+/// Arguments of `cluster status`.
+#[derive(Debug, Args)]
+pub struct ClusterStatusArgs {
+    #[command(flatten)]
+    pub report: ReportArgs,
+    /// Exit with 4 if a node is offline, 3 if one is not ready, and 5 if there is another problem
+    #[arg(long)]
+    pub check: bool,
+}
+
+/// Prints the cluster's status.
+pub fn run(args: ClusterStatusArgs) -> anyhow::Result<ExitCode> {
+    let status = request_with_retry(&args.report.target, Client::cluster_status)?;
+    print_report(args.report.json, &status, || status.text())?;
+    let failure = status.check().filter(|_| args.check);
+    Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
+}

@@ -1,0 +1,67 @@
+//! `cluster status` while Kubernetes and the master are down.
+
+use std::fs;
+
+use hepto_tests::{Node, assert_contains, ensure, isolated_for, until, within};
+use serde_json::{Value, json};
+
+use super::application::DATA;
+use super::fixture::Cluster;
+use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
+use crate::k3s_node::node_path;
+
+fn wait_for(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+    let poll = || {
+        let status = node
+            .run(&["cluster", "status", "--json"])
+            .json("cluster-status");
+        ensure(condition(&status), &status).map(|()| status)
+    };
+    within(OPERATION_TIMEOUT, what, poll).0
+}
+
+fn has_backup(status: &Value) -> bool {
+    status["inventory"]["applications"][0]["volumes"][0]["backups"]["pluto"].is_u64()
+}
+
+#[test]
+fn last_known_state_outlives_the_master_and_a_reload() {
+    isolated_for(TEST_TIMEOUT, || {
+        let cluster = Cluster::start();
+        cluster.deploy_on("mars", &json!({}), &["data"]);
+        let (master, agent) = (cluster.master(), cluster.node("venus"));
+        let status = wait_for(master, "the volume can fail over", |status| {
+            has_backup(status)
+                && status["homes"][0]
+                    .to_string()
+                    .contains("volume failover blog")
+        });
+        assert_eq!(status["homes"][0]["name"], "home-of-mars");
+
+        // The agent has run no query, so only a push can fill its file.
+        until(
+            OPERATION_TIMEOUT,
+            "the agent has stored the inventory",
+            || {
+                let file = fs::read(node_path(agent, "cluster-status.json")).unwrap_or_default();
+                has_backup(&serde_json::from_slice::<Value>(&file).unwrap_or_default()["mars"][1])
+            },
+        );
+        cluster.lab.internet.cut(master.home()).expect("disconnect");
+        agent.reload();
+        let status = wait_for(agent, "the other agent responds", |status| {
+            status["nodes"][1]["state"] == "online"
+        });
+        assert!(has_backup(&status), "{status}");
+        let check = agent.run(&["cluster", "status", "--check"]);
+        check.assert(4, &["W-CLUSTER-NODE", "was ready", "as of", DATA]);
+
+        cluster.lab.internet.heal(master.home()).expect("reconnect");
+        master.run(&["pause", "--yes"]).success();
+        assert_contains(
+            master.run(&["cluster", "status"]).success(),
+            &["paused", "as of", DATA],
+        );
+        cluster.stop();
+    });
+}
