@@ -12,6 +12,7 @@ pub mod homes;
 pub mod incidents;
 pub mod interruptions;
 pub mod provisioner;
+pub mod pull;
 pub mod relocation;
 mod shop;
 pub mod snapshots;

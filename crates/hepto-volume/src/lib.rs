@@ -22,6 +22,7 @@ mod launcher;
 mod leader;
 pub mod model;
 pub mod objects;
+pub mod pull;
 pub mod rehearsal;
 pub mod repository;
 pub mod requests;
@@ -33,5 +34,5 @@ pub mod status;
 mod system;
 mod worker;
 
-pub use self::service::{Volumes, enforce_fences, state_directory};
+pub use self::service::{Volumes, enforce_fences, inherit_volumes, state_directory};
 pub use self::worker::worker_main;

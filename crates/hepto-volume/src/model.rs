@@ -9,6 +9,7 @@ mod fencing_timeouts;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub mod image;
+pub(crate) mod last_pull;
 mod lineage;
 mod record;
 pub mod rehearsal;

@@ -12,6 +12,7 @@ mod error;
 mod exports;
 mod handlers;
 mod images;
+mod inheritance;
 mod job_queue;
 mod jobs;
 mod main_loop;
@@ -39,6 +40,8 @@ use hepto_kube::{Enter, Kube};
 use hepto_rpc::Service;
 
 use self::controller::Controller;
+pub use self::inheritance::inherit_volumes;
+pub(crate) use self::repositories::metadata;
 use self::settings::Settings;
 use self::shared::Shared;
 pub use self::state_file::state_directory;

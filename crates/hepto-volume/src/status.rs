@@ -29,6 +29,8 @@ pub struct Status {
     pub uncovered: Vec<String>,
     /// Empty on an agent.
     pub applications: Vec<Recovery>,
+    /// When the last complete `volume pull` ended.
+    pub last_pull: Option<Timestamp>,
     /// For `status`.
     pub problems: Vec<Diagnostic>,
 }

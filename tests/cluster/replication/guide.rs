@@ -18,7 +18,7 @@ use crate::node::{operator_key, set_config, wait_for_state};
 use crate::report::Report;
 use crate::terminal::{self, PROMPT};
 
-const PAGE: &str = include_str!("../../../docs/guide/volumes.md");
+pub const PAGE: &str = include_str!("../../../docs/guide/volumes.md");
 /// The guide's `sleepy`, on which the application starts.
 const SLEEPY: &str = "venus";
 /// The guide's `happy`.
@@ -55,7 +55,11 @@ pub fn check(report: &mut Report) {
 /// Returns each `hepto-node` command of the page's code blocks, and each other block as a whole.
 fn steps() -> Vec<&'static str> {
     let mut steps = Vec::new();
-    for block in PAGE.split("```").skip(1).step_by(2).map(str::trim) {
+    // `pull.rs` runs the rest.
+    let (page, _) = PAGE
+        .split_once("## Keep an offline copy")
+        .expect("a section");
+    for block in page.split("```").skip(1).step_by(2).map(str::trim) {
         if block.starts_with("hepto-node") {
             let commands = block.lines().filter_map(|line| line.split('#').next());
             steps.extend(commands.map(str::trim));
@@ -106,7 +110,6 @@ fn run_step(gitea: &mut Gitea, step: &str, photos: &Path) -> Result<()> {
             Ok(())
         }
         ["export", ..] => restore_with_restic(gitea, step),
-        ["(", ..] => copy_offline(gitea, step),
         _ => bail!("the guide has a new command: add a step for it"),
     }
 }
@@ -284,8 +287,6 @@ fn on_backup_node(gitea: &Gitea, block: &str) -> Result<String> {
     let backups = node.backup_directory().display().to_string();
     let script = block
         .replace("/media/disk/backups", &backups)
-        .replace("/srv/happy/backups", &backups)
-        .replace("/media/offline", "$HOME/offline")
         .replace("operator.key", &operator_key().to_string_lossy())
         .replace("VOLUME_ID", &volume_id(gitea)?);
     terminal::run(node, &script)
@@ -295,16 +296,4 @@ fn restore_with_restic(gitea: &Gitea, block: &str) -> Result<()> {
     on_backup_node(gitea, block)?;
     gitea.check_copy(&directory().join("restored/volume"))?;
     Ok(fs::remove_dir_all(directory().join("restored"))?)
-}
-
-fn copy_offline(gitea: &Gitea, block: &str) -> Result<()> {
-    fs::create_dir(directory().join("offline"))?;
-    on_backup_node(gitea, block)?;
-    let restore = steps().into_iter().find(|step| step.starts_with("export"));
-    let restore = restore.context("the guide has no restic commands")?;
-    let restore = restore.replace("/media/disk/backups", "$(echo /media/offline/*)");
-    restore_with_restic(
-        gitea,
-        &format!("{restore} && restic --no-lock check --read-data"),
-    )
 }

@@ -4,13 +4,14 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use hepto_tests::isolated_for;
+use hepto_lab::LAN;
+use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for};
 use serde_json::json;
 
 use super::TEST_TIMEOUT;
-use super::application::{DATA, assert_consistent};
+use super::application::{DATA, assert_consistent, journal};
 use super::fixture::{Cluster, NODES, OFFER, random_bytes, text};
-use crate::master_snapshot::restore;
+use crate::master_snapshot::{create_master_snapshot, restore};
 
 const GUIDE: &str = include_str!("../../../docs/guide/volumes.md");
 
@@ -61,11 +62,10 @@ fn restored_master_and_stock_restic_find_the_backups() {
         let directory = hepto_tests::directory().join("recovery");
         fs::create_dir_all(directory.join("offline")).unwrap();
         fs::copy(&cluster.key, directory.join("operator.key")).unwrap();
-        let backups = cluster.node("pluto").backup_directory();
-        let copy = recipe("flock")
-            .replace("/media/offline", path_text(&directory.join("offline")))
-            .replace("/srv/happy/backups", path_text(&backups));
-        run_recipe(&copy, &directory);
+        cluster.create_namespace("kube-system", &json!({}));
+        create_master_snapshot(cluster.master());
+        pull(&cluster, &directory.join("offline")).assert(0, &[": complete"]);
+        assert!(cluster.run("list")["last_pull_age_s"].is_u64());
         cluster.stop();
 
         let find = recipe("grep -l").replace("/media/disk/backups", "offline/*");
@@ -77,6 +77,119 @@ fn restored_master_and_stock_restic_find_the_backups() {
         let restored = assert_consistent(&directory.join("restored/volume"));
         assert_eq!(restored.check_contains(&acknowledged), Ok(()));
     });
+}
+
+#[test]
+#[ignore = "waits for the lost nodes: make test-slow"]
+fn pulled_copies_rebuild_a_cluster_with_one_master() {
+    isolated_for(TEST_TIMEOUT, || rebuild(Cluster::start()));
+}
+
+#[test]
+#[ignore = "waits for the lost nodes: make test-slow"]
+fn pulled_copies_rebuild_a_cluster_with_three_masters() {
+    isolated_for(TEST_TIMEOUT, || {
+        rebuild(Cluster::start_with(&NODES, |spec| {
+            let masters = NODES.map(str::to_owned).to_vec();
+            NodeSpec { masters, ..spec }.with("backup", OFFER)
+        }));
+    });
+}
+
+fn rebuild(mut cluster: Cluster) {
+    cluster.lab.serve_dns_roots();
+    cluster.create_namespace("kube-system", &json!({}));
+    let copies = &cluster.lab.directory.join("copies");
+    fs::create_dir(copies).expect("a directory");
+    cluster.deploy(&json!({ "hepto-node/failover": "automatic" }), &["data"]);
+    cluster.wait_for_backups(DATA, &["mars", "pluto"]);
+    pull(&cluster, copies).assert(1, &["E-PULL-INCOMPLETE", "snapshot now"]);
+    let snapshot = create_master_snapshot(cluster.master());
+
+    // The master snapshot lacks this application.
+    cluster.create_namespace("wiki", &json!({}));
+    fs::write(
+        cluster.create_volume("wiki/pages", &json!({})).join("home"),
+        "text",
+    )
+    .expect("a file");
+    cluster.wait_for_backups("wiki/pages", &["mars", "pluto"]);
+    let acknowledged = cluster.acknowledged();
+    cluster.run("backup wiki");
+    cluster.run("backup blog");
+    cluster
+        .master()
+        .run(&["volume", "pull", path_text(copies), "--warn-after=1s"])
+        .success();
+    cluster.wait_for_problem("last complete pull", true);
+    pull(&cluster, copies).success();
+    cluster.wait_for_problem("last complete pull", false);
+
+    fs::write(snapshot, "garbage").expect("a file");
+    cluster.node_mut("venus").power_off();
+    for node in ["mars", "pluto"] {
+        fs::remove_dir_all(cluster.repository(DATA, node).join("snapshots")).expect("a directory");
+    }
+    pull(&cluster, copies).assert(1, &["blog/data was not copied"]);
+    for node in ["mars", "pluto"] {
+        cluster.node_mut(node).power_off();
+    }
+
+    // Its network namespace still has its addresses.
+    cluster
+        .lab
+        .internet
+        .cut(cluster.master().home())
+        .expect("disconnect");
+    let machine = Machine::new(&cluster.lab, "new", cluster.lab.home(4));
+    machine.run(&format!(
+        "ip route replace default via 192.168.77.254 dev {LAN}"
+    ));
+    let master = machine.node("mars");
+    for _ in 0..2 {
+        take_over(&master, copies, &cluster.key).assert(
+            0,
+            &["W-PULL-SKIPPED", "blog: restored", "W-VOLUME-ORPHANED"],
+        );
+    }
+    cluster.nodes = vec![master];
+    cluster.wait_for_write("mars");
+    assert_eq!(
+        journal(&cluster.directory(DATA)).check_contains(&acknowledged),
+        Ok(())
+    );
+    cluster.run("restore wiki");
+    assert_eq!(
+        fs::read(cluster.directory("wiki/pages").join("home")).expect("a file"),
+        b"text"
+    );
+    cluster.master().run(&["stop"]).success();
+}
+
+fn take_over(master: &Node, copies: &Path, key: &Path) -> Outcome {
+    let mut command = master.command(&[
+        "takeover",
+        "--unproved",
+        "--yes",
+        "--from",
+        path_text(copies),
+        "--identity",
+        path_text(key),
+    ]);
+    command
+        .arg("--out")
+        .arg(master.config.with_file_name(""))
+        .arg("--storage")
+        .arg(&master.spec.storage);
+    let outcome = Outcome::in_space(master.home().space(), &mut command);
+    println!("{}", outcome.text);
+    outcome
+}
+
+fn pull(cluster: &Cluster, directory: &Path) -> Outcome {
+    cluster
+        .master()
+        .run(&["volume", "pull", path_text(directory)])
 }
 
 /// Returns the guide's only code block that contains `marker`.

@@ -4,18 +4,21 @@
 //! the cluster may have moved on; after that, it continues with the applications.
 
 mod install;
+mod pulled;
 mod start;
 
+use std::cmp::Ordering;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{bail, ensure};
 use clap::Args;
 use hepto_base::Timestamp;
-use hepto_base::name::{ClusterName, NodeName};
+use hepto_base::name::NodeName;
 use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::{parse_name, restore};
+use hepto_volume::pull::Rebuild;
 
 use super::new_node::SetupArgs;
 use super::{confirmed, expect_root, print};
@@ -35,8 +38,8 @@ pub struct TakeoverArgs {
     /// The operator key file; it is only read
     #[arg(long, value_name = "FILE")]
     pub identity: PathBuf,
-    /// Use this snapshot file instead of the newest one on the agents; needed on a new machine
-    #[arg(long, value_name = "FILE")]
+    /// On a new machine: a snapshot file, or the directory of `volume pull` if all nodes are lost
+    #[arg(long, value_name = "PATH")]
     pub from: Option<PathBuf>,
     /// Use this snapshot on the agents instead of the newest one
     #[arg(long, value_name = "NAME", conflicts_with = "from")]
@@ -81,25 +84,32 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
         expect_root(diagnostic!(E_RESTORE_ROOT))?;
     }
     let keys = restore::operator_keys(&args.identity)?;
-    let file = args
-        .from
+    let directory = args.from.as_ref().filter(|path| path.is_dir());
+    let (from, rebuild) = directory
+        .map(|path| pulled::select(path, &keys))
+        .transpose()?
+        .unzip();
+    let (from, rebuild) = (from.or(args.from.clone()), rebuild.as_ref());
+    let claimed = from
         .as_ref()
-        .map(|path| Snapshot::open(path, &keys))
+        .map(|path| Snapshot::metadata(path, &keys))
         .transpose()?;
-    let agent = find_agent(&args.agent, file.as_ref().map(|snapshot| &snapshot.cluster))?;
+    let agent = find_agent(&args.agent, claimed.as_ref().map(|file| &*file.cluster))?;
+    ensure!(
+        agent.is_none() || rebuild.is_none() || args.dry_run,
+        diagnostic!(E_PULL_REBUILD)
+    );
     let no_agent = || diagnostic!(E_TAKEOVER_SNAPSHOT::no_agent);
-    let names = match (&agent, &file) {
+    let names = match (&agent, &claimed) {
         (Some(agent), _) => {
             default_to_agent(&mut args.setup, &agent.config);
             (agent.config.cluster.name.clone(), agent.master().clone())
         }
-        (None, Some(snapshot)) => (snapshot.cluster.clone(), snapshot.master.clone()),
+        (None, Some(file)) => (file.cluster.parse()?, file.node.parse()?),
         (None, None) => bail!(no_agent()),
     };
     let files = Files::new(&std::path::absolute(&args.setup.out)?, names, true);
-    let wanted = file
-        .as_ref()
-        .map(|snapshot| snapshot.contents.metadata.created_at);
+    let wanted = claimed.map(|file| file.created_at);
     let wanted = wanted.or_else(|| Some(parse_name(args.snapshot.as_ref()?)?.1));
     if !args.dry_run
         && let Some(config) = restored_master(&files, agent.as_ref(), wanted)?
@@ -108,9 +118,24 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
             "{} is already restored on this machine; continuing.",
             files.node
         );
-        return start::start_and_recover(&config, args.force);
+        return start::start_and_recover(&config, args.force, rebuild);
     }
 
+    let own_key = files
+        .k3s
+        .as_ref()
+        .and_then(|path| secret_file::read(path).ok());
+    let is_proved = own_key.is_some() || agent.iter().any(|agent| agent.config.k3s.is_some());
+    ensure!(
+        is_proved || args.unproved || args.dry_run,
+        diagnostic!(E_TAKEOVER_SNAPSHOT::unproved, cluster = files.cluster)
+    );
+    let accepts_key = &|key: &str| {
+        own_key.iter().all(|own| **own == key) && agent.iter().all(|agent| agent.accepts_key(key))
+    };
+    let file = from
+        .map(|path| Snapshot::open(&path, &keys, accepts_key))
+        .transpose()?;
     let survey = agent
         .as_ref()
         .map(Agent::survey)
@@ -126,11 +151,13 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     }
     let snapshot = match (file, &agent) {
         (Some(snapshot), _) => snapshot,
-        (None, Some(agent)) => Snapshot::fetch(agent, &survey, args.snapshot.as_deref(), &keys)?,
+        (None, Some(agent)) => {
+            Snapshot::fetch(agent, &survey, args.snapshot.as_deref(), &keys, accepts_key)?
+        }
         (None, None) => bail!(no_agent()),
     };
-    let takeover = Takeover::check(agent, snapshot, &files, &args)?;
-    print(takeover.describe().as_bytes())?;
+    let takeover = Takeover::check(agent, snapshot, is_proved, rebuild, &files, &args)?;
+    print(takeover.describe(rebuild).as_bytes())?;
     if args.dry_run {
         if let Some(error) = obstacle {
             print(format!("A takeover would be refused now: {}.\n", error.message()).as_bytes())?;
@@ -142,20 +169,20 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     if confirm(args.setup.yes)?
         && let Some(config) = takeover.install(args, &files, &keys)?
     {
-        return start::start_and_recover(&config, force);
+        return start::start_and_recover(&config, force, rebuild);
     }
     print(b"nothing was changed\n")?;
     Ok(Exit::Failed.into())
 }
 
 /// Selects a running agent, of `cluster` if that is known.
-fn find_agent(target: &Target, cluster: Option<&ClusterName>) -> anyhow::Result<Option<Agent>> {
+fn find_agent(target: &Target, cluster: Option<&str>) -> anyhow::Result<Option<Agent>> {
     let mut nodes = if target.config.is_some() || target.node.is_some() {
         vec![node_selection::resolve(target)?]
     } else if let Some(cluster) = cluster {
         // A dry run with a file needs no root.
         let mut nodes = node_selection::running_nodes().unwrap_or_default();
-        nodes.retain(|run| run.cluster == cluster.as_str());
+        nodes.retain(|run| run.cluster == cluster);
         nodes
     } else {
         node_selection::running_nodes()?
@@ -203,16 +230,23 @@ fn restored_master(
         return Ok(None);
     }
     let config = install::read_config(files)?;
-    // It has never joined the mesh, or another machine has taken over since: its data may be stale.
-    if !config.run_directory().exists()
-        && let Some(known) = agent.and_then(Agent::known_master)
-        && known.generation != restore::generation(&config)
-    {
-        return Ok(None);
-    }
+    let known = agent
+        .filter(|_| !config.run_directory().exists())
+        .and_then(Agent::known_master);
+    let order = known.map(|known| restore::generation(&config).cmp(&known.generation));
+    let is_current = match order {
+        // Another machine has taken over since.
+        Some(Ordering::Less) => return Ok(None),
+        Some(Ordering::Greater) if !state::has_started_k3s(&directory) => return Ok(None),
+        // Either the agent's store is stale, or this master never joined and its own data is.
+        Some(Ordering::Greater) => false,
+        Some(Ordering::Equal) | None => true,
+    };
     let earlier = Progress::read(&files.config).and_then(|progress| progress.takeover);
     ensure!(
-        earlier.is_some_and(|earlier| wanted.is_none_or(|time| time.0 == earlier.snapshot_time)),
+        is_current
+            && earlier
+                .is_some_and(|earlier| wanted.is_none_or(|time| time.0 == earlier.snapshot_time)),
         diagnostic!(
             E_TAKEOVER_ALIVE::local,
             master = files.node,
@@ -252,18 +286,14 @@ impl Takeover {
     fn check(
         agent: Option<Agent>,
         snapshot: Snapshot,
+        is_proved: bool,
+        rebuild: Option<&Rebuild>,
         files: &Files,
         args: &TakeoverArgs,
     ) -> anyhow::Result<Takeover> {
-        let cluster_key = &snapshot.contents.cluster_key;
-        let own_key = files
-            .k3s
-            .as_ref()
-            .and_then(|path| secret_file::read(path).ok());
-        let mut is_proved = own_key.is_some();
         ensure!(
-            own_key.is_none_or(|key| key == *cluster_key),
-            diagnostic!(E_RESTORE_PROOF, file = snapshot.origin)
+            rebuild.is_some() || hepto_config::masters_in(&snapshot.config).len() <= 1,
+            diagnostic!(E_TAKEOVER_MASTERS)
         );
         let lost = agent.as_ref().and_then(Agent::known_master);
         let mut settings = Settings::new(
@@ -275,7 +305,6 @@ impl Takeover {
         let mut agent_changes = toml::Table::new();
         if let Some(agent) = &agent {
             snapshot.check_against(agent)?;
-            is_proved |= agent.accepts_key(cluster_key) == Some(true);
             if files.config.exists() {
                 // The limits are divided only once.
                 let earlier = Progress::read(&files.config).and_then(|progress| progress.takeover);
@@ -286,10 +315,6 @@ impl Takeover {
                 agent_changes = rest;
             }
         }
-        ensure!(
-            is_proved || args.unproved || args.dry_run,
-            diagnostic!(E_TAKEOVER_SNAPSHOT::unproved, cluster = snapshot.cluster)
-        );
         // A dry run without an agent may be on a computer that will never be the master.
         if agent.is_some() || !args.dry_run {
             resources::check_memory(MIN_MASTER_MEMORY)?;
@@ -300,7 +325,7 @@ impl Takeover {
                 .unwrap_or(Path::new(DEFAULT_STORAGE));
             resources::check_disk(
                 &std::path::absolute(storage)?,
-                snapshot.contents.unpacked_bytes,
+                snapshot.contents.unpacked_bytes + rebuild.map_or(0, |rebuild| rebuild.bytes),
             )?;
         }
         Ok(Takeover {
@@ -312,7 +337,7 @@ impl Takeover {
         })
     }
 
-    fn describe(&self) -> String {
+    fn describe(&self, rebuild: Option<&Rebuild>) -> String {
         let Snapshot {
             origin,
             cluster,
@@ -341,6 +366,9 @@ impl Takeover {
                 "  - Leave out the lost machine's {}.\n",
                 join(&self.settings.dropped)
             );
+        }
+        if let Some(rebuild) = rebuild {
+            return text + &pulled::describe(rebuild);
         }
         text + "  - Restart the lost node's applications from their newest backups.\n\n"
     }

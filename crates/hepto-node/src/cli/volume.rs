@@ -10,6 +10,7 @@ mod history;
 mod list;
 mod names;
 mod progress;
+mod pull;
 mod rehearse;
 mod restore;
 mod session;
@@ -34,6 +35,7 @@ use args::{
 };
 #[cfg(test)]
 pub use browse::FileEntry;
+pub use browse::export;
 pub use history::HistoryEntry;
 #[cfg(test)]
 pub use rehearse::RehearsalReport;
@@ -60,7 +62,7 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::List(args) => list(&args),
         VolumeCommand::History(args) => history(&args),
         VolumeCommand::Files(args) => browse::files(&args),
-        VolumeCommand::Export(args) => browse::export(&args),
+        VolumeCommand::Export(args) => export(&args, None),
         VolumeCommand::Backup(args) => backup(&args),
         VolumeCommand::Restore(args) => restore(args),
         VolumeCommand::Rehearse(args) => rehearse::run(&args),
@@ -68,6 +70,8 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Failover(args) => failover(&args),
         VolumeCommand::Cancel(args) => cancel(&args),
         VolumeCommand::Discard(args) => discard(&args),
+        VolumeCommand::Pull(args) => pull::run(&args),
+        VolumeCommand::ServePull(target) => pull::serve(&target),
     }
 }
 

@@ -29,6 +29,9 @@ pub struct VolumesStatus {
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub applications: Vec<ApplicationStatus>,
+    /// The age in seconds of the last complete `volume pull`, if any. Only masters report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_pull_age_s: Option<u64>,
     /// This node as a backup node; `null` if it offers no space and stores no backups.
     pub store: Option<StoreStatus>,
 }
@@ -377,6 +380,7 @@ pub(crate) mod tests {
             operations: Vec::new(),
             uncovered: Vec::new(),
             applications: applications(),
+            last_pull_age_s: None,
             store: Some(StoreStatus {
                 offered: 200 << 30,
                 used: 31 << 30,

@@ -177,7 +177,8 @@ fn mark_diverged(shared: &Shared, volume: VolumeId) -> Result<(), StoreError> {
     )
 }
 
-fn metadata(assignment: &Assignment) -> VolumeMetadata {
+/// Returns the contents of `hepto/volume.json`.
+pub fn metadata(assignment: &Assignment) -> VolumeMetadata {
     let (size, storage_class) = match &assignment.volume.source {
         Source::Claim {
             capacity, class, ..

@@ -1,6 +1,7 @@
 //! Computes the status from the records and the reports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::diagnostic;
@@ -10,7 +11,7 @@ use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
-use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report};
+use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_pull};
 
 /// Limits the length of a message.
 const MAX_NAMES: usize = 5;
@@ -72,6 +73,17 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             kind: operation.into(),
             step: current.describe().into(),
         });
+    }
+    if let Some((time, max_age)) = view
+        .cluster
+        .namespaces
+        .get(last_pull::NAMESPACE)
+        .and_then(last_pull::parse)
+    {
+        // A time in the future must not suppress the warning.
+        let age = Duration::from_secs(time.0.abs_diff(now.wall.0));
+        problems.extend((age.as_secs() > max_age).then(|| diagnostic!(W_PULL_LATE, age)));
+        status.last_pull = Some(time);
     }
     status.problems.extend(problems);
     status

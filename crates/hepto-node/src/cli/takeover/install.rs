@@ -102,9 +102,9 @@ impl Takeover {
         }
         new.files.write_key(&cluster_key, &contents.cluster_key)?;
         let config = read_config(&new.files)?;
-        let restored = restore::restore(
+        let restored = restore::restore_verified(
             &config,
-            &snapshot.path(),
+            (&snapshot.path(), snapshot.contents),
             keys,
             &survivors,
             true,

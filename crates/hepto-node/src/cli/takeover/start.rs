@@ -4,15 +4,16 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::{Command, ExitCode, Stdio};
+use std::process::{Child, Command, ExitCode, Stdio};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
 use hepto_diagnostic::diagnostic;
+use hepto_volume::pull::Rebuild;
 
 use crate::cli::{print, volume};
 use crate::control::Client;
@@ -23,8 +24,14 @@ use crate::systemd::{self, systemctl};
 use crate::volumes::block_lost_directories;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) fn start_and_recover(config: &Config, force: bool) -> anyhow::Result<ExitCode> {
+pub(super) fn start_and_recover(
+    config: &Config,
+    force: bool,
+    rebuild: Option<&Rebuild>,
+) -> anyhow::Result<ExitCode> {
+    let is_rebuild = rebuild.map_or(Ok(false), |rebuild| super::pulled::import(rebuild, config))?;
     let (cluster, master) = (&config.cluster.name, &config.node.name);
     let run = RunDirectory::new(cluster.as_str(), master.as_str());
     let is_running = node_selection::connect(&run).is_ok();
@@ -57,7 +64,7 @@ pub(super) fn start_and_recover(config: &Config, force: bool) -> anyhow::Result<
         config: Some(config.path.clone()),
         node: None,
     };
-    let code = volume::recover_master(&target, force)?;
+    let code = volume::recover_master(&target, force, is_rebuild)?;
 
     let progress = Progress::read(&config.path).and_then(|progress| progress.takeover);
     let progress = progress.unwrap_or_default();
@@ -74,6 +81,7 @@ pub(super) fn start_and_recover(config: &Config, force: bool) -> anyhow::Result<
     let text = format!(
         "\n{master} is the master of {cluster} on this machine, and reaches {} of {} nodes on UDP port {}.\n\
          Changes to Kubernetes objects after {} are lost.\n\
+         If the old machine returns, join it under another name: it then uploads its last writes as diverged data.\n\
          Remove the operator key from this machine, then check: hepto-node status --node {master}\n",
         mesh.reachable,
         mesh.members,
@@ -98,11 +106,33 @@ fn start_in_background(config: &Config, log: &Path) -> anyhow::Result<()> {
         .process_group(0)
         .stdin(Stdio::null());
     let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-    while Client::connect(&config.run_directory()).is_err() {
-        if let Some(status) = child.try_wait()? {
+    wait_for_response(&mut child, &config.run_directory(), START_TIMEOUT)
+}
+
+/// After a timeout, the node keeps starting, and another run continues with it.
+fn wait_for_response(node: &mut Child, run: &Path, timeout: Duration) -> anyhow::Result<()> {
+    let start = Instant::now();
+    while Client::connect(run).is_err() {
+        ensure!(start.elapsed() < timeout, "no response in {timeout:?}");
+        if let Some(status) = node.try_wait()? {
             bail!(status);
         }
         thread::sleep(POLL_INTERVAL);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unresponsive_node_hits_the_start_timeout() {
+        let run = tempfile::tempdir().unwrap();
+        let mut node = Command::new("sleep").arg("60").spawn().unwrap();
+        assert!(wait_for_response(&mut node, run.path(), POLL_INTERVAL).is_err());
+        assert!(node.try_wait().unwrap().is_none());
+        node.kill().unwrap();
+        node.wait().unwrap();
+    }
 }

@@ -6,6 +6,7 @@ use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValuePar
 use clap::{Args, Subcommand};
 
 use super::browse::{ExportArgs, FilesArgs};
+use super::pull::PullArgs;
 use super::rehearse::RehearseArgs;
 use super::time;
 use crate::node_selection::Target;
@@ -35,6 +36,11 @@ pub enum VolumeCommand {
     Cancel(CancelArgs),
     /// Delete a volume's diverged copies, or the backups of a deleted claim (on a master)
     Discard(DiscardArgs),
+    /// Keep an incremental, encrypted copy of all backups (on a computer that is not a node)
+    Pull(PullArgs),
+    /// The master's side of `volume pull`
+    #[command(hide = true)]
+    ServePull(Target),
 }
 
 /// Options of every subcommand.

@@ -76,7 +76,7 @@ pub struct Session {
     /// The names of all members.
     pub nodes: Vec<String>,
     routes: Members,
-    runtime: Runtime,
+    pub runtime: Runtime,
 }
 
 impl Session {

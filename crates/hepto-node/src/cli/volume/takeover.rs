@@ -18,8 +18,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const API_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Moves this process into the master's network namespace. After a failure, it can be run again.
-pub fn recover_master(target: &Target, force: bool) -> anyhow::Result<ExitCode> {
+/// With `is_rebuild`, the other nodes are lost too.
+pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow::Result<ExitCode> {
     let run = node_selection::resolve(target)?;
+    let force = force || is_rebuild;
     let exists = |path: &Path| path_via_init(&run.path, path).is_some_and(|path| path.is_dir());
     let (mut takeover, mut display) = (Takeover::default(), Progress::default());
     let (mut session, mut last_response) = (None, Instant::now());
@@ -30,6 +32,9 @@ pub fn recover_master(target: &Target, force: bool) -> anyhow::Result<ExitCode> 
             none => none.insert(Session::open(&node)?),
         };
         session.update_members(&node)?;
+        if is_rebuild {
+            session.run(session.admin.delete_lost_nodes(&run.node))?;
+        }
         anyhow::Ok(session.run(takeover.advance(&session.admin, &run.node, force, &exists))?)
     };
     eprintln!("waiting for Kubernetes");

@@ -24,6 +24,7 @@ impl VolumesStatus {
             operations: status.operations.iter().map(operation).collect(),
             uncovered: status.uncovered.clone(),
             applications: status.applications.iter().map(application).collect(),
+            last_pull_age_s: status.last_pull.map(|time| time.until(now)),
             store,
         }
     }

@@ -1,0 +1,137 @@
+//! `volume pull`, and `volume serve-pull`, which it starts and which runs on a master.
+
+use std::io::{self, BufRead, BufReader, Read};
+use std::num::NonZeroUsize;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
+use std::process::{Child, ExitCode, Stdio};
+use std::time::Duration;
+
+use clap::Args;
+use hepto_base::helper_process::{self, SELF_EXE};
+use hepto_base::units::parse_duration;
+use hepto_base::{Timestamp, plain_text};
+use hepto_diagnostic::Exit;
+use hepto_master_snapshot::{MasterSnapshotStore, parse_name};
+use hepto_volume::pull::{Archive, Server, pull};
+
+use super::progress::Progress;
+use super::session::{LocalNode, Session};
+use crate::cli::remote;
+use crate::node_selection::{self, Target};
+use crate::status::format::bytes;
+
+/// The master sends a file only once it has all of it.
+const IO_TIMEOUT: Duration = Duration::from_secs(900);
+const MAX_STDERR_BYTES: u64 = 16 << 10;
+
+/// Arguments of `volume pull`.
+#[derive(Debug, Args)]
+pub struct PullArgs {
+    /// An existing directory; each pull adds a dated copy to it
+    #[arg(value_name = "DIR")]
+    directory: PathBuf,
+    /// Keep this many days of copies, and one per month before that; by default nothing is deleted
+    #[arg(long, value_name = "DAYS")]
+    keep_days: Option<NonZeroUsize>,
+    /// Have the cluster warn if no complete pull follows within this time
+    #[arg(long, value_name = "TIME", default_value = "8d", value_parser = parse_duration)]
+    warn_after: Duration,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub fn run(args: &PullArgs) -> anyhow::Result<ExitCode> {
+    let archive = Archive::open(&args.directory, Timestamp::now())?;
+    let (mut child, socket) = start_server(&args.target)?;
+    let stderr = BufReader::new(
+        child
+            .stderr
+            .take()
+            .expect("stderr is a pipe")
+            .take(MAX_STDERR_BYTES),
+    );
+    let logger = std::thread::spawn(|| {
+        stderr
+            .lines()
+            .map_while(Result::ok)
+            .for_each(|line| eprintln!("{}", plain_text(&line)))
+    });
+    let (mut display, options) = (
+        Progress::default(),
+        (args.keep_days.map(usize::from), args.warn_after),
+    );
+    let result = pull(
+        &archive,
+        (&mut &socket, &mut &socket),
+        options,
+        &mut |step, bytes| display.update(step, Some(bytes)),
+    );
+    drop((display, child.kill(), child.wait(), logger.join()));
+    let pulled = result?;
+    if let Some(copy) = &pulled.copy {
+        let state = if pulled.errors.is_empty() {
+            "complete"
+        } else {
+            "INCOMPLETE"
+        };
+        println!(
+            "{}: {state}; received {}",
+            copy.display(),
+            bytes(pulled.received)
+        );
+    }
+    for warning in &pulled.warnings {
+        eprintln!("warning: {warning}");
+    }
+    for error in &pulled.errors {
+        eprintln!("error: {error}");
+    }
+    Ok(pulled
+        .errors
+        .first()
+        .map_or(ExitCode::SUCCESS, |_| Exit::Failed.into()))
+}
+
+/// On a computer that is not a node, the child forwards its command to a master, like any other.
+fn start_server(target: &Target) -> io::Result<(Child, UnixStream)> {
+    let (socket, peer) = UnixStream::pair()?;
+    socket.set_read_timeout(Some(IO_TIMEOUT))?;
+    socket.set_write_timeout(Some(IO_TIMEOUT))?;
+    let (mut command, peer) = (helper_process::command(SELF_EXE), OwnedFd::from(peer));
+    command.envs(remote::kubeconfig().map(|path| ("HEPTO_REMOTE", path)));
+    command.args(["volume", "serve-pull"]);
+    command.args(target.node.iter().flat_map(|node| ["--node", node]));
+    command.args(
+        target
+            .config
+            .iter()
+            .flat_map(|path| ["--config".as_ref(), path.as_os_str()]),
+    );
+    command
+        .stdin(peer.try_clone()?)
+        .stdout(peer)
+        .stderr(Stdio::piped());
+    Ok((command.spawn()?, socket))
+}
+
+pub fn serve(target: &Target) -> anyhow::Result<ExitCode> {
+    let (config, _) = node_selection::running_config(&node_selection::resolve_master(target)?)?;
+    let session = Session::open(&LocalNode::find(target)?)?;
+    let server = Server::new(&session.admin, &session.runtime)?;
+    let store = MasterSnapshotStore::for_node(&config.node_directory());
+    let mut names = store.list().into_iter().map(|snapshot| snapshot.name);
+    let own =
+        names.rfind(|name| parse_name(name).is_some_and(|(master, _)| master == config.node.name));
+    let (names, snapshot) = (
+        (config.cluster.name, config.node.name),
+        own.map(|name| store.path(&name)),
+    );
+    server.serve(
+        names,
+        snapshot.as_deref(),
+        (&mut io::stdin(), &mut io::stdout()),
+    )?;
+    Ok(ExitCode::SUCCESS)
+}

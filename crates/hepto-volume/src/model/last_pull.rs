@@ -1,0 +1,15 @@
+//! The annotation that records the last complete `volume pull`.
+
+use hepto_base::Timestamp;
+use hepto_kube::storage::Annotations;
+
+/// The Namespace that has it, so that every master knows it.
+pub const NAMESPACE: &str = "kube-system";
+/// Its value is the cluster time, a space, and the seconds after which the next pull is late.
+pub const ANNOTATION: &str = "hepto-node/last-pull";
+
+/// Returns both numbers.
+pub fn parse(annotations: &Annotations) -> Option<(Timestamp, u64)> {
+    let (time, max_age) = annotations.get(ANNOTATION)?.split_once(' ')?;
+    Some((Timestamp(time.parse().ok()?), max_age.parse().ok()?))
+}

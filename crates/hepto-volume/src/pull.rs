@@ -1,0 +1,18 @@
+//! Copies of the backups on a computer outside the cluster.
+//!
+//! A master runs `server`, and that computer runs `client`, which has no key and trusts nothing that
+//! it receives. `archive` is its directory. With the cluster key, `rebuild` selects the intact
+//! backups in it, and gives them to a restored master.
+
+mod archive;
+mod client;
+pub mod protocol;
+mod rebuild;
+mod server;
+#[cfg(test)]
+mod tests;
+
+pub use self::archive::Archive;
+pub use self::client::{Pulled, pull};
+pub use self::rebuild::{Copies, Rebuild};
+pub use self::server::Server;

@@ -1,0 +1,229 @@
+//! The directory of the pulled copies. A finished copy's files are never written again.
+//!
+//! ```text
+//! format                 the version, and the cluster's name
+//! TIME/master/           a copy: the master snapshot,
+//! TIME/VOLUME_ID/        and a repository for each volume
+//! TIME/keep              if present, the copy never expires
+//! .pool/                 a hard link to each immutable file, by its name
+//! .partial/              the parts of an unfinished copy
+//! ```
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use hepto_base::name::ClusterName;
+use hepto_base::{Timestamp, atomic_file};
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::protocol::{Content, MASTER};
+use crate::directory_identity::create_private_directory;
+
+pub(super) const FORMAT: &str = "pulled copies 1\n";
+pub(super) const DAY_SECONDS: u64 = 24 * 3600;
+/// Daily pulls read every pack again within this many days.
+const SCRUB_DAYS: u64 = 31;
+/// The free space that a pull leaves: this, or 2 % of a smaller disk.
+const MAX_RESERVE_BYTES: u64 = 1 << 30;
+
+/// A locked directory.
+pub struct Archive {
+    root: PathBuf,
+    lock: File,
+    now: Timestamp,
+}
+
+/// Lists a directory, sorted. A missing one is empty.
+pub(super) fn names(directory: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    if directory.try_exists()? {
+        for entry in fs::read_dir(directory)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Returns the times of the copies, oldest first.
+pub(super) fn times(root: &Path) -> io::Result<Vec<Timestamp>> {
+    Ok(names(root)?.iter().flat_map(|name| name.parse()).collect())
+}
+
+/// Replaces a directory with an empty one.
+pub(super) fn recreate(path: PathBuf) -> io::Result<PathBuf> {
+    hepto_restic::remove_tree(&path).map_err(io::Error::other)?;
+    create_private_directory(&path).map(|()| path)
+}
+
+pub(super) fn failed(root: &Path, error: &io::Error) -> Diagnostic {
+    let path = root.display();
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+            diagnostic!(E_PULL_DIRECTORY::full, path)
+        }
+        _ => diagnostic!(E_PULL_DIRECTORY::unusable, path, error),
+    }
+}
+
+/// Returns the copies that are neither from the last `days` days that have one, nor the first of
+/// their month. It ignores the current time, so a clock jump costs at most one day.
+pub(super) fn expired(times: &[Timestamp], days: usize) -> Vec<Timestamp> {
+    let by_day = times.chunk_by(|one, next| one.0 / DAY_SECONDS == next.0 / DAY_SECONDS);
+    let older = &times[..by_day.rev().skip(days).map(<[_]>::len).sum()];
+    let by_month = older.chunk_by(|one, next| one.to_string()[..6] == next.to_string()[..6]);
+    by_month.flat_map(|month| &month[1..]).copied().collect()
+}
+
+impl Archive {
+    /// It never creates `root`, whose disk may be unmounted. `now` is from the local clock.
+    pub fn open(root: &Path, now: Timestamp) -> Result<Archive, Diagnostic> {
+        let lock = File::open(root.join(".")).map_err(|error| failed(root, &error))?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => diagnostic!(E_PULL_DIRECTORY::busy, path = root.display()),
+            TryLockError::Error(error) => failed(root, &error),
+        })?;
+        let last = times(root).map_err(|error| failed(root, &error))?.pop();
+        if let Some(last) = last.filter(|last| now.until(*last) > DAY_SECONDS) {
+            let path = root.join(last.to_string());
+            return Err(diagnostic!(E_PULL_DIRECTORY::clock, path = path.display()));
+        }
+        Ok(Archive {
+            root: root.into(),
+            lock,
+            now,
+        })
+    }
+
+    pub(super) fn failed(&self) -> impl Fn(io::Error) -> Diagnostic {
+        |error| failed(&self.root, &error)
+    }
+
+    /// Checks that the directory is this cluster's, and frees the space of deleted copies.
+    pub(super) fn prepare(&self, cluster: &ClusterName) -> Result<(), Diagnostic> {
+        let (marker, text) = (self.root.join("format"), format!("{FORMAT}{cluster}\n"));
+        let names = names(&self.root).map_err(self.failed())?;
+        if names
+            .iter()
+            .all(|name| name == "lost+found" || name == ".format.new")
+        {
+            atomic_file::write(&marker, 0o600, text.as_bytes()).map_err(self.failed())?;
+        } else if !marker.exists() || fs::read(marker).map_err(self.failed())? != text.as_bytes() {
+            return Err(diagnostic!(
+                E_PULL_DIRECTORY::foreign,
+                path = self.root.display()
+            ));
+        }
+        self.collect_garbage().map_err(self.failed())
+    }
+
+    fn collect_garbage(&self) -> io::Result<()> {
+        create_private_directory(&self.root.join(".pool"))?;
+        for entry in fs::read_dir(self.root.join(".pool"))? {
+            let path = entry?.path();
+            if path.metadata()?.nlink() == 1 {
+                fs::remove_file(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns an empty directory. After a failure, its links keep the downloaded files in the pool.
+    pub(super) fn draft(&self, name: &str) -> io::Result<PathBuf> {
+        recreate(self.root.join(".partial").join(name))
+    }
+
+    fn pooled(&self, target: &Path) -> PathBuf {
+        self.root
+            .join(".pool")
+            .join(target.file_name().unwrap_or_default())
+    }
+
+    /// Links a file into a draft. Returns false if the pool has no intact one.
+    pub(super) fn reuse(&self, target: &Path, content: Content, size: u32) -> io::Result<bool> {
+        let (pooled, day) = (self.pooled(target), self.now.0 / DAY_SECONDS);
+        let skips_check = matches!(content, Content::Digest(id) if u64::from(id.as_bytes()[0]) % SCRUB_DAYS != day % SCRUB_DAYS)
+            && pooled
+                .metadata()
+                .is_ok_and(|file| file.len() == u64::from(size));
+        let is_intact = skips_check || fs::read(&pooled).is_ok_and(|data| content.matches(&data));
+        if is_intact {
+            self.make_room(target, 0)?;
+            fs::hard_link(pooled, target)?;
+        }
+        Ok(is_intact)
+    }
+
+    /// Adds a verified file to a draft.
+    pub(super) fn store(&self, target: &Path, content: Content, data: &[u8]) -> io::Result<()> {
+        self.make_room(target, data.len() as u64)?;
+        if matches!(content, Content::Mutable) {
+            return atomic_file::write(target, 0o400, data);
+        }
+        atomic_file::write(&self.pooled(target), 0o400, data)?;
+        fs::hard_link(self.pooled(target), target)
+    }
+
+    fn make_room(&self, target: &Path, bytes: u64) -> io::Result<()> {
+        let disk = rustix::fs::fstatvfs(&self.lock)?;
+        let reserve = MAX_RESERVE_BYTES.min(disk.f_blocks / 50 * disk.f_frsize);
+        if disk.f_bavail * disk.f_frsize < reserve + bytes || disk.f_favail < disk.f_files / 50 {
+            return Err(ErrorKind::StorageFull.into());
+        }
+        create_private_directory(atomic_file::folder(target))
+    }
+
+    /// Makes a copy of finished drafts, each with its name. It sorts last, whatever the clock says.
+    pub(super) fn commit(
+        &self,
+        drafts: &[(String, PathBuf)],
+        warnings: &mut Vec<Diagnostic>,
+    ) -> io::Result<PathBuf> {
+        let (new, mut time) = (self.draft("copy")?, self.now);
+        for (name, draft) in drafts {
+            fs::rename(draft, new.join(name))?;
+        }
+        if let Some(last) = times(&self.root)?.pop() {
+            time = time.max(Timestamp(last.0 + 1));
+            let old = self.root.join(last.to_string());
+            if !continues(&old, &new)? {
+                File::create(old.join("keep"))?;
+                warnings.push(diagnostic!(W_PULL_HISTORY, path = old.display()));
+            }
+        }
+        rustix::fs::syncfs(&self.lock)?;
+        let path = self.root.join(time.to_string());
+        atomic_file::commit(&new, &path).map(|()| path)
+    }
+
+    /// Deletes the expired copies, and after a complete pull the drafts.
+    pub(super) fn clean_up(&self, keep_days: Option<usize>, is_complete: bool) -> io::Result<()> {
+        for time in expired(&times(&self.root)?, keep_days.unwrap_or(usize::MAX)) {
+            let copy = self.root.join(time.to_string());
+            if !copy.join("keep").try_exists()? {
+                fs::rename(copy, self.draft("expired")?)?;
+            }
+        }
+        self.draft("expired")?;
+        if is_complete {
+            recreate(self.root.join(".partial"))?;
+        }
+        self.collect_garbage()
+    }
+}
+
+/// Returns whether `new` has every part of `old`, and shares a backup of each volume with it.
+fn continues(old: &Path, new: &Path) -> io::Result<bool> {
+    for part in names(old)?.iter().filter(|part| old.join(part).is_dir()) {
+        let [before, after] = [old, new].map(|copy| copy.join(part).join("snapshots"));
+        if !names(&after)?
+            .iter()
+            .any(|name| part == MASTER || before.join(name).exists())
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}

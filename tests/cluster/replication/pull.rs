@@ -1,0 +1,187 @@
+//! The volume guide's offline copy: a laptop behind NAT pulls Gitea's backups. They are then
+//! destroyed with all nodes, and one command on a new machine brings Gitea back.
+
+use std::path::Path;
+use std::time::Instant;
+use std::{fs, thread};
+
+use anyhow::{Context, Error, Result, ensure};
+use hepto_lab::LAN;
+use hepto_tests::{Laptop, Machine, Node, Outcome, directory, shell};
+
+use super::guide::PAGE;
+use super::homes::{self, Provisioner};
+use crate::check::{eventually, seconds_since, verdict};
+use crate::cluster::install_images;
+use crate::gitea::{DATABASE, FILES, Gitea};
+use crate::node::{data_dir, operator_key};
+use crate::report::Report;
+use crate::terminal;
+
+const CHANGE_BYTES: u64 = 2_000_000;
+/// Replaces the repositories' files and the master snapshots with garbage. The digests match.
+const CORRUPT: &str = r#"for file in $(find backups/*/data backups/*/index -type f); do
+        head -c 1000 /dev/urandom >garbage; name=$(sha256sum garbage | cut -c-64); rm $file
+        case $file in */data/*) to=${file%/*/*}/$(echo $name | cut -c-2);; *) to=${file%/*};; esac
+        mkdir -p $to; mv garbage $to/$name
+    done
+    for file in $(find . -maxdepth 2 -name '*.age'); do head -c 1000 /dev/urandom >$file; done"#;
+
+/// Runs all checks.
+pub fn check(report: &mut Report) {
+    homes::mount_disk(&directory().join("new"));
+    let cluster = homes::start(Provisioner::Enabled);
+    let laptop = Laptop::new(&cluster.lab, 9);
+    homes::wait_until_ready(&cluster);
+    let mut gitea = Gitea::install(cluster, "blog", "venus", "venus");
+    laptop.enroll(gitea.master(), &["vault", "--backups-only"]);
+    laptop.shell("install -d -o nobody copies");
+    report.step(
+        "the first pull is complete, and `cluster status` shows it",
+        || {
+            gitea.wait_for_backups(&[FILES, DATABASE])?;
+            terminal::run(gitea.master(), "hepto-node snapshot now")?;
+            ensure!(pull(&laptop).code == 0);
+            eventually(|| {
+                let status =
+                    terminal::run(gitea.master(), "hepto-node cluster status")?.to_lowercase();
+                ensure!(
+                    status
+                        .lines()
+                        .any(|line| line.contains("last pull") && line.contains("ago"))
+                );
+                Ok(())
+            })
+        },
+    );
+    report.check("a pull transfers at most twice the change", || {
+        let bytes = pull_a_change(&mut gitea, &laptop).map_err(|error| format!("{error:#}"))?;
+        let text = format!("{bytes} bytes in the tunnel for a file of {CHANGE_BYTES}, a push and a new master snapshot");
+        verdict((CHANGE_BYTES..2 * CHANGE_BYTES).contains(&bytes), text)
+    });
+    report.step(
+        "garbage and deleted backups leave the copies intact",
+        || destroy(&mut gitea, &laptop),
+    );
+    let start = Instant::now();
+    report.step("one command brings Gitea back on a new machine", || {
+        rebuild(&mut gitea, &laptop.directory.join("copies"))
+    });
+    report.record("the rebuild took", &seconds_since(start));
+    gitea.master().run(&["stop"]).success();
+}
+
+/// Returns the guide's command that contains `marker`.
+fn command(marker: &str, copies: &Path) -> String {
+    let line = PAGE
+        .lines()
+        .find(|line| line.starts_with("hepto-node") && line.contains(marker));
+    line.expect("the guide has the command")
+        .replace("/media/usb/acides", &copies.to_string_lossy())
+}
+
+fn pull(laptop: &Laptop) -> Outcome {
+    let script =
+        command("volume pull", Path::new("copies")).replace("acides.yaml", "access/*.yaml");
+    let outcome = Outcome::in_space(
+        laptop.space(),
+        laptop
+            .command("sh")
+            .env_remove("HEPTO_REMOTE")
+            .args(["-c", &script]),
+    );
+    println!("laptop$ {script}\n{}", outcome.text);
+    outcome
+}
+
+/// Returns the bytes that the laptop has received.
+fn pull_a_change(gitea: &mut Gitea, laptop: &Laptop) -> Result<u64> {
+    let received = || {
+        laptop
+            .shell("wg show all transfer | cut -f3")
+            .lines()
+            .map(str::parse::<u64>)
+            .sum::<Result<u64, _>>()
+    };
+    // The first backup may precede the creation of the database.
+    terminal::run(gitea.master(), "hepto-node volume backup blog")?;
+    ensure!(pull(laptop).code == 0);
+    gitea.push("after-first-pull")?;
+    let file = gitea.directory(FILES)?.join("upload");
+    let script = format!(
+        "head -c {CHANGE_BYTES} /dev/urandom >{file:?}; hepto-node volume backup blog; ls -l $(hepto-node snapshot now)"
+    );
+    terminal::run(gitea.master(), &script)?;
+    let before = received()?;
+    ensure!(pull(laptop).code == 0);
+    Ok(received()? - before)
+}
+
+fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
+    laptop.shell("find copies/2* -type f | xargs sha256sum >sums");
+    // The primary would repair the backups.
+    gitea.cluster.node_mut("venus").power_off();
+    for script in [CORRUPT, "rm -rf backups/* snapshots/*"] {
+        for node in ["mars", "pluto"].map(|name| gitea.cluster.node(name)) {
+            shell(
+                node.home().space(),
+                &format!(
+                    "cd {:?}/{} || exit; {script}",
+                    node.spec.storage,
+                    node.name()
+                ),
+            );
+        }
+        let code = pull(laptop).code;
+        ensure!(script == CORRUPT || code == 1);
+        laptop.shell("sha256sum --check --quiet sums");
+    }
+    for name in ["mars", "pluto"] {
+        gitea.cluster.node_mut(name).power_off();
+    }
+    Ok(())
+}
+
+fn rebuild(gitea: &mut Gitea, copies: &Path) -> Result<()> {
+    // Its network namespace still has its addresses.
+    gitea.cluster.disconnect(gitea.master());
+    let lab = &gitea.cluster.lab;
+    lab.serve_dns_roots();
+    let machine = Machine::new(lab, "new", lab.home(4));
+    machine.run(&format!(
+        "ip route replace default via 192.168.77.254 dev {LAN}"
+    ));
+    gitea.cluster.nodes = vec![machine.node("mars")];
+    let script =
+        command("takeover", copies).replace("operator.key", &operator_key().to_string_lossy());
+    let (master, script) = (
+        gitea.master(),
+        format!("{script} --yes --out new/etc --storage new/srv"),
+    );
+    thread::scope(|scope| {
+        scope.spawn(|| provide_images(master).expect("the new master gets its images"));
+        terminal::try_run(master, &script)?.require(0, &["W-PULL-SKIPPED", "blog: restored"])
+    })?;
+    gitea.check()?;
+    gitea.push("after-rebuild")?;
+    gitea.check()?;
+    ensure!(
+        gitea
+            .master()
+            .kubectl(&["get", "nodes", "-o=name"])
+            .map_err(Error::msg)?
+            .trim()
+            == "node/mars"
+    );
+    Ok(())
+}
+
+/// Stands in for the registries.
+fn provide_images(master: &Node) -> Result<()> {
+    // k3s unpacks itself long before it imports images.
+    eventually(|| Ok(data_dir(master).join("data").metadata()?))?;
+    install_images(master);
+    fs::create_dir(data_dir(master).join("gitea"))?;
+    let binary = std::env::var_os("HEPTO_GITEA").context("HEPTO_GITEA is not set")?;
+    Ok(fs::copy(binary, data_dir(master).join("gitea/gitea")).map(drop)?)
+}
