@@ -5,6 +5,7 @@ use std::fs::File;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
+use std::process::Command;
 
 use hepto_tests::{TIMEOUT, assert_lacks, enter, isolated, until};
 
@@ -140,5 +141,61 @@ fn link_flapping_is_rate_limited() {
         let log = mars.log();
         assert!(log.contains("W-LOG-LIMITED"), "{log}");
         mars.shut_down();
+    });
+}
+
+#[test]
+#[ignore = "needs systemd-journald: make test-slow"]
+fn logs_reads_a_real_journal() {
+    isolated(|| {
+        let lab = new_lab();
+        let home = lab.home(1);
+        let node = lab.node(&home, lab.spec(1, "mars"));
+        let script = "mount -t tmpfs log /var/log && tr -d - </proc/sys/kernel/random/uuid >/var/log/id \
+                      && mount --bind /var/log/id /etc/machine-id && exec /lib/systemd/systemd-journald";
+        let journald = home
+            .space()
+            .spawn(Command::new("sh").args(["-c", script]))
+            .unwrap();
+        until(TIMEOUT, "journald listens", || {
+            enter(home.space(), || {
+                std::fs::exists("/run/systemd/journal/socket")
+            })
+        });
+        let errors = File::create(node.config.with_extension("log")).unwrap();
+        let stream = errors.metadata().unwrap();
+        let mut command = node.command(&["run", "--config"]);
+        command.arg(&node.config).stderr(errors);
+        command.env(
+            "JOURNAL_STREAM",
+            format!("{}:{}", stream.dev(), stream.ino()),
+        );
+        let process = home.space().spawn(&mut command).unwrap();
+        until(TIMEOUT, "the node runs", || node.status().is_ok());
+        let logs = |option| node.run(&["logs", "mars", option]).success();
+        until(TIMEOUT, "the journal has entries", || {
+            logs("--since=1h").lines().count() > 1
+        });
+        let last = logs("--lines=1");
+        assert!(
+            last.lines().count() == 1 && last.contains(" hepto-node["),
+            "{last}"
+        );
+        until(TIMEOUT, "older entries are skipped", || {
+            logs("--since=1s").is_empty()
+        });
+
+        let output = node.config.with_extension("followed");
+        let mut command = node.command(&["logs", "mars", "--lines=1", "--follow"]);
+        command.stdout(File::create(&output).unwrap());
+        let follower = home.space().spawn(&mut command).unwrap();
+        let count = || std::fs::read_to_string(&output).unwrap().lines().count();
+        until(TIMEOUT, "the last entry is printed", || count() > 0);
+        node.run(&["stop"]).success();
+        until(TIMEOUT, "new entries follow", || count() > 1);
+        for mut child in [follower, process, journald] {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
     });
 }

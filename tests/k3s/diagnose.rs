@@ -1,4 +1,4 @@
-//! The diagnostic report contains no k3s secret, wherever k3s stores it.
+//! The diagnostic report and `logs` contain no k3s secret, wherever k3s stores it.
 
 use std::fs;
 
@@ -85,14 +85,16 @@ fn report_contains_no_k3s_secret() {
                 .map(|secret| format!("said {secret} so\n"))
                 .collect();
             fs::write(log, format!("{lines}the last line\n")).expect("the log");
-            let report = node.run(&["diagnose"]).success();
-            assert_contains(&report, &["the last line"]);
-            assert!(
-                report.matches("said [hidden] so").count() >= secrets.len(),
-                "{report}"
-            );
-            for secret in &secrets {
-                assert!(!report.contains(secret), "{secret} is in:\n{report}");
+            let remote = nodes[0].run(&["logs", node.name(), "--k3s"]).success();
+            for report in [node.run(&["diagnose"]).success(), remote] {
+                assert_contains(&report, &["the last line"]);
+                assert!(
+                    report.matches("said [hidden] so").count() >= secrets.len(),
+                    "{report}"
+                );
+                for secret in &secrets {
+                    assert!(!report.contains(secret), "{secret} is in:\n{report}");
+                }
             }
         }
         nodes.into_iter().for_each(stop_node);

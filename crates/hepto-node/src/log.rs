@@ -3,6 +3,7 @@
 //! Every line at `warn` and above is a diagnostic, with the fields `code` and `fix`.
 //! `rate_limit` bounds the number of lines, whatever causes them.
 
+pub mod copy;
 mod journal;
 mod line;
 mod rate_limit;
@@ -53,8 +54,10 @@ pub fn start(format: LogFormat, config: Option<&Config>) -> anyhow::Result<()> {
         .filter(|level| !level.is_empty());
     let filter = filter(level.as_deref().unwrap_or("info"))?;
     let journal = format == LogFormat::Auto && journal::is_standard_error();
-    let layer = match (journal.then(|| Journal::open(config)), format) {
-        (Some(Ok(journal)), _) => journal.boxed(),
+    let journal = journal.then(|| Journal::open(config).ok()).flatten();
+    let copy = journal.is_none().then(copy::CopyLayer::new);
+    let layer = match (journal, format) {
+        (Some(journal), _) => journal.boxed(),
         (_, LogFormat::Json) => fmt::layer().json().with_writer(std::io::stderr).boxed(),
         _ => {
             let colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
@@ -67,6 +70,7 @@ pub fn start(format: LogFormat, config: Option<&Config>) -> anyhow::Result<()> {
     };
     tracing_subscriber::registry()
         .with(layer)
+        .with(copy)
         .with(RateLimitLayer)
         .with(filter)
         .try_init()?;

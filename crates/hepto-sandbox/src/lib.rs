@@ -51,6 +51,7 @@ pub use handle::{Sandbox, cleanup};
 pub use init::init;
 pub use launch::sandbox;
 pub use limits::Limits;
+pub use log_rotation::LogFile;
 pub use mount::{Remounts, enter_kubectl_view, enter_network, mask};
 pub use node_cgroups::NodeCgroups;
 

@@ -24,7 +24,8 @@ impl LogFile {
         Self::with_limit(path, MAX_FILE_BYTES)
     }
 
-    fn with_limit(path: &Path, limit: u64) -> Self {
+    /// Like [`LogFile::open`], for files of at most `limit` bytes each.
+    pub fn with_limit(path: &Path, limit: u64) -> Self {
         let mut log = LogFile {
             path: path.to_owned(),
             file: None,
@@ -50,21 +51,20 @@ impl LogFile {
         }
     }
 
-    fn rotate(&mut self) {
-        self.file = None;
-        for index in (0..MAX_ROTATED_FILES).rev() {
-            // A missing older file is the common case.
-            let _ = std::fs::rename(self.rotated_path(index), self.rotated_path(index + 1));
-        }
+    /// Returns the files of the log at `path`, oldest first. Some may not exist.
+    pub fn paths(path: &Path) -> Vec<PathBuf> {
+        let rotated = (1..=MAX_ROTATED_FILES)
+            .rev()
+            .map(|index| path.with_added_extension(index.to_string()));
+        rotated.chain([path.to_owned()]).collect()
     }
 
-    fn rotated_path(&self, index: u32) -> PathBuf {
-        if index == 0 {
-            return self.path.clone();
+    fn rotate(&mut self) {
+        self.file = None;
+        for pair in Self::paths(&self.path).windows(2) {
+            // A missing older file is the common case.
+            let _ = std::fs::rename(&pair[1], &pair[0]);
         }
-        let mut name = self.path.clone().into_os_string();
-        name.push(format!(".{index}"));
-        name.into()
     }
 
     fn reopen(&mut self) {

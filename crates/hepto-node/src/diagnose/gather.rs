@@ -1,7 +1,7 @@
 //! Collects the report's sections: the node's status, its config, its network as the host's tools
 //! show it, and its logs.
 
-use std::io::{self, Read, Seek};
+use std::io::Read;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::thread;
@@ -13,16 +13,13 @@ use hepto_config::EffectiveConfig;
 use hepto_config::paths::RunDirectory;
 
 use super::Section;
+use super::log_source::{K3S_LOG, LOG_TAIL_LINES, journal_matches, tail};
 use crate::node_selection;
 use crate::status::peers_text;
 use crate::uninstall::NodeInfo;
 
 /// Timeout for each external command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of lines to include from the end of a log.
-const LOG_TAIL_LINES: usize = 200;
-/// Maximum number of bytes to read from the end of a log.
-const MAX_LOG_BYTES: u64 = 256 << 10;
 
 /// Reports the versions and the state of the host.
 pub fn program() -> Section {
@@ -113,46 +110,21 @@ pub fn network(node: &RunDirectory) -> Vec<Section> {
     commands.iter().map(run_inside).collect()
 }
 
-/// Reports the end of the journal and of the k3s log.
+/// Reports the end of the node's log and of the k3s log.
 pub fn logs(node: &RunDirectory, config: Option<&Path>, info: Option<&NodeInfo>) -> Vec<Section> {
     let mut journal = Command::new("journalctl");
     journal.args(["--no-pager", "--lines", &LOG_TAIL_LINES.to_string()]);
     journal.args(journal_matches(node, config));
     let mut sections = vec![Section::new("journal", capture_output(journal))];
-    if let Some(info) = info {
-        let path = info.directory.join("log/k3s.log");
+    let copy = Some(crate::log::copy::path(&node.path)).filter(|path| path.exists());
+    for path in copy
+        .into_iter()
+        .chain(info.map(|info| info.directory.join(K3S_LOG)))
+    {
         let text = tail(&path).unwrap_or_else(|error| error.to_string());
         sections.push(Section::new(format!("end of {}", path.display()), text));
     }
     sections
-}
-
-/// Returns journalctl matches for the node's own entries and for its unit's, which cover early
-/// startup and exit. The unit is named after the config file. Matches in a group are ANDed, and `+`
-/// ORs the groups (journalctl(1)).
-fn journal_matches(node: &RunDirectory, config: Option<&Path>) -> Vec<String> {
-    let mut matches = vec![
-        format!("CLUSTER={}", node.cluster),
-        format!("NODE={}", node.node),
-    ];
-    if let Some(name) = config.and_then(Path::file_stem) {
-        let unit = format!("hepto-node@{}.service", name.display());
-        let own = format!("_SYSTEMD_UNIT={unit}");
-        matches.extend(["+".to_owned(), own, "+".to_owned(), format!("UNIT={unit}")]);
-    }
-    matches
-}
-
-/// Reads the last lines of a file.
-fn tail(path: &Path) -> io::Result<String> {
-    let mut file = std::fs::File::open(path)?;
-    let length = file.metadata()?.len();
-    file.seek(io::SeekFrom::Start(length.saturating_sub(MAX_LOG_BYTES)))?;
-    let mut bytes = Vec::new();
-    file.take(MAX_LOG_BYTES).read_to_end(&mut bytes)?;
-    let text = String::from_utf8_lossy(&bytes);
-    let lines: Vec<&str> = text.lines().collect();
-    Ok(lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n"))
 }
 
 /// Runs a command and returns its output, or the reason it failed. Kills it on a timeout.
@@ -200,23 +172,4 @@ fn wait(child: &mut Child) -> bool {
     let _ = child.kill();
     let _ = child.wait();
     false
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn journal_matches_cover_node_and_unit() {
-        let node = RunDirectory::new("acides", "grumpy");
-        assert_eq!(
-            journal_matches(&node, None),
-            ["CLUSTER=acides", "NODE=grumpy"]
-        );
-        let unit = "hepto-node@home.service";
-        assert_eq!(
-            journal_matches(&node, Some(Path::new("/etc/hepto/home.toml"))).join(" "),
-            format!("CLUSTER=acides NODE=grumpy + _SYSTEMD_UNIT={unit} + UNIT={unit}")
-        );
-    }
 }

@@ -2,11 +2,12 @@
 //!
 //! Each section is collected independently, so a stopped or hung node, or a missing tool, affects
 //! only its own section. `redact` processes the complete text at the end, so no source has to be
-//! trusted to omit secrets.
+//! trusted to omit secrets. `hepto-node logs` uses the same redaction, line by line.
 
 mod gather;
+mod log_lines;
+mod log_source;
 mod redact;
-mod secret_patterns;
 
 use std::fmt::Write as _;
 
@@ -16,6 +17,8 @@ use hepto_diagnostic::Diagnostic;
 use crate::node_selection::{self, Target};
 use crate::state::RunRecord;
 use crate::uninstall::NodeInfo;
+pub use log_lines::Lines;
+pub use log_source::read_log;
 use redact::{SecretLocations, Secrets};
 
 /// Longer sections are truncated at the start, because the end is the most recent part.
@@ -56,23 +59,8 @@ pub fn report(target: &Target) -> Result<String, Diagnostic> {
     ];
     sections.extend(gather::network(&node));
     sections.extend(gather::logs(&node, config.as_deref(), info.as_ref()));
-    Ok(Secrets::of(&secret_locations(&node, info)).redact(&render(&node, &sections)))
-}
-
-/// Locates the node's secrets. Falls back to the running node's record if the config is invalid.
-fn secret_locations(node: &RunDirectory, info: Option<NodeInfo>) -> SecretLocations {
-    match info {
-        Some(info) => SecretLocations {
-            cluster: info.cluster,
-            directory: info.directory,
-            keys: info.keys,
-        },
-        None => SecretLocations {
-            cluster: node.cluster.clone(),
-            directory: RunRecord::read(&node.path).unwrap_or_default().directory,
-            keys: Vec::new(),
-        },
-    }
+    Ok(Secrets::of(&SecretLocations::of(&node, config.as_deref()))
+        .redact(&render(&node, &sections)))
 }
 
 fn render(node: &RunDirectory, sections: &[Section]) -> String {

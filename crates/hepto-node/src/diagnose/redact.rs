@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use hepto_base::name::ClusterName;
+use hepto_config::paths::RunDirectory;
 use hepto_config::text_file;
 use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use hepto_sandbox as sandbox;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use super::secret_patterns::{self, HIDDEN, is_secret_name};
+use crate::secret_patterns::{self, HIDDEN, is_secret_name};
+use crate::state::{RunRecord, config_copy};
+use crate::uninstall::NodeInfo;
 
 /// None of our secrets is shorter, and a lower limit would redact ordinary words.
 const MIN_SECRET_LEN: usize = 16;
@@ -40,6 +43,25 @@ pub struct SecretLocations {
     pub directory: PathBuf,
     /// The key files that the config references.
     pub keys: Vec<PathBuf>,
+}
+
+impl SecretLocations {
+    /// Includes the keys that a running node started with: its config may have changed since.
+    pub fn of(node: &RunDirectory, config: Option<&Path>) -> SecretLocations {
+        let config = config.into_iter();
+        let copy = config_copy(&node.path);
+        let infos =
+            config.flat_map(|config| [NodeInfo::read_from(config, &copy), NodeInfo::read(config)]);
+        let infos: Vec<NodeInfo> = infos.flatten().collect();
+        let directory = RunRecord::read(&node.path).map(|record| record.directory);
+        SecretLocations {
+            cluster: node.cluster.clone(),
+            directory: directory
+                .or(infos.first().map(|info| info.directory.clone()))
+                .unwrap_or_default(),
+            keys: infos.into_iter().flat_map(|info| info.keys).collect(),
+        }
+    }
 }
 
 /// The secrets of one node, in every encoding in which they may appear.
@@ -72,7 +94,11 @@ impl Secrets {
 
     /// Redacts the known secrets, and anything that matches a secret pattern.
     pub fn redact(&self, text: &str) -> String {
-        let known = self.0.iter().fold(text.to_owned(), |text, encoding| {
+        let present = self
+            .0
+            .iter()
+            .filter(|encoding| text.contains(encoding.as_str()));
+        let known = present.fold(text.to_owned(), |text, encoding| {
             text.replace(encoding.as_str(), HIDDEN)
         });
         secret_patterns::redact(&known)

@@ -36,13 +36,18 @@ impl NodeInfo {
     /// # Errors
     /// `E-TARGET-CONFIG` if the file does not identify the node or its storage.
     pub fn read(config: &Path) -> Result<NodeInfo, Diagnostic> {
-        NodeInfo::parse(config).map_err(|error| error.with_exit(Exit::BadConfig))
+        NodeInfo::read_from(config, config)
     }
 
-    fn parse(config: &Path) -> Result<NodeInfo, Diagnostic> {
+    /// Like [`NodeInfo::read`], with the text of the config in another file.
+    pub fn read_from(config: &Path, copy: &Path) -> Result<NodeInfo, Diagnostic> {
+        NodeInfo::parse(config, copy).map_err(|error| error.with_exit(Exit::BadConfig))
+    }
+
+    fn parse(config: &Path, copy: &Path) -> Result<NodeInfo, Diagnostic> {
         let path = config.display();
         let table =
-            read_table(config).map_err(|error| diagnostic!(E_TARGET_CONFIG::unreadable, error))?;
+            read_table(copy).map_err(|error| diagnostic!(E_TARGET_CONFIG::unreadable, error))?;
         let value = |section, key| {
             string_value(&table, section, key)
                 .ok_or_else(|| diagnostic!(E_TARGET_CONFIG::missing_key, path, section, key))
