@@ -35,7 +35,7 @@ CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
 LINT_VENV := $(TOOLS)/lint-venv
 
 .PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup processors scale rules picture page
-.PHONY: check messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
+.PHONY: check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -55,6 +55,7 @@ check: lint ## Format, lints and the unit tests that need no root
 	$(CARGO) test --workspace --locked --lib --bins --quiet -- $(addprefix --skip ,$(ROOT_UNIT_TESTS))
 
 test-slow: toolchain ## The tests that wait for real timers, and faults at every step of the volume operations (root)
+	@scripts/toolchain.sh journalctl:systemd >/dev/null
 	$(CARGO) build --workspace --bins --tests --locked
 	$(CARGO) test --workspace --locked --test tunnel --test e2e --test k3s -- --ignored --test-threads=4
 
@@ -84,6 +85,9 @@ test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus
 test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); needs HEPTO_K3S, HEPTO_K3S_IMAGES and HEPTO_CHARTS
 	@scripts/cluster.sh ingress
 
+test-notify: toolchain ## Test notifications against real SMTP, Matrix and ntfy servers (root)
+	@scripts/test-notify.sh
+
 # The volume tests are filtered out for a release that has no volumes.
 test-released: toolchain ## Test an earlier release and this build in one mesh: HEPTO_RELEASED=/path/to/hepto-node make test-released (root)
 	@[ -f "$(HEPTO_RELEASED)" ] && [ -x "$(HEPTO_RELEASED)" ] || { echo "HEPTO_RELEASED is not an executable; try: HEPTO_RELEASED=/path/to/hepto-node make test-released" >&2; exit 1; }
@@ -111,7 +115,7 @@ uninstall: ## Remove the files of make install (root); refuses while nodes exist
 check-tag:
 	@version=v$$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml); [ "$${TAG:-}" = "$$version" ] || { echo "tag '$${TAG:-}' does not match the version in Cargo.toml, $$version" >&2; exit 1; }
 
-dist: ## Build the release files in target/dist: deb, rpm, tarball, SBOM, checksums
+dist: ## Build the release files in target/dist: deb, apt repository, rpm, tarball, SBOM, checksums
 	@scripts/dist.sh
 
 dist-check: ## Install, upgrade and remove the packages of make dist in isolation (root, Debian)
@@ -122,7 +126,7 @@ lint lint-fuzz doc: export TARGET_CC := true
 lint lint-fuzz doc: export TARGET_AR := true
 lint: lint-format lint-scripts ## Format, script linters, clippy with warnings denied, and import layers
 	$(CARGO) clippy --workspace --all-targets --locked --target "$$(scripts/toolchain.sh)" -- $(DENY_WARNINGS)
-	$(CARGO) clippy --workspace --test cluster --test mixed --test scale --locked --target "$$(scripts/toolchain.sh)" -- $(DENY_WARNINGS)
+	$(CARGO) clippy --workspace --test cluster --test mixed --test notify --test scale --locked --target "$$(scripts/toolchain.sh)" -- $(DENY_WARNINGS)
 
 lint-scripts: $(LINT_VENV)/installed ## Run ruff, mypy and ShellCheck on scripts that are not in scripts/lint/exempt.txt
 	PATH="$(CURDIR)/$(LINT_VENV)/bin:$$PATH" scripts/lint_scripts.py

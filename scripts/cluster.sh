@@ -62,7 +62,8 @@ programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != ingress ] ||
     programs+=(age:age curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
-[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs curl:curl ipset:ipset)
+[ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs curl:curl ipset:ipset
+    wg-quick:wireguard-tools wireguard-go:wireguard-go)
 scripts/toolchain.sh "${programs[@]}" >/dev/null
 
 # find_program VARIABLE NAME PACKAGE: prints the path of a program that Debian lacks, from the variable, the PATH or conda-forge.
@@ -77,10 +78,15 @@ find_program() {
     realpath "$path"
 }
 
+if [ "$kind" = k3s ]; then
+    HEPTO_HELM=$(find_program HEPTO_HELM helm kubernetes-helm)
+    kubectl=$(find_program HEPTO_KUBECTL kubectl kubernetes-client)
+    export HEPTO_HELM PATH=$PATH:${kubectl%/*}
+fi
+
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
-    HEPTO_HELM=$(find_program HEPTO_HELM helm kubernetes-helm)
     # The tests run in another working directory.
     for variable in HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED; do
         [ -n "${!variable:-}" ] || continue
@@ -92,9 +98,9 @@ if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
         tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
         HEPTO_APP_IMAGES=$built/app-images:${HEPTO_APP_IMAGES:-}
     fi
-    export HEPTO_GITEA HEPTO_HELM HEPTO_APP_IMAGES
+    export HEPTO_GITEA HEPTO_APP_IMAGES
 elif [ "$kind" = k3s ]; then
-    skipped=(volume_guide_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
+    skipped=(monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
     say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"
 fi
 

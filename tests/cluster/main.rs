@@ -4,6 +4,7 @@
 //! A cluster takes a minute to start, so each test runs many checks on one cluster. All checks run
 //! and are reported, and the test fails at the end if any of them failed.
 
+mod admin;
 mod apps;
 mod certificates;
 mod check;
@@ -23,6 +24,7 @@ mod lifecycle;
 mod masters;
 mod masters_change;
 mod masters_reset;
+mod monitoring;
 mod moved;
 mod network;
 mod node;
@@ -38,6 +40,7 @@ mod replication;
 mod report;
 mod revocation;
 mod rollback;
+mod rollout;
 mod server_settings;
 mod shared_host;
 mod small;
@@ -111,6 +114,20 @@ fn a_master_and_an_agent() {
 fn one_address_server_and_homes_behind_cgnat() {
     isolated_for(TEST_TIMEOUT, || {
         Report::new("A one-address server and two homes behind CGNAT").run(one_address::check);
+    });
+}
+
+#[test]
+fn administrators_with_a_master_behind_cgnat() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("Administrators with a master behind CGNAT").run(admin::behind_cgnat);
+    });
+}
+
+#[test]
+fn administrators_with_a_master_offline() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("Administrators with a master offline").run(admin::three_masters);
     });
 }
 
@@ -283,6 +300,13 @@ fn volume_of_the_local_path_provisioner() {
 }
 
 #[test]
+fn volume_pull_with_gitea() {
+    isolated_for(2 * TEST_TIMEOUT, || {
+        Report::new("A pulled copy rebuilds Gitea").run(replication::pull::check);
+    });
+}
+
+#[test]
 fn volume_guide_with_gitea() {
     isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("The volume guide with Gitea and PostgreSQL").run(replication::guide::check);
@@ -301,6 +325,13 @@ fn volume_incidents_with_gitea() {
 fn whole_applications_survive() {
     isolated_for(survival::TIMEOUT, || {
         Report::new("Whole applications survive").run(survival::check);
+    });
+}
+
+#[test]
+fn monitoring_with_gitea() {
+    isolated_for(3 * TEST_TIMEOUT, || {
+        Report::new("Notifications, cluster status and logs").run(monitoring::check);
     });
 }
 

@@ -34,6 +34,7 @@ mod metrics;
 mod migration;
 mod mtu;
 mod nat_mode;
+mod notifications;
 mod notify_socket;
 mod old_kernel;
 mod open_port;

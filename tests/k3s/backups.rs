@@ -3,6 +3,7 @@
 mod access;
 mod application;
 mod browse;
+mod cluster_status;
 mod disaster;
 mod failover;
 mod faults;
@@ -12,6 +13,7 @@ mod lifecycle;
 mod objects;
 mod operations;
 mod protection;
+mod remote;
 mod restore;
 mod scope;
 mod selection;

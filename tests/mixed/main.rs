@@ -5,6 +5,7 @@
 #[allow(dead_code, reason = "tests/k3s uses the rest")]
 mod application;
 mod cluster;
+mod cluster_status;
 #[path = "../k3s/backups/fixture.rs"]
 #[allow(dead_code, reason = "tests/k3s uses the rest")]
 mod fixture;

@@ -21,6 +21,7 @@ mod http_server;
 mod inventory;
 mod isolate;
 mod lab;
+mod laptop;
 mod miniupnpd;
 mod mirror;
 mod node;
@@ -42,6 +43,7 @@ mod status;
 mod transactions;
 mod volume;
 mod wait;
+mod webhook;
 
 pub use advertisement::advertise_prefix;
 pub use capture::{Capture, Datagram};
@@ -57,6 +59,7 @@ pub use http_server::{HttpRequest, self_signed_tls, serve_http, tls_config, writ
 pub use inventory::Inventory;
 pub use isolate::{directory, isolated, isolated_for};
 pub use lab::{Lab, NodeSpec, net};
+pub use laptop::Laptop;
 pub use miniupnpd::Miniupnpd;
 pub use mirror::{Fault, Identity, Mirror, Request};
 pub use node::{Memory, Node, replace_file};
@@ -79,3 +82,4 @@ pub use status::{find_by, start_mesh, wait_for_mesh};
 pub use transactions::{Transaction, Transactions};
 pub use volume::local_path_volume;
 pub use wait::{TIMEOUT, ensure, scale_timeout, until, within};
+pub use webhook::Webhook;

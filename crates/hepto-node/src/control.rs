@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hepto_base::process::Process;
+use hepto_cluster_status::ClusterStatus;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::MasterSnapshot;
 use hepto_mesh::core::Enforcement;
@@ -41,6 +42,10 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Request {
     /// Returns the status report.
     Status,
+    /// Like `Status`, and updates the summary that other nodes receive.
+    Summarize,
+    /// Queries all nodes.
+    ClusterStatus,
     /// Lists the peers.
     Peers,
     /// Stops the node. The connection stays open until the process exits.
@@ -60,6 +65,8 @@ pub enum Request {
     Nodes,
     /// Submits statements signed with the operator key, each in base64.
     Statements(Vec<String>),
+    /// Lists, changes or tests the notification targets.
+    Notify(hepto_notify::Command),
 }
 
 /// The membership state that an operator's command needs before it signs a statement.
@@ -93,6 +100,8 @@ pub struct MembershipState {
 pub enum Response {
     /// Response to `Status`.
     Status(Box<Status>),
+    /// Response to `ClusterStatus`.
+    ClusterStatus(Box<ClusterStatus>),
     /// Response to `Peers`.
     Peers(Vec<PeerStatus>),
     /// Response to `Stop` and to every later request.
@@ -107,6 +116,8 @@ pub enum Response {
     /// Response to `Recover`: the cluster reset has started.
     #[serde(rename = "recovers")]
     Recovering,
+    /// Response to `Notify`.
+    Notify(hepto_notify::NotifyReport),
     /// Response to `Nodes`.
     Nodes(Box<MembershipState>),
     /// Response to `Statements`: the number of them that the node now holds.
@@ -378,6 +389,14 @@ impl Client {
     pub fn status(&mut self) -> anyhow::Result<Status> {
         match self.request(Request::Status)? {
             Response::Status(status) => Ok(*status),
+            response => Err(response.unexpected()),
+        }
+    }
+
+    /// Requests the status of the whole cluster.
+    pub fn cluster_status(&mut self) -> anyhow::Result<ClusterStatus> {
+        match self.request(Request::ClusterStatus)? {
+            Response::ClusterStatus(status) => Ok(*status),
             response => Err(response.unexpected()),
         }
     }

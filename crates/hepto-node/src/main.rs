@@ -12,6 +12,7 @@
 mod kernel_version;
 mod parallel;
 mod path_probe;
+mod secret_patterns;
 
 // Logging, stored state and status reports.
 mod log;

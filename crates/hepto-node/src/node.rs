@@ -5,7 +5,9 @@
 //! the host's namespaces, and the components exchange plain data. [`event_loop`] connects them, and
 //! [`core`] makes its decisions.
 
+pub mod admin;
 mod anchor_addresses;
+mod cluster_status;
 mod core;
 mod ddns;
 pub mod egress;
@@ -15,6 +17,7 @@ mod homes;
 mod host;
 mod ingress;
 mod limits;
+pub mod log_service;
 mod mesh_view;
 mod missing_on_host;
 pub mod new_masters;
@@ -143,6 +146,7 @@ pub async fn run(config: Config, successor: Successor, inherited: Inherited) -> 
             probation::record_failure(&config.run_directory(), error);
         }
     })?;
+    crate::log::copy::open(state.run_directory());
     let has_earlier_run = earlier_run_exists(&config, &state);
     let mut components = Components::default();
     let result = match Setup::new(&config, &state, successor, &process.manager) {
@@ -169,6 +173,7 @@ pub async fn run(config: Config, successor: Successor, inherited: Inherited) -> 
         let marked = state::mark_moved(&config);
         failures.extend(marked.err().map(|error| error.to_string()));
     }
+    crate::log::copy::close();
     // Leftovers are found through the run directory, so it is removed last.
     if failures.is_empty() {
         failures.extend(state.release().err().map(|error| error.to_string()));
@@ -257,6 +262,7 @@ impl Components {
         let entry = network.netns();
         let port = PortMapping::start(config, &setup.identity, directory, entry.clone());
         let requests = &*self.requests.insert(start_requests(config, entry.clone())?);
+        log_service::serve(config, requests);
         self.volumes = start_volumes(config, entry.clone(), requests)?;
         let master_snapshots = MasterSnapshots::start(config, entry.clone(), requests)?;
         let parts = Parts {

@@ -70,9 +70,28 @@ pub const IMAGE_KEEP: Rule = rule("keep_images", Masters, 4 << 20, 30);
 /// Reads a blob of an image. That list restricts the callers further.
 pub const IMAGE_READ: Rule = rule("read_image_blob", Members, 1024, 30);
 
+/// Streams the node's log, or that of its k3s.
+pub const LOG_READ: Rule = rule("read_log", Masters, 1024, 10);
+
+/// Returns the state of a node's k3s, and may request another release.
+pub const K3S_UPGRADE: Rule = rule("upgrade_k3s", Masters, 1024, 20);
+
+/// Delivers or requests a node's summary for the cluster status.
+pub const SUMMARY_EXCHANGE: Rule = rule("exchange_summary", Members, 513 << 10, 20);
+
 /// A datagram with the state of an ingress node.
 pub const INGRESS_ANNOUNCE: Rule = rule("announce", Members, MAX_DATAGRAM_BYTES, 0);
 /// A datagram that requests a check of a public address.
 pub const INGRESS_CHECK: Rule = rule("request", Members, MAX_DATAGRAM_BYTES, 0);
 /// A datagram with the result of a check.
 pub const INGRESS_CHECK_RESULT: Rule = rule("response", Members, MAX_DATAGRAM_BYTES, 0);
+
+/// Merges the administrator list. An agent accepts it only from masters, and a master verifies it.
+pub const ADMIN_EXCHANGE: Rule = rule("exchange_administrators", Members, 256 << 10, 10);
+/// Forwards an administrator's TLS stream. The grant restricts the callers to its gateways.
+pub const ADMIN_FORWARD: Rule = rule("forward_administrator", Members, 1024, 5);
+
+/// Replicates notification targets and alerts. The receiver ignores nodes that are not senders.
+pub const NOTIFY_PUSH: Rule = rule("push_notifications", Members, 4 << 20, 30);
+/// Sends a test message to a target.
+pub const NOTIFY_TEST: Rule = rule("test_notification", Masters, 1024, 70);

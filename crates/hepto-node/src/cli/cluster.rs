@@ -11,6 +11,10 @@ use crate::operator::describe;
 /// Subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Show every node, application and site, with their problems
+    Status(super::cluster_status::ClusterStatusArgs),
+    /// Upgrade k3s on one node at a time, while the applications stay healthy
+    Upgrade(super::upgrade::UpgradeArgs),
     /// Admit only invited or accepted nodes
     Lock(DecisionArgs),
     /// Admit any node that has the overlay key
@@ -22,6 +26,8 @@ pub enum ClusterCommand {
 /// Runs the subcommand.
 pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ClusterCommand::Upgrade(args) => super::upgrade::run(&args),
+        ClusterCommand::Status(args) => super::cluster_status::run(args),
         ClusterCommand::Lock(args) => run_decision(&args, |membership, sequence| {
             let cluster = &membership.list.cluster;
             Ok(Decision {

@@ -33,7 +33,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Inspect and troubleshoot",
         &[
-            "status", "page", "peers", "ping", "mtu", "wait", "exec", "diagnose",
+            "status", "page", "notify", "logs", "peers", "ping", "mtu", "wait", "exec", "diagnose",
         ],
     ),
     (
@@ -43,6 +43,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     (
         "Administer Kubernetes",
         &[
+            "admin",
             "kubectl",
             "kubeconfig",
             "snapshot",
@@ -95,9 +96,10 @@ mod tests {
         let help = with_grouped_commands(root.clone())
             .render_help()
             .to_string();
-        let entries = help.lines().filter_map(|line| line.strip_prefix("  "));
+        let commands = help.lines().take_while(|line| *line != "Options:");
+        let entries = commands.filter_map(|line| line.strip_prefix("  "));
         let names = entries.filter_map(|entry| entry.split(' ').next());
-        let mut listed: Vec<&str> = names.filter(|name| !name.starts_with('-')).collect();
+        let mut listed: Vec<&str> = names.collect();
         expected.sort_unstable();
         listed.sort_unstable();
         assert_eq!(listed, expected, "{help}");

@@ -1,6 +1,8 @@
 //! The command line: argument parsing, and dispatch to one module per command.
 
+mod admin;
 mod cluster;
+mod cluster_status;
 mod config;
 mod create;
 mod demo;
@@ -16,12 +18,14 @@ mod k3s;
 mod keys;
 mod kubeconfig;
 mod kubectl;
+mod logs;
 mod manual;
 mod master_snapshot;
 mod membership;
 mod mtu;
 mod new_node;
 mod node;
+mod notify;
 mod opt_in;
 mod page;
 mod pause;
@@ -30,6 +34,7 @@ mod preflight;
 mod recover;
 mod reload;
 mod reload_guard;
+mod remote;
 mod restore;
 mod rotate;
 mod run;
@@ -41,6 +46,7 @@ mod takeover;
 #[cfg(test)]
 mod tests;
 mod uninstall;
+mod upgrade;
 mod volume;
 mod wait;
 
@@ -60,6 +66,9 @@ use crate::node_selection::Target;
 #[derive(Debug, Parser)]
 #[command(name = "hepto-node", version, propagate_version = true)]
 struct Cli {
+    /// Run the command on a master, with a kubeconfig from `admin add` (or set HEPTO_REMOTE)
+    #[arg(long, value_name = "FILE")]
+    remote: Option<std::path::PathBuf>,
     #[command(subcommand)]
     command: Command,
 }
@@ -100,6 +109,9 @@ enum Command {
     /// Publish websites with HTTPS, and check that visitors reach them
     #[command(subcommand)]
     Ingress(ingress::IngressCommand),
+    /// Get a message when a home is offline or a problem lasts
+    #[command(subcommand)]
+    Notify(notify::NotifyCommand),
     /// Show the node's status, its problems and their fixes
     Status(status::StatusArgs),
     /// Print the URL of the node's status page, and serve the page if necessary
@@ -122,10 +134,15 @@ enum Command {
     Cluster(cluster::ClusterCommand),
     /// Wait until the mesh, k3s or the whole node is ready
     Wait(wait::WaitArgs),
+    /// Print the log of a node or of its k3s, with secrets removed (any node, on a master)
+    Logs(logs::LogsArgs),
     /// Collect a diagnostic report, with secrets removed
     Diagnose(diagnose::DiagnoseArgs),
     /// Run a command in the node's namespaces
     Exec(exec::ExecArgs),
+    /// Give a laptop personal access to the cluster, or revoke it (on a master)
+    #[command(subcommand)]
+    Admin(admin::AdminCommand),
     /// Run kubectl against the cluster (on a master)
     Kubectl(kubectl::KubectlArgs),
     /// Print an admin kubeconfig for another computer, such as your laptop (on a master)
@@ -191,7 +208,9 @@ fn print_report(
     if json {
         return print_json(report);
     }
-    Ok(print(text().as_bytes())?)
+    // Reports quote other nodes and pods.
+    let lines = Vec::from_iter(text().split('\n').map(hepto_base::plain_text));
+    Ok(print(lines.join("\n").as_bytes())?)
 }
 
 fn print_json(report: &impl Serialize) -> anyhow::Result<()> {
@@ -225,7 +244,7 @@ fn confirmed(
     no_terminal: impl Fn() -> Diagnostic,
 ) -> anyhow::Result<bool> {
     let input = io::stdin();
-    if !input.is_terminal() {
+    if !remote::has_terminal() {
         return Err(no_terminal().into());
     }
     eprint!("{prompt}");
@@ -257,7 +276,34 @@ fn accepts_outage(warning: &str, node: &str, yes: bool) -> anyhow::Result<bool> 
 pub fn main() -> ExitCode {
     let matches = help::with_grouped_commands(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    let result = match cli.command {
+    let result = match (remote::Remote::select(&matches), cli.command) {
+        (Ok(None), command) => run_locally(command),
+        (Ok(Some(remote)), Command::Admin(admin::AdminCommand::Add(args))) => {
+            admin::add(&args, Some(&remote))
+        }
+        (Ok(Some(remote)), Command::Volume(volume::VolumeCommand::Export(args))) => {
+            volume::export(&args, Some(&remote))
+        }
+        (Ok(Some(remote)), _) => remote.run(&mut io::stdout()),
+        (Err(error), _) => Err(error),
+    };
+    match result {
+        Ok(code) => code,
+        Err(error) => {
+            if let Some(remote::Failed(code)) = error.downcast_ref() {
+                return (*code).into();
+            }
+            eprintln!("error: {error:#}");
+            error
+                .downcast_ref::<Diagnostic>()
+                .map_or(Exit::Failed, Diagnostic::exit)
+                .into()
+        }
+    }
+}
+
+fn run_locally(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
         Command::Run(args) => run::run(args),
         Command::Config(command) => config::run(command),
         Command::Keys(command) => keys::run(command),
@@ -270,6 +316,7 @@ pub fn main() -> ExitCode {
         Command::Restore(args) => restore::run(args),
         Command::Recover(args) => recover::run(args),
         Command::Volume(command) => volume::run(command),
+        Command::Notify(command) => notify::run(command),
         Command::Ingress(command) => ingress::run(command),
         Command::Status(args) => status::status(args),
         Command::Page(args) => page::run(args),
@@ -281,7 +328,9 @@ pub fn main() -> ExitCode {
         Command::Sign(args) => sign::run(args),
         Command::Cluster(command) => cluster::run(command),
         Command::Diagnose(args) => diagnose::run(args),
+        Command::Logs(args) => logs::run(args),
         Command::Exec(args) => exec::run(args),
+        Command::Admin(command) => admin::run(command),
         Command::Kubectl(args) => kubectl::run(args),
         Command::Kubeconfig(args) => kubeconfig::run(&args),
         Command::Reload(args) => reload::run(args),
@@ -300,15 +349,5 @@ pub fn main() -> ExitCode {
         Command::Init => exec::init(),
         Command::Guard(args) => reload_guard::run(args),
         Command::VolumeWorker => Ok(hepto_volume::worker_main()),
-    };
-    match result {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            error
-                .downcast_ref::<Diagnostic>()
-                .map_or(Exit::Failed, Diagnostic::exit)
-                .into()
-        }
     }
 }

@@ -53,13 +53,15 @@ mod tests {
     }
 
     /// The schemas of the config file and of every `--json` output.
-    fn all() -> [(&'static str, Schema); 17] {
+    fn all() -> [(&'static str, Schema); 19] {
         [
+            ("cluster-status", output::<hepto_cluster_status::ClusterStatus>()),
             ("config", config()),
             ("config-check", output::<CheckReport>()),
             ("config-diff", output::<hepto_config::Comparison>()),
             ("config-show", output::<hepto_config::EffectiveConfig>()),
             ("ingress-status", output::<IngressReport>()),
+            ("notify-list", output::<hepto_notify::NotifyReport>()),
             ("mtu", output::<crate::path_mtu::PathMtuSurvey>()),
             ("node-list", output::<crate::status::NodeList>()),
             ("peers", output::<Vec<crate::status::PeerStatus>>()),

@@ -285,6 +285,11 @@ impl Core {
         self.peers.members().filter_map(digest).collect()
     }
 
+    /// Whether another node has a live session.
+    pub fn is_live(&self, name: &NodeName) -> bool {
+        self.live.contains(name)
+    }
+
     /// Names and WireGuard keys of all other nodes.
     pub fn members(&self) -> impl Iterator<Item = (&NodeName, [u8; 32])> {
         let members = self.peers.members();

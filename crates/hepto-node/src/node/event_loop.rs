@@ -1,12 +1,14 @@
 //! The event loop of a running node. It receives all events and dispatches them to the components,
 //! through [`Core`] where a decision is needed. [`periodic_jobs`] lists the periodic jobs.
 
+mod admin;
 mod ddns;
 mod ingress;
 mod join_addresses;
 mod kubernetes;
 mod membership_state;
 mod mesh;
+mod notifications;
 mod pauses;
 mod periodic_jobs;
 mod problems;
@@ -36,9 +38,11 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
+use self::notifications::Notifications;
 use self::pauses::Pauses;
 use self::periodic_jobs::{Job, Schedule};
 use super::anchor_addresses::{Resolved, Resolver};
+use super::cluster_status;
 use super::core::{Action, Core};
 use super::ddns::Ddns;
 use super::egress::EgressProbe;
@@ -130,6 +134,10 @@ pub(super) struct EventLoop<'a> {
     egress: EgressProbe,
     ddns: Option<Ddns>,
     ingress: IngressService,
+    /// `None` without the firewall.
+    admin: Option<hepto_admin::Service>,
+    cluster_status: Arc<cluster_status::Service>,
+    notifications: Notifications,
     conflicts: Conflicts,
     key_file: KeyFile,
     mesh_view: MeshViewPublisher,
@@ -167,6 +175,8 @@ impl<'a> EventLoop<'a> {
         let Setup { config, state, .. } = setup;
         let directory = state.run_directory();
         let changed = parts.tunnel.changed();
+        let cluster_status =
+            cluster_status::Service::start(config, parts.network.netns(), parts.requests, control);
         let core = Core::new(
             &config.node.name,
             config.cluster.masters.clone(),
@@ -191,6 +201,8 @@ impl<'a> EventLoop<'a> {
             egress: EgressProbe::new(parts.network.netns()),
             ddns: Ddns::new(config, parts.network.netns()),
             ingress: IngressService::new(config, parts.network.netns(), parts.requests.clone()),
+            admin: super::admin::start(config, parts.network.netns(), parts.requests),
+            notifications: Notifications::new(setup, &parts),
             conflicts: Conflicts::new(&settings::network(config, setup.attempt).uplink),
             key_file: KeyFile::default(),
             path_metrics: PathMetricsWindow::new(Instant::now()),
@@ -203,6 +215,7 @@ impl<'a> EventLoop<'a> {
                 .and_then(|event| async_fd::watch(event, Interest::READABLE))
                 .map_err(setup_error)?,
             schedule: Schedule::new(Instant::now().into()),
+            cluster_status,
             process,
             setup,
             parts,
@@ -405,6 +418,8 @@ impl<'a> EventLoop<'a> {
             Job::AddressConflicts => self.poll_address_conflicts(),
             Job::Ddns => self.poll_ddns(),
             Job::Ingress => self.poll_ingress(),
+            Job::Admin => self.poll_admin(),
+            Job::Notifications => self.poll_notifications(),
             Job::History => self.record_history(),
             Job::SuppressedLogs => log::log_suppressed_counts(),
         }
@@ -417,6 +432,10 @@ impl<'a> EventLoop<'a> {
         let failures = [
             ("hepto-kube", parts.workload.has_kube_failed()),
             ("hepto-volume", have_volumes_failed),
+            (
+                "hepto-admin",
+                self.admin.iter().any(hepto_admin::Service::has_failed),
+            ),
             ("hepto-rpc", parts.requests.has_failed()),
         ];
         self.watchdog

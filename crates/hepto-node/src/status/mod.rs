@@ -186,7 +186,8 @@ impl Status {
 /// Formats indented lines, with `label` in front of the first.
 fn section(label: &str, lines: impl IntoIterator<Item: std::fmt::Display>) -> String {
     let rows = iter::once(label).chain(iter::repeat("")).zip(lines);
-    let rows = rows.map(|(label, line)| format!("  {label:8} {line}\n"));
+    let rows =
+        rows.map(|(label, line)| hepto_base::plain_text(&format!("  {label:8} {line}")) + "\n");
     rows.collect()
 }
 

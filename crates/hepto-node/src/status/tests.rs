@@ -235,3 +235,11 @@ pub(crate) fn sample() -> Status {
         )],
     }
 }
+
+#[test]
+fn quoted_text_cannot_add_lines_or_terminal_escapes() {
+    assert_eq!(
+        section("problem", ["a\r\nb\x1b[2J"]),
+        "  problem  a  b\u{fffd}[2J\n"
+    );
+}

@@ -41,6 +41,10 @@ pub(super) enum Job {
     Ddns,
     /// Exchange ingress checks, and keep the cluster's DNS names current.
     Ingress,
+    /// On a sender, raise and deliver alerts.
+    Notifications,
+    /// Update the administrators' tunnels.
+    Admin,
     /// Sample the node's state for the status history.
     History,
     /// Log how many lines the log's rate limit has suppressed.
@@ -49,7 +53,7 @@ pub(super) enum Job {
 
 /// Each job with its initial delay and its interval, in seconds. A job without an interval runs
 /// once. Jobs that are due together run in this order.
-const JOBS: [(Job, u64, Option<u64>); 16] = [
+const JOBS: [(Job, u64, Option<u64>); 18] = [
     // First, because later jobs read which nodes are live.
     (Job::Sessions, 0, Some(1)),
     (Job::EndProbation, PROBATION_PERIOD.as_secs(), None),
@@ -65,6 +69,8 @@ const JOBS: [(Job, u64, Option<u64>); 16] = [
     (Job::AddressConflicts, 0, Some(1)),
     (Job::Ddns, 0, Some(2)),
     (Job::Ingress, 0, Some(1)),
+    (Job::Admin, 0, Some(1)),
+    (Job::Notifications, 0, Some(1)),
     (Job::History, 60, Some(60)),
     (Job::SuppressedLogs, 0, Some(1)),
 ];

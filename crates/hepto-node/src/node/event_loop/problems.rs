@@ -61,6 +61,9 @@ impl EventLoop<'_> {
         problems.extend(self.key_file.problem());
         problems.extend(self.ddns.iter().flat_map(|ddns| ddns.problems()));
         problems.extend(self.ingress_problems());
+        problems.extend(self.notifications.service.problems());
+        problems.extend(self.admin.iter().flat_map(hepto_admin::Service::problems));
+        problems.extend(self.cluster_status.problems());
         problems.extend(self.server_settings_problem());
         problems.extend(self.parts.workload.problems(config));
         problems.extend(self.memory_pressure.problem());

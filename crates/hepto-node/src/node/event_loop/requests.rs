@@ -12,7 +12,10 @@ impl EventLoop<'_> {
     pub(super) fn on_request(&mut self, pending: PendingRequest) {
         let (config, workload) = (self.setup.config, &mut self.parts.workload);
         match pending.request {
-            Request::Pause => self.pauses.pause(workload, config, pending.responder),
+            Request::Pause => {
+                self.pauses.pause(workload, config, pending.responder);
+                self.cluster_status.clone().announce();
+            }
             Request::Resume => {
                 let result = workload.resume(config);
                 if result.is_ok() {
@@ -21,6 +24,14 @@ impl EventLoop<'_> {
                 pending.respond(result.map(|()| Response::Resumed));
             }
             Request::MasterSnapshot => self.parts.master_snapshots.request(pending.responder),
+            Request::ClusterStatus => {
+                let service = self.cluster_status.clone();
+                tokio::spawn(async move {
+                    let status = service.query().await.map(Box::new);
+                    let response = status.map_or(Response::Stopping, Response::ClusterStatus);
+                    pending.respond(Ok(response));
+                });
+            }
             Request::Recover => {
                 let result = workload.recover(config, &self.core.other_masters());
                 pending.respond(result.map(|()| Response::Recovering));
@@ -47,8 +58,17 @@ impl EventLoop<'_> {
 
     pub(super) async fn respond(&self, pending: PendingRequest, report: &Report) {
         let response = match pending.request {
+            Request::Notify(ref command) => {
+                return self.run_notify_command(command.clone(), pending, report);
+            }
             Request::Peers => Response::Peers(self.peer_statuses(report)),
             Request::Nodes => Response::Nodes(Box::new(self.membership_state(&report.core))),
+            Request::Summarize => {
+                let status = self.status(report, &Default::default());
+                let (config, kube) = (self.setup.config, self.parts.workload.kube());
+                (self.cluster_status).observe(config, &status, &report.core, kube);
+                Response::Status(Box::new(status))
+            }
             // Only `Status` remains: other requests are handled without a mesh report.
             _ => {
                 // Counters that the kernel does not provide are omitted.
