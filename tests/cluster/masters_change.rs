@@ -151,7 +151,7 @@ fn add_fifth_node(cluster: &mut Cluster, home: &Arc<Home>) -> Result<(), String>
 
 /// Sets the masters on all nodes and reloads them in the given order. Waits until the cluster has
 /// exactly these masters.
-pub fn change_masters(
+fn change_masters(
     cluster: &Cluster,
     masters: &[&str],
     reload_order: &[usize],
@@ -194,9 +194,7 @@ pub fn change_masters(
     })?;
     let took = start.elapsed().as_secs_f64();
     cluster.wait_for_ready_status();
-    if !pod_states.is_empty() {
-        assert_undisturbed(cluster, pod_states)?;
-    }
+    assert_undisturbed(cluster, pod_states)?;
     check_same_cluster(&cluster.nodes[..1], &before)?;
     Ok(format!("after {took:.1} s"))
 }

@@ -3,18 +3,17 @@
 use std::fs;
 use std::time::Instant;
 
-use hepto_tests::Node;
+use hepto_tests::{Node, ensure, isolated_for};
 
 use crate::check::{retry, seconds_since, wait_for};
 use crate::cluster::{Cluster, check_same_cluster, cluster_id, ready_nodes};
 use crate::ingress::takeover::snapshots;
-use crate::masters_change::change_masters;
 use crate::node::{
-    data_dir, generate_operator_key, restore_master, run_with_config, set_config, stop,
+    data_dir, generate_operator_key, restore_master, run_cli, run_with_config, set_masters, stop,
     take_master_snapshot, wait_for_master_snapshot_copies, wait_for_state,
 };
 use crate::report::Report;
-use crate::{TIMEOUT, pods};
+use crate::{TEST_TIMEOUT, TIMEOUT, pods};
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 const AGENT: &str = "ceres";
@@ -42,16 +41,6 @@ pub fn check(report: &mut Report) {
     report.check(
         "two of three homes are offline: the third recovers on command, and the others rejoin when they return",
         || recover_alone(&cluster),
-    );
-    report.check(
-        "a single master on etcd takes a snapshot only after a change",
-        || {
-            let master = cluster.master();
-            set_config(master, "snapshot", "every", "\"6h\"")?;
-            change_masters(&cluster, &["mars"], &[0, 1, 2, 3], &[])?;
-            snapshots::stay_idle(master)?;
-            snapshots::follow_change(master, master)
-        },
     );
     cluster.stop(report);
 }
@@ -190,4 +179,35 @@ fn recover_alone(cluster: &Cluster) -> Result<String, String> {
         (written - recovered).as_secs_f64(),
         back.elapsed().as_secs_f64()
     ))
+}
+
+#[test]
+fn single_master_on_etcd_takes_a_snapshot_only_after_a_change() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("A single master on etcd").run(|report| {
+            let recipient = generate_operator_key();
+            let mut cluster =
+                Cluster::with_masters(&MASTERS, &MASTERS, |spec| spec.with("snapshot", &recipient));
+            cluster.nodes.iter_mut().for_each(Node::start);
+            cluster.master().wait_for_log("k3s is joining", TIMEOUT);
+            report.check("the other masters stop before they join", || {
+                cluster.nodes.split_off(1).iter_mut().try_for_each(stop)?;
+                wait_for_state(cluster.master(), "ready");
+                set_masters(&cluster.nodes, &MASTERS[..1]);
+                run_cli(cluster.master(), &["reload", "--wait"])?;
+                let has_etcd = data_dir(cluster.master())
+                    .join("server/db/etcd/member")
+                    .exists();
+                ensure(has_etcd, "the master has no etcd").map(|()| String::new())
+            });
+            let master = cluster.master();
+            report.check("a snapshot causes no other", || {
+                snapshots::stay_idle(master)
+            });
+            report.check("a change causes one", || {
+                snapshots::follow_change(master, master)
+            });
+            cluster.stop(report);
+        });
+    });
 }

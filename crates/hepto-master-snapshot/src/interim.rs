@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant, SystemTime};
 
-use hepto_k3s::datastore;
+use hepto_k3s::{datastore, ha};
 use hepto_mesh::core::Saved;
 
 use crate::create::Job;
@@ -66,8 +66,9 @@ impl Changes {
     /// Reads what was written to the datastore and the peer store since the last poll.
     pub fn poll(&mut self, job: &Job, now: Instant) {
         self.next_poll = now + POLL_INTERVAL;
-        let since = self.revision;
-        match datastore::changes::poll(&job.directory, since, &mut |key| self.record(key, now)) {
+        let (since, has_etcd) = (self.revision, ha::has_etcd(&job.directory));
+        let report = &mut |key: &str| self.record(key, now);
+        match datastore::changes::poll(&job.directory, has_etcd, since, report) {
             Ok(revision) => self.revision = Some(revision),
             Err(error) => tracing::debug!(%error, "cannot read the datastore's changes"),
         }

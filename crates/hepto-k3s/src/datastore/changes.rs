@@ -37,8 +37,13 @@ const MANAGED_SUBRESOURCE: u64 = 8;
 ///
 /// # Errors
 /// k3s is stopped, or its datastore is unavailable.
-pub fn poll(directory: &Path, since: Option<i64>, report: &mut dyn FnMut(&str)) -> io::Result<i64> {
-    if crate::ha::has_etcd(directory) {
+pub fn poll(
+    directory: &Path,
+    has_etcd: bool,
+    since: Option<i64>,
+    report: &mut dyn FnMut(&str),
+) -> io::Result<i64> {
+    if has_etcd {
         return etcd::watch(directory, since, report);
     }
     let path = super::path(directory);

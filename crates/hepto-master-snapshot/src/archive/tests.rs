@@ -1,6 +1,7 @@
 //! Round trips, and rejection of corrupted and forged archives.
 
 use std::fs::{self, Permissions};
+use std::io::Write;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 use flate2::Compression;

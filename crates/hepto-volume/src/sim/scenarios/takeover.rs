@@ -234,8 +234,9 @@ fn old_machine_uploads_its_last_writes_under_another_name() {
         let snapshot = world.api.data.clone();
         world.sides[MARS] = 1;
         world.run(20 * SECOND);
+        let live = world.machines[MARS].disk(volume_ids()[0]).live.clone();
         let late =
-            &BTreeSet::from_iter(writes(&world, 0)) - &backed_up(&world, SnapshotKind::Regular);
+            &BTreeSet::from_iter(live.unwrap().writes) - &backed_up(&world, SnapshotKind::Regular);
         assert!(!late.is_empty());
         let old = &mut world.machines[MARS];
         let (saved, data) = (
