@@ -158,7 +158,7 @@ fn rebuild(mut cluster: Cluster) {
         journal(&cluster.directory(DATA)).check_contains(&acknowledged),
         Ok(())
     );
-    cluster.run("restore wiki");
+    cluster.run("restore wiki --yes");
     assert_eq!(
         fs::read(cluster.directory("wiki/pages").join("home")).expect("a file"),
         b"text"
