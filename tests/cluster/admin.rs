@@ -46,6 +46,7 @@ pub fn behind_cgnat(report: &mut Report) {
             other => panic!("there is no scenario {other}"),
         }
     }
+    drop([alice, bob, carol]);
     cluster.stop(report);
 }
 
@@ -79,6 +80,7 @@ pub fn three_masters(report: &mut Report) {
         cluster.reconnect(mars);
         removal::only_one_returns(&cluster, "mars", &alice, &bob)
     });
+    drop([alice, bob]);
     cluster.stop(report);
 }
 

@@ -131,3 +131,13 @@ impl Laptop {
         self.try_shell(script).success()
     }
 }
+
+impl Drop for Laptop {
+    fn drop(&mut self) {
+        // wireguard-go exits when its interface is deleted.
+        let _ = self.try_shell(
+            "for link in $(wg show interfaces); do ip link delete $link; done
+            while pgrep --ns $$ --nslist net -x wireguard-go; do sleep 0.1; done",
+        );
+    }
+}

@@ -103,6 +103,9 @@ mod tests {
     fn keys_and_certificate_are_stable() {
         let authority = Authority::new("acides", "key");
         let certificate = BASE64_STANDARD.encode(authority.certificate());
-        assert_eq!(authority.mac(&certificate), "PINNED");
+        assert_eq!(
+            authority.mac(&certificate),
+            "+MuKJ68XcDUJLABCpL0kIJRUal1tlJaMYFAzXLAc/s0="
+        );
     }
 }

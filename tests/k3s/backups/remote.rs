@@ -53,6 +53,36 @@ fn laptop_runs_commands_until_it_is_removed() {
     });
 }
 
+#[test]
+#[ignore = "starts three masters and drops packets: make test-slow"]
+fn gateway_selects_a_working_master() {
+    isolated_for(TEST_TIMEOUT, || {
+        let mut cluster = Cluster::start_with(&["mars", "venus", "pluto", "ceres"], |mut spec| {
+            spec.masters = ["mars", "pluto", "ceres"].map(str::to_owned).into();
+            spec
+        });
+        let alice = Laptop::new(&cluster.lab, 8);
+        alice.enroll(cluster.master(), &["alice", GATEWAY]);
+        let wait_for_command_on = |master: &Node| {
+            let count = || master.log().matches("administrator alice").count();
+            let before = count();
+            until(TIMEOUT, master.name(), || {
+                alice.run(&["admin", "list"]).code == 0 && count() > before
+            });
+        };
+        wait_for_command_on(cluster.master());
+        cluster.lab.internet.cut(cluster.master().home()).unwrap();
+        wait_for_command_on(cluster.node("pluto"));
+        cluster.lab.internet.heal(cluster.master().home()).unwrap();
+        cluster.node_mut("venus").crash();
+        cluster.restart("venus");
+        wait_for_command_on(cluster.master());
+        cluster.master().run(&["pause", "--yes"]).success();
+        wait_for_command_on(cluster.node("pluto"));
+        cluster.stop();
+    });
+}
+
 fn has_thread(node: &Node) -> bool {
     let threads = fs::read_dir(format!("/proc/{}/task", node.pid())).expect("the threads");
     let mut names = threads
