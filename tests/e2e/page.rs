@@ -107,6 +107,12 @@ fn page_shows_peers_and_diagnostics_in_the_browser_language() {
             !body.contains(&english_fix),
             "the fix is not translated: {body}"
         );
+        within(TIMEOUT, "the cluster page has the peer's problem", || {
+            let request = "GET /cluster?lang=fr HTTP/1.1\r\nHost: localhost\r\n\r\n";
+            let (_, body) = browse(mars, &address, request)?;
+            let is_translated = !body.contains(&english_fix);
+            hepto_tests::ensure(body.contains("Signalé par venus") && is_translated, body)
+        });
         let (head, body) = get("en", "evil.example:9586").expect("a response");
         assert!(head.starts_with("HTTP/1.1 421 "), "{head}");
         assert!(!body.contains("venus"), "{body}");

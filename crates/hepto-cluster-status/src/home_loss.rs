@@ -77,7 +77,14 @@ impl Loss<'_> {
             node.reports(|summary| summary.has_snapshot)
                 || master.reports(|summary| summary.snapshot_on.contains(&node.name))
         });
-        Some(match holders.min_by_key(|node| !node.is_ready()) {
+        // An ingress node has a public address, so it can replace the master as an anchor too.
+        let rank = |node: &Node| {
+            (
+                !node.is_ready(),
+                !node.reports(|summary| summary.ingress_standby),
+            )
+        };
+        Some(match holders.min_by_key(|node| rank(node)) {
             Some(holder) => diagnostic!(W_LOSS_OUTAGE::takeover, node = holder.name),
             None => diagnostic!(E_LOSS_DATA::master),
         })

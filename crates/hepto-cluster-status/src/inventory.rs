@@ -29,6 +29,7 @@ pub struct Application {
     /// Its name.
     pub namespace: String,
     /// The nodes of its pods and volumes; without any, the last known ones.
+    #[schemars(with = "Vec<String>")]
     pub nodes: BTreeSet<String>,
     /// The number of its pods, except those of Jobs and DaemonSets.
     pub pods: u64,
@@ -65,6 +66,7 @@ pub struct Site {
     /// Its application.
     pub namespace: String,
     /// The nodes of that application.
+    #[schemars(with = "Vec<String>")]
     pub nodes: BTreeSet<String>,
     /// Seconds for which one of its Services has had no ready pod; `null` if all have one.
     pub down_s: Option<u64>,

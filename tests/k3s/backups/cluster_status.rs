@@ -25,9 +25,9 @@ fn has_backup(status: &Value) -> bool {
 }
 
 #[test]
-fn last_known_state_outlives_the_master_and_a_reload() {
+fn last_known_state_outlives_the_master_and_a_crash() {
     isolated_for(TEST_TIMEOUT, || {
-        let cluster = Cluster::start();
+        let mut cluster = Cluster::start();
         cluster.deploy_on("mars", &json!({}), &["data"]);
         let (master, agent) = (cluster.master(), cluster.node("venus"));
         let status = wait_for(master, "the volume can fail over", |status| {
@@ -48,7 +48,9 @@ fn last_known_state_outlives_the_master_and_a_reload() {
             },
         );
         cluster.lab.internet.cut(master.home()).expect("disconnect");
-        agent.reload();
+        cluster.node_mut("venus").crash();
+        cluster.restart("venus");
+        let (master, agent) = (cluster.master(), cluster.node("venus"));
         let status = wait_for(agent, "the other agent responds", |status| {
             status["nodes"][1]["state"] == "online"
         });
