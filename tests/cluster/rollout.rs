@@ -13,7 +13,7 @@ use crate::check::{seconds_since, time_until, verdict, wait_for};
 use crate::cluster::{Cluster, next_k3s, this_k3s};
 use crate::lifecycle::assert_undisturbed;
 use crate::node::{
-    generate_operator_key, k3s_pid, k3s_pids, wait_for_diagnostic, wait_for_new_k3s,
+    generate_operator_key, k3s_pid, k3s_pids, set_config, wait_for_diagnostic, wait_for_new_k3s,
 };
 use crate::objects::kubectl;
 use crate::report::Report;
@@ -60,10 +60,12 @@ fn check(report: &mut Report) {
     let mut cluster = Cluster::with_layout(&layout, |_, spec| spec.with("snapshot", &recipient));
     let old = release(&this_k3s(), 101);
     let [broken, new] = [102, 103].map(|build| release(&next_k3s(), build));
-    let mirror = Mirror::for_nodes(&cluster.nodes, &old);
+    let mirror = Mirror::for_nodes(&cluster.lab, &cluster.nodes, &old);
     mirror.publish(&old, &fs::read(this_k3s()).expect("read k3s"));
     mirror.publish(&new, &fs::read(next_k3s()).expect("read k3s"));
     mirror.publish(&broken, b"#!/bin/sh\nexit 3\n");
+    let disable = r#"["--disable=traefik,servicelb,metrics-server"]"#;
+    set_config(cluster.master(), "k3s", "args", disable).expect("edit the config");
     cluster.start(report);
     let master = cluster.master();
     let pod = |node: &Node| {
@@ -93,6 +95,7 @@ fn check(report: &mut Report) {
         || failed_workload(&cluster, &old),
     );
     report.check("a second command completes the upgrade", || {
+        cluster.wait_until_ready();
         let output = run_cli(master, &arguments(&new))?;
         ensure(output.ends_with("complete"), output)?;
         let (expected, found) = (version(&next_k3s())?, versions(master)?);

@@ -24,7 +24,7 @@ fn start(names: &[&str], masters: usize) -> (Lab, Vec<Node>) {
         }
         lab.node(&lab.home(number), spec.with("snapshot", &recipient))
     }));
-    let mirror = Mirror::for_nodes(&nodes, OLD);
+    let mirror = Mirror::for_nodes(&lab, &nodes, OLD);
     for version in [OLD, NEW] {
         let mut program = fs::read(stand_in(PROGRAM)).expect("the stand-in");
         program.extend(format!("\nk3s={version}").bytes());

@@ -14,7 +14,7 @@ use rcgen::{
 };
 use rustls::ServerConfig;
 
-use crate::{HttpRequest, Node, enter, serve_http, tls_config, write_response};
+use crate::{HttpRequest, Lab, Node, enter, serve_http, tls_config, write_response};
 
 /// A fault to inject into a response.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,12 +137,13 @@ impl Mirror {
         );
     }
 
-    /// Serves on the host of home 1, and makes `nodes` download `version` instead of `k3s.binary`.
+    /// Serves on the host of a new home 9, and makes `nodes` download `version` instead of `k3s.binary`.
     #[must_use]
-    pub fn for_nodes(nodes: &[Node], version: &str) -> Mirror {
-        let listener = enter(nodes[0].home().space(), || {
-            TcpListener::bind("192.168.77.1:0")
-        });
+    pub fn for_nodes(lab: &Lab, nodes: &[Node], version: &str) -> Mirror {
+        let home = lab.home(9);
+        let listener = enter(home.space(), || TcpListener::bind("192.168.77.9:0"));
+        // Like the mirror, it lasts until the test process exits.
+        std::mem::forget(home);
         let mirror = Mirror::start(listener, Identity::Valid);
         let (url, ca_file) = (&mirror.url, crate::directory().join("mirror.pem"));
         std::fs::write(&ca_file, &mirror.authority).expect("write the certificate");

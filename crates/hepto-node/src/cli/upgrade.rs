@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// For a snapshot on a slow disk, and for an API server whose upgrade times out and is rolled back.
 const MASTER_TIMEOUT: Duration = Duration::from_secs(1800);
 /// The node to roll back may be offline. The masters keep waiting after the command has exited.
-const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(120);
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Arguments of `cluster upgrade`.
 #[derive(Debug, Args)]
@@ -115,7 +115,10 @@ async fn follow(cluster: &Cluster) -> anyhow::Result<ExitCode> {
     loop {
         let (line, is_final) = match cluster.load().await {
             Ok((Some(rollout), _)) => {
-                let line = format!("{}: {}", rollout.version, rollout.message);
+                let mut line = format!("{}: {}", rollout.version, rollout.message);
+                if rollout.is_aborted() && rollout.step.is_some() {
+                    line += "; stopping, with a rollback where needed and safe";
+                }
                 let is_overdue = line == printed && since.elapsed() > ROLLBACK_TIMEOUT;
                 let is_final =
                     rollout.phase != Phase::Running && (rollout.step.is_none() || is_overdue);
