@@ -49,8 +49,8 @@ def start_smtp() -> list[str]:
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.load_cert_chain("tls.crt", "tls.key")
 
-    def authenticate(*arguments: Any) -> Any:
-        return smtp.AuthResult(success=tuple(arguments[-1]) == (b"me@example.org", PASSWORD.encode()), handled=False)
+    def authenticate(*arguments: object) -> object:
+        return smtp.AuthResult(success=arguments[-1] == (b"me@example.org", PASSWORD.encode()), handled=False)
 
     login = {"authenticator": authenticate, "auth_required": True}
     ports: dict[int, dict[str, Any]] = {
@@ -74,9 +74,10 @@ def start_ntfy() -> list[str]:
 
 
 def start_synapse() -> list[str]:
+    listener = {"port": 8448, "bind_addresses": [HOST], "type": "http", "tls": True, "resources": [{"names": ["client"]}]}
     config = {
         "server_name": "lab.test",
-        "listeners": [{"port": 8448, "bind_addresses": [HOST], "type": "http", "tls": True, "resources": [{"names": ["client"]}]}],
+        "listeners": [listener],
         "tls_certificate_path": "tls.crt",
         "tls_private_key_path": "tls.key",
         "database": {"name": "sqlite3", "args": {"database": "synapse.db"}},

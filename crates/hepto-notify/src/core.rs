@@ -55,7 +55,8 @@ pub struct Notifier {
     /// Counts the changes of the replicated state.
     generation: u64,
     retry_changes: u64,
-    started_at: u64,
+    /// When this node started, or last lacked an Internet connection.
+    connected_at: u64,
     downtimes: conditions::Downtimes,
     debouncer: Debouncer,
     peers: BTreeMap<String, replication::Peer>,
@@ -79,7 +80,7 @@ impl Notifier {
 
     /// Continues from the stored state. A former master drops it.
     pub(crate) fn restore(&mut self, state: State, now: u64) {
-        self.started_at = now;
+        self.connected_at = now;
         if self.is_master(&self.name) || state.settings.agents.contains_key(&self.name) {
             self.state = state;
         } else if state.settings.version > 0 {
@@ -129,7 +130,7 @@ impl Notifier {
         }
         if self.has_probe_failed {
             // This home is the one that is offline, so its observations are void.
-            self.debouncer = Debouncer::default();
+            (self.debouncer, self.connected_at) = (Debouncer::default(), now);
         } else if self
             .debouncer
             .update(alerts, &conditions, &self.inputs, now)

@@ -39,6 +39,9 @@ const REMINDER: Delay = Delay {
 };
 /// A problem that disappears for fewer seconds, as in a crash loop, counts as continuous.
 const MAX_GAP: u64 = 120;
+/// The nodes of one home lose and regain their sessions within this many seconds. Waiting for the
+/// others keeps their alerts in step.
+const SETTLING_TIME: u64 = 60;
 const FLAPPING_EPISODES: u8 = 3;
 
 /// An uninterrupted observation.
@@ -49,9 +52,13 @@ struct Timer {
     seen_at: u64,
 }
 
-/// This sender's timers, by key.
+/// This sender's timers.
 #[derive(Default)]
-pub struct Debouncer(BTreeMap<String, Timer>);
+pub struct Debouncer {
+    timers: BTreeMap<String, Timer>,
+    /// The number of offline nodes, and when it last changed.
+    outages: (usize, u64),
+}
 
 impl Debouncer {
     /// Applies the changes that are due, and returns whether there were any.
@@ -63,6 +70,7 @@ impl Debouncer {
         now: u64,
     ) -> bool {
         let (mut changes, mut is_due) = (Vec::new(), false);
+        let margin = self.settling_margin(conditions, now);
         let mut observe = |key: &String, node: &String, problem: &Problem, is_present| {
             let old = alerts.0.get(key);
             let revision = old.map_or(0, |old| old.revision);
@@ -80,7 +88,7 @@ impl Debouncer {
                 (Phase::Resolved, _) => (lasted, ONLINE),
                 _ => (lasted, OFFLINE),
             };
-            is_due |= elapsed >= delay.due;
+            is_due |= elapsed >= delay.due + margin;
             if elapsed >= delay.early {
                 let alert = Alert {
                     revision: revision.saturating_add(1),
@@ -106,7 +114,7 @@ impl Debouncer {
                 observe(key, &alert.node, &resolution, false);
             }
         }
-        self.0
+        self.timers
             .retain(|key, timer| now <= timer.seen_at + if is_outage(key) { 0 } else { MAX_GAP });
         let due = changes.into_iter().filter(|_| is_due);
         due.fold(false, |has_changed, (key, alert)| {
@@ -114,11 +122,24 @@ impl Debouncer {
         })
     }
 
+    /// Returns the seconds to add to each delay, because a node has just gone or returned.
+    fn settling_margin(&mut self, conditions: &Conditions, now: u64) -> u64 {
+        let count = conditions
+            .present
+            .keys()
+            .filter(|key| is_outage(key))
+            .count();
+        if count != self.outages.0 {
+            self.outages = (count, now);
+        }
+        SETTLING_TIME * u64::from(now < self.outages.1 + SETTLING_TIME)
+    }
+
     /// Returns for how many seconds `state` has been observed.
     fn measure(&mut self, key: &str, state: (u64, bool), now: u64) -> u64 {
-        let running = self.0.get(key).filter(|timer| timer.state == state);
+        let running = self.timers.get(key).filter(|timer| timer.state == state);
         let since = running.map_or(now, |timer| timer.since);
-        self.0.insert(
+        self.timers.insert(
             key.into(),
             Timer {
                 state,

@@ -3,13 +3,13 @@
 use hepto_base::Backoff;
 use serde::{Deserialize, Serialize};
 
-use super::alerts::{HOUR, Phase};
+use super::alerts::{Alert, HOUR, Phase, is_outage};
 use super::{Action, Notifier};
 use crate::message::{Message, sanitize};
 use crate::settings::{HEARTBEAT, Target};
 
-/// Seconds after a start in which the other senders report what they have delivered.
-const STARTUP_DELAY: u64 = 60;
+/// Seconds after a start or an outage in which the other senders report their deliveries.
+const SYNC_DELAY: u64 = 60;
 /// Seconds that each online sender has for a delivery before the next one tries.
 const FAILOVER_DELAY: u64 = 90;
 const HEARTBEAT_INTERVAL: u64 = 600;
@@ -56,17 +56,13 @@ pub struct Retry {
 
 impl Notifier {
     pub(super) fn deliver(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let senders = self.senders();
-        let predecessors = senders
-            .iter()
-            .filter(|name| **name < self.name && self.inputs.is_online(name));
-        let delay = predecessors.count() as u64 * FAILOVER_DELAY;
         for target in &self.state.settings.targets {
             let (name, mut pending) = (&target.name, Vec::new());
             let mut is_due = now >= self.next_heartbeat_at;
             if name != HEARTBEAT {
                 pending = self.state.alerts.pending(name);
-                is_due = now >= self.started_at + STARTUP_DELAY + delay
+                let delay = self.rank(&pending) * FAILOVER_DELAY;
+                is_due = now >= self.connected_at + SYNC_DELAY + delay
                     && pending.iter().any(|(_, alert)| alert.age(now) >= delay);
                 if pending.is_empty() {
                     self.state.retries.remove(name);
@@ -95,6 +91,23 @@ impl Notifier {
                 }));
             }
         }
+    }
+
+    /// Returns how many online senders try before this one. Those in a home with an outage come
+    /// last: they may lose their connection before they confirm a delivery.
+    fn rank(&self, pending: &[(&String, &Alert)]) -> u64 {
+        let home = |name: &str| self.inputs.node(name).map(|node| node.home.clone());
+        let is_unstable = |name: &str| {
+            let mut keys = pending.iter().map(|(key, _)| key.as_str());
+            keys.any(|key| is_outage(key) && home(key) == home(name))
+        };
+        let (own, mut senders) = (
+            (is_unstable(&self.name), self.name.as_str()),
+            self.senders(),
+        );
+        senders
+            .retain(|name| self.inputs.is_online(name) && (is_unstable(name), name.as_str()) < own);
+        senders.len() as u64
     }
 
     /// Reports the result of an [`Action::Deliver`].

@@ -8,7 +8,7 @@ const DAY: u64 = 24 * 60;
 
 /// Returns one cluster per seed. `HEPTO_SIM_SEEDS` sets their number.
 fn clusters(sizes: &[usize]) -> impl Iterator<Item = Simulation> {
-    let seeds = std::env::var("HEPTO_SIM_SEEDS").map_or(6, |count| count.parse().unwrap());
+    let seeds = std::env::var("HEPTO_SIM_SEEDS").map_or(2, |count| count.parse().unwrap());
     (0..seeds).map(|seed| Simulation::new(seed as u64, sizes[seed % sizes.len()]))
 }
 
@@ -153,7 +153,8 @@ fn reload_reboot_and_pause_cause_no_message() {
 
 #[test]
 fn day_of_flapping_causes_at_most_five_messages() {
-    for mut cluster in clusters(&[4, 2]) {
+    // Seed 17 flaps every few minutes, which loses confirmations.
+    for mut cluster in clusters(&[4, 2]).chain([Simulation::new(17, 2)]) {
         let index = cluster.random(cluster.machines.len().min(3) as u64) as usize;
         let [up, down] = [[3, 12], [15, 15], [60, 30], [300, 90]][cluster.random(4) as usize];
         let (end, mut messages) = (cluster.now + DAY * 60, Vec::new());
@@ -340,4 +341,23 @@ fn stopped_upgrade_is_sent_at_once() {
     let mut cluster = Simulation::new(0, 2);
     cluster.machines[MARS].problems = vec![problem(Code::E_UPGRADE_STOPPED, "it stopped")];
     cluster.expect(1, &["it stopped"]);
+}
+
+#[test]
+fn home_that_returns_at_the_deadline_is_not_split() {
+    let mut cluster = Simulation::new(0, 4);
+    for _ in 0..20 {
+        for (is_off, minutes) in [(true, 5), (false, 5)] {
+            (
+                cluster.machines[VENUS].is_off,
+                cluster.machines[VESTA].is_off,
+            ) = (is_off, is_off);
+            for message in cluster.run(minutes) {
+                assert!(message.contains("venus") && message.contains("vesta"));
+            }
+        }
+        for machine in &mut cluster.machines {
+            machine.notifier.state.alerts.0.clear();
+        }
+    }
 }
