@@ -27,6 +27,12 @@ const ROWS: [(&str, &str, Scenario); 7] = [
     ),
     ("logs", "only the master reads another node's logs", logs),
     (
+        "offline",
+        "the master's outage is one message that names Gitea",
+        offline,
+    ),
+    ("return", "its return is one message", reconnect),
+    (
         "crash",
         "a crashing workload and its site are one message",
         crash,
@@ -36,12 +42,6 @@ const ROWS: [(&str, &str, Scenario); 7] = [
         "a pause of the master and a reload cause no message",
         pause,
     ),
-    (
-        "offline",
-        "the master's outage is one message that names Gitea",
-        offline,
-    ),
-    ("return", "its return is one message", reconnect),
     ("quiet", "no other message follows", |_, webhook| {
         expect_none(webhook, 4 * MINUTE)
     }),
