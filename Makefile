@@ -63,6 +63,7 @@ test-scripts: toolchain ## Test the setup, install and download scripts, with st
 	scripts/as-root.sh python3 -B -m unittest discover --start-directory tests/scripts
 
 sim: toolchain ## Simulate clusters from random seeds until one fails; TIME=10m limits the time after 2 minutes for volumes, SEED=… repeats a seed
+	HEPTO_SIM_SEEDS=40 $(CARGO) test --workspace --locked --lib -- simulation::scenarios::
 	HEPTO_SIM_TIME=2m HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --lib -- sim::chaos:: --nocapture
 	HEPTO_SIM_TIME="$(TIME)" HEPTO_SIM_SEED="$(SEED)" $(CARGO) test --workspace --locked --test sim -- churn:: forged_statements:: outage:: model::membership --nocapture
 

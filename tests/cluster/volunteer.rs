@@ -1,4 +1,4 @@
-//! A volunteer with access to a single namespace, set up as in docs/guide/administer.md.
+//! A volunteer with access to a single namespace, by a ServiceAccount token on port 6443.
 
 use std::fs;
 use std::process::Command;
