@@ -271,7 +271,7 @@ fn inherit_volumes(config: &Config) -> Result<(), Diagnostic> {
             && cluster.trim() == config.cluster.name.as_str()
             && let Err(error) = hepto_volume::inherit_volumes(&old, &config.node_directory())
         {
-            return Err(diagnostic!(W_TAKEOVER_VOLUMES, path = old.display(), error));
+            return Err(diagnostic!(E_TAKEOVER_VOLUMES, path = old.display(), error));
         }
     }
     Ok(())

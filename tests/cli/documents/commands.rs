@@ -79,6 +79,7 @@ fn fill_in(word: &str) -> String {
         "COMMAND" => "status".into(),
         "SHELL" => "bash".into(),
         "--CHART-chart" => "--traefik-chart".into(),
+        "VERSION" => "v1.36.5+k3s1".into(),
         "TIME" => "1m".into(),
         "N" | "PORT" => "3".into(),
         "ADDRESS" => "192.0.2.1".into(),

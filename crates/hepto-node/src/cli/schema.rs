@@ -55,7 +55,10 @@ mod tests {
     /// The schemas of the config file and of every `--json` output.
     fn all() -> [(&'static str, Schema); 19] {
         [
-            ("cluster-status", output::<hepto_cluster_status::ClusterStatus>()),
+            (
+                "cluster-status",
+                output::<hepto_cluster_status::ClusterStatus>(),
+            ),
             ("config", config()),
             ("config-check", output::<CheckReport>()),
             ("config-diff", output::<hepto_config::Comparison>()),
