@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use hepto_tests::{Lab, Mirror, Node, Outcome, assert_contains, isolated_for, stand_in, until};
+use hepto_tests::{
+    Lab, Mirror, Node, Outcome, assert_contains, ensure, isolated_for, stand_in, until, within,
+};
 
 use crate::k3s_node::generate_operator_key;
 use crate::{
@@ -34,7 +36,18 @@ fn start(names: &[&str], masters: usize) -> (Lab, Vec<Node>) {
         add_setting(master, "k3s", "cluster_upgrades = true");
     }
     start_all(&mut nodes);
+    wait_for_plan(&nodes[masters - 1]);
     (lab, nodes)
+}
+
+/// Waits until the master reaches all nodes, which takes a moment after a start or a reload.
+fn wait_for_plan(master: &Node) {
+    within(TIMEOUT, "all nodes are available", || {
+        let plan = master.run(&["cluster", "upgrade", "--k3s", NEW]);
+        let is_waiting =
+            plan.text.contains("wait for it") || plan.text.contains("upgrade hepto-node");
+        ensure(plan.code == 2 && !is_waiting, &plan.text)
+    });
 }
 
 fn upgrade(node: &Node, version: &str) -> Outcome {
@@ -55,7 +68,7 @@ fn upgrade_follows_the_owners_decisions() {
         let (mars, venus) = (&nodes[0], &nodes[1]);
         let (pod, starts) = (start_pod(venus), || [mars, venus].map(start_count));
         upgrade(venus, NEW).assert_fails(&["[E-UPGRADE-COMMAND]"]);
-        upgrade(mars, "v1.38.0+k3s1").assert_fails(&["[E-UPGRADE-REFUSED]"]);
+        upgrade(mars, "v1.38.0+k3s1").assert_fails(&["[E-UPGRADE-REFUSED]", OLD]);
         mars.run(&["cluster", "upgrade", "--k3s", NEW])
             .assert(2, &["k3s opt-in", "--yes"]);
 
@@ -67,9 +80,11 @@ fn upgrade_follows_the_owners_decisions() {
             mars.problem("E-UPGRADE-STOPPED").is_none()
         });
 
+        wait_for_plan(mars);
         upgrade(mars, NEW).assert(0, &[".age", "[W-UPGRADE-PENDING]"]);
         assert_eq!(starts(), [2, 1]);
         venus.run(&["k3s", "opt-in"]).success();
+        wait_for_plan(mars);
         upgrade(mars, NEW).assert(0, &["complete"]);
 
         // Neither the config's old version and digest nor an opt-out causes a downgrade.
@@ -89,10 +104,7 @@ fn three_masters_upgrade_through_changes_of_leader() {
     isolated_for(10 * TIMEOUT, || {
         let (_lab, nodes) = start(&TRIO, 3);
         let expected = Vec::from_iter(nodes.iter().map(|node| start_count(node) + 1));
-        until(TIMEOUT, "the plan is accepted", || {
-            nodes[1].run(&["cluster", "upgrade", "--k3s", NEW]).code == 2
-        });
-        upgrade(&nodes[1], NEW).assert(0, &["complete"]);
+        upgrade(&nodes[2], NEW).assert(0, &["complete"]);
         assert_eq!(Vec::from_iter(nodes.iter().map(start_count)), expected);
         nodes.into_iter().for_each(stop_node);
     });

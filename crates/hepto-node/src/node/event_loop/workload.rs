@@ -23,6 +23,9 @@ impl EventLoop<'_> {
             Step::SandboxLost => workload.remove_lost_sandbox().await,
             Step::Paused(failures) => self.pauses.on_paused(&failures),
         }
+        // `cluster upgrade` must not refuse a node that `status` already shows as ready.
+        let workload = &mut self.parts.workload;
+        workload.sync_cluster_upgrade(config, self.parts.requests);
         Ok(())
     }
 

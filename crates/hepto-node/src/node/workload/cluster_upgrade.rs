@@ -20,7 +20,7 @@ pub(super) struct ClusterUpgrade {
 
 impl Workload {
     /// Installs the release that a master has requested, and runs a master's controller. Call it
-    /// every second.
+    /// every second, and after each step.
     pub fn sync_cluster_upgrade(&mut self, config: &Config, requests: &hepto_rpc::Service) {
         let mut upgrade = self
             .cluster_upgrade
