@@ -152,19 +152,17 @@ fn translations_have_the_same_code_blocks() {
 }
 
 #[test]
-fn monitoring_guide_explains_every_alert() {
+fn reference_explains_every_alert() {
     let rules = read(&root().join("dist/prometheus/hepto.rules.yaml"));
     let alerts: Vec<&str> = rules
         .lines()
         .filter_map(|line| line.trim().strip_prefix("- alert: "))
         .collect();
     assert!(alerts.len() > 5, "{alerts:?}");
-    for guide in ["monitoring.md", "surveiller.fr.md"] {
-        let text = read(&root().join("docs/guide").join(guide));
-        let rows = text
-            .lines()
-            .filter_map(|line| line.strip_prefix("| `Hepto")?.split('`').next());
-        let explained: Vec<String> = rows.map(|name| format!("Hepto{name}")).collect();
-        assert_eq!(explained, alerts, "{guide}");
-    }
+    let text = read(&root().join("docs/reference/alerts.md"));
+    let rows = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("| `Hepto")?.split('`').next());
+    let explained: Vec<String> = rows.map(|name| format!("Hepto{name}")).collect();
+    assert_eq!(explained, alerts);
 }

@@ -100,7 +100,7 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
         );
     }
     eprintln!(
-        "next: make sure that the old machine never starts it again; then hepto-node run --config {}",
+        "next: make sure that the old machine never starts it again; then enable its systemd unit, or run hepto-node run --config {}",
         secret_file::quote(&args.config)
     );
     Ok(ExitCode::SUCCESS)
