@@ -22,6 +22,8 @@
 #                                   charts of the first two, from `helm pull`;
 #                                   HEPTO_INGRESS_ROWS and HEPTO_TAKEOVER_ROWS select scenarios (see ingress.rs and
 #                                   ingress/takeover.rs in tests/cluster)
+#   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh soak
+#                                   Gitea under random faults; see tests/cluster/soak/README.md
 #   HEPTO_K3S=... scripts/cluster.sh images
 #                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail
@@ -31,10 +33,12 @@ say() { echo "cluster: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
 kind=${1:-}
+target=test-$kind
+[ "$kind" != soak ] || target=soak
 case $kind in
-k3s | apps | ingress | images)
+k3s | apps | ingress | soak | images)
     page=target/cluster-test-$kind.md
-    [ -n "${HEPTO_K3S:-}" ] || fail "HEPTO_K3S names no program; try: HEPTO_K3S=/usr/local/bin/k3s make test-$kind"
+    [ -n "${HEPTO_K3S:-}" ] || fail "HEPTO_K3S names no program; try: HEPTO_K3S=/usr/local/bin/k3s make $target"
     [ -x "$HEPTO_K3S" ] || fail "HEPTO_K3S=$HEPTO_K3S is not a program; install k3s there, executable"
     HEPTO_K3S=$(realpath "$HEPTO_K3S")
     HEPTO_K3S_NEXT=${HEPTO_K3S_NEXT:-}
@@ -42,9 +46,9 @@ k3s | apps | ingress | images)
         fail "HEPTO_K3S_NEXT=$HEPTO_K3S_NEXT is not a program; put the next release's k3s there, executable"
     [ -d "${HEPTO_K3S_IMAGES:-/}" ] || fail "HEPTO_K3S_IMAGES=$HEPTO_K3S_IMAGES is not a folder of image archives"
     ;;
-*) fail "usage: scripts/cluster.sh k3s|apps|ingress|images" ;;
+*) fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|images" ;;
 esac
-if [ "$kind" = ingress ]; then
+if [[ $kind =~ ingress|soak ]]; then
     [ -n "${HEPTO_K3S_IMAGES:-}" ] ||
         fail "HEPTO_K3S_IMAGES is not set; point it to a directory with the image archives of k3s, Traefik and cert-manager"
     [ -d "${HEPTO_CHARTS:-}" ] ||
@@ -52,15 +56,39 @@ if [ "$kind" = ingress ]; then
     # The tests run in another working directory.
     HEPTO_K3S_IMAGES=$(realpath "$HEPTO_K3S_IMAGES") HEPTO_CHARTS=$(realpath "$HEPTO_CHARTS")
 fi
-[ "$(id -u)" = 0 ] || fail "it builds network namespaces and needs root; try: sudo -E make test-$kind"
+[ "$(id -u)" = 0 ] || fail "it builds network namespaces and needs root; try: sudo -E make $target"
 
 built=$PWD/target/cluster
 mkdir -p "$built"
+images=$built
+
+# Makes the paths in these variables absolute, because the tests run in another working directory.
+resolve_paths() {
+    for variable; do
+        [ -n "${!variable:-}" ] || continue
+        [ -e "${!variable}" ] || fail "$variable=${!variable} does not exist; check the path"
+        export "$variable=$(realpath "${!variable}")"
+    done
+}
+
+soak() { PYTHONPATH=tests/cluster python3 -B -m soak "$@"; }
+
+if [ "$kind" = soak ]; then
+    resolve_paths HEPTO_NODE HEPTO_RELEASED
+    SEED=${SEED:-$RANDOM}
+    HEPTO_SOAK_OUTPUT=$PWD/target/soak/$(date -u +%Y%m%dT%H%M%S)-seed-$SEED-masters-${MASTERS:-1}
+    export SEED HEPTO_SOAK_OUTPUT
+    soak plan
+    # A run needs its images until the end, and another one may start meanwhile.
+    images=$(mktemp -d -p "$built")
+    trap 'rm -rf "$images"' EXIT
+fi
 
 # Programs and their Debian packages. k3s brings its own containerd, runc and CNI plugins.
 programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
-[ "$kind" != ingress ] ||
+[ "$kind" != soak ] || programs+=(pg_ctlcluster:postgresql git:git mke2fs:e2fsprogs)
+[[ ! $kind =~ ingress|soak ]] ||
     programs+=(age:age curl:curl knotd:knot knsupdate:knot-dnsutils unbound:unbound pebble:pebble miniupnpd:miniupnpd-nftables)
 [ "$kind" != k3s ] || programs+=(pg_ctlcluster:postgresql sqlite3:sqlite3 restic:restic age:age git:git chattr:e2fsprogs curl:curl ipset:ipset
     wg-quick:wireguard-tools wireguard-go:wireguard-go)
@@ -87,12 +115,7 @@ fi
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
-    # The tests run in another working directory.
-    for variable in HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED; do
-        [ -n "${!variable:-}" ] || continue
-        [ -e "${!variable}" ] || fail "$variable=${!variable} does not exist; check the path"
-        export "$variable=$(realpath "${!variable}")"
-    done
+    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED
     if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
         mkdir -p "$built/app-images"
         tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
@@ -100,7 +123,7 @@ if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     fi
     export HEPTO_GITEA HEPTO_APP_IMAGES
 elif [ "$kind" = k3s ]; then
-    skipped=(monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
+    skipped=(rollout::cluster_upgrade monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
     say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"
 fi
 
@@ -111,10 +134,23 @@ pause=$("$HEPTO_K3S" agent --help | sed -n 's/.*--pause-image .*default: "\([^"]
 say "building the test images"
 (
     cd tests/pod-image
-    CGO_ENABLED=0 go build -buildvcs=false -trimpath -ldflags "-s -w" -o "$built/pod" ./pod
-    go run ./archive -out "$built/images.tar" -program "$built/pod" -name /pod -command pause "$pause" hepto.test/pod:1
+    CGO_ENABLED=0 go build -buildvcs=false -trimpath -ldflags "-s -w" -o "$images/pod" ./pod
+    go run ./archive -out "$images/images.tar" -program "$images/pod" -name /pod -command pause "$pause" hepto.test/pod:1
 )
 [ "$kind" != images ] || exit 0
+if [ "$kind" = soak ]; then
+    HEPTO_HELM=$(find_program HEPTO_HELM helm kubernetes-helm)
+    HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
+    export HEPTO_HELM HEPTO_TEST_IMAGES=$images/images.tar HEPTO_APP_IMAGES=$images/app-images
+    mkdir -p "$HEPTO_APP_IMAGES" "$HEPTO_SOAK_OUTPUT"
+    tests/cluster/survival/images.sh "$HEPTO_GITEA" "$HEPTO_APP_IMAGES"
+    cargo build --workspace --bins --test cluster --locked
+    say "the progress is in $HEPTO_SOAK_OUTPUT/soak.log"
+    cargo test --workspace --locked --test cluster -- --ignored --exact soak --show-output >"$HEPTO_SOAK_OUTPUT/lab.log" ||
+        fail "the lab has failed; see soak.log and lab.log in $HEPTO_SOAK_OUTPUT"
+    soak check "$HEPTO_SOAK_OUTPUT/history.jsonl"
+    exit
+fi
 if [ "$kind" = k3s ] && [ -z "$HEPTO_K3S_NEXT" ]; then
     say "HEPTO_K3S_NEXT names no other version: the cluster is upgraded to a copy of the same with another digest"
     # Bytes after the sections of an ELF file are ignored.

@@ -3,7 +3,7 @@
 
 mod causes;
 mod charts;
-mod dns;
+pub mod dns;
 pub mod homes;
 mod https;
 pub mod maintenance;

@@ -121,6 +121,12 @@ impl Lan {
         }
     }
 
+    /// The network between the router and its machines.
+    #[must_use]
+    pub fn segment(&self) -> &Internet {
+        &self.segment
+    }
+
     /// The router's namespace.
     #[must_use]
     pub fn router(&self) -> &Namespaces {

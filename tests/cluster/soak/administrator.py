@@ -1,0 +1,104 @@
+"""Reacts only to notifications, and only with the commands that they name.
+
+As the notifications request, it also asks the owner whether a machine is back or destroyed.
+"""
+
+import json
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+from . import alerts
+from .alerts import Alert
+from .history import Recorder
+from .lab import NAMESPACE, WEBHOOK, Lab
+from .machine import Node
+from .processes import Result, StepError
+
+RETRY_INTERVAL = 30
+MAX_ATTEMPTS = 12
+# Until then, it waits for the other nodes. The short faults end earlier.
+ATTEMPTS_BEFORE_FORCE = 5
+NOTHING_TO_DO = ("is still reachable and has the data", "has no diverged data", "no operation is in progress")
+
+
+def run_command(recorder: Recorder, node: Node, arguments: str, repairs: str | None = None) -> Result:
+    """Runs and records a command. `repairs` is the offline node that it replaces."""
+    start = time.time()
+    result = node.machine.try_run(node.command(f"{arguments} --yes"))
+    recorder.record(
+        "command", start=start, node=node.name, command=arguments, repairs=repairs, code=result.code, text=result.text
+    )
+    return result
+
+
+class Administrator:
+    def __init__(self, lab: Lab, recorder: Recorder) -> None:
+        self.lab, self.recorder = lab, recorder
+        self.pending: list[Alert] = []
+        # Destroyed nodes whose notification has not been handled yet.
+        self.destroyed: set[str] = set()
+        self.flapping: set[str] = set()
+
+    def listen(self) -> None:
+        receive = self._receive
+
+        class Webhook(BaseHTTPRequestHandler):
+            def do_POST(self) -> None:
+                receive(json.loads(self.rfile.read(int(self.headers["Content-Length"])))["message"])
+                self.send_response_only(200)
+                self.send_header("Content-Length", "0")
+                self.end_headers()
+
+        threading.Thread(target=ThreadingHTTPServer(WEBHOOK, Webhook).serve_forever, daemon=True).start()
+
+    def _receive(self, message: str) -> None:
+        self.recorder.record("notification", text=message)
+        # The other repairs need a master.
+        self.pending += sorted(alerts.parse(message, NAMESPACE), key=lambda alert: "takeover" not in (alert.repair or ""))
+
+    def handle_alerts(self) -> None:
+        while self.pending:
+            alert = self.pending[0]
+            if alert.repair:
+                self._repair(alert.repair, alert.offline_node)
+            if alert.offline_node:
+                self.destroyed.discard(alert.offline_node)
+                if alert.is_flapping:
+                    self.flapping.add(alert.offline_node)
+            self.pending.pop(0)
+
+    def _repair(self, command: str, offline_node: str | None) -> None:
+        for attempt in range(1, MAX_ATTEMPTS + 1):
+            # No suitable node may be online.
+            with suppress(StepError):
+                result = self._attempt(command, offline_node)
+                if result is None or result.code == 0 or any(text in result.text for text in NOTHING_TO_DO):
+                    return
+                if attempt >= ATTEMPTS_BEFORE_FORCE and "pass --force" in result.text and offline_node in self.destroyed:
+                    command = command.removesuffix(" --force") + " --force"
+            time.sleep(RETRY_INTERVAL)
+
+    def _attempt(self, command: str, offline_node: str | None) -> Result | None:
+        if command.startswith("takeover"):
+            return self._take_over(command, offline_node) if offline_node and offline_node in self.destroyed else None
+        if any(node.name == offline_node for node in self.lab.online_nodes()):
+            return None
+        return run_command(self.recorder, self.lab.master(), command, offline_node)
+
+    def _take_over(self, command: str, name: str) -> Result:
+        # Always the same agent, so that a retry continues. The one behind CGNAT comes last.
+        agent = next(node for node in self.lab.nodes() if node.name != name)
+        if agent not in self.lab.online_nodes():
+            raise StepError(f"{agent.name} is offline")
+        master = Node(agent.machine, name)
+        with ThreadPoolExecutor() as pool:
+            takeover = pool.submit(run_command, self.recorder, agent, command, name)
+            while wait([takeover], timeout=1).not_done:
+                # k3s unpacks itself long before it imports images. The disk may be full.
+                if (master.directory / "rancher/data").exists():
+                    with suppress(OSError):
+                        master.install_images()
+        return takeover.result()

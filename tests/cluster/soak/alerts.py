@@ -1,0 +1,36 @@
+"""Reads notifications as an administrator does: which node is it about, and which repair does it name?"""
+
+import re
+from dataclasses import dataclass
+
+# Commands that only display something repair nothing. Of several repairs, a fix names the preferred one first.
+REPAIR = re.compile(r"`hepto-node ((?:takeover|volume (?:failover|discard|cancel|restore|move))\b[^`]*)`")
+
+
+@dataclass(frozen=True)
+class Alert:
+    # The node that is offline, if that is the problem.
+    offline_node: str | None
+    # The arguments of hepto-node.
+    repair: str | None
+    # The next occurrence is reported only after two hours.
+    is_flapping: bool
+
+
+def parse(message: str, namespace: str) -> list[Alert]:
+    alerts = []
+    for paragraph in message.split("\n\n"):
+        what, _, fix = paragraph.partition("\nFix: ")
+        if not fix:
+            continue
+        offline = re.search(r"(\S+) is offline", what) if "[W-NOTIFY-OFFLINE]" in fix else None
+        commands = REPAIR.findall(fix.replace("APPLICATION", namespace) if namespace in re.split(r"[ ,]", what) else fix)
+        repair = commands[0] if commands and is_complete(commands[0]) else None
+        alerts.append(Alert(offline[1] if offline else None, repair, "keeps recurring" in fix))
+    return alerts
+
+
+def is_complete(command: str) -> bool:
+    """A command with a placeholder, or without its operand, needs a decision that the message does not make."""
+    words = command.split()
+    return len(words) > 2 and not words[2].startswith("-") and not any(word.isupper() for word in words)

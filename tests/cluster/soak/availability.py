@@ -1,0 +1,84 @@
+"""The rules about outages: the site recovers in time, and `cluster status --check` agrees with the visitor."""
+
+from collections.abc import Callable, Iterator
+from itertools import groupby
+
+from .history import Event, clock, faults, select
+from .safety import STORES
+
+Interval = tuple[float, float]
+RECOVERY_TIMEOUT = 300
+# Longer than one request's timeout. Shorter outages only lower the availability.
+MIN_OUTAGE = 30
+# A master reports a site after two polls, a minute apart, and then sends its summary.
+STATUS_LAG = 150
+# These describe the past, and stay until somebody acts. They neither report an outage nor contradict a working site.
+AFTERMATH = {"W-VOLUME-DIVERGED"}
+
+
+def merge(intervals: list[Interval]) -> list[Interval]:
+    merged: list[Interval] = []
+    for start, end in sorted(intervals):
+        if merged and start <= merged[-1][1]:
+            merged[-1] = (merged[-1][0], max(merged[-1][1], end))
+        else:
+            merged.append((start, end))
+    return merged
+
+
+def contains(intervals: list[Interval], instant: float) -> bool:
+    return any(start <= instant <= end for start, end in intervals)
+
+
+def streaks(events: list[Event], predicate: Callable[[Event], bool]) -> list[list[Event]]:
+    return [list(group) for matches, group in groupby(events, predicate) if matches]
+
+
+def outages(events: list[Event]) -> list[Interval]:
+    """Returns when the visitor could not write to both stores. A successful read ends no outage."""
+    found: list[Interval] = []
+    for store in STORES:
+        requests = [event for event in events if event.get("store") == store and (event["type"] == "write" or not event["ok"])]
+        found += [(failed[0]["start"], failed[-1]["time"]) for failed in streaks(requests, lambda request: not request["ok"])]
+    return merge(found)
+
+
+def disturbances(events: list[Event]) -> list[Interval]:
+    """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns."""
+    commands = [command for command in select(events, "command", code=0) if not command["command"].startswith("volume discard")]
+    found = [(command["start"], command["time"]) for command in commands]
+    for fault in faults(events):
+        start, end = fault["time"], fault["end"]
+        repairs = [
+            command["time"] for command in commands if command["repairs"] in fault["nodes"] and start < command["time"] < end
+        ]
+        returns = [event["time"] for event in select(events, "replacement", home=fault["home"]) if start < event["time"] < end]
+        found += [(start, max(repairs, default=end)), (min(returns, default=end), end)]
+    return merge([(start, end + RECOVERY_TIMEOUT) for start, end in found])
+
+
+def check_recovery(events: list[Event]) -> Iterator[tuple[float, str]]:
+    allowed = disturbances(events)
+    for start, end in outages(events):
+        # A request that fails may have started just before the fault.
+        if end - start > MIN_OUTAGE and not any(first - MIN_OUTAGE <= start and end <= last for first, last in allowed):
+            yield start, f"the site is down until {clock(end)}, more than {RECOVERY_TIMEOUT} s after any fault or repair"
+
+
+def reports_health(status: Event) -> bool:
+    return bool(status["code"] == 0 or (status["code"] == 5 and status["problems"] and status["problems"].keys() <= AFTERMATH))
+
+
+def check_status(events: list[Event]) -> Iterator[tuple[float, str]]:
+    down, samples = outages(events), select(events, "status")
+    excused = down + disturbances(events) + [(fault["time"], fault["end"]) for fault in faults(events)]
+    for streak in streaks(samples, lambda status: reports_health(status) and contains(down, status["time"])):
+        if streak[-1]["time"] - streak[0]["time"] > STATUS_LAG:
+            yield streak[0]["time"], f"the status reports no outage until {clock(streak[-1]['time'])}, but the site is down"
+    for streak in streaks(samples, lambda status: not reports_health(status) and not contains(excused, status["time"])):
+        last = streak[-1]
+        if last["time"] - streak[0]["time"] > STATUS_LAG:
+            yield (
+                streak[0]["time"],
+                f"the site is up and all faults have ended, but --check exits with {last['code']}: {last['problems']}",
+            )

@@ -1,0 +1,77 @@
+"""Samples what the checker needs besides the visitor's requests."""
+
+import json
+import os
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from . import processes
+from .history import Recorder
+from .lab import Lab
+from .machine import Node
+from .processes import read
+
+# These grow with the application's data, or belong to k3s.
+NOT_STATE = {"rancher", "backups", "snapshots", "log", "kubelet", "hepto-node.log"}
+
+
+class Observers:
+    def __init__(self, lab: Lab, recorder: Recorder) -> None:
+        self.lab, self.recorder = lab, recorder
+        self.writers: list[str] | None = None
+        # The home that last ran the application alone.
+        self.primary = ""
+        self.status_count = 0
+
+    def sample_writers(self) -> None:
+        """Finds the homes in which the application can write, from the kernel's view of its processes."""
+        pids = [pid for pid in processes.pids() if read(f"/proc/{pid}/comm") in ("gitea\n", "postgres\n")]
+        cgroups = "".join(
+            read(f"/proc/{pid}/cgroup") for pid in pids if not processes.is_frozen(pid) and processes.mount_namespace(pid)
+        )
+        writers = [node.machine.home for node in self.lab.nodes() if node.owns_cgroup(cgroups)]
+        if writers != self.writers:
+            self.recorder.record("writers", homes=writers)
+        self.writers = writers
+        if len(writers) == 1:
+            self.primary = writers[0]
+
+    def sample_status(self) -> None:
+        """Queries the online nodes in turn."""
+        nodes = self.lab.online_nodes()
+        if not nodes:
+            return
+        self.status_count += 1
+        node = nodes[self.status_count % len(nodes)]
+        result = node.machine.try_run(node.command("cluster status --check --json"), timeout=60)
+        if "unrecognized subcommand" in result.stderr:
+            return  # The earlier release.
+        problems = {}
+        with suppress(json.JSONDecodeError):
+            status = json.loads(result.stdout)
+            for source in [status, *(member.get("summary") or {} for member in status.get("nodes", []))]:
+                problems.update({item["code"]: item["what"] for item in source.get("problems", []) if not item.get("hint")})
+        self.recorder.record("status", node=node.name, code=result.code, problems=problems)
+
+    def sample_resources(self) -> None:
+        self.recorder.record("load", per_core=round(os.getloadavg()[0] / (os.cpu_count() or 1), 1))
+        for node in self.lab.nodes():
+            # The process can exit at any point.
+            with suppress(OSError, KeyError):
+                if pid := node.supervisor():
+                    self.recorder.record("resources", node=node.name, pid=pid, **usage(node, pid))
+
+
+def usage(node: Node, pid: int) -> dict[str, int]:
+    status = dict(re.findall(r"(\w+):\s+(\d+)", read(f"/proc/{pid}/status")))
+    runtime = Path(f"/proc/{node.machine.pid}/root/run/hepto/{node.machine.cluster}.{node.name}")
+    roots = [runtime, *(path for path in node.directory.iterdir() if path.name not in NOT_STATE)]
+    sizes = [path.lstat().st_size for root in roots for path in [root, *root.rglob("*")] if path.is_file()]
+    return {
+        "memory_kib": int(status["RssAnon"]),
+        "threads": int(status["Threads"]),
+        "descriptors": len(os.listdir(f"/proc/{pid}/fd")),
+        "state_files": len(sizes),
+        "state_kib": sum(sizes) // 1024,
+    }

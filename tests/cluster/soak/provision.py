@@ -1,0 +1,165 @@
+"""Sets up the cluster and replaces destroyed machines, as the guides describe."""
+
+import json
+import os
+import re
+import shlex
+from functools import partial
+from pathlib import Path
+
+from .history import log
+from .lab import NAMESPACE, PUBLIC_HOMES, SITE, WEBHOOK, Lab, anchor
+from .machine import Machine, Node
+from .processes import require, retry
+from .schedule import HOMES
+
+CLUSTER_TESTS = Path(__file__).resolve().parent.parent
+
+
+def set_up(lab: Lab) -> None:
+    """After a failure, a second call continues with the failed step."""
+    for step in (create_nodes, promote_agents, wait_for_nodes, trust_charts, enable_ingress, deploy):
+        marker = lab.directory / f"{step.__name__}.done"
+        if not marker.exists():
+            log(f"set-up: {step.__name__}")
+            step(lab)
+            marker.touch()
+
+
+def create_nodes(lab: Lab) -> None:
+    for machine in lab.machines.values():
+        machine.install(lab.settings.released or lab.program)
+    first, *others = lab.machines.values()
+    if not first.nodes():
+        for home in PUBLIC_HOMES:
+            lab.update_anchor(home)
+        recipient = first.run("rm -f operator.key; hepto-node keys generate operator --out operator.key").split('"')[1]
+        options = f"--name {first.home} --anchor {anchor(first.home)} --snapshot-recipient {recipient}"
+        first.run(f"hepto-node create {lab.cluster} {options} {machine_options(first)}")
+    start(Node(first, first.home))
+    for machine in others:
+        join(lab, Node(machine, machine.home))
+
+
+def machine_options(machine: Machine) -> str:
+    paths = f"--out {machine.disk}/etc --storage {machine.disk}/srv --k3s {shlex.quote(os.environ['HEPTO_K3S'])}"
+    return f"--yes {paths} --backup-space 8G" + (" --ingress" if machine.home in PUBLIC_HOMES else "")
+
+
+def join(lab: Lab, node: Node) -> None:
+    if not node.config.exists():
+        invitation = retry(lambda: lab.master().run(f"invite {node.name} 2>&1"))
+        command = re.findall(r"^hepto-node join .*", invitation, re.MULTILINE)[0]
+        retry(lambda: node.machine.run(f"{command} {machine_options(node.machine)}"))
+    start(node)
+
+
+def start(node: Node) -> None:
+    node.replace_setting("anchors", f"anchors = {json.dumps([anchor(home) for home in PUBLIC_HOMES])}")
+    node.install_images()
+    node.start()
+    node.machine.is_on = True
+
+
+def promote_agents(lab: Lab) -> None:
+    if lab.settings.masters == 1:
+        return
+    wait_for_nodes(lab)
+    first = lab.master()
+    key = Path(re.findall(r'^cluster_key_file = "(.*?)"', first.config.read_text(), re.MULTILINE)[0])
+    for node in lab.nodes():
+        node.replace_setting("masters?", f"masters = {json.dumps(HOMES)}")
+        if not node.is_master():
+            node.machine.run(f"cp -p {first.config.parent / key} {node.config.parent}")
+            node.replace_setting("agent_key_file", f'cluster_key_file = "{node.config.parent / key.name}"')
+    for node in lab.nodes():
+        node.run("reload")
+    wait_for_label(lab, "node-role.kubernetes.io/etcd", len(HOMES))
+
+
+def wait_for_label(lab: Lab, label: str, count: int) -> None:
+    def check() -> None:
+        names = lab.master().kubectl(f"get nodes -l {label} -o name").split()
+        require(sum(f"node/{node.name}" in names for node in lab.nodes()) >= count, f"only {names} have {label}")
+
+    retry(check)
+
+
+def wait_for_nodes(lab: Lab) -> None:
+    for node in lab.nodes():
+        retry(partial(node.run, "wait --for ready --timeout 10m"))
+
+
+def apply(lab: Lab, manifest: str) -> None:
+    retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} apply --validate=false -f -", manifest))
+
+
+def trust_charts(lab: Lab) -> None:
+    authority = json.dumps((lab.directory / "services/authority.crt").read_text())
+    apply(lab, (CLUSTER_TESTS / "ingress/chart-ca.yaml").read_text().replace("CERTIFICATE", authority))
+    probe = "apiVersion: helm.cattle.io/v1\nkind: HelmChart\nmetadata: {name: probe}\nspec: {chart: probe}"
+    retry(lambda: lab.master().kubectl("create --dry-run=server -o yaml -f - | grep repoCA", probe))
+
+
+def enable_ingress(lab: Lab) -> None:
+    wait_for_label(lab, "hepto-node/ingress", len(PUBLIC_HOMES))
+    options = f"--email admin@example.org --provider desec --token-file {lab.dns_token_file} {lab.acme_flags} --yes"
+    retry(lambda: lab.master().run(f"ingress enable {SITE} {options}"))
+
+
+def deploy(lab: Lab) -> None:
+    def kubectl(arguments: str) -> str:
+        return retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} {arguments}"))
+
+    # The earlier release does not keep an application's pods together.
+    others = f"{HOMES[0]} {HOMES[2]}"
+    kubectl(f"cordon {others}")
+    apply(lab, kubectl(f"create namespace {NAMESPACE} --dry-run=client -o yaml"))
+    policy = f"hepto-node/backup-interval=1m hepto-node/failover={lab.settings.failover} hepto-node/failover-delay=3m"
+    kubectl(f"annotate --overwrite namespace {NAMESPACE} {policy}")
+    helm = shlex.join([os.environ.get("HEPTO_HELM", "helm"), "template", "gitea", str(CLUSTER_TESTS / "survival/chart")])
+    manifest = lab.visitor.run(f"{helm} -n {NAMESPACE} --set gitea.admin.username=tester,gitea.admin.password=test-password")
+    apply(lab, manifest)
+    rule = f"--rule='{SITE}/*=gitea-http:3000,tls=site-tls' --annotation kubernetes.io/tls-acme=true"
+    apply(lab, kubectl(f"create ingress site {rule} --dry-run=client -o yaml"))
+    kubectl("rollout status deployment/gitea --timeout 4m")
+    kubectl(f"uncordon {others}")
+
+
+def back_up(lab: Lab) -> None:
+    retry(lambda: lab.master().run(f"volume backup {NAMESPACE}"))
+
+
+def enable_notifications(lab: Lab) -> None:
+    """Makes every node a sender."""
+    agents = ",".join(node.name for node in lab.nodes() if not node.is_master())
+    if WEBHOOK[0] not in retry(lambda: lab.master().run("notify list")):
+        retry(lambda: lab.master().run(f"notify add http://{WEBHOOK[0]}:{WEBHOOK[1]}/soak --senders '{agents}'"))
+    elif agents:
+        retry(lambda: lab.master().run(f"notify senders {agents}"))
+
+
+def replace_agent(lab: Lab, lost_agents: list[str], replacement: Node) -> None:
+    """See docs/guide/a-home-is-lost.md."""
+    for name in lost_agents:
+        retry(partial(lambda name: lab.master().run(f"node revoke {name} --yes"), name))
+    join(lab, replacement)
+    wait_for_nodes(lab)
+    if replacement.machine.home in PUBLIC_HOMES:
+        enable_ingress(lab)
+    enable_notifications(lab)
+
+
+def back_up_identity(node: Node) -> None:
+    node.machine.run(f"tar -cf {node.name}.tar -C {node.machine.disk} etc srv/{node.name}/identity")
+
+
+def replace_master_disk(lab: Lab, node: Node) -> None:
+    """See docs/guide/several-masters.md."""
+    other = retry(lab.master)
+    node.machine.run(f"tar -xf {node.name}.tar -C {node.machine.disk}")
+    start(node)
+    retry(lambda: other.kubectl(f"delete node {node.name} --ignore-not-found"))
+    wait_for_nodes(lab)
+    if node.machine.home in PUBLIC_HOMES:
+        enable_ingress(lab)

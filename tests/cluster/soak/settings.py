@@ -1,0 +1,27 @@
+"""The variables that select a run."""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from . import schedule
+
+
+class Settings:
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        def read(name: str, default: str, pattern: str, expected: str) -> str:
+            value = environment.get(name) or default
+            if not re.fullmatch(pattern, value):
+                raise ValueError(f"{name}={value} is invalid; set it to {expected}")
+            return value
+
+        self.seed = int(read("SEED", "", r"\d+", "a number"))
+        self.masters = int(read("MASTERS", "1", "1|3", "1 or 3"))
+        time = read("TIME", "1h", r"[1-9]\d*[smh]", "a duration such as 30m or 2h")
+        self.seconds = int(time[:-1]) * {"s": 1, "m": 60, "h": 3600}[time[-1]]
+        self.failover = read(
+            "FAILOVER", "manual" if self.masters == 1 else "automatic", "manual|automatic", "manual or automatic"
+        )
+        self.episodes = schedule.parse(environment.get("FAULTS", ""))
+        self.released = environment.get("HEPTO_RELEASED")
+        self.output = Path(read("HEPTO_SOAK_OUTPUT", "", "/.+", "an absolute path"))

@@ -1,0 +1,97 @@
+"""The visitor writes numbers over HTTPS: commits go to Gitea's volume, and comments to PostgreSQL's."""
+
+import json
+import time
+
+from .history import Recorder, to_ranges
+from .lab import SITE, Lab
+from .processes import StepError, retry
+
+URL = f"https://tester:test-password@{SITE}"
+REQUEST_TIMEOUT = 20
+READ_INTERVAL = 60
+GIT = "git -c user.name=tester -c user.email=tester@example.org -c gc.auto=0"
+
+
+class Repository:
+    """A new repository on the site, with one issue."""
+
+    def __init__(self, lab: Lab) -> None:
+        self.visitor, self.name = lab.visitor, ""
+        retry(self._create)
+
+    def _create(self) -> None:
+        self.name = f"soak-{int(time.time())}"
+        self._api("user/repos", {"name": self.name, "auto_init": True, "default_branch": "main"}, timeout=120)
+        self._api(f"repos/tester/{self.name}/issues", {"title": "Numbers"}, timeout=120)
+        self.visitor.run(f"{GIT} clone -q {URL}/tester/{self.name}.git", timeout=120)
+
+    def _api(self, path: str, body: object = None, timeout: int = REQUEST_TIMEOUT) -> str:
+        options = "-H 'Content-Type: application/json' --data @-" if body else ""
+        return self.visitor.run(f"curl -qfsS4 --connect-timeout 10 {options} {URL}/api/v1/{path}", json.dumps(body), timeout)
+
+    def _in_clone(self, script: str, timeout: int = REQUEST_TIMEOUT) -> str:
+        # A timeout kills Git, which then leaves its locks.
+        return self.visitor.run(f"cd {self.name}; find .git -name '*.lock' -delete; {script}", timeout=timeout)
+
+    def write(self, store: str, number: int) -> None:
+        if store == "database":
+            self._api(f"repos/tester/{self.name}/issues/1/comments", {"body": str(number)})
+            return
+        # Without the lease, a push would upload lost commits again, and hide their loss.
+        self._in_clone(
+            f"git reset -q --hard origin/main; head -c 4096 /dev/urandom >data; git add data; {GIT} commit -qm {number}\n"
+            "git push -q --force-with-lease origin HEAD:main"
+        )
+
+    def read(self, store: str) -> list[int]:
+        if store == "database":
+            return [int(comment["body"]) for comment in json.loads(self._api(f"repos/tester/{self.name}/issues/1/comments"))]
+        subjects = self._in_clone(f"{GIT} fetch -q origin main; git log --format=%s origin/main")
+        return [int(subject) for subject in subjects.splitlines() if subject.isdigit()]
+
+    def verify(self) -> None:
+        """Downloads and checks every object."""
+        self.visitor.run(f"rm -rf copy; git clone -q --bare {URL}/tester/{self.name}.git copy; git -C copy fsck", timeout=300)
+
+
+class Visitor:
+    """The only writer of one store."""
+
+    def __init__(self, repository: Repository, store: str, recorder: Recorder) -> None:
+        self.repository, self.store, self.recorder = repository, store, recorder
+        self.number, self.next_read = 0, 0.0
+        self.consecutive_writes = 0
+
+    def visit(self) -> None:
+        """After a failure, it reads before it writes again."""
+        if (time.time() < self.next_read or self.read()) and self.write():
+            self.consecutive_writes += 1
+        else:
+            self.next_read = self.consecutive_writes = 0
+
+    def read(self) -> bool:
+        start = time.time()
+        try:
+            numbers = to_ranges(self.repository.read(self.store))
+        except StepError as error:
+            self.recorder.record("read", store=self.store, start=start, ok=False, error=cause(error))
+            return False
+        self.recorder.record("read", store=self.store, start=start, ok=True, numbers=numbers)
+        self.next_read = time.time() + READ_INTERVAL
+        return True
+
+    def write(self) -> bool:
+        start = time.time()
+        self.number += 1
+        try:
+            self.repository.write(self.store, self.number)
+        except StepError as error:
+            self.recorder.record("write", store=self.store, start=start, ok=False, number=self.number, error=cause(error))
+            return False
+        self.recorder.record("write", store=self.store, start=start, ok=True, number=self.number)
+        return True
+
+
+def cause(error: StepError) -> str:
+    return str(error).partition(": exit code ")[2].partition(": ")[2][:400] or "timeout"
