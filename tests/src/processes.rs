@@ -84,6 +84,15 @@ impl Node {
             remaining.is_empty()
         });
     }
+
+    /// Like [`Node::power_off`], for a node that never starts again to clean up its cgroups.
+    pub fn destroy(&mut self) {
+        self.power_off();
+        let cgroup = format!("{}.{}", self.spec.cluster, self.name());
+        until(KILL_TIMEOUT, "no cgroup of the node is left", || {
+            inventory::remove_cgroups(&cgroup).is_empty()
+        });
+    }
 }
 
 /// The freezer state of the pods that a node ran when this was created.

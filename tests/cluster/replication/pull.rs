@@ -120,7 +120,7 @@ fn pull_a_change(gitea: &mut Gitea, laptop: &Laptop) -> Result<u64> {
 fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
     laptop.shell("find copies/2* -type f | xargs sha256sum >sums");
     // The primary would repair the backups.
-    gitea.cluster.node_mut("venus").power_off();
+    gitea.cluster.node_mut("venus").destroy();
     for script in [CORRUPT, "rm -rf backups/* snapshots/*"] {
         for node in ["mars", "pluto"].map(|name| gitea.cluster.node(name)) {
             shell(
@@ -137,7 +137,7 @@ fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
         laptop.shell("sha256sum --check --quiet sums");
     }
     for name in ["mars", "pluto"] {
-        gitea.cluster.node_mut(name).power_off();
+        gitea.cluster.node_mut(name).destroy();
     }
     Ok(())
 }

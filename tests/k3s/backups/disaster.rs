@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use hepto_lab::LAN;
-use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for};
+use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for, shell};
 use serde_json::json;
 
 use super::TEST_TIMEOUT;
@@ -125,14 +125,16 @@ fn rebuild(mut cluster: Cluster) {
     pull(&cluster, copies).success();
     cluster.wait_for_problem("last complete pull", false);
 
+    pull_onto_a_full_disk(&cluster);
+
     fs::write(snapshot, "garbage").expect("a file");
-    cluster.node_mut("venus").power_off();
+    cluster.node_mut("venus").destroy();
     for node in ["mars", "pluto"] {
         fs::remove_dir_all(cluster.repository(DATA, node).join("snapshots")).expect("a directory");
     }
     pull(&cluster, copies).assert(1, &["blog/data was not copied"]);
     for node in ["mars", "pluto"] {
-        cluster.node_mut(node).power_off();
+        cluster.node_mut(node).destroy();
     }
 
     // Its network namespace still has its addresses.
@@ -164,6 +166,21 @@ fn rebuild(mut cluster: Cluster) {
         b"text"
     );
     cluster.master().run(&["stop"]).success();
+}
+
+fn pull_onto_a_full_disk(cluster: &Cluster) {
+    let run = |script: &str| shell(cluster.master().home().space(), script);
+    let copies = Path::new("/run/disk/copies");
+    run("mkdir /run/disk && mount -t tmpfs -o size=128m disk /run/disk && mkdir /run/disk/copies");
+    pull(cluster, copies).success();
+    let checksums = || run("find /run/disk/copies/2* -type f | sort | xargs sha256sum");
+    let before = checksums();
+    run("! cat /dev/zero >/run/disk/filler");
+    pull(cluster, copies).assert(1, &["E-PULL-DIRECTORY", "nearly full"]);
+    assert_eq!(checksums(), before);
+    run("rm /run/disk/filler");
+    pull(cluster, copies).assert(0, &[": complete"]);
+    run("umount /run/disk");
 }
 
 fn take_over(master: &Node, copies: &Path, key: &Path) -> Outcome {
