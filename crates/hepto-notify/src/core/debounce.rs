@@ -76,14 +76,15 @@ impl Debouncer {
             let revision = old.map_or(0, |old| old.revision);
             let lasted = self.measure(key, (revision, is_present), now);
             let (phase, episodes) = next_phase(old, is_present, now);
+            let is_upgrade = problem.code == Code::E_UPGRADE_STOPPED.as_str();
             let (elapsed, delay) = match (phase, old) {
                 (Phase::Reminder, _) if problem.hint => return,
                 (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
                 (Phase::Reminder, Some(old)) if lasted >= OFFLINE.due => (old.age(now), REMINDER),
                 (Phase::Reminder, _) => return,
-                (Phase::Firing, _) if problem.code == Code::E_UPGRADE_STOPPED.as_str() => {
-                    (lasted, IMMEDIATE)
-                }
+                (Phase::Firing | Phase::Flapping, _) if is_upgrade => (lasted, IMMEDIATE),
+                // A retry may stop again within minutes, which needs another message.
+                (Phase::Resolved, _) if is_upgrade => (lasted, ONLINE),
                 _ if !is_outage(key) => (lasted, PROBLEM),
                 (Phase::Resolved, _) => (lasted, ONLINE),
                 _ => (lasted, OFFLINE),

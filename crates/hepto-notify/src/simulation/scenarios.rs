@@ -344,6 +344,17 @@ fn stopped_upgrade_is_sent_at_once() {
 }
 
 #[test]
+fn retried_upgrade_that_stops_again_is_sent_again() {
+    let mut cluster = Simulation::new(0, 2);
+    for _ in 0..3 {
+        cluster.machines[MARS].problems = vec![problem(Code::E_UPGRADE_STOPPED, "it stopped")];
+        cluster.expect(1, &["E-UPGRADE-STOPPED"]);
+        cluster.machines[MARS].problems.clear();
+        cluster.run(5);
+    }
+}
+
+#[test]
 fn home_that_returns_at_the_deadline_is_not_split() {
     let mut cluster = Simulation::new(0, 4);
     for _ in 0..20 {
