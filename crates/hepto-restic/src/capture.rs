@@ -1,19 +1,29 @@
 //! Captures several volumes at one instant.
 //!
 //! 1. **Pre-copy.** While the pods run, read and upload the files that changed and have since settled.
-//! 2. **Freeze.** List all files, and copy those that are still changing to a staging file. This does not use the network.
+//! 2. **Freeze.** Examine the files that the watch reported, or else all, and copy those that changed to a staging file. This does not use the
+//!    network, and is skipped if nothing has changed since the last capture.
 //! 3. **Upload.** After the thaw, upload the staged files, the trees, the index and, last, the snapshot files.
 //!
 //! A freeze that fails is retried. After the last attempt, the files are read live and the snapshots are labelled so.
 //! A file that cannot be read fails the capture: a snapshot is complete or does not exist.
 
+mod audit;
 mod chunker;
+mod codec;
 mod entry;
 mod file_cache;
 mod index;
+mod index_cache;
+mod manifest;
+mod parents;
 mod progress;
+mod records;
 mod request;
+mod round;
 mod scan;
+mod seed;
+mod spool;
 mod staging;
 #[cfg(test)]
 mod tests;
@@ -26,20 +36,23 @@ use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
 pub use file_cache::is_file_cache;
+pub use index_cache::is_index_cache;
 pub use request::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
     NoFreeze, Snapshot, Source,
 };
+pub use round::{Round, capture_shared};
+pub use seed::{Slice, seed};
 
 use crate::error::Result;
-use crate::repository::SNAPSHOT_ROOT;
 use entry::Time;
-use index::Hex;
+use manifest::Manifest;
 use progress::Progress;
-use scan::ChangeDetection;
+use scan::{ChangeDetection, Visitor};
 use staging::{Abort, Staging};
 use visitors::{Backlog, Measure, PreStage, Stage};
 use volume::Volume;
+use writer::Writer;
 
 /// Each pass copies what changed during the one before.
 const MAX_PRE_COPY_PASSES: u32 = 4;
@@ -55,21 +68,26 @@ pub fn capture(
     freeze: &mut dyn Freeze,
     progress: &mut dyn FnMut(CaptureProgress),
 ) -> Result<Capture> {
-    let volumes = request
-        .volumes
-        .iter()
-        .map(Volume::open)
-        .collect::<Result<_>>()?;
-    let mut group = Group {
-        request,
-        volumes,
-        freeze,
-        progress: Progress::new(progress),
-        frozen_for: Duration::ZERO,
-    };
+    let (manifest, writers) = read_volumes(request, open_writers(request)?, freeze, progress)?;
+    manifest.upload(request, writers)
+}
+
+fn open_writers(request: &CaptureRequest) -> Result<Vec<Writer>> {
+    request.volumes.iter().map(Writer::open).collect()
+}
+
+/// Passes every new blob to the writers, and saves the file caches.
+fn read_volumes(
+    request: &CaptureRequest,
+    writers: Vec<Writer>,
+    freeze: &mut dyn Freeze,
+    progress: &mut dyn FnMut(CaptureProgress),
+) -> Result<(Manifest, Vec<Writer>)> {
+    let mut group = Group::open(request, writers, freeze, progress)?;
     let result = group.capture();
-    group.volumes.iter().for_each(Volume::save_cache);
-    result
+    group.volumes.iter_mut().for_each(Volume::save_cache);
+    let writers = (group.volumes.into_iter()).map(|volume| volume.chunker.writer);
+    Ok((result?, writers.collect()))
 }
 
 struct Group<'a> {
@@ -80,11 +98,30 @@ struct Group<'a> {
     frozen_for: Duration,
 }
 
-impl Group<'_> {
-    fn capture(&mut self) -> Result<Capture> {
+impl<'a> Group<'a> {
+    fn open(
+        request: &'a CaptureRequest,
+        writers: Vec<Writer>,
+        freeze: &'a mut dyn Freeze,
+        progress: &'a mut dyn FnMut(CaptureProgress),
+    ) -> Result<Self> {
+        let sources = request.volumes.iter().zip(writers);
+        let volumes = sources.map(|(source, writer)| Volume::open(source, writer));
+        Ok(Self {
+            request,
+            volumes: volumes.collect::<Result<_>>()?,
+            freeze,
+            progress: Progress::new(progress),
+            frozen_for: Duration::ZERO,
+        })
+    }
+
+    fn capture(&mut self) -> Result<Manifest> {
         let limits = self.request.limits;
-        let mut backlog = self.measure()?;
-        self.volumes.iter_mut().for_each(Volume::mark_cache_current);
+        let (mut backlog, time) = self.first_measure()?;
+        if self.volumes.iter().all(Volume::is_unchanged) {
+            return self.finish(time, None);
+        }
         let mut reason = LiveReason::FreezeFailed;
         for attempt in 0..limits.attempts {
             if attempt > 0 {
@@ -103,6 +140,12 @@ impl Group<'_> {
                 Err(Abort::Retry(failure)) => reason = failure,
                 Err(Abort::Fatal(error)) => return Err(error),
             }
+            if reason == LiveReason::StagingFull {
+                // Consistency matters more than sharing, so the spools give up their space.
+                for volume in &mut self.volumes {
+                    volume.chunker.writer.drain_spool(&mut drop)?;
+                }
+            }
             tracing::debug!(?reason, attempt, "no crash-consistent capture");
         }
         let time = SystemTime::now();
@@ -119,22 +162,57 @@ impl Group<'_> {
         ))
     }
 
-    /// Lists the volumes, which also loads their inodes into the kernel's cache before the freeze needs them.
+    fn query_changes(&mut self) {
+        let volumes = self.volumes.iter();
+        let cursors = Vec::from_iter(volumes.map(|volume| (&*volume.path, volume.cache.cursor)));
+        let changes = self.freeze.changes(&cursors);
+        for (volume, changes) in self.volumes.iter_mut().zip(changes) {
+            volume.changes = changes;
+        }
+    }
+
+    fn scan<V: Visitor>(
+        &mut self,
+        detection: &ChangeDetection,
+        visitor: &mut V,
+    ) -> Result<(), V::Error> {
+        self.query_changes();
+        let mut volumes = self.volumes.iter_mut();
+        volumes.try_for_each(|volume| volume.scan(detection, visitor))
+    }
+
+    /// Includes the periodic full scan. Also returns an instant at which the current entries matched their files.
+    fn first_measure(&mut self) -> Result<(Backlog, SystemTime)> {
+        let time = SystemTime::now();
+        let now = Time::from(time).0.cast_unsigned();
+        let interval = self.request.limits.full_scan_interval.as_secs();
+        for volume in &mut self.volumes {
+            volume.audit.is_due = now.abs_diff(volume.cache.scanned_at) >= interval;
+        }
+        let mut backlog = self.measure()?;
+        // A full scan may take minutes. What changed meanwhile must not be left for the freeze.
+        let mut caches = self.volumes.iter().map(|volume| &volume.cache);
+        if caches.any(|cache| cache.cursor.is_some() && cache.scanned_at >= now) {
+            backlog = self.measure()?;
+        }
+        Ok((backlog, time))
+    }
+
+    /// Scans the volumes, which also loads their inodes into the kernel's cache before the freeze needs them.
     fn measure(&mut self) -> Result<Backlog> {
         let detection = self.change_detection()?;
         let mut visitor = Measure {
             detection: &detection,
             backlog: Backlog::default(),
         };
-        self.volumes
-            .iter_mut()
-            .try_for_each(|volume| volume.scan(&detection, &mut visitor))?;
+        self.scan(&detection, &mut visitor)?;
         self.progress.set_remaining(visitor.backlog.allocated_bytes);
         Ok(visitor.backlog)
     }
 
     fn store_files(&mut self, only_settled: bool) -> Result<()> {
         let detection = self.change_detection()?;
+        self.query_changes();
         self.volumes
             .iter_mut()
             .try_for_each(|volume| volume.store_files(&detection, only_settled, &mut self.progress))
@@ -165,9 +243,7 @@ impl Group<'_> {
         if staging.needs_pre_staging() {
             let detection = self.change_detection()?;
             let mut visitor = PreStage(&mut staging);
-            self.volumes
-                .iter_mut()
-                .try_for_each(|volume| volume.scan(&detection, &mut visitor))?;
+            self.scan(&detection, &mut visitor)?;
         }
         let start = Instant::now();
         let result = self.freeze_and_stage(&mut staging, start + limits.freeze_timeout);
@@ -191,47 +267,26 @@ impl Group<'_> {
         }
         let time = SystemTime::now();
         let detection = self.change_detection()?;
+        // The watch is queried after this, so an unfrozen writer's change is either reported or later than the captured instant.
         let mut visitor = Stage::new(staging, deadline);
-        self.volumes
-            .iter_mut()
-            .try_for_each(|volume| volume.scan(&detection, &mut visitor))?;
+        self.scan(&detection, &mut visitor)?;
         Ok(time)
     }
 
-    fn finish(&mut self, time: SystemTime, live_reason: Option<LiveReason>) -> Result<Capture> {
-        let (consistency, tag) = match live_reason {
-            None => (Consistency::Crash, "crash-consistent"),
-            Some(_) => (Consistency::Live, "live"),
-        };
-        let mut tags = vec![
-            format!("capture={}", self.request.capture_id),
-            tag.to_owned(),
-        ];
-        tags.extend_from_slice(&self.request.tags);
-        // The snapshot files come last, so that a failure rarely leaves only some of them.
-        let trees = self
-            .volumes
-            .iter_mut()
-            .map(Volume::store_trees)
-            .collect::<Result<Vec<_>>>()?;
-        let mut snapshots = Vec::new();
-        for (volume, tree) in self.volumes.iter_mut().zip(trees) {
-            snapshots.push(volume.upload_snapshot(&serde_json::json!({
-                "time": Time::from(time),
-                "tree": Hex(tree),
-                "paths": [format!("/{SNAPSHOT_ROOT}")],
-                "hostname": self.request.hostname,
-                "tags": tags,
-                "program_version": concat!("hepto-node ", env!("CARGO_PKG_VERSION")),
-            }))?);
-        }
+    fn finish(&mut self, time: SystemTime, live_reason: Option<LiveReason>) -> Result<Manifest> {
+        let parts = self.volumes.iter_mut().map(Volume::store_trees);
+        let parts = parts.collect::<Result<_>>()?;
         self.progress.set_remaining(0);
-        Ok(Capture {
+        let capture = Capture {
+            id: self.request.capture_id.clone(),
             time,
-            consistency,
+            consistency: live_reason.map_or(Consistency::Crash, |_| Consistency::Live),
             live_reason,
             frozen_for: self.frozen_for,
-            snapshots,
-        })
+            missed_change: (self.volumes.iter_mut())
+                .find_map(|volume| volume.audit.missed_change.take()),
+            snapshots: Vec::new(),
+        };
+        Ok(Manifest { capture, parts })
     }
 }

@@ -1,7 +1,8 @@
 //! What a capture knows about a volume's files.
 
-use std::ffi::{CStr, CString};
+use std::ffi::{CStr, CString, OsStr};
 use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, FileType, StatxFlags, StatxTimestamp, makedev, statx};
@@ -111,10 +112,61 @@ pub(super) struct FileData {
     pub staged_at: Option<u64>,
 }
 
+/// A record's offset, stored length, plain length and checksum.
+pub(super) type Location = [u64; 4];
+
+/// Sums over everything below a directory.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    /// The entries that are not directories.
+    pub files: u64,
+    pub bytes: u64,
+    /// The size without holes of the files that have one name.
+    pub data_bytes: u64,
+    /// The same for the other files, each divided by its number of names.
+    pub linked_bytes: u64,
+    /// The entries that are not current.
+    pub pending: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Directory {
+    /// Sorted by name, as restic requires. It is empty unless `is_loaded`.
+    pub children: Vec<Entry>,
+    pub is_loaded: bool,
+    /// The record of the children, unless they have changed since.
+    pub record: Option<Location>,
+    /// The tree blob, unless anything below has changed since.
+    pub tree: Option<BlobId>,
+    pub totals: Totals,
+}
+
+impl Directory {
+    pub fn mark_modified(&mut self) {
+        (self.record, self.tree) = (None, None);
+    }
+
+    /// Updates what follows from the loaded children.
+    pub fn summarize(&mut self) {
+        let mut sum = Totals::default();
+        for child in &self.children {
+            let totals = child.totals();
+            sum.files += totals.files;
+            sum.bytes = sum.bytes.saturating_add(totals.bytes);
+            sum.data_bytes += totals.data_bytes;
+            sum.linked_bytes += totals.linked_bytes;
+            sum.pending += totals.pending;
+            if child.directory().is_some_and(|child| child.tree.is_none()) {
+                self.tree = None;
+            }
+        }
+        self.totals = sum;
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) enum Content {
-    /// Sorted by name, as restic requires.
-    Directory(Vec<Entry>),
+    Directory(Box<Directory>),
     File(FileData),
     Symlink(Vec<u8>),
     /// A FIFO or a device file.
@@ -129,7 +181,7 @@ pub(super) struct Entry {
     pub xattrs: Box<[Xattr]>,
     pub content: Content,
     /// Whether `xattrs` and `content` were read at `stat`, and any later change will show in the file's status.
-    /// It says nothing about a directory's children.
+    /// Of a directory's children, it covers only the names.
     pub trusted: bool,
 }
 
@@ -144,7 +196,7 @@ impl Entry {
         self.trusted &= self.stat.is_same_version(&stat);
         if self.stat.kind() != stat.kind() {
             self.content = match stat.kind() {
-                FileType::Directory => Content::Directory(Vec::new()),
+                FileType::Directory => Content::Directory(Box::default()),
                 FileType::RegularFile => Content::File(FileData::default()),
                 FileType::Symlink => Content::Symlink(Vec::new()),
                 _ => Content::None,
@@ -153,14 +205,43 @@ impl Entry {
         self.stat = stat;
     }
 
-    /// Makes the next scan read every file again that has a chunk which `is_stored` rejects.
-    pub fn invalidate_missing(&mut self, is_stored: &impl Fn(&BlobId) -> bool) {
-        match &mut self.content {
-            Content::Directory(children) => children
-                .iter_mut()
-                .for_each(|child| child.invalidate_missing(is_stored)),
-            Content::File(data) => self.trusted &= data.chunks.iter().all(is_stored),
-            Content::Symlink(_) | Content::None => {}
+    pub fn directory(&self) -> Option<&Directory> {
+        match &self.content {
+            Content::Directory(directory) => Some(directory),
+            _ => None,
         }
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.directory().is_some_and(|listed| listed.is_loaded)
+    }
+
+    /// Includes the entry itself.
+    pub fn totals(&self) -> Totals {
+        let mut totals = Totals::default();
+        match &self.content {
+            Content::Directory(directory) => totals = directory.totals,
+            Content::File(_) => {
+                (totals.files, totals.bytes) = (1, self.stat.size);
+                if self.stat.links > 1 {
+                    totals.linked_bytes = self.stat.data_bytes().div_ceil(self.stat.links.into());
+                } else {
+                    totals.data_bytes = self.stat.data_bytes();
+                }
+            }
+            Content::Symlink(_) | Content::None => totals.files = 1,
+        }
+        totals.pending += u64::from(!self.is_current());
+        totals
+    }
+
+    /// Unless the entry is read again, its parent's record is valid while this stays equal.
+    pub fn revision(&self) -> impl PartialEq + use<> {
+        let below = self.directory().map(|listed| (listed.record, listed.tree));
+        (self.stat, self.is_current(), below)
+    }
+
+    pub fn file_name(&self) -> &OsStr {
+        OsStr::from_bytes(self.name.as_bytes())
     }
 }

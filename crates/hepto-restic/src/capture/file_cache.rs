@@ -1,268 +1,181 @@
 //! Saves a volume's entries between captures, so that unchanged files are not read again.
 //!
-//! The file is one zstd frame with a checksum. It is only a cache: if it is missing, damaged or of another version, everything is read again.
+//! `files` is one zstd frame with a checksum, and is replaced atomically. It holds the root entry and the watch's cursor, and refers to the
+//! records in `listings.0` or `listings.1`. It is only a cache: what is missing, damaged or of an unknown version is read again.
 
-use std::ffi::CString;
+mod compat;
+
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, ErrorKind, Read, Write};
-use std::path::Path;
+use std::io::{self, BufReader, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
 
-use rustix::fs::FileType;
+use super::codec::{read_array, read_entry, read_list, read_numbers, write_entry, write_numbers};
+use super::entry::{BlobId, Content, Directory, Entry};
+use super::parents::Parents;
+use super::records::Records;
+use crate::error::Result;
+use crate::format::BlobKind;
+use crate::id::Id;
+use crate::watch::Cursor;
 
-use super::entry::{Content, Entry, FileData, Stat, Time, Xattr};
-use crate::depth::MAX_DEPTH;
-use crate::repository::{MAX_CHUNK_BYTES, MIN_CHUNK_BYTES};
+const MAGIC: &[u8] = b"hepto file cache 2\n";
+/// The records are compacted once their file has doubled in size and grown by this much more.
+const MIN_GARBAGE_BYTES: u64 = 256 << 10;
 
-const MAGIC: &[u8] = b"hepto file cache 1\n";
-/// No name, link target or extended attribute is longer.
-const MAX_FIELD_BYTES: u64 = 64 << 10;
+/// All entries of a volume.
+#[derive(Default)]
+pub(super) struct FileCache {
+    pub root: Entry,
+    pub records: Records,
+    /// It is complete only while there is a cursor.
+    pub parents: Parents,
+    /// Each current entry matches its file, unless the watch reports it after this.
+    pub cursor: Option<Cursor>,
+    /// The end of the last full scan, in seconds since the Unix epoch.
+    pub scanned_at: u64,
+    /// Identifies the capture that saved the cache.
+    pub version: [u8; 32],
+    /// Which of the two files holds the records.
+    slot: u64,
+    /// That file's size after the last compaction.
+    compacted_bytes: u64,
+}
 
-pub(super) fn load(path: &Path) -> io::Result<Entry> {
-    decode(BufReader::new(zstd::Decoder::new(File::open(path)?)?))
+impl FileCache {
+    pub fn open(directory: &Path) -> Self {
+        let mut cache = Self::load(directory).unwrap_or_else(|error| {
+            if error.kind() != ErrorKind::NotFound {
+                tracing::info!(%error, path = %directory.display(), "ignoring the file cache");
+            }
+            Self {
+                records: Records::create(&records_path(directory, 0)),
+                ..Self::default()
+            }
+        });
+        if cache.parents.load(&mut cache.records).is_err() {
+            cache.cursor = None;
+        }
+        cache
+    }
+
+    fn load(directory: &Path) -> io::Result<Self> {
+        let mut input = BufReader::new(zstd::Decoder::new(File::open(directory.join("files"))?)?);
+        let open = |slot| Records::open(&records_path(directory, slot));
+        Self::decode(&mut input, &open)
+    }
+
+    fn decode(input: &mut impl Read, open: &dyn Fn(u64) -> Records) -> io::Result<Self> {
+        let mut cache = Self::default();
+        match read_array::<{ MAGIC.len() }>(input)?.as_slice() {
+            MAGIC => {
+                cache.version = read_array(input)?;
+                [cache.scanned_at, cache.slot, cache.compacted_bytes] = read_numbers(input)?;
+                let [has_cursor, count] = read_numbers(input)?;
+                cache.cursor = (has_cursor == 1).then_some(Cursor(read_numbers(input)?));
+                cache.parents.records = read_list(count, || read_numbers(input))?;
+                cache.root = read_entry(input)?;
+                cache.records = open(cache.slot);
+            }
+            compat::MAGIC => {
+                cache.records = open(0);
+                cache.root = compat::convert(input, &mut cache.records, 0)?;
+            }
+            _ => return Err(ErrorKind::InvalidData.into()),
+        }
+        // zstd verifies the checksum at the end of the frame.
+        if input.read(&mut [0])? != 0 {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        Ok(cache)
+    }
+
+    /// See [`Records::walk`].
+    pub fn walk(
+        &mut self,
+        path: &Path,
+        select: fn(&Directory) -> bool,
+        visit: &mut dyn FnMut(&mut Directory, &Path) -> Result<()>,
+    ) -> Result<()> {
+        self.records.walk(&mut self.root, path, select, visit)
+    }
+
+    /// Writes what changed. After an error or a crash, the previous cache is still valid.
+    pub fn save(mut self, directory: &Path) -> io::Result<()> {
+        let _ = self.walk(directory, |listed| listed.is_loaded, &mut |_, _| Ok(()));
+        if self.root.is_loaded() {
+            return Err(io::Error::other("its listings could not be written"));
+        }
+        self.parents.save(&mut self.records)?;
+        self.commit(directory)?;
+        let mut result = Ok(());
+        let mut unused = self.slot ^ 1;
+        if self.records.file()?.metadata()?.len() > 2 * self.compacted_bytes + MIN_GARBAGE_BYTES {
+            result = self.compact(directory).map(|()| unused ^= 1);
+        }
+        let _ = fs::remove_file(records_path(directory, unused));
+        result
+    }
+
+    fn compact(mut self, directory: &Path) -> io::Result<()> {
+        self.slot ^= 1;
+        let mut target = Records::create(&records_path(directory, self.slot));
+        self.records.copy(&mut self.root, &mut target)?;
+        for record in &mut self.parents.records {
+            *record = target.append(&self.records.read(*record)?)?;
+        }
+        self.compacted_bytes = target.file()?.metadata()?.len();
+        self.records = target;
+        self.commit(directory)
+    }
+
+    fn commit(&self, directory: &Path) -> io::Result<()> {
+        let (mut plain, parents) = ([MAGIC, &self.version].concat(), &self.parents.records);
+        let output = &mut plain;
+        write_numbers(output, &[self.scanned_at, self.slot, self.compacted_bytes]);
+        let has_cursor = self.cursor.is_some().into();
+        write_numbers(output, &[has_cursor, parents.len() as u64]);
+        write_numbers(output, &self.cursor.map_or([0; 4], |cursor| cursor.0));
+        write_numbers(output, parents.as_flattened());
+        write_entry(output, &self.root);
+        // Losing the root's record to a power failure would mean reading the whole volume again.
+        self.records.file()?.sync_data()?;
+        let temporary = directory.join("files.tmp");
+        let _ = fs::remove_file(&temporary);
+        let mut encoder = zstd::Encoder::new(File::create(&temporary)?, 1)?;
+        encoder.include_checksum(true)?;
+        encoder.write_all(&plain)?;
+        encoder.finish()?.sync_data()?;
+        fs::rename(&temporary, directory.join("files"))
+    }
+}
+
+fn records_path(directory: &Path, slot: u64) -> PathBuf {
+    directory.join(format!("listings.{}", slot & 1))
+}
+
+/// Returns whether the cache in `directory` has this version, and `contains` accepts every blob that it lists.
+pub(super) fn has_all_blobs(
+    directory: &Path,
+    version: Id,
+    contains: &dyn Fn(BlobKind, &BlobId) -> bool,
+) -> bool {
+    let Ok(mut cache) = FileCache::load(directory) else {
+        return false;
+    };
+    let mut has_all = Id::new(cache.version) == version;
+    let walked = cache.walk(directory, |_| true, &mut |listed, _| {
+        has_all &= listed.tree.is_some_and(|id| contains(BlobKind::Tree, &id));
+        for child in &listed.children {
+            if let Content::File(data) = &child.content {
+                has_all &= data.chunks.iter().all(|id| contains(BlobKind::Data, id));
+            }
+        }
+        Ok(())
+    });
+    walked.is_ok() && has_all
 }
 
 /// Returns whether the decompressed `data` is a file cache. It is public for the fuzz targets.
-pub fn is_file_cache(data: &[u8]) -> bool {
-    decode(data).is_ok()
-}
-
-fn decode(mut input: impl Read) -> io::Result<Entry> {
-    if read_array::<{ MAGIC.len() }>(&mut input)? != MAGIC {
-        return Err(ErrorKind::InvalidData.into());
-    }
-    let root = read_entry(&mut input, 0)?;
-    // zstd verifies the checksum at the end of the frame.
-    if input.read(&mut [0])? != 0 {
-        return Err(ErrorKind::InvalidData.into());
-    }
-    Ok(root)
-}
-
-/// Does not sync, since the checksum detects a file that a power failure cut short.
-pub(super) fn save(path: &Path, root: &Entry) -> io::Result<()> {
-    let temporary = path.with_extension("tmp");
-    let write = || {
-        let mut encoder = zstd::Encoder::new(File::create(&temporary)?, 1)?;
-        encoder.include_checksum(true)?;
-        let mut output = BufWriter::new(encoder);
-        output.write_all(MAGIC)?;
-        write_entry(&mut output, root)?;
-        output
-            .into_inner()
-            .map_err(io::IntoInnerError::into_error)?
-            .finish()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))
-}
-
-fn write_entry(output: &mut impl Write, entry: &Entry) -> io::Result<()> {
-    let Stat {
-        inode,
-        size,
-        mtime,
-        ctime,
-        mode,
-        uid,
-        gid,
-        links,
-        ..
-    } = entry.stat;
-    write_bytes(output, entry.name.as_bytes())?;
-    write_numbers(
-        output,
-        &[
-            inode,
-            size,
-            mtime.0.cast_unsigned(),
-            mtime.1.into(),
-            ctime.0.cast_unsigned(),
-            ctime.1.into(),
-        ],
-    )?;
-    write_numbers(
-        output,
-        &[
-            mode.into(),
-            uid.into(),
-            gid.into(),
-            links.into(),
-            entry.is_current().into(),
-            entry.xattrs.len() as u64,
-        ],
-    )?;
-    for xattr in &entry.xattrs {
-        write_bytes(output, &xattr.name)?;
-        write_bytes(output, &xattr.value)?;
-    }
-    match &entry.content {
-        Content::Directory(children) => {
-            write_numbers(output, &[children.len() as u64])?;
-            children
-                .iter()
-                .try_for_each(|child| write_entry(output, child))
-        }
-        Content::File(data) => {
-            write_numbers(output, &[data.chunk_bytes.into(), data.chunks.len() as u64])?;
-            output.write_all(data.chunks.as_flattened())
-        }
-        Content::Symlink(target) => write_bytes(output, target),
-        Content::None => Ok(()),
-    }
-}
-
-fn read_entry(input: &mut impl Read, depth: usize) -> io::Result<Entry> {
-    let name = CString::new(read_bytes(input)?)?;
-    let [inode, size, mtime, mtime_nanos, ctime, ctime_nanos] = read_numbers(input)?;
-    let [mode, uid, gid, links, trusted, xattrs] = read_numbers(input)?;
-    let stat = Stat {
-        inode,
-        size,
-        mtime: Time(mtime.cast_signed(), mtime_nanos as u32),
-        ctime: Time(ctime.cast_signed(), ctime_nanos as u32),
-        mode: mode as u32,
-        uid: uid as u32,
-        gid: gid as u32,
-        links: links as u32,
-        ..Stat::default()
-    };
-    let xattrs = read_list(xattrs, || {
-        Ok(Xattr {
-            name: read_bytes(input)?,
-            value: read_bytes(input)?,
-        })
-    })?
-    .into();
-    let content = match stat.kind() {
-        FileType::Directory if depth >= MAX_DEPTH => return Err(ErrorKind::InvalidData.into()),
-        FileType::Directory => {
-            let [count] = read_numbers(input)?;
-            Content::Directory(read_list(count, || read_entry(input, depth + 1))?)
-        }
-        FileType::RegularFile => {
-            let [chunk_bytes, count] = read_numbers(input)?;
-            let is_valid = chunk_bytes.is_power_of_two()
-                && (MIN_CHUNK_BYTES..=MAX_CHUNK_BYTES).contains(&chunk_bytes);
-            if chunk_bytes != 0 && !is_valid {
-                return Err(ErrorKind::InvalidData.into());
-            }
-            Content::File(FileData {
-                chunk_bytes: chunk_bytes as u32,
-                chunks: read_list(count, || read_array(input))?.into(),
-                staged_at: None,
-            })
-        }
-        FileType::Symlink => Content::Symlink(read_bytes(input)?),
-        _ => Content::None,
-    };
-    Ok(Entry {
-        name,
-        stat,
-        xattrs,
-        content,
-        trusted: trusted == 1,
-    })
-}
-
-fn write_numbers(output: &mut impl Write, numbers: &[u64]) -> io::Result<()> {
-    numbers
-        .iter()
-        .try_for_each(|number| output.write_all(&number.to_le_bytes()))
-}
-
-fn write_bytes(output: &mut impl Write, bytes: &[u8]) -> io::Result<()> {
-    write_numbers(output, &[bytes.len() as u64])?;
-    output.write_all(bytes)
-}
-
-fn read_array<const N: usize>(input: &mut impl Read) -> io::Result<[u8; N]> {
-    let mut bytes = [0; N];
-    input.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
-fn read_numbers<const N: usize>(input: &mut impl Read) -> io::Result<[u64; N]> {
-    let mut numbers = [[0; 8]; N];
-    input.read_exact(numbers.as_flattened_mut())?;
-    Ok(numbers.map(u64::from_le_bytes))
-}
-
-fn read_bytes(input: &mut impl Read) -> io::Result<Vec<u8>> {
-    let [length] = read_numbers(input)?;
-    if length > MAX_FIELD_BYTES {
-        return Err(ErrorKind::InvalidData.into());
-    }
-    let mut bytes = vec![0; length as usize];
-    input.read_exact(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Limits what it allocates in advance, since the checksum has not been verified yet, and lists nest.
-fn read_list<T>(count: u64, mut read: impl FnMut() -> io::Result<T>) -> io::Result<Vec<T>> {
-    let mut items = Vec::with_capacity(count.min(128) as usize);
-    for _ in 0..count {
-        items.push(read()?);
-    }
-    items.shrink_to_fit();
-    Ok(items)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn sample() -> Entry {
-        let entry = |name: &str, mode, content| Entry {
-            name: CString::new(name).unwrap(),
-            stat: Stat {
-                inode: 1,
-                size: 2,
-                mtime: Time(-3, 4),
-                ctime: Time(5, 6),
-                mode,
-                uid: 7,
-                gid: 8,
-                links: 9,
-                ..Stat::default()
-            },
-            xattrs: [Xattr {
-                name: b"user.a".to_vec(),
-                value: vec![0, 255],
-            }]
-            .into(),
-            content,
-            trusted: mode != 0o010_600,
-        };
-        let file = FileData {
-            chunk_bytes: 16 << 10,
-            chunks: [[1; 32], [2; 32]].into(),
-            staged_at: None,
-        };
-        let children = vec![
-            entry("a", 0o100_644, Content::File(file)),
-            entry("b", 0o120_777, Content::Symlink(b"a".to_vec())),
-            entry("c", 0o010_600, Content::None),
-        ];
-        entry("volume", 0o040_755, Content::Directory(children))
-    }
-
-    #[test]
-    fn damage_never_yields_different_entries() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join("files");
-        save(&path, &sample()).unwrap();
-        assert_eq!(load(&path).unwrap(), sample());
-        let good = fs::read(&path).unwrap();
-        for position in 0..good.len() {
-            fs::write(&path, &good[..position]).unwrap();
-            assert!(load(&path).is_err(), "truncated at {position}");
-            let mut damaged = good.clone();
-            damaged[position] ^= 0x04;
-            fs::write(&path, damaged).unwrap();
-            assert!(
-                load(&path).ok().is_none_or(|root| root == sample()),
-                "modified at {position}"
-            );
-        }
-    }
+pub fn is_file_cache(mut data: &[u8]) -> bool {
+    FileCache::decode(&mut data, &|_| Records::default()).is_ok()
 }

@@ -1,7 +1,7 @@
 //! The inputs and results of a capture.
 
 use std::collections::HashSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,6 +12,7 @@ use crate::freezer::{FREEZE_ATTEMPTS, FREEZE_TIMEOUT};
 use crate::id::Id;
 use crate::password::Password;
 use crate::storage::Storage;
+use crate::watch::{Changes, Cursor};
 
 /// One volume and the repository that receives its snapshot.
 #[derive(Clone)]
@@ -55,6 +56,9 @@ pub struct CaptureLimits {
     pub settle_time: Duration,
     /// The most disk space that staging uses. It also leaves at least half of the free space.
     pub max_staging_bytes: u64,
+    /// After this time, a capture lists all files before the freeze, as a check of the watch.
+    #[serde(default)]
+    pub full_scan_interval: Duration,
 }
 
 impl Default for CaptureLimits {
@@ -64,6 +68,7 @@ impl Default for CaptureLimits {
             attempts: FREEZE_ATTEMPTS,
             settle_time: Duration::from_secs(2),
             max_staging_bytes: u64::MAX,
+            full_scan_interval: Duration::from_secs(24 * 3600),
         }
     }
 }
@@ -72,6 +77,11 @@ impl Default for CaptureLimits {
 pub trait Freeze {
     /// Returns the inode numbers of the files that the processes have mapped shared and writable. It is called both before and during a freeze.
     fn mapped_inodes(&mut self) -> Result<HashSet<u64>>;
+
+    /// Returns what may have changed in each directory since its cursor, including open and mapped files. It is called before every walk.
+    fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
+        vec![Changes::default(); volumes.len()]
+    }
 
     /// Returns once the processes have stopped. After an error, the capture retries and finally copies the files live.
     fn freeze(&mut self, timeout: Duration) -> Result<()>;
@@ -149,14 +159,19 @@ pub struct Snapshot {
 /// The result of a capture.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capture {
+    /// The request's capture ID, or that of the round's leader.
+    pub id: String,
     /// The instant of the freeze, or the start of the live copy.
     pub time: SystemTime,
     /// What the snapshots guarantee.
     pub consistency: Consistency,
     /// Why the consistency is [`Consistency::Live`].
     pub live_reason: Option<LiveReason>,
-    /// The longest of the freezes.
+    /// The longest of the freezes. It is zero if nothing had changed.
     pub frozen_for: Duration,
+    /// An entry whose change the watch did not report, and the periodic full scan found. Earlier snapshots may lack that change.
+    #[serde(skip)]
+    pub missed_change: Option<PathBuf>,
     /// The snapshots, in the order of the request's volumes.
     pub snapshots: Vec<Snapshot>,
 }

@@ -1,26 +1,35 @@
 //! Walks a volume and updates the entries that describe it.
 //!
+//! If the watch knows what changed, the walk visits only the reported inodes, the entries that are not current, and the directories above them.
+//!
 //! The walk runs as root in a directory that pods control. It therefore resolves one name at a time relative to an open directory, never
 //! follows a symbolic link, and opens a file for reading only after checking that it is a regular file.
 
 use std::collections::HashSet;
-use std::ffi::{CStr, CString, OsStr};
+use std::ffi::{CStr, CString};
 use std::fs::File;
+use std::iter::from_fn;
 use std::mem::{MaybeUninit, take};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FileType, Mode, OFlags, RawDir, getxattr, listxattr, open, openat, readlinkat};
 use rustix::io::Errno;
 
-use super::entry::{Content, Entry, FileData, Stat, Time, Xattr};
+use super::audit::Audit;
+use super::entry::{Content, Directory, Entry, FileData, Stat, Time, Xattr};
+use super::file_cache::FileCache;
+use super::parents::Parents;
+use super::records::Records;
 use crate::depth::MAX_DEPTH;
 use crate::error::Error;
+use crate::watch::{Changes, Inodes};
 
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.
 const MAX_XATTR_BYTES: usize = 64 << 10;
+/// Loading a smaller directory during the freeze takes about a millisecond.
+const MIN_LARGE_DIRECTORY_ENTRIES: usize = 2000;
 
 /// Decides whether a file's next change is certain to show in its status.
 pub(super) struct ChangeDetection {
@@ -51,16 +60,12 @@ impl ChangeDetection {
     }
 }
 
-/// All entries of a volume.
-pub(super) struct Listing {
-    pub root: Entry,
-    /// Whether a trusted file was found mapped. Its status may never show the writes, so the file cache must record this.
-    pub has_newly_mapped: bool,
-}
-
 /// What one kind of walk does with the entries that changed.
 pub(super) trait Visitor {
     type Error: From<Error>;
+
+    /// Directories that are large or have pending entries stay loaded for the next walk, until they add up to this many entries.
+    const MAX_LOADED_ENTRIES: usize = if cfg!(test) { 8 } else { 50_000 };
 
     /// Returns whether to read an entry that is new or may have changed.
     fn should_read(&mut self, stat: &Stat) -> bool;
@@ -90,33 +95,71 @@ pub(super) trait Visitor {
     }
 }
 
-/// Brings `listing` up to date with the open directory. If the walk ends early, the remaining entries stay as they were.
+/// Brings `cache` up to date with the open directory. If the walk ends early, the remaining entries stay as they were.
 pub(super) fn scan<V: Visitor>(
     directory: BorrowedFd<'_>,
     path: &Path,
-    listing: &mut Listing,
+    cache: &mut FileCache,
+    changes: &Changes,
+    audit: &mut Audit,
     detection: &ChangeDetection,
     visitor: &mut V,
 ) -> Result<(), V::Error> {
+    let reported = cache.cursor.and(changes.inodes.as_ref());
+    audit.confirm(reported);
+    let is_full = take(&mut audit.is_due) || reported.is_none();
+    if is_full {
+        (cache.cursor, cache.parents) = Default::default();
+    }
+    let root = Stat::of(directory).map_err(Error::io("inspect", path))?;
+    let ancestors = reported.map(|inodes| cache.parents.ancestors(inodes));
     let mut scan = Scan {
-        has_newly_mapped: &mut listing.has_newly_mapped,
+        reported,
+        ancestors: ancestors.unwrap_or_default(),
+        is_full,
+        device: root.device,
+        parents: changes.cursor.and(Some(&mut cache.parents)),
+        records: &mut cache.records,
+        audit,
+        loaded_entries: 0,
+        reads: 0,
         detection,
         visitor,
         path: path.to_owned(),
         dirents: vec![MaybeUninit::uninit(); 32 << 10],
         xattr_buffer: vec![0; MAX_XATTR_BYTES],
     };
-    if scan.directory(directory, c".", &mut listing.root, 0)? {
-        Ok(())
-    } else {
-        Err(Error::DirectoryMissing(path.to_owned()).into())
+    let result = scan.directory(directory, c".", &mut cache.root, 0);
+    let is_watched = scan.parents.is_some();
+    cache.cursor.take_if(|_| !is_watched);
+    if !result? {
+        return Err(Error::DirectoryMissing(path.to_owned()).into());
     }
+    cache.cursor = changes.cursor.filter(|_| is_watched);
+    if is_full {
+        cache.scanned_at = Time::from(SystemTime::now()).0.cast_unsigned();
+    }
+    Ok(())
 }
 
 struct Scan<'a, V> {
     detection: &'a ChangeDetection,
     visitor: &'a mut V,
-    has_newly_mapped: &'a mut bool,
+    reported: Option<&'a Inodes>,
+    /// The directories above the reported inodes.
+    ancestors: HashSet<u64>,
+    /// Whether to visit every entry.
+    is_full: bool,
+    /// The root's device. The watch covers no other.
+    device: u64,
+    /// `None` if the next scan will be a full one.
+    parents: Option<&'a mut Parents>,
+    records: &'a mut Records,
+    audit: &'a mut Audit,
+    /// The size of the directories that this scan has left loaded.
+    loaded_entries: usize,
+    /// The number of entries that this scan has read.
+    reads: u64,
     /// The current entry, for error messages only.
     path: PathBuf,
     dirents: Vec<MaybeUninit<u8>>,
@@ -124,7 +167,7 @@ struct Scan<'a, V> {
 }
 
 impl<V: Visitor> Scan<'_, V> {
-    /// Returns whether the entry belongs in the snapshot, as do the next two functions.
+    /// Returns whether the entry belongs in the snapshot, as do [`Self::leaf`] and [`Self::directory`].
     fn entry(
         &mut self,
         parent: BorrowedFd<'_>,
@@ -142,11 +185,8 @@ impl<V: Visitor> Scan<'_, V> {
             FileType::Socket => return Ok(false),
             _ => {}
         }
-        entry.update(stat);
-        if entry.trusted && self.detection.is_mapped(&stat) {
-            entry.trusted = false;
-            *self.has_newly_mapped = true;
-        }
+        self.update(entry, stat);
+        entry.trusted &= !self.detection.is_mapped(&stat);
         if !entry.is_current() && self.visitor.should_read(&stat) {
             return self.leaf(parent, entry);
         }
@@ -158,6 +198,28 @@ impl<V: Visitor> Scan<'_, V> {
         }
         self.visitor.check(Some(&stat))?;
         Ok(true)
+    }
+
+    fn update(&mut self, entry: &mut Entry, stat: Stat) {
+        if self.is_full
+            && let Some(reported) = self.reported
+        {
+            self.audit.compare(entry, &stat, reported, &self.path);
+        }
+        entry.update(stat);
+    }
+
+    fn is_reported(&self, inode: u64) -> bool {
+        self.is_full || self.reported.is_some_and(|inodes| inodes.contains(inode))
+    }
+
+    fn should_visit(&self, entry: &Entry) -> bool {
+        let inode = entry.stat.inode;
+        self.is_reported(inode)
+            || !entry.is_current()
+            || entry.directory().is_some_and(|listed| {
+                listed.is_loaded || listed.totals.pending > 0 || self.ancestors.contains(&inode)
+            })
     }
 
     fn prefetch(&mut self, parent: BorrowedFd<'_>, name: &CStr) -> Result<(), V::Error> {
@@ -196,6 +258,7 @@ impl<V: Visitor> Scan<'_, V> {
         }
         entry.update(stat);
         entry.trusted = false;
+        self.reads += 1;
         entry.xattrs = self.xattrs(&handle)?;
         match &mut entry.content {
             Content::File(data) => {
@@ -237,49 +300,99 @@ impl<V: Visitor> Scan<'_, V> {
             return Ok(false);
         };
         let stat = self.stat(&directory)?;
-        entry.update(stat);
+        // A btrfs subvolume is not a mount point, but has inode numbers of its own.
+        if stat.device != self.device {
+            (self.is_full, self.reported, self.parents) = (true, None, None);
+        }
+        let is_new_parent = self.is_full || entry.stat.inode != stat.inode;
+        self.update(entry, stat);
+        let Content::Directory(listed) = &mut entry.content else {
+            return Ok(false);
+        };
+        entry.trusted &= self.records.load(listed).is_ok();
+        if is_new_parent && let Some(parents) = &mut self.parents {
+            for child in &listed.children {
+                parents.insert(child.stat.inode, stat.inode);
+            }
+        }
+        if !entry.trusted || self.is_reported(stat.inode) {
+            let names = self.names(&directory);
+            let Some(names) = self.unless_vanished("list", names)? else {
+                return Ok(false);
+            };
+            merge(listed, names, !self.is_full);
+        }
+        let result = self.children(directory.as_fd(), stat.inode, listed, depth + 1);
+        self.leave(listed);
+        result?;
         if !entry.trusted && self.visitor.should_read(&stat) {
+            self.reads += 1;
             entry.xattrs = self.xattrs(&directory)?;
             entry.trusted = self.detection.is_settled(&stat);
         }
-        let names = self.names(&directory);
-        let (Some(names), Content::Directory(children)) =
-            (self.unless_vanished("list", names)?, &mut entry.content)
-        else {
-            return Ok(false);
-        };
-        merge(children, names);
-        let mut result = Ok(());
-        children.retain_mut(|child| {
-            if result.is_err() {
-                return true;
-            }
-            self.path.push(OsStr::from_bytes(child.name.as_bytes()));
-            let keep = self.entry(directory.as_fd(), child, depth + 1);
-            self.path.pop();
-            keep.unwrap_or_else(|error| {
-                result = Err(error);
-                true
-            })
-        });
-        result?;
         let after = self.stat(&directory)?;
         self.visitor.check(Some(&after))?;
         Ok(true)
     }
 
-    fn names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Vec<CString>> {
+    fn children(
+        &mut self,
+        directory: BorrowedFd<'_>,
+        inode: u64,
+        listed: &mut Directory,
+        depth: usize,
+    ) -> Result<(), V::Error> {
+        let (mut result, mut is_modified, reads) = (Ok(()), false, self.reads);
+        listed.children.retain_mut(|child| {
+            if result.is_err() || !self.should_visit(child) {
+                return true;
+            }
+            let (before, old_inode) = (child.revision(), child.stat.inode);
+            self.path.push(child.file_name());
+            let keep = self.entry(directory, child, depth).unwrap_or_else(|error| {
+                result = Err(error);
+                true
+            });
+            self.path.pop();
+            if child.stat.inode != old_inode
+                && let Some(parents) = &mut self.parents
+            {
+                parents.insert(child.stat.inode, inode);
+            }
+            is_modified |= !keep || child.revision() != before;
+            keep
+        });
+        if is_modified || self.reads != reads {
+            listed.mark_modified();
+        }
+        result
+    }
+
+    fn leave(&mut self, listed: &mut Directory) {
+        listed.summarize();
+        let is_large = !self.is_full && listed.children.len() >= MIN_LARGE_DIRECTORY_ENTRIES;
+        if (is_large || listed.totals.pending > 0) && self.loaded_entries < V::MAX_LOADED_ENTRIES {
+            self.loaded_entries += listed.children.len();
+        } else {
+            let _ = self.records.unload(listed);
+        }
+    }
+
+    /// Returns the sorted names with their inode numbers.
+    fn names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Vec<(CString, u64)>> {
         let mut names = Vec::new();
         let mut dirents = RawDir::new(directory, &mut self.dirents);
         while let Some(dirent) = dirents.next() {
             let dirent = dirent?;
-            if !matches!(dirent.file_name().to_bytes(), b"." | b"..") {
-                names.push(dirent.file_name().to_owned());
+            if !matches!(dirent.file_name().to_bytes(), b"." | b"..")
+                && dirent.file_type() != FileType::Socket
+            {
+                names.push((dirent.file_name().to_owned(), dirent.ino()));
             }
         }
         names.sort_unstable();
         // A name that is deleted and created again during the listing may appear twice.
-        names.dedup();
+        names.dedup_by(|next, previous| next.0 == previous.0);
         Ok(names)
     }
 
@@ -331,22 +444,35 @@ impl<V: Visitor> Scan<'_, V> {
     }
 }
 
-/// Makes `children` match the sorted `names`, keeping what is known about the names that remain.
-fn merge(children: &mut Vec<Entry>, names: Vec<CString>) {
-    if children.iter().map(|child| &child.name).eq(&names) {
-        return;
+/// Makes the children match the sorted `names`, in place, keeping what is known about the names that remain.
+///
+/// With `compare_inodes`, a name that has another inode becomes pending: there are no events for the contents of a directory that was moved here.
+fn merge(listed: &mut Directory, names: Vec<(CString, u64)>, compare_inodes: bool) {
+    let (mut names, mut added) = (names.into_iter().peekable(), Vec::new());
+    let (children, mut is_modified) = (&mut listed.children, false);
+    children.retain_mut(|child| {
+        added.extend(from_fn(|| names.next_if(|(name, _)| *name < child.name)));
+        let found = names.next_if(|(name, _)| *name == child.name);
+        let inode = found.map(|(_, inode)| inode);
+        if inode.is_none_or(|inode| compare_inodes && inode != child.stat.inode) {
+            (child.trusted, is_modified) = (false, true);
+        }
+        inode.is_some()
+    });
+    added.extend(names);
+    is_modified |= !added.is_empty();
+    let mut end = children.len();
+    children.reserve_exact(added.len());
+    children.resize_with(end + added.len(), Entry::default);
+    while let Some((name, _)) = added.pop() {
+        while end > 0 && children[end - 1].name > name {
+            children.swap(end - 1, end + added.len());
+            end -= 1;
+        }
+        children[end + added.len()].name = name;
     }
-    let mut old = take(children).into_iter().peekable();
-    children.reserve_exact(names.len());
-    for name in names {
-        while old.next_if(|entry| entry.name < name).is_some() {}
-        children.push(
-            old.next_if(|entry| entry.name == name)
-                .unwrap_or_else(|| Entry {
-                    name,
-                    ..Entry::default()
-                }),
-        );
+    if is_modified {
+        listed.mark_modified();
     }
 }
 

@@ -221,7 +221,7 @@ impl Staging {
     }
 }
 
-fn budget(total_bytes: u64, free_bytes: u64) -> u64 {
+pub(super) fn budget(total_bytes: u64, free_bytes: u64) -> u64 {
     free_bytes
         .saturating_sub(total_bytes / 100 * RESERVED_PERCENT)
         .max(MIN_BUDGET_BYTES)
@@ -229,7 +229,7 @@ fn budget(total_bytes: u64, free_bytes: u64) -> u64 {
 }
 
 /// Returns the total and the available bytes of the file's file system.
-fn space(file: &File) -> io::Result<(u64, u64)> {
+pub(super) fn space(file: &File) -> io::Result<(u64, u64)> {
     let stat = fstatvfs(file)?;
     Ok((
         stat.f_blocks.saturating_mul(stat.f_frsize),

@@ -1,9 +1,12 @@
 //! Captures into local repositories, read back with the decoders of `format` and with stock restic.
 
+mod cache;
 mod consistency;
 mod failures;
 mod format;
 mod increments;
+mod rounds;
+mod watched;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -23,8 +26,9 @@ use crate::format::{
 };
 use crate::id::{FileType, Id};
 use crate::password::Password;
-use crate::repository::{create_repository, unlock};
+use crate::repository::{SNAPSHOT_ROOT, create_repository, unlock};
 use crate::storage::{Directory, Storage};
+use crate::watch::{Changes, Cursor};
 
 const MIB: usize = 1 << 20;
 const SETTLE_TIME: Duration = Duration::from_millis(50);
@@ -77,6 +81,7 @@ fn read_blob(reader: &mut Reader<'_>, kind: BlobKind, id: &Id) -> Vec<u8> {
     BlobDecoder::new(reader.cipher)
         .decode(id, location.uncompressed_length(), &stored)
         .unwrap()
+        .to_vec()
 }
 
 struct Fixture {
@@ -215,6 +220,7 @@ impl Fixture {
 /// A [`Freeze`] that runs closures, and checks that freezes and thaws alternate.
 struct Hooks<'a> {
     on_mapped: Box<dyn FnMut() -> HashSet<u64> + 'a>,
+    on_changes: Box<dyn FnMut(Option<Cursor>) -> Changes + 'a>,
     on_freeze: Box<dyn FnMut() -> Result<()> + 'a>,
     on_thaw: Box<dyn FnMut() -> bool + 'a>,
     freezes: u32,
@@ -225,6 +231,7 @@ impl Default for Hooks<'_> {
     fn default() -> Self {
         Self {
             on_mapped: Box::new(HashSet::new),
+            on_changes: Box::new(|_| Changes::default()),
             on_freeze: Box::new(|| Ok(())),
             on_thaw: Box::new(|| true),
             freezes: 0,
@@ -244,6 +251,10 @@ impl Hooks<'_> {
 impl Freeze for Hooks<'_> {
     fn mapped_inodes(&mut self) -> Result<HashSet<u64>> {
         Ok((self.on_mapped)())
+    }
+
+    fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
+        Vec::from_iter(volumes.iter().map(|(_, since)| (self.on_changes)(*since)))
     }
 
     fn freeze(&mut self, _: Duration) -> Result<()> {

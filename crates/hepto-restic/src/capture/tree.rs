@@ -1,9 +1,6 @@
 //! Writes entries as restic's tree blobs.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use base64::Engine;
@@ -21,15 +18,6 @@ use crate::format::{BlobKind, MAX_TREE_BYTES, escape_name};
 /// The start of the year 1. Go cannot parse earlier times.
 const MIN_SECONDS: i64 = -62_135_596_800;
 const TREE_END: &[u8] = b"]}\n";
-
-#[derive(Debug, Default)]
-pub(super) struct Totals {
-    pub files: u64,
-    pub bytes: u64,
-    pub data_bytes: u64,
-    /// The hard-linked inodes that `data_bytes` includes.
-    linked: HashSet<(u64, u64)>,
-}
 
 /// A node without the ctime and, unless it is hard linked, the inode. A restored volume thus has the same trees as its backup.
 #[derive(Serialize)]
@@ -86,33 +74,18 @@ impl Serialize for Time {
     }
 }
 
-/// Stores the tree that lists `entries`, and those below it. All files must have been stored.
+/// Stores the tree that lists `entries`. Their files and subtrees must have been stored.
 pub(super) fn store(
     entries: &[Entry],
     path_of: &dyn Fn(&Entry) -> PathBuf,
     writer: &mut Writer,
-    totals: &mut Totals,
 ) -> Result<BlobId> {
     let mut json = br#"{"nodes":["#.to_vec();
     for (position, entry) in entries.iter().enumerate() {
-        let mut node = node(entry);
-        match &entry.content {
-            Content::Directory(children) => {
-                let path_of =
-                    |child: &Entry| path_of(entry).join(OsStr::from_bytes(child.name.as_bytes()));
-                node.subtree = Some(Hex(store(children, &path_of, writer, totals)?))
-            }
-            _ => totals.files += 1,
-        }
-        totals.bytes += node.size.unwrap_or(0);
-        let link = node.device_id.zip(node.inode);
-        if node.size.is_some() && link.is_none_or(|inode| totals.linked.insert(inode)) {
-            totals.data_bytes += entry.stat.data_bytes();
-        }
         if position > 0 {
             json.push(b',');
         }
-        serde_json::to_writer(&mut json, &node).expect("a node has only strings as keys");
+        serde_json::to_writer(&mut json, &node(entry)).expect("a node has only strings as keys");
         if json.len() + TREE_END.len() > MAX_TREE_BYTES as usize {
             return Err(Error::TooLarge(path_of(entry)));
         }
@@ -158,7 +131,7 @@ fn node(entry: &Entry) -> Node<'_> {
         extended_attributes: xattrs.collect(),
         device: is_device.then_some(stat.device),
         content,
-        subtree: None,
+        subtree: entry.directory().and_then(|listed| listed.tree).map(Hex),
     }
 }
 

@@ -131,6 +131,9 @@ impl<'a> Stage<'a> {
 impl Visitor for Stage<'_> {
     type Error = Abort;
 
+    /// Only a loaded entry knows its staged copy.
+    const MAX_LOADED_ENTRIES: usize = usize::MAX;
+
     fn should_read(&mut self, _: &Stat) -> bool {
         true
     }

@@ -1,77 +1,68 @@
 //! The state of one volume during a capture.
 
+use std::collections::HashSet;
 use std::ffi::{CString, OsStr};
-use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
+use std::mem::take;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Mode, OFlags};
+use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
-use serde::Serialize;
 
+use super::audit::Audit;
 use super::chunker::Chunker;
-use super::entry::{BlobId, Content, Entry, Stat};
-use super::file_cache;
+use super::entry::{BlobId, Content, Directory, Entry, Stat};
+use super::file_cache::FileCache;
+use super::manifest::Part;
 use super::progress::Progress;
-use super::request::{Snapshot, Source};
-use super::scan::{ChangeDetection, Listing, Visitor, scan};
+use super::request::Source;
+use super::scan::{ChangeDetection, Visitor, scan};
+use super::spool::Spool;
 use super::staging::Staging;
-use super::tree::{self, Totals};
+use super::tree;
 use super::visitors::Store;
 use super::writer::Writer;
 use crate::error::{Error, Result};
+use crate::format::BlobKind;
+use crate::id::Id;
 use crate::repository::SNAPSHOT_ROOT;
-
-/// What opening and inspecting an entry costs, in bytes read.
-const ENTRY_COST_BYTES: u64 = 4096;
+use crate::watch::Changes;
 
 pub(super) struct Volume {
-    path: PathBuf,
+    pub path: PathBuf,
     directory: OwnedFd,
-    listing: Listing,
-    chunker: Chunker,
-    cache_file: PathBuf,
-    /// The [`trusted_cost`] of the saved file cache.
-    saved_cost: u64,
-    totals: Totals,
+    pub cache: FileCache,
+    cache_directory: PathBuf,
+    /// For the next scan only.
+    pub changes: Changes,
+    pub audit: Audit,
+    pub chunker: Chunker,
+    /// The size without holes of the hard-linked files in the stored trees.
+    linked_bytes: u64,
 }
 
 impl Volume {
-    pub fn open(source: &Source) -> Result<Self> {
+    pub fn open(source: &Source, writer: Writer) -> Result<Self> {
         let directory = open_directory(&source.directory)?;
-        let index_cache = source.cache.join("index");
-        if let Err(error) = DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&index_cache)
+        let mut cache = FileCache::open(&source.cache);
+        if !writer.has_version(Id::new(cache.version))
+            && let Err(error) = invalidate_missing(&mut cache, &source.directory, &writer)
         {
-            tracing::info!(%error, path = %index_cache.display(), "cannot create the backup cache");
+            tracing::info!(%error, "ignoring the file cache");
+            (cache.root, cache.cursor) = Default::default();
         }
-        let writer = Writer::open(source.storage.clone(), &source.password, index_cache)?;
-        let cache_file = source.cache.join("files");
-        let mut root = file_cache::load(&cache_file).unwrap_or_else(|error| {
-            if error.kind() != ErrorKind::NotFound {
-                tracing::info!(%error, path = %cache_file.display(), "ignoring the file cache");
-            }
-            Entry::default()
-        });
-        root.name = CString::new(SNAPSHOT_ROOT).expect("the constant has no NUL");
-        // The repository may have lost or pruned chunks, or never received them.
-        root.invalidate_missing(&|id| writer.has_chunk(id));
+        cache.root.name = CString::new(SNAPSHOT_ROOT).expect("the constant has no NUL");
         Ok(Self {
             path: source.directory.clone(),
             directory,
-            listing: Listing {
-                root,
-                has_newly_mapped: false,
-            },
+            cache,
+            cache_directory: source.cache.clone(),
+            changes: Changes::default(),
+            audit: Audit::default(),
             chunker: Chunker::new(writer),
-            cache_file,
-            saved_cost: 0,
-            totals: Totals::default(),
+            linked_bytes: 0,
         })
     }
 
@@ -83,16 +74,25 @@ impl Volume {
         scan(
             self.directory.as_fd(),
             &self.path,
-            &mut self.listing,
+            &mut self.cache,
+            &take(&mut self.changes),
+            &mut self.audit,
             detection,
             visitor,
         )?;
         Ok(self.check_directory()?)
     }
 
-    /// Takes the entries that are trusted now as those that the file cache already has.
-    pub fn mark_cache_current(&mut self) {
-        self.saved_cost = trusted_cost(&self.listing.root);
+    /// Whether the last scan found everything as the stored trees have it.
+    pub fn is_unchanged(&self) -> bool {
+        let root = &self.cache.root;
+        root.totals().pending == 0 && root.directory().is_some_and(|root| root.tree.is_some())
+    }
+
+    /// About the size without holes of the files that the last scan found.
+    pub fn data_bytes(&self) -> u64 {
+        let totals = self.cache.root.totals();
+        totals.data_bytes + totals.linked_bytes
     }
 
     /// Reads and stores the changed files: all of them, or those that have stopped changing.
@@ -110,7 +110,9 @@ impl Volume {
         scan(
             self.directory.as_fd(),
             &self.path,
-            &mut self.listing,
+            &mut self.cache,
+            &take(&mut self.changes),
+            &mut self.audit,
             detection,
             &mut visitor,
         )?;
@@ -118,48 +120,57 @@ impl Volume {
     }
 
     pub fn store_staged(&mut self, staging: &Staging, progress: &mut Progress<'_>) -> Result<()> {
-        store_staged(
-            &mut self.listing.root,
+        let (cache, chunker) = (&mut self.cache, &mut self.chunker);
+        cache.walk(
             &self.path,
-            &mut self.chunker,
-            staging,
-            progress,
+            |listed| listed.is_loaded,
+            &mut |listed, path| {
+                let mut children = listed.children.iter_mut();
+                children.try_for_each(|child| store_staged(child, path, chunker, staging, progress))
+            },
         )
     }
 
-    /// Uploads everything but the snapshot file, and returns the root tree.
-    pub fn store_trees(&mut self) -> Result<BlobId> {
-        let writer = &mut self.chunker.writer;
-        let id = tree::store(
-            std::slice::from_ref(&self.listing.root),
-            &|_| self.path.clone(),
-            writer,
-            &mut self.totals,
-        )?;
+    /// Stores everything but the snapshot file.
+    pub fn store_trees(&mut self) -> Result<Part> {
+        let (cache, writer) = (&mut self.cache, &mut self.chunker.writer);
+        // To count each inode once, this also visits unchanged directories with hard links.
+        let select = |listed: &Directory| listed.tree.is_none() || listed.totals.linked_bytes > 0;
+        let mut linked = HashSet::new();
+        cache.walk(&self.path, select, &mut |listed, path| {
+            for Entry { stat, .. } in &listed.children {
+                let is_linked = stat.links > 1 && stat.kind() == FileType::RegularFile;
+                if is_linked && linked.insert((stat.device, stat.inode)) {
+                    self.linked_bytes += stat.data_bytes();
+                }
+            }
+            if listed.tree.is_none() {
+                let path_of = |child: &Entry| path.join(child.file_name());
+                listed.tree = Some(tree::store(&listed.children, &path_of, writer)?);
+            }
+            Ok(())
+        })?;
+        let root = std::slice::from_ref(&cache.root);
+        let id = tree::store(root, &|_| self.path.clone(), writer)?;
         writer.flush()?;
-        Ok(id)
-    }
-
-    pub fn upload_snapshot(&mut self, snapshot: &impl Serialize) -> Result<Snapshot> {
-        let writer = &mut self.chunker.writer;
-        let id = writer.upload_snapshot(snapshot)?;
-        Ok(Snapshot {
-            id,
-            files: self.totals.files,
-            bytes: self.totals.bytes,
-            data_bytes: self.totals.data_bytes,
-            uploaded_bytes: writer.uploaded_bytes,
+        let totals = self.cache.root.totals();
+        let spool = writer.spool.as_ref();
+        Ok(Part {
+            tree: Id::new(id),
+            version: writer.version(),
+            files: totals.files,
+            bytes: totals.bytes,
+            data_bytes: totals.data_bytes + self.linked_bytes,
+            spool_bytes: spool.map_or(0, |spool| spool.records.end),
+            followers: spool.map(Spool::followers).unwrap_or_default(),
         })
     }
 
-    /// Saves the file cache once that is cheaper than reading the files again that it lacks, which spares flash storage.
-    pub fn save_cache(&self) {
-        let cache_bytes = fs::metadata(&self.cache_file).map_or(0, |metadata| metadata.len());
-        let is_due = trusted_cost(&self.listing.root).saturating_sub(self.saved_cost) > cache_bytes
-            || self.chunker.has_new_chunk_size
-            || self.listing.has_newly_mapped;
-        if is_due && let Err(error) = file_cache::save(&self.cache_file, &self.listing.root) {
-            tracing::info!(%error, path = %self.cache_file.display(), "cannot save the file cache");
+    /// Saves the entries and frees them.
+    pub fn save_cache(&mut self) {
+        self.cache.version = *self.chunker.writer.version().as_bytes();
+        if let Err(error) = take(&mut self.cache).save(&self.cache_directory) {
+            tracing::info!(%error, path = %self.cache_directory.display(), "cannot save the file cache");
         }
     }
 
@@ -191,48 +202,38 @@ fn open_directory(path: &Path) -> Result<OwnedFd> {
 
 fn store_staged(
     entry: &mut Entry,
-    path: &Path,
+    parent: &Path,
     chunker: &mut Chunker,
     staging: &Staging,
     progress: &mut Progress<'_>,
 ) -> Result<()> {
-    match &mut entry.content {
-        Content::Directory(children) => {
-            for child in children {
-                if matches!(child.content, Content::Directory(_)) || !child.is_current() {
-                    let path = path.join(OsStr::from_bytes(child.name.as_bytes()));
-                    store_staged(child, &path, chunker, staging, progress)?;
-                }
-            }
+    if let Content::File(data) = &mut entry.content
+        && let Some(start) = data.staged_at
+    {
+        let path = parent.join(OsStr::from_bytes(entry.name.as_bytes()));
+        let size = chunker.store(&staging.file, start, &path, &entry.stat, data, progress)?;
+        if size != entry.stat.size {
+            entry.trusted = false;
+            let failed = Error::io("read the staged copy of", &path);
+            return Err(failed(ErrorKind::UnexpectedEof));
         }
-        Content::File(data) => {
-            if let Some(start) = data.staged_at
-                && chunker.store(&staging.file, start, path, &entry.stat, data, progress)?
-                    != entry.stat.size
-            {
-                entry.trusted = false;
-                return Err(Error::io("read the staged copy of", path)(
-                    ErrorKind::UnexpectedEof,
-                ));
-            }
-        }
-        Content::Symlink(_) | Content::None => {}
     }
     Ok(())
 }
 
-/// Returns the reading, in bytes, that the trusted entries save the next capture.
-fn trusted_cost(entry: &Entry) -> u64 {
-    let own = if entry.is_current() {
-        ENTRY_COST_BYTES.saturating_add(entry.stat.size)
-    } else {
-        0
-    };
-    match &entry.content {
-        Content::Directory(children) => children
-            .iter()
-            .map(trusted_cost)
-            .fold(own, u64::saturating_add),
-        _ => own,
-    }
+/// Makes the capture store again what the repository has lost or pruned, or never received.
+fn invalidate_missing(cache: &mut FileCache, path: &Path, writer: &Writer) -> Result<()> {
+    cache.walk(path, |_| true, &mut |listed, _| {
+        let is_missing = |id: &mut BlobId| !writer.contains(BlobKind::Tree, id);
+        listed.tree.take_if(is_missing);
+        for child in &mut listed.children {
+            if let Content::File(data) = &child.content
+                && child.trusted
+                && !writer.contains_file(&data.chunks, child.stat.size)
+            {
+                (child.trusted, listed.record, listed.tree) = (false, None, None);
+            }
+        }
+        Ok(())
+    })
 }

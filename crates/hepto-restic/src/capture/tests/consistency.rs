@@ -247,7 +247,7 @@ fn recently_changed_file_is_read_again_by_the_next_capture() {
 fn write_during_the_freeze_is_detected() {
     let fixture = Fixture::new();
     fixture.write("file", "old");
-    let mut volume = Volume::open(&fixture.source).unwrap();
+    let mut volume = Volume::open(&fixture.source, Writer::open(&fixture.source).unwrap()).unwrap();
     let detection = ChangeDetection::new(SystemTime::now(), SETTLE_TIME, HashSet::new());
     let mut staging = Staging::new(&fixture.request().staging, 0, u64::MAX)
         .ok()

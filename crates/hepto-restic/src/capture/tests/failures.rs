@@ -31,7 +31,6 @@ fn failed_freeze_is_retried() {
 #[test]
 fn files_are_copied_live_after_the_last_attempt() {
     let fixture = Fixture::new();
-    fixture.write("file", "content");
     let failing = Hooks {
         on_freeze: Box::new(|| {
             Err(Error::CgroupTimeout {
@@ -46,6 +45,7 @@ fn files_are_copied_live_after_the_last_attempt() {
         (failing, LiveReason::FreezeFailed),
         (Hooks::default(), LiveReason::FreezeTimeout),
     ] {
+        fixture.write("file", "content");
         let mut request = fixture.request();
         request.limits.freeze_timeout = Duration::ZERO;
         let result = hooks.capture(&request).unwrap();

@@ -96,7 +96,8 @@ fn chunks_that_the_repository_lost_are_uploaded_again() {
         fs::read_dir(fixture.source.cache.join("index"))
             .unwrap()
             .count(),
-        1
+        // The version, and the summaries of this capture and the last.
+        3
     );
 }
 

@@ -1,0 +1,41 @@
+//! Checks the watch against the periodic full scan.
+
+use std::path::{Path, PathBuf};
+
+use super::entry::{Entry, Stat};
+use crate::watch::Inodes;
+
+const MAX_UNREPORTED: usize = 10_000;
+
+#[derive(Default)]
+pub(super) struct Audit {
+    /// Whether the next scan lists everything, whatever the watch reports.
+    pub is_due: bool,
+    /// An entry that changed without an event.
+    pub missed_change: Option<PathBuf>,
+    /// These may have changed during the scan. The watch then reports them next.
+    unreported: Vec<(u64, PathBuf)>,
+}
+
+impl Audit {
+    /// Compares an entry with its present status. Added, removed and replaced names show in their directory's status.
+    pub fn compare(&mut self, entry: &Entry, stat: &Stat, reported: &Inodes, path: &Path) {
+        if entry.trusted
+            && entry.stat.inode == stat.inode
+            && !entry.stat.is_same_version(stat)
+            && !reported.contains(stat.inode)
+            && self.unreported.len() < MAX_UNREPORTED
+        {
+            self.unreported.push((stat.inode, path.to_owned()));
+        }
+    }
+
+    /// Takes what the watch has reported since the start of the previous scan.
+    pub fn confirm(&mut self, reported: Option<&Inodes>) {
+        for (inode, path) in self.unreported.drain(..) {
+            if reported.is_some_and(|reported| !reported.contains(inode)) {
+                self.missed_change = Some(path);
+            }
+        }
+    }
+}

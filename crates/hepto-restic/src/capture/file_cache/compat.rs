@@ -1,0 +1,29 @@
+//! Reads version 1 of the file cache, in which the children follow their directory.
+
+use std::io::{self, ErrorKind, Read};
+
+use crate::capture::codec::{read_common_fields, read_list, read_numbers};
+use crate::capture::entry::{Content, Entry};
+use crate::capture::records::Records;
+use crate::depth::MAX_DEPTH;
+
+pub(super) const MAGIC: &[u8] = b"hepto file cache 1\n";
+
+pub(super) fn convert(
+    input: &mut impl Read,
+    records: &mut Records,
+    depth: usize,
+) -> io::Result<Entry> {
+    let mut entry = read_common_fields(input)?;
+    if let Content::Directory(directory) = &mut entry.content {
+        if depth >= MAX_DEPTH {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        let [count] = read_numbers(input)?;
+        directory.children = read_list(count, || convert(input, records, depth + 1))?;
+        directory.is_loaded = true;
+        directory.summarize();
+        let _ = records.unload(directory);
+    }
+    Ok(entry)
+}
