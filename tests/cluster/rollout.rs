@@ -1,28 +1,32 @@
 //! `cluster upgrade` from `HEPTO_K3S` to `HEPTO_K3S_NEXT`, which may be the next minor version.
+//! An administrator runs it from a laptop, while the cluster runs Gitea.
 
 use std::fs;
 use std::path::Path;
 use std::time::Instant;
 
-use hepto_tests::{Mirror, Node, ensure, isolated_for};
+use hepto_tests::{Laptop, Mirror, Node, Webhook, ensure, isolated_for};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
-use crate::check::{seconds_since, time_until, verdict, wait_for};
+use crate::check::{eventually, seconds_since, time_until, verdict, wait_for};
 use crate::cluster::{Cluster, next_k3s, this_k3s};
+use crate::gitea::Gitea;
 use crate::lifecycle::assert_undisturbed;
-use crate::node::{
-    generate_operator_key, k3s_pid, k3s_pids, set_config, wait_for_diagnostic, wait_for_new_k3s,
-};
+use crate::node::{k3s_pid, k3s_pids, wait_for_diagnostic, wait_for_new_k3s};
 use crate::objects::kubectl;
+use crate::replication::homes::{self, Provisioner};
 use crate::report::Report;
 use crate::upgrade::{version, versions};
 use crate::{TEST_TIMEOUT, pods};
 
+const LIST_CONTAINERS: &str =
+    "get pods --output=jsonpath={.items[*].status.containerStatuses[*].containerID}";
+
 #[test]
 fn cluster_upgrade() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("An upgrade from one place").run(check)
     });
 }
@@ -48,26 +52,30 @@ fn arguments(version: &str) -> Vec<&str> {
 }
 
 /// Returns the command's progress messages, as an error if it has failed.
-fn run_cli(node: &Node, arguments: &[&str]) -> Result<String, String> {
-    let outcome = node.run(arguments);
+fn run_cli(laptop: &Laptop, arguments: &[&str]) -> Result<String, String> {
+    let outcome = laptop.run(arguments);
     println!("{}", outcome.text);
     verdict(outcome.code == 0, outcome.stderr.trim().to_owned())
 }
 
 fn check(report: &mut Report) {
-    let recipient = generate_operator_key();
-    let layout = [(1, "mars"), (2, "pluto"), (3, "venus")];
-    let mut cluster = Cluster::with_layout(&layout, |_, spec| spec.with("snapshot", &recipient));
+    let mut cluster = homes::create(Provisioner::Enabled, |spec| {
+        spec.with("backup", "space = \"8G\"")
+    });
+    let laptop = Laptop::new(&cluster.lab, 8);
     let old = release(&this_k3s(), 101);
     let [broken, new] = [102, 103].map(|build| release(&next_k3s(), build));
     let mirror = Mirror::for_nodes(&cluster.lab, &cluster.nodes, &old);
     mirror.publish(&old, &fs::read(this_k3s()).expect("read k3s"));
     mirror.publish(&new, &fs::read(next_k3s()).expect("read k3s"));
     mirror.publish(&broken, b"#!/bin/sh\nexit 3\n");
-    let disable = r#"["--disable=traefik,servicelb,metrics-server"]"#;
-    set_config(cluster.master(), "k3s", "args", disable).expect("edit the config");
     cluster.start(report);
-    let master = cluster.master();
+    homes::wait_until_ready(&cluster);
+    let webhook = Webhook::start(&cluster.lab);
+    laptop.enroll(cluster.master(), &["alice"]);
+    laptop.run(&["notify", "add", &webhook.url]).success();
+    let mut gitea = Gitea::install(cluster, "forge", "mars", "venus");
+    let (cluster, master) = (&gitea.cluster, gitea.master());
     let pod = |node: &Node| {
         let mut pod = pods::pod(node.name(), None);
         // Otherwise Kubernetes evicts the offline node's pod, with or without an upgrade.
@@ -78,25 +86,31 @@ fn check(report: &mut Report) {
     pods::create(master, &Vec::from_iter(cluster.nodes.iter().map(pod)));
     wait_for(|| kubectl(master, "wait --for=condition=Ready pods --all")).expect("the pods start");
     let before = pods::list(master).expect("the pods");
+    let containers = gitea.kubectl(LIST_CONTAINERS).expect("the containers");
     for node in &cluster.nodes {
         node.run(&["k3s", "opt-in"]).success();
     }
 
     report.check(
         "a k3s that fails to start stops the upgrade at the first node",
-        || failed_start(&cluster, &broken, &old),
+        || failed_start(cluster, &laptop, &broken, &old),
     );
+    report.check("a notification reports the stop", || {
+        wait_for_stop_message(&webhook, &broken)
+    });
     report.check(
         "the upgrade continues after Ctrl-C, and skips an offline node",
-        || interrupted(&cluster, &new),
+        || interrupted(cluster, &laptop, &new),
     );
     report.check(
         "that node returns, and is rolled back when a workload fails",
-        || failed_workload(&cluster, &old),
+        || failed_workload(cluster, &laptop, &old),
     );
+    report.check("another one reports the second stop", || {
+        wait_for_stop_message(&webhook, "default/unready")
+    });
     report.check("a second command completes the upgrade", || {
-        cluster.wait_until_ready();
-        let output = run_cli(master, &arguments(&new))?;
+        let output = run_cli(&laptop, &arguments(&new))?;
         ensure(output.ends_with("complete"), output)?;
         let (expected, found) = (version(&next_k3s())?, versions(master)?);
         verdict(
@@ -105,7 +119,16 @@ fn check(report: &mut Report) {
         )
     });
     report.check("no application pod has restarted", || {
-        assert_undisturbed(&cluster, &before).map(|()| format!("{} pods", before.len()))
+        assert_undisturbed(cluster, &before).map(|()| format!("{} pods", before.len()))
+    });
+    report.step("Gitea has the same containers, and accepts a push", || {
+        let after = gitea.kubectl(LIST_CONTAINERS)?;
+        anyhow::ensure!(
+            after == containers && after.contains("://"),
+            "{containers} became {after}"
+        );
+        gitea.push("after-upgrade")?;
+        eventually(|| gitea.check())
     });
     if old.split('.').nth(1) == new.split('.').nth(1) {
         report.skip(
@@ -113,13 +136,31 @@ fn check(report: &mut Report) {
             "HEPTO_K3S_NEXT has the same one",
         );
     }
-    cluster.stop(report);
+    drop(laptop);
+    gitea.cluster.stop(report);
 }
 
-fn failed_start(cluster: &Cluster, broken: &str, old: &str) -> Result<String, String> {
+fn wait_for_stop_message(webhook: &Webhook, part: &str) -> Result<String, String> {
+    time_until(|| {
+        let mut is_reported = false;
+        for body in webhook.take() {
+            let message = body["message"].as_str().unwrap_or_default();
+            println!("notification: {message}");
+            is_reported |= message.contains("E-UPGRADE-STOPPED") && message.contains(part);
+        }
+        ensure(is_reported, "no such notification")
+    })
+}
+
+fn failed_start(
+    cluster: &Cluster,
+    laptop: &Laptop,
+    broken: &str,
+    old: &str,
+) -> Result<String, String> {
     let (master, agents) = (cluster.master(), &cluster.nodes[1..]);
     let (pids, start) = (k3s_pids(agents)?, Instant::now());
-    let outcome = run_cli(master, &arguments(broken));
+    let outcome = run_cli(laptop, &arguments(broken));
     let is_rolled_back = |text: &String| text.contains(&format!("mars runs {old}"));
     ensure(
         outcome.as_ref().is_err_and(is_rolled_back),
@@ -130,28 +171,29 @@ fn failed_start(cluster: &Cluster, broken: &str, old: &str) -> Result<String, St
     Ok(format!("{problem}, {}", seconds_since(start)))
 }
 
-fn interrupted(cluster: &Cluster, new: &str) -> Result<String, String> {
+fn interrupted(cluster: &Cluster, laptop: &Laptop, new: &str) -> Result<String, String> {
     let [mars, pluto, venus] = ["mars", "pluto", "venus"].map(|name| cluster.node(name));
     let (pids, start) = (k3s_pids(&cluster.nodes)?, Instant::now());
     cluster.disconnect(pluto);
-    let mut command = mars.command(&arguments(new));
-    command
-        .args(["--health-timeout=90s", "--config"])
-        .arg(&mars.config);
-    let mut child = hepto_tests::enter(mars.home().space(), || command.spawn());
+    let mut command = laptop.command("hepto-node");
+    command.args(arguments(new)).arg("--health-timeout=90s");
+    let mut child = laptop
+        .space()
+        .spawn(&mut command)
+        .expect("spawn the command");
     let restarted = wait_for_new_k3s(mars, pids[0]);
     kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGINT).expect("interrupt the command");
     let status = child.wait().expect("the command exits");
     restarted?;
-    ensure(status.code().is_none(), status)?;
-    ensure(k3s_pid(venus)? == pids[2], "venus did not wait for mars")?;
-    wait_for_new_k3s(venus, pids[2])?;
+    ensure(status.code() == Some(130), status)?;
+    ensure(k3s_pid(venus)? == pids[1], "venus did not wait for mars")?;
+    wait_for_new_k3s(venus, pids[1])?;
     let problem = wait_for_diagnostic(mars, "W-UPGRADE-PENDING")?;
-    ensure(k3s_pid(pluto)? == pids[1], "pluto's k3s was restarted")?;
+    ensure(k3s_pid(pluto)? == pids[2], "pluto's k3s was restarted")?;
     Ok(format!("{problem}, {}", seconds_since(start)))
 }
 
-fn failed_workload(cluster: &Cluster, old: &str) -> Result<String, String> {
+fn failed_workload(cluster: &Cluster, laptop: &Laptop, old: &str) -> Result<String, String> {
     let (mars, pluto) = (cluster.master(), cluster.node("pluto"));
     cluster.reconnect(pluto);
     let resumed = time_until(|| {
@@ -162,7 +204,7 @@ fn failed_workload(cluster: &Cluster, old: &str) -> Result<String, String> {
     pod["metadata"] = json!({ "name": "unready" });
     pod["spec"]["readinessGates"] = json!([{ "conditionType": "hepto.test/never" }]);
     pods::apply(mars, &[pod])?;
-    let outcome = run_cli(mars, &["cluster", "upgrade"]);
+    let outcome = run_cli(laptop, &["cluster", "upgrade"]);
     kubectl(mars, "delete pod unready")?;
     let is_rolled_back = |text: &String| {
         text.contains("default/unready") && text.contains(&format!("pluto runs {old}"))
