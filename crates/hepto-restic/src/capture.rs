@@ -223,7 +223,10 @@ impl<'a> Group<'a> {
         for pass in 0..MAX_PRE_COPY_PASSES {
             let is_small = backlog.settled_bytes <= MAX_SKIPPED_BYTES
                 && backlog.settled_entries <= MAX_SKIPPED_ENTRIES;
-            if is_small && !(is_retry && pass == 0) {
+            // With a watch a pass is cheap, and spares the freeze a seek for each file that is not in the page cache.
+            let is_worthwhile = backlog.settled_entries > 0
+                && (self.volumes.iter()).all(|volume| volume.cache.cursor.is_some());
+            if is_small && !(pass == 0 && (is_retry || is_worthwhile)) {
                 break;
             }
             self.store_files(true)?;

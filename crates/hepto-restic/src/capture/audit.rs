@@ -20,9 +20,11 @@ pub(super) struct Audit {
 impl Audit {
     /// Compares an entry with its present status. Added, removed and replaced names show in their directory's status.
     pub fn compare(&mut self, entry: &Entry, stat: &Stat, reported: &Inodes, path: &Path) {
+        // chattr(1) and `touch -a` change only the ctime, and have no event.
+        let ctime = entry.stat.ctime;
         if entry.trusted
             && entry.stat.inode == stat.inode
-            && !entry.stat.is_same_version(stat)
+            && !entry.stat.is_same_version(&Stat { ctime, ..*stat })
             && !reported.contains(stat.inode)
             && self.unreported.len() < MAX_UNREPORTED
         {

@@ -101,12 +101,8 @@ impl FileCache {
 
     /// Writes what changed. After an error or a crash, the previous cache is still valid.
     pub fn save(mut self, directory: &Path) -> io::Result<()> {
-        let _ = self.walk(directory, |listed| listed.is_loaded, &mut |_, _| Ok(()));
-        if self.root.is_loaded() {
-            return Err(io::Error::other("its listings could not be written"));
-        }
-        self.parents.save(&mut self.records)?;
-        self.commit(directory)?;
+        let saved = self.flush(directory).and_then(|()| self.commit(directory));
+        saved.inspect_err(|_| drop(self.records.roll_back()))?;
         let mut result = Ok(());
         let mut unused = self.slot ^ 1;
         if self.records.file()?.metadata()?.len() > 2 * self.compacted_bytes + MIN_GARBAGE_BYTES {
@@ -116,9 +112,19 @@ impl FileCache {
         result
     }
 
+    fn flush(&mut self, directory: &Path) -> io::Result<()> {
+        self.records.min_free_bytes = 0;
+        let _ = self.walk(directory, |listed| listed.is_loaded, &mut |_, _| Ok(()));
+        if self.root.is_loaded() {
+            return Err(io::Error::other("its listings could not be written"));
+        }
+        self.parents.save(&mut self.records)
+    }
+
     fn compact(mut self, directory: &Path) -> io::Result<()> {
         self.slot ^= 1;
         let mut target = Records::create(&records_path(directory, self.slot));
+        target.min_free_bytes = 0;
         self.records.copy(&mut self.root, &mut target)?;
         for record in &mut self.parents.records {
             *record = target.append(&self.records.read(*record)?)?;

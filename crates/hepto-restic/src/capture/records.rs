@@ -4,20 +4,28 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 
 use zstd::bulk::{Compressor, Decompressor};
 
 use super::codec::{read_entry, read_list, read_numbers, write_entry, write_numbers};
 use super::entry::{Content, Directory, Entry, Location};
+use super::staging::space;
 use crate::error::{Error, Result};
 use crate::storage::content_id;
+
+/// Until the cache is saved, the rest of a nearly full disk is left for staging.
+const MIN_FREE_BYTES: u64 = 128 << 20;
 
 #[derive(Default)]
 pub(super) struct Records {
     /// Without it, all directories stay in memory.
     file: Option<File>,
+    /// The file's size when it was opened.
+    initial_bytes: u64,
+    /// Appending fails unless this much of the disk is free.
+    pub min_free_bytes: u64,
     compressor: Compressor<'static>,
     decompressor: Decompressor<'static>,
 }
@@ -25,8 +33,11 @@ pub(super) struct Records {
 impl Records {
     pub fn open(path: &Path) -> Self {
         let mut options = File::options();
+        let file = options.read(true).append(true).create(true).open(path);
         Self {
-            file: options.read(true).append(true).create(true).open(path).ok(),
+            file: file.ok(),
+            initial_bytes: fs::metadata(path).map_or(0, |metadata| metadata.len()),
+            min_free_bytes: MIN_FREE_BYTES,
             ..Self::default()
         }
     }
@@ -40,7 +51,18 @@ impl Records {
         self.file.as_ref().ok_or(ErrorKind::NotFound.into())
     }
 
+    /// Frees the space of the appended records, unless another cache shares the file.
+    pub fn roll_back(&self) -> io::Result<()> {
+        if self.file()?.metadata()?.nlink() == 1 {
+            self.file()?.set_len(self.initial_bytes)?;
+        }
+        Ok(())
+    }
+
     pub fn append(&mut self, plain: &[u8]) -> io::Result<Location> {
+        if space(self.file()?)?.1 < self.min_free_bytes {
+            return Err(ErrorKind::StorageFull.into());
+        }
         let stored = self.compressor.compress(plain)?;
         let (mut file, length) = (self.file()?, stored.len() as u64);
         file.write_all(&stored)?;

@@ -36,6 +36,18 @@ fn small_change_appends_little_and_garbage_is_compacted() {
 }
 
 #[test]
+fn failed_save_frees_its_space_and_forgets_no_change() {
+    let watched = Watched::new(&["a/file", "b/file"]);
+    let before = listings(&watched.fixture);
+    fs::create_dir(watched.fixture.source.cache.join("files.tmp")).unwrap();
+    for name in ["a/file", "b/file"] {
+        watched.write(name, "new");
+        watched.assert_exact();
+        assert_eq!(listings(&watched.fixture), before);
+    }
+}
+
+#[test]
 fn damage_never_yields_different_entries() {
     let watched = Watched::new(&["a/file"]);
     let directory = &watched.fixture.source.cache;
