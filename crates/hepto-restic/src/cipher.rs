@@ -1,7 +1,7 @@
 //! restic's authenticated encryption: a 16-byte nonce, the AES-256-CTR ciphertext, and a 16-byte Poly1305-AES tag.
 
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
-use aes256ctr_poly1305aes::aead::{Aead, AeadInPlace};
+use aes256ctr_poly1305aes::aead::AeadInPlace;
 use rustix::io::retry_on_intr;
 use rustix::rand::{GetRandomFlags, getrandom};
 use zeroize::Zeroizing;
@@ -56,7 +56,14 @@ impl Cipher {
 
     /// Returns `None` if the data is truncated, modified, or encrypted with another key.
     pub(crate) fn decrypt(&self, data: &[u8]) -> Option<Vec<u8>> {
+        let mut plaintext = Vec::new();
+        self.decrypt_into(data, &mut plaintext).map(|()| plaintext)
+    }
+
+    /// Like `decrypt`, but replaces the content of `output`.
+    pub(crate) fn decrypt_into(&self, data: &[u8], output: &mut Vec<u8>) -> Option<()> {
         let (nonce, rest) = data.split_at_checked(NONCE_BYTES)?;
-        self.0.decrypt(nonce.into(), rest).ok()
+        rest.clone_into(output);
+        self.0.decrypt_in_place(nonce.into(), &[], output).ok()
     }
 }

@@ -15,8 +15,11 @@ mod extent;
 mod mounts;
 mod pax;
 mod plan;
+mod prefetched;
+mod prefetcher;
 mod probe;
 mod resolve;
+mod scope;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -37,7 +40,9 @@ use self::entry::Entry;
 pub use self::error::{Lock, RestoreError};
 use self::error::{Result, failed, needed_by};
 use self::plan::{Plan, Planner, Purpose};
+use self::prefetched::Prefetched;
 use self::probe::Probe;
+use self::scope::Scope;
 use self::space::Disk;
 use self::walk::Walk;
 use crate::cipher::Cipher;
@@ -65,7 +70,7 @@ pub struct RestoreRequest<'a> {
     /// Restores only this file or directory, to the same place below `target`. It is relative to the volume's root.
     pub path: Option<&'a Path>,
     /// A file outside `target` in which restores of a whole volume record what they wrote. With it, the next restore
-    /// skips unchanged data without reading it.
+    /// skips unchanged data without reading it. Its progress and report may then count only the entries that differ.
     pub baseline: Option<&'a Path>,
     /// The restore fails rather than leave fewer free bytes than this. With zero, only a full disk stops it.
     pub reserve: u64,
@@ -80,59 +85,140 @@ pub fn restore(
     request: &RestoreRequest<'_>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport, RestoreError> {
-    let target = request.target;
+    run(request, false, &Prefetched::default(), progress)
+}
+
+/// Does the reading and downloading of a restore while other processes still write to the target, as far as there is
+/// room in `directory`. That must exist, and gets unencrypted data.
+pub fn prefetch(request: &RestoreRequest<'_>, directory: &Path) -> Result<(), RestoreError> {
     let cipher = Cipher::new(&unlock(request.storage, request.password)?);
-    let (mut reader, chain, report) = open_snapshot(request, &cipher)?;
+    let (reader, chain) = open_snapshot(request, &cipher)?;
+    let open = |path| open_directory(path).map_err(failed("open", path));
+    let (root, output) = (open(request.target)?, open(directory)?);
+    let disk = Disk {
+        directory: output.as_fd(),
+        path: directory,
+        reserve: request.reserve,
+    };
+    prefetcher::run(reader, root.as_fd(), &chain, disk)
+}
+
+/// Like [`restore`], with whatever [`prefetch`] has left in `directory`. It deletes that.
+pub fn restore_prefetched(
+    request: &RestoreRequest<'_>,
+    directory: &Path,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<RestoreReport, RestoreError> {
+    run(request, false, &Prefetched::take(directory), progress)
+}
+
+/// Updates a restored copy that nothing uses. With a baseline, it visits only what differs between the two snapshots.
+///
+/// So it repairs other changes to the copy only now and then. Call [`restore`] before the copy is used.
+pub fn update_copy(
+    request: &RestoreRequest<'_>,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<RestoreReport, RestoreError> {
+    run(request, true, &Prefetched::default(), progress)
+}
+
+fn run(
+    request: &RestoreRequest<'_>,
+    is_update: bool,
+    prefetched: &Prefetched,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<RestoreReport> {
+    let (target, path) = (request.target, request.path.unwrap_or(Path::new("/")));
+    let cipher = Cipher::new(&unlock(request.storage, request.password)?);
+    let (mut reader, chain) = resolve::open(request.storage, &cipher, request.snapshot, path)?;
+    let whole_tree = chain[0].subtree().filter(|_| chain.len() == 1);
+    let (existing, start) = (open_directory(target).ok(), baseline::tick());
+    let stat = existing.as_ref().and_then(|root| fs::fstat(root).ok());
+    let baseline =
+        (request.baseline).map_or(Ok(None), |file| Baseline::begin(file, stat.as_ref(), start))?;
+    let baseline = baseline.as_ref();
+    let trusted = baseline
+        .filter(|baseline| is_update && stat.is_some_and(|stat| !baseline.needs_inspection(&stat)));
+    let scope = baseline.zip(whole_tree).and_then(|(baseline, tree)| {
+        let inspected = existing.as_ref().filter(|_| trusted.is_none());
+        Scope::find(
+            &mut reader,
+            baseline,
+            tree,
+            inspected.map(AsFd::as_fd),
+            target,
+        )
+    });
+    let report = match &scope {
+        Some(scope) => scope.totals,
+        None => totals(&mut reader, &chain, path)?,
+    };
     progress(RestoreProgress {
         done: 0,
         total: report.bytes,
     });
 
-    let is_new = match fs::mkdir(target, Mode::RWXU) {
-        Err(Errno::EXIST) => false,
-        result => result.map(|()| true).map_err(failed("create", target))?,
-    };
-    let root = open_directory(target).map_err(failed("open", target))?;
-    let root_stat = fs::fstat(&root).map_err(failed("inspect", target))?;
-    if is_new && chain.len() > 1 {
-        attributes::Attributes::of(&chain[0]).apply(root.as_fd(), target)?;
-    }
-    let baseline = request
-        .baseline
-        .map(|path| Baseline::take(path, &root_stat))
-        .transpose()?
-        .flatten();
-    let purpose = baseline.map_or(Purpose::Restore, |_| Purpose::CatchUp);
+    let root = existing.map_or_else(|| create_target(target, &chain), Ok)?;
+    let purpose = baseline.map_or(Purpose::Restore(prefetched), |_| Purpose::CatchUp(scope));
     let plan = plan(request, &mut reader, &chain, purpose)?;
     let disk = Disk {
         directory: root.as_fd(),
         path: target,
         reserve: request.reserve,
     };
+    let content = Content::new(reader, report, disk, prefetched, progress);
+    let report = apply(content, disk, &chain, baseline, &plan)?;
+    if let Some((file, tree)) = request.baseline.zip(whole_tree) {
+        let stat = fs::fstat(&root).map_err(failed("inspect", target))?;
+        Baseline::save(file, tree, &stat, trusted.zip(Some(start)))?;
+    }
+    Ok(report)
+}
+
+fn create_target(target: &Path, chain: &[Node]) -> Result<OwnedFd> {
+    let is_new = match fs::mkdir(target, Mode::RWXU) {
+        Err(Errno::EXIST) => false,
+        result => result.map(|()| true).map_err(failed("create", target))?,
+    };
+    let root = open_directory(target).map_err(failed("open", target))?;
+    if is_new && chain.len() > 1 {
+        attributes::Attributes::of(&chain[0]).apply(root.as_fd(), target)?;
+    }
+    Ok(root)
+}
+
+/// Carries out the plan, and syncs the target.
+fn apply<'a>(
+    content: Content<'a>,
+    disk: Disk<'a>,
+    chain: &[Node],
+    baseline: Option<&'a Baseline>,
+    plan: &'a Plan,
+) -> Result<RestoreReport> {
+    let (root, target) = (disk.directory, disk.path);
     let was_read_only = disk.is_read_only()?;
     // Deleting comes last if there is room: a surplus file may be the only intact copy of data that the repository has lost.
     let available = disk.available()?;
     let spare_bytes = available
         .bytes
-        .saturating_sub(request.reserve.saturating_add(SPACE_MARGIN_BYTES));
+        .saturating_sub(disk.reserve.saturating_add(SPACE_MARGIN_BYTES));
     let deletes_first = plan.has_aliases
         || plan.added.bytes >= spare_bytes / 2
         || plan.added.inodes >= available.inodes / 2;
 
-    let content = Content::new(reader, report, disk, progress);
-    let mut walk = Walk::new(content, root.as_fd(), target, baseline, &plan);
+    let mut walk = Walk::new(content, root, target, baseline, plan);
     if deletes_first {
         walk.remove_surplus()?;
     }
-    match &chain[..] {
+    match chain {
         [volume] => walk.directory(
-            root.as_fd(),
+            root,
             target,
             volume,
             baseline.map(|baseline| baseline.tree),
             0,
         )?,
-        chain => walk.path(root.as_fd(), target, &chain[1..])?,
+        chain => walk.path(root, target, &chain[1..])?,
     }
     walk.content.flush()?;
     if !deletes_first {
@@ -140,12 +226,7 @@ pub fn restore(
     }
     // One call for everything: an fsync for each of 20,000 files would take minutes on a hard disk.
     if !was_read_only {
-        fs::syncfs(&root).map_err(failed("sync", target))?;
-    }
-    if let (Some(path), [volume]) = (request.baseline, &chain[..])
-        && let Some(tree) = volume.subtree()
-    {
-        Baseline::save(path, tree, &root_stat)?;
+        fs::syncfs(root).map_err(failed("sync", target))?;
     }
     Ok(walk.content.report)
 }
@@ -154,7 +235,7 @@ pub fn restore(
 /// writing to the target. Returns true only if the restore would change nothing.
 pub fn check_restore(request: &RestoreRequest<'_>) -> Result<bool, RestoreError> {
     let cipher = Cipher::new(&unlock(request.storage, request.password)?);
-    let (mut reader, chain, _) = open_snapshot(request, &cipher)?;
+    let (mut reader, chain) = open_snapshot(request, &cipher)?;
     let mut probe = Probe::new(&reader)?;
     let plan = plan(request, &mut reader, &chain, Purpose::Check(&mut probe))?;
     probe.verify(&reader)?;
@@ -183,29 +264,25 @@ pub fn remove_tree(path: &Path) -> Result<(), RestoreError> {
     entry.stat()?.map_or(Ok(()), |_| entry.remove())
 }
 
-/// Returns the nodes from the volume's root down to the requested path, and the totals of that path.
+/// Returns the nodes from the volume's root down to the requested path, and checks that nothing below it is missing.
 fn open_snapshot<'a>(
     request: &RestoreRequest<'a>,
     cipher: &'a Cipher,
-) -> Result<(Reader<'a>, Vec<Node>, RestoreReport)> {
+) -> Result<(Reader<'a>, Vec<Node>)> {
     let path = request.path.unwrap_or(Path::new("/"));
     let (mut reader, chain) = resolve::open(request.storage, cipher, request.snapshot, path)?;
-    let (files, bytes) = measure(
-        &mut reader,
-        &chain[chain.len() - 1],
-        path,
-        &mut HashMap::new(),
-        0,
-    )?;
-    Ok((
-        reader,
-        chain,
-        RestoreReport {
-            files,
-            bytes,
-            ..RestoreReport::default()
-        },
-    ))
+    totals(&mut reader, &chain, path)?;
+    Ok((reader, chain))
+}
+
+fn totals(reader: &mut Reader<'_>, chain: &[Node], path: &Path) -> Result<RestoreReport> {
+    let node = &chain[chain.len() - 1];
+    let (files, bytes) = measure(reader, node, path, &mut HashMap::new(), 0)?;
+    Ok(RestoreReport {
+        files,
+        bytes,
+        ..RestoreReport::default()
+    })
 }
 
 fn plan(

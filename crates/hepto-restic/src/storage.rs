@@ -5,9 +5,9 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use ring::digest::{SHA256, digest};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 
 use crate::id::{FileType, Id};
 
@@ -36,7 +36,9 @@ pub trait Storage: Send + Sync {
 
 /// Returns the SHA-256 digest that names a file or a blob.
 pub fn content_id(data: &[u8]) -> Id {
-    Id::new(Sha256::digest(data).into())
+    // On a processor without SHA extensions, ring's assembly is twice as fast as the sha2 crate.
+    let digest = digest(&SHA256, data);
+    Id::new(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
 /// A repository in a local directory, in restic's layout. It enforces no quota and verifies nothing.

@@ -43,6 +43,7 @@ pub use self::layout::VolumeMetadata;
 use self::layout::{FORMAT, Layout};
 pub use self::maintenance::MaintenanceReport;
 pub use self::session::{ReadSession, WriteSession};
+pub(crate) use self::space::BOOT_ID;
 use self::space::{Purpose, Space};
 pub use self::timeline::{CLOCK_TOLERANCE, MAX_CLOCK_LEAD, ordered_times};
 use self::writer::Unlocked;

@@ -71,10 +71,12 @@ impl Blob {
     }
 }
 
-/// Decrypts, decompresses and verifies blobs. It reuses one zstd context, since blobs are small and many.
+/// Decrypts, decompresses and verifies blobs. It reuses its zstd context and buffers, since musl maps fresh pages for each.
 pub(crate) struct BlobDecoder<'a> {
     cipher: &'a Cipher,
     zstd: zstd::bulk::Decompressor<'static>,
+    decrypted: Vec<u8>,
+    decompressed: Vec<u8>,
 }
 
 impl<'a> BlobDecoder<'a> {
@@ -82,6 +84,8 @@ impl<'a> BlobDecoder<'a> {
         Self {
             cipher,
             zstd: zstd::bulk::Decompressor::default(),
+            decrypted: Vec::new(),
+            decompressed: Vec::new(),
         }
     }
 
@@ -91,18 +95,25 @@ impl<'a> BlobDecoder<'a> {
         id: &Id,
         uncompressed_length: Option<u32>,
         stored: &[u8],
-    ) -> Result<Vec<u8>> {
+    ) -> Result<&[u8]> {
         let damaged = |reason: &str| Error::Damaged(format!("blob {id} {reason}"));
-        let mut data = self
-            .cipher
-            .decrypt(stored)
+        (self.cipher.decrypt_into(stored, &mut self.decrypted))
             .ok_or_else(|| damaged("cannot be decrypted"))?;
+        let mut data = &self.decrypted;
         if let Some(length) = uncompressed_length {
-            data = (self.zstd.decompress(&data, length as usize).ok())
-                .filter(|data| data.len() == length as usize)
-                .ok_or_else(|| damaged("cannot be decompressed"))?;
+            self.decompressed.clear();
+            self.decompressed.reserve_exact(length as usize);
+            if self
+                .zstd
+                .decompress_to_buffer(data, &mut self.decompressed)
+                .ok()
+                != Some(length as usize)
+            {
+                return Err(damaged("cannot be decompressed"));
+            }
+            data = &self.decompressed;
         }
-        if content_id(&data) != *id {
+        if content_id(data) != *id {
             return Err(damaged("does not match its ID"));
         }
         Ok(data)

@@ -153,7 +153,12 @@ impl<'a> Reader<'a> {
             self.decoder
                 .decode(id, location.uncompressed_length(), &stored)?
         };
-        decode_tree(&json)
+        let nodes = decode_tree(json);
+        if location.length > WINDOW_BYTES {
+            // Frees the buffers of an unusually large tree.
+            self.decoder = BlobDecoder::new(self.cipher);
+        }
+        nodes
     }
 
     fn read_through_window(&mut self, location: Location) -> Result<Vec<u8>> {
@@ -193,7 +198,11 @@ impl<'a> Reader<'a> {
                 self.damaged_indexes.push(id);
                 return Ok(true);
             }
-            Err(error) => return Err(error),
+            Err(error) => {
+                // Otherwise a caller that continues would take its blobs for lost.
+                self.unloaded.push((id, size));
+                return Err(error);
+            }
         };
         let mut packs = Vec::new();
         for pack in index.packs {

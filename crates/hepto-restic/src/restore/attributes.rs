@@ -69,11 +69,11 @@ impl Attributes {
     ///
     /// Returns the number of extended attributes that the file system does not accept.
     pub(super) fn apply(&self, fd: BorrowedFd<'_>, path: &Path) -> Result<u64> {
-        if self.matches(fd, path)? {
+        let stat = fs::fstat(fd).map_err(failed("inspect", path))?;
+        let new_time = self.mtime.filter(|time| *time != mtime(&stat));
+        if new_time.is_none() && self.matches(fd, path)? {
             return Ok(0);
         }
-        let inode = proc_path(fd);
-        let stat = fs::fstat(fd).map_err(failed("inspect", path))?;
         // The order matters: chown clears setuid and file capabilities, and an ACL changes the mode.
         let new_owner = (stat.st_uid, stat.st_gid) != (self.uid, self.gid);
         if new_owner {
@@ -87,21 +87,27 @@ impl Attributes {
             .map_err(failed("set the owner of", path))?;
         }
         let skipped = self
-            .apply_xattrs(&inode)
+            .apply_xattrs(fd)
             .map_err(failed("set the extended attributes of", path))?;
         if file_type(&stat) != FileType::Symlink
             && (new_owner || !self.xattrs.is_empty() || stat.st_mode & 0o7777 != self.mode)
         {
-            fs::chmod(&inode, Mode::from_raw_mode(self.mode))
+            let mode = Mode::from_raw_mode(self.mode);
+            fs::fchmod(fd, mode)
+                .or_else(|_| fs::chmod(proc_path(fd), mode))
                 .map_err(failed("set the mode of", path))?;
         }
-        if let Some(time) = self.mtime {
+        if let Some(time) = new_time {
             set_mtime(fd, path, time)?;
         }
         Ok(skipped)
     }
 
-    fn apply_xattrs(&self, inode: &str) -> rustix::io::Result<u64> {
+    fn apply_xattrs(&self, fd: BorrowedFd<'_>) -> rustix::io::Result<u64> {
+        if self.xattrs.is_empty() && fs::flistxattr(fd, &mut [0_u8; 1][..]) == Ok(0) {
+            return Ok(0);
+        }
+        let inode = &proc_path(fd);
         // This also removes the ACL that a new file inherits from its directory.
         for name in xattr_names(inode)? {
             if !self
@@ -140,14 +146,14 @@ pub(super) fn preserving_mtime<T>(
 ) -> Result<T> {
     let before = fs::fstat(directory).map_err(failed("inspect", path))?;
     let result = change();
+    if fs::fstat(directory).is_ok_and(|after| mtime(&after) == mtime(&before)) {
+        return result;
+    }
     let reset = set_mtime(directory, path, mtime(&before));
     result.and_then(|value| reset.map(|()| value))
 }
 
 fn set_mtime(fd: BorrowedFd<'_>, path: &Path, time: (i64, u32)) -> Result<()> {
-    if mtime(&fs::fstat(fd).map_err(failed("inspect", path))?) == time {
-        return Ok(());
-    }
     let times = Timestamps {
         last_access: Timespec {
             tv_sec: 0,
@@ -158,11 +164,13 @@ fn set_mtime(fd: BorrowedFd<'_>, path: &Path, time: (i64, u32)) -> Result<()> {
             tv_nsec: time.1.into(),
         },
     };
-    fs::utimensat(CWD, proc_path(fd), &times, AtFlags::empty())
+    fs::futimens(fd, &times)
+        .or_else(|_| fs::utimensat(CWD, proc_path(fd), &times, AtFlags::empty()))
         .map_err(failed("set the time of", path))
 }
 
 /// Only this path reaches the inode of an `O_PATH` descriptor. For a symbolic link it is the link itself.
+/// Resolving it is slow, so the descriptor is tried first.
 fn proc_path(fd: BorrowedFd<'_>) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }

@@ -11,6 +11,7 @@ use super::attributes::Attributes;
 use super::download::{self, Chunk, Destination, Output};
 use super::error::{Result, failed};
 use super::extent::{self, extents, find_nonzero};
+use super::prefetched::Prefetched;
 use super::space::{Disk, Space};
 use crate::cipher::Cipher;
 use crate::format::{BlobKind, Node, Reader};
@@ -51,6 +52,7 @@ pub struct RestoreReport {
 pub(super) struct Content<'a> {
     pub reader: Reader<'a>,
     pub report: RestoreReport,
+    pub prefetched: &'a Prefetched,
     storage: &'a dyn Storage,
     cipher: &'a Cipher,
     disk: Disk<'a>,
@@ -70,12 +72,14 @@ impl<'a> Content<'a> {
         reader: Reader<'a>,
         report: RestoreReport,
         disk: Disk<'a>,
+        prefetched: &'a Prefetched,
         progress: &'a mut dyn FnMut(RestoreProgress),
     ) -> Self {
         let (storage, cipher) = (reader.storage, reader.cipher);
         Self {
             reader,
             report,
+            prefetched,
             storage,
             cipher,
             disk,
@@ -137,6 +141,11 @@ impl<'a> Content<'a> {
                         .map_err(failed("read", &output.path))?
                 };
             if is_present {
+                self.advance(length);
+            } else if let Some(data) = self.prefetched.read(&extent) {
+                output
+                    .write(offset, &data, &download::runs(&data))
+                    .map_err(failed("write", &output.path))?;
                 self.advance(length);
             } else {
                 let pack = self.reader.packs[location.pack as usize].id;
@@ -202,6 +211,7 @@ impl<'a> Content<'a> {
                 });
             },
         )?;
+        download::start_writeback(&chunks);
         for (output, attributes) in self.files.drain(..) {
             self.report.skipped += attributes.apply(output.file.as_fd(), &output.path)?;
         }

@@ -1,5 +1,6 @@
 //! Fetches the chunks that a batch of files needs, in the order of their packs, and writes them.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
 use hepto_base::sync::lock;
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 
 use super::error::{Result, failed, needed_by};
 use crate::cipher::Cipher;
@@ -33,6 +34,24 @@ pub(super) struct Output {
 }
 
 impl Output {
+    /// Leaves holes for zeros, so that a sparse file stays sparse.
+    pub(super) fn write(
+        &self,
+        start: u64,
+        data: &[u8],
+        runs: &[(Range<usize>, bool)],
+    ) -> std::io::Result<()> {
+        for (range, is_zero) in runs {
+            let offset = start + range.start as u64;
+            if *is_zero {
+                self.clear(offset..offset + range.len() as u64)?;
+            } else {
+                self.file.write_all_at(&data[range.clone()], offset)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Makes a range read as zeros, as a hole if the file system can.
     pub(super) fn clear(&self, range: Range<u64>) -> std::io::Result<()> {
         let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
@@ -105,6 +124,21 @@ pub(super) fn run(
     })
 }
 
+/// Starts the writeback of large files, so that the disk works during the next batch instead of in the final sync.
+pub(super) fn start_writeback(chunks: &[Chunk]) {
+    let mut started = HashSet::new();
+    for chunk in chunks
+        .iter()
+        .filter(|chunk| chunk.offset >= MAX_RANGE_BYTES.into())
+    {
+        if let Destination::File(output) = &chunk.destination
+            && started.insert(Arc::as_ptr(output))
+        {
+            let _ = fadvise(&output.file, output.old_size, None, Advice::DontNeed);
+        }
+    }
+}
+
 /// Splits sorted chunks into groups that one request covers.
 fn coalesce(mut chunks: &[Chunk]) -> Vec<&[Chunk]> {
     let mut requests = Vec::new();
@@ -145,9 +179,9 @@ fn fetch(
                 &stored[(location.offset - start) as usize..][..location.length as usize],
             )
             .map_err(needed_by(copies[0].destination.path()))?;
-        let runs = runs(&data);
+        let runs = runs(data);
         for chunk in copies {
-            write(chunk, &data, &runs).map_err(failed("write", chunk.destination.path()))?;
+            write(chunk, data, &runs).map_err(failed("write", chunk.destination.path()))?;
             written += data.len() as u64;
         }
     }
@@ -155,7 +189,7 @@ fn fetch(
 }
 
 /// Splits data into ranges of whole blocks, and marks those that are all zeros.
-fn runs(data: &[u8]) -> Vec<(Range<usize>, bool)> {
+pub(super) fn runs(data: &[u8]) -> Vec<(Range<usize>, bool)> {
     let mut runs: Vec<(Range<usize>, bool)> = Vec::new();
     for (number, block) in data.chunks(BLOCK_BYTES).enumerate() {
         let (start, is_zero) = (number * BLOCK_BYTES, *block == ZERO_BLOCK[..block.len()]);
@@ -167,7 +201,6 @@ fn runs(data: &[u8]) -> Vec<(Range<usize>, bool)> {
     runs
 }
 
-/// Leaves holes for zeros, so that a sparse file stays sparse.
 fn write(chunk: &Chunk, data: &[u8], runs: &[(Range<usize>, bool)]) -> std::io::Result<()> {
     if let Destination::Memory(buffer, _) = &chunk.destination {
         lock(buffer)[chunk.offset as usize..][..data.len()].copy_from_slice(data);
@@ -175,13 +208,5 @@ fn write(chunk: &Chunk, data: &[u8], runs: &[(Range<usize>, bool)]) -> std::io::
     let Destination::File(output) = &chunk.destination else {
         return Ok(());
     };
-    for (range, is_zero) in runs {
-        let offset = chunk.offset + range.start as u64;
-        if *is_zero {
-            output.clear(offset..offset + range.len() as u64)?;
-        } else {
-            output.file.write_all_at(&data[range.clone()], offset)?;
-        }
-    }
-    Ok(())
+    output.write(chunk.offset, data, runs)
 }

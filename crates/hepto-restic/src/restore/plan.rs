@@ -14,7 +14,9 @@ use super::attributes::{Attributes, mtime};
 use super::entry::{Entry, Inode, file_type, inode_of, is_device, names};
 use super::error::{Lock, RestoreError, Result, failed};
 use super::extent::{self, Extent, extents};
+use super::prefetched::Prefetched;
 use super::probe::Probe;
+use super::scope::Scope;
 use super::space::Space;
 use crate::error::Error;
 use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, Reader, find_node};
@@ -37,15 +39,22 @@ pub(super) struct Plan {
     pub freed: Space,
     /// Something differs, or was not compared.
     pub may_change: bool,
+    scope: Option<Scope>,
+}
+
+impl Plan {
+    pub(super) fn visits(&self, path: &Path) -> bool {
+        (self.scope.as_ref()).is_none_or(|scope| scope.paths.contains(path))
+    }
 }
 
 /// Why a plan is made.
 pub(super) enum Purpose<'a> {
     /// Other processes may be writing to the target.
     Check(&'a mut Probe),
-    Restore,
+    Restore(&'a Prefetched),
     /// A restore with a baseline, which knows the content of hard-linked files.
-    CatchUp,
+    CatchUp(Option<Scope>),
 }
 
 /// What a restore does to an entry.
@@ -97,16 +106,21 @@ pub(super) struct Planner<'a, 'r> {
 impl<'a, 'r> Planner<'a, 'r> {
     pub(super) fn new(
         reader: &'a mut Reader<'r>,
-        purpose: Purpose<'a>,
+        mut purpose: Purpose<'a>,
         mount_points: HashSet<PathBuf>,
     ) -> Self {
         let may_change = !matches!(purpose, Purpose::Check(_));
+        let scope = match &mut purpose {
+            Purpose::CatchUp(scope) => scope.take(),
+            _ => None,
+        };
         Self {
             reader,
             purpose,
             mount_points,
             plan: Plan {
                 may_change,
+                scope,
                 ..Plan::default()
             },
             links: HashMap::new(),
@@ -232,6 +246,10 @@ impl<'a, 'r> Planner<'a, 'r> {
                 name: &child.name,
                 path: &path.join(&child.name),
             };
+            if !self.plan.visits(entry.path) {
+                found += 1;
+                continue;
+            }
             let existing = entry.stat()?;
             found += usize::from(existing.is_some());
             let result = self.entry(entry, existing, child, held, depth + 1);
@@ -342,12 +360,16 @@ impl<'a, 'r> Planner<'a, 'r> {
             self.compared_bytes = self.compared_bytes.saturating_add(allocated_bytes(stat));
             self.plan.may_change |= self.compared_bytes > MAX_COMPARED_BYTES;
             // Replacing an unchanged file would separate it from its other names.
-            let is_exact = is_exact || (is_linked && matches!(self.purpose, Purpose::Restore));
+            let is_exact = is_exact || (is_linked && matches!(self.purpose, Purpose::Restore(_)));
             if self.plan.may_change && !is_exact {
                 return Ok(Change::None);
             }
-            if is_equal(entry, stat, node, &extents)? {
-                self.plan.kept.insert(entry.path.to_owned());
+            let is_verified = matches!(self.purpose, Purpose::Restore(prefetched) if prefetched.has_verified(stat, node));
+            if is_equal(entry, stat, node, if is_verified { &[] } else { &extents })? {
+                // A check may find a million equal files, and has no use for their paths.
+                if !matches!(self.purpose, Purpose::Check(_)) {
+                    self.plan.kept.insert(entry.path.to_owned());
+                }
                 self.kept_inodes.extend(is_linked.then(|| inode_of(stat)));
                 return Ok(Change::None);
             }

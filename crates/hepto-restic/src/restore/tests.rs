@@ -5,7 +5,9 @@ mod confinement;
 mod increments;
 mod obstacles;
 mod paths;
+mod prefetch;
 mod sizes;
+mod updates;
 
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};

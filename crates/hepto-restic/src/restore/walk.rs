@@ -14,6 +14,7 @@ use super::download::Output;
 use super::entry::{Entry, Inode, file_type, inode_of, is_device};
 use super::error::{RestoreError, Result, failed};
 use super::plan::Plan;
+use super::scope;
 use crate::error::Error;
 use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, find_node};
 use crate::id::Id;
@@ -23,7 +24,7 @@ pub(super) struct Walk<'a> {
     pub content: Content<'a>,
     root: BorrowedFd<'a>,
     root_path: &'a Path,
-    baseline: Option<Baseline>,
+    baseline: Option<&'a Baseline>,
     /// For each hard-linked file of the snapshot: its first path and its new inode.
     links: HashMap<LinkKey, (PathBuf, Inode)>,
     plan: &'a Plan,
@@ -36,7 +37,7 @@ impl<'a> Walk<'a> {
         content: Content<'a>,
         root: BorrowedFd<'a>,
         root_path: &'a Path,
-        baseline: Option<Baseline>,
+        baseline: Option<&'a Baseline>,
         plan: &'a Plan,
     ) -> Self {
         Self {
@@ -64,12 +65,7 @@ impl<'a> Walk<'a> {
             .filter(|_| depth <= MAX_TREE_DEPTH)
             .ok_or_else(|| Error::TooDeep(path.to_owned()))?;
         let nodes = self.content.reader.tree(&tree)?;
-        // The baseline's trees may have been pruned. Its files are then compared by reading them.
-        let changed = (old_tree != Some(tree)).then(|| {
-            old_tree
-                .and_then(|old| self.content.reader.tree(&old).ok())
-                .unwrap_or_default()
-        });
+        let changed = scope::old_nodes(&mut self.content.reader, tree, old_tree);
         let old_nodes = changed.as_ref().unwrap_or(&nodes);
 
         for child in &nodes {
@@ -78,7 +74,9 @@ impl<'a> Walk<'a> {
                 name: &child.name,
                 path: &path.join(&child.name),
             };
-            self.entry(entry, child, find_node(old_nodes, &child.name), depth + 1)?;
+            if self.plan.visits(entry.path) {
+                self.entry(entry, child, find_node(old_nodes, &child.name), depth + 1)?;
+            }
         }
         // Last, because creating entries changes the modification time. Queued writes to open files do not.
         self.content.set_attributes(directory, node, path)
@@ -209,6 +207,8 @@ impl<'a> Walk<'a> {
             // Writing in place would also change the inode's other names, which may be outside the target.
             let is_ours =
                 stat.st_nlink == 1 || (known.is_some() && self.reused.insert(inode_of(&stat)));
+            let is_verified = self.content.prefetched.has_verified(&stat, node);
+            let known = known.or(is_verified.then(|| node.content()));
             // A running executable cannot be opened for writing, but it can be replaced.
             if is_ours && let Ok(fd) = entry.reopen(OFlags::RDWR | OFlags::NONBLOCK, &stat) {
                 return self.content.write(

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::disk::{self, Lock};
 use super::error::{Limit, Result, StoreError, failed};
@@ -179,16 +179,16 @@ fn receive(
     mut sink: impl FnMut(&[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut buffer = vec![0; 64 << 10];
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     while remaining > 0 {
         let length = remaining.min(buffer.len() as u64);
         let part = &mut buffer[..length as usize];
         source.read_exact(part).map_err(StoreError::Receive)?;
-        digest.update(&*part);
+        digest.update(part);
         sink(part)?;
         remaining -= length;
     }
-    if Id::new(digest.finalize().into()) == *id {
+    if digest.finish().as_ref() == id.as_bytes() {
         Ok(())
     } else {
         Err(StoreError::InvalidUpload(

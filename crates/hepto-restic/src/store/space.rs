@@ -22,7 +22,7 @@ const RESERVE_PERCENT: u64 = 6;
 /// What a prune may borrow from the disk's reserve.
 const MAX_BORROWED_BYTES: u64 = 256 << 20;
 
-static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
+pub(crate) static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
     fs::read_to_string("/proc/sys/kernel/random/boot_id")
         .unwrap_or_default()
         .trim()

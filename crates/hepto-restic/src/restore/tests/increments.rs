@@ -9,7 +9,7 @@ use crate::storage::{Directory, Storage};
 
 const PAGE: usize = 16_384;
 
-fn overwrite(path: &Path, offset: usize, data: &[u8]) {
+pub(super) fn overwrite(path: &Path, offset: usize, data: &[u8]) {
     let before = fs::metadata(path).unwrap();
     File::options()
         .write(true)
@@ -109,7 +109,7 @@ fn deeply_nested_extra_directory_is_deleted() {
 }
 
 /// A connection that breaks after a number of reads from packs.
-struct Breaking(Directory, AtomicI32);
+pub(super) struct Breaking(pub Directory, pub AtomicI32);
 
 impl Storage for Breaking {
     fn list(&self, kind: crate::FileType) -> io::Result<Vec<(Id, u32)>> {
