@@ -62,6 +62,9 @@ pub enum Error {
     /// With this entry, the listing of its directory exceeds the limit of the repository format.
     #[error("{} is too large to back up, or its directory has too many files", .0.display())]
     TooLarge(PathBuf),
+    /// Stops the walk of [`seed`](crate::seed), which does not return it.
+    #[error("the slice of the first backup has ended")]
+    SliceEnded,
     /// Some process of a cgroup did not stop or exit in time, usually because it waits for a disk.
     #[error("cannot {action} the cgroup {} within {timeout:?}", path.display())]
     CgroupTimeout {

@@ -1,7 +1,8 @@
 //! Orders the snapshots of several backup nodes, and selects those that a restore uses.
 //!
-//! Each backup node receives captures of its own, so "one backup" is a capture on each of them, at
-//! nearly the same time. A capture has all volumes of a namespace that are on one primary.
+//! Backup nodes do not always share a capture, so "one backup" is a capture on each of them, at
+//! nearly the same time. It has all volumes of a namespace that are on one primary, except those
+//! whose large first backup is still being uploaded.
 
 #[cfg(test)]
 mod tests;
@@ -160,7 +161,7 @@ pub fn select(
     })
 }
 
-fn rfc3339(time: Timestamp) -> String {
+pub(crate) fn rfc3339(time: Timestamp) -> String {
     // Formatting fails after the year 9999.
     let since_epoch = std::time::Duration::from_secs(time.0.min(253_402_300_799));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_epoch).to_string()

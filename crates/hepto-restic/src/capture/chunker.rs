@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::path::Path;
+use std::time::Instant;
 
 use super::entry::{BlobId, FileData, Stat};
 use super::progress::Progress;
@@ -32,8 +33,8 @@ pub(super) struct Chunker {
     buffer: Vec<u8>,
     /// The IDs of chunks of zeros, by length.
     zero_chunks: HashMap<usize, BlobId>,
-    /// Whether some file's chunk size became stable, which the file cache must record.
-    pub has_new_chunk_size: bool,
+    /// No further file is stored once this time has passed and this many bytes are uploaded.
+    pub slice_end: Option<(Instant, u64)>,
 }
 
 impl Chunker {
@@ -42,7 +43,7 @@ impl Chunker {
             writer,
             buffer: vec![0; BLOCK_BYTES as usize],
             zero_chunks: HashMap::new(),
-            has_new_chunk_size: false,
+            slice_end: None,
         }
     }
 
@@ -56,11 +57,12 @@ impl Chunker {
         data: &mut FileData,
         progress: &mut Progress<'_>,
     ) -> Result<u64> {
-        let is_stable = |data: &FileData| {
-            data.chunks.len() as u64 * u64::from(data.chunk_bytes) > MIN_STABLE_BYTES
-        };
-        let was_stable = is_stable(data);
-        if !was_stable {
+        let uploaded = self.writer.uploaded_bytes;
+        if (self.slice_end).is_some_and(|(time, bytes)| uploaded >= bytes && Instant::now() >= time)
+        {
+            return Err(Error::SliceEnded);
+        }
+        if data.chunks.len() as u64 * u64::from(data.chunk_bytes) <= MIN_STABLE_BYTES {
             data.chunk_bytes = first_chunk_bytes(stat.size, self.writer.chunk_bytes);
         }
         // This takes the inode's lock, so it also waits for a write(2) that set the ctime long ago and is still copying.
@@ -104,7 +106,6 @@ impl Chunker {
         }
         data.chunks = chunks.into();
         data.staged_at = None;
-        self.has_new_chunk_size |= !was_stable && is_stable(data);
         Ok(offset)
     }
 

@@ -1,18 +1,17 @@
 //! Which blobs a repository has, according to its index files.
 
-use std::collections::{BTreeSet, HashSet};
-use std::ffi::OsString;
-use std::fs;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use serde::{Serialize, Serializer};
 
 use super::entry::BlobId;
+use super::index_cache::{IndexCache, Summary};
 use crate::cipher::Cipher;
 use crate::error::{Error, Result};
-use crate::format::{self, BlobKind};
+use crate::format::{self, BlobKind, IndexFile};
 use crate::id::{FileType, Id};
-use crate::storage::{Storage, content_id};
+use crate::storage::Storage;
 
 /// The first plaintext byte of an index or snapshot file whose JSON is compressed.
 pub(super) const COMPRESSED_JSON: u8 = 2;
@@ -28,105 +27,121 @@ impl Serialize for Hex {
     }
 }
 
-#[derive(Default, Serialize)]
-pub(super) struct IndexFile {
-    pub packs: Vec<IndexPack>,
+/// Half of a blob's ID, with its kind in the lowest bit.
+pub(super) fn key(kind: BlobKind, id: &BlobId) -> u128 {
+    u128::from_be_bytes(id.as_chunks().0[0]) & !1 | u128::from(kind == BlobKind::Tree)
 }
 
-#[derive(Serialize)]
-pub(super) struct IndexPack {
-    pub id: Id,
-    pub blobs: Vec<IndexBlob>,
-}
-
-#[derive(Serialize)]
-pub(super) struct IndexBlob {
-    pub id: Hex,
-    #[serde(rename = "type")]
-    pub kind: BlobKind,
-    pub offset: u32,
-    pub length: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub uncompressed_length: Option<u32>,
-}
-
-/// A set of blobs that takes 33 bytes for each one that was loaded.
+/// A set of blobs that takes 16 bytes for each one that was loaded.
 #[derive(Default)]
 pub(super) struct Index {
+    cache: IndexCache,
+    /// The index files that list the blobs.
+    files: Vec<Id>,
     /// Sorted.
-    loaded: Vec<(BlobKind, BlobId)>,
-    added: BTreeSet<(BlobKind, BlobId)>,
+    loaded: Vec<u128>,
+    added: BTreeSet<u128>,
+    /// The plaintext size of the loaded chunks.
+    pub data_bytes: u64,
+    /// The version of the file cache of which the repository has every blob.
+    pub version: Option<Id>,
 }
 
 impl Index {
     /// Reads the index files that `storage` lists now, downloading only those that `cache` lacks.
     pub fn load(storage: &dyn Storage, cipher: &Cipher, cache: &Path) -> Result<Self> {
-        let files = storage
+        let listed = storage
             .list(FileType::Index)
             .map_err(Error::storage("list", FileType::Index))?;
-        let names: HashSet<OsString> = files
-            .iter()
-            .map(|(id, _)| id.to_hex().as_str().into())
-            .collect();
-        for entry in fs::read_dir(cache).into_iter().flatten().flatten() {
-            if !names.contains(&entry.file_name()) {
-                let _ = fs::remove_file(entry.path());
-            }
-        }
-        let mut loaded = Vec::new();
-        for (id, _) in &files {
-            let data = read_through_cache(storage, cache, id)?;
-            // Without the file, its blobs are uploaded again, which is better than no backup.
-            let Some(file) = decode(cipher, &data) else {
-                tracing::info!(%id, "ignoring a damaged index file");
-                continue;
+        let mut index = Self {
+            cache: IndexCache::create(cache),
+            ..Self::default()
+        };
+        for (id, _) in listed {
+            let summary = match index.cache.summary(&id) {
+                None => index.download(storage, cipher, &id)?,
+                cached => cached,
             };
-            loaded.extend(
-                file.packs
-                    .iter()
-                    .flat_map(|pack| &pack.blobs)
-                    .map(|blob| (blob.kind, *blob.id.as_bytes())),
-            );
+            index.extend(id, summary);
         }
-        loaded.sort_unstable();
-        Ok(Self {
-            loaded,
-            added: BTreeSet::new(),
-        })
+        index.loaded.sort_unstable();
+        index.files.sort_unstable();
+        let (version, former) = index.cache.version().unzip();
+        let former = former.unwrap_or_default();
+        index.version = version.filter(|_| former.iter().all(|id| index.includes(id)));
+        index.cache.retain(&[&former[..], &index.files].concat());
+        Ok(index)
     }
 
-    pub fn contains(&self, kind: BlobKind, id: &BlobId) -> bool {
-        let key = (kind, *id);
+    /// Returns what another repository had after its last capture, without contacting it.
+    pub fn last_known(cache: &Path) -> Self {
+        let (cache, mut index) = (IndexCache::at(cache), Self::default());
+        if let Some((version, files)) = cache.version() {
+            index.version = Some(version);
+            for id in files {
+                index.extend(id, cache.summary(&id));
+            }
+        }
+        index.loaded.sort_unstable();
+        index
+    }
+
+    pub fn contains(&self, key: u128) -> bool {
         self.loaded.binary_search(&key).is_ok() || self.added.contains(&key)
     }
 
     /// Returns whether the blob is new.
-    pub fn insert(&mut self, kind: BlobKind, id: BlobId) -> bool {
-        self.loaded.binary_search(&(kind, id)).is_err() && self.added.insert((kind, id))
+    pub fn insert(&mut self, key: u128) -> bool {
+        self.loaded.binary_search(&key).is_err() && self.added.insert(key)
+    }
+
+    /// Records an index file that was uploaded.
+    pub fn add_file(&mut self, id: Id, file: &IndexFile) {
+        self.cache.save_summary(&id, &summarize(file));
+        self.files.push(id);
+    }
+
+    /// Records that the index files list every blob of this version of the file cache.
+    pub fn save_version(&self, version: Id) {
+        self.cache.save_version(version, &self.files);
+    }
+
+    /// Whether no blob of a former index file was lost. Every commit replaces index files.
+    fn includes(&self, file: &Id) -> bool {
+        let has_all = |summary: Summary| summary.keys.iter().all(|key| self.contains(*key));
+        self.files.binary_search(file).is_ok() || self.cache.summary(file).is_some_and(has_all)
+    }
+
+    fn extend(&mut self, id: Id, summary: Option<Summary>) {
+        // Without the file, its blobs are uploaded again, which is better than no backup.
+        let Some(summary) = summary else {
+            return tracing::info!(%id, "ignoring a damaged index file");
+        };
+        self.files.push(id);
+        self.loaded.extend(summary.keys);
+        self.data_bytes = self.data_bytes.saturating_add(summary.data_bytes);
+    }
+
+    fn download(&self, storage: &dyn Storage, cipher: &Cipher, id: &Id) -> Result<Option<Summary>> {
+        let data = storage
+            .read(FileType::Index, id)
+            .map_err(Error::storage("read", FileType::Index))?;
+        let summary = decode(cipher, &data).as_ref().map(summarize);
+        Ok(summary.inspect(|summary| self.cache.save_summary(id, summary)))
     }
 }
 
-/// Keeps a copy of an index file. A failure only costs a download, since copies are verified when they are read.
-pub(super) fn cache_file(cache: &Path, id: &Id, data: &[u8]) {
-    if let Err(error) = fs::write(cache.join(id.to_hex().as_str()), data) {
-        tracing::debug!(%error, "cannot cache an index file");
+fn summarize(file: &IndexFile) -> Summary {
+    let blobs = || file.packs.iter().flat_map(|pack| &pack.blobs);
+    let chunks = blobs().filter(|blob| blob.kind == BlobKind::Data);
+    let lengths = chunks.map(|blob| blob.uncompressed_length.unwrap_or(blob.length));
+    Summary {
+        keys: Vec::from_iter(blobs().map(|blob| key(blob.kind, blob.id.as_bytes()))),
+        data_bytes: lengths.map(u64::from).sum(),
     }
 }
 
-fn read_through_cache(storage: &dyn Storage, cache: &Path, id: &Id) -> Result<Vec<u8>> {
-    if let Ok(data) = fs::read(cache.join(id.to_hex().as_str()))
-        && content_id(&data) == *id
-    {
-        return Ok(data);
-    }
-    let data = storage
-        .read(FileType::Index, id)
-        .map_err(Error::storage("read", FileType::Index))?;
-    cache_file(cache, id, &data);
-    Ok(data)
-}
-
-fn decode(cipher: &Cipher, data: &[u8]) -> Option<format::IndexFile> {
+fn decode(cipher: &Cipher, data: &[u8]) -> Option<IndexFile> {
     let json = format::decode_file(cipher.decrypt(data)?, MAX_JSON_BYTES).ok()?;
     format::decode_index(&json).ok()
 }

@@ -35,7 +35,7 @@ impl<'a> Progress<'a> {
         }
     }
 
-    fn report(&mut self) {
+    pub fn report(&mut self) {
         (self.callback)(self.state);
         self.reported_at = Instant::now();
     }

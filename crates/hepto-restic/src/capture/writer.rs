@@ -1,21 +1,21 @@
 //! Writes blobs into packs, and packs into index files (restic's `doc/design.rst`, repository format 2).
 
+use std::io;
 use std::mem::take;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use sha2::{Digest, Sha256};
 use zstd::bulk::Compressor;
 
 use super::entry::BlobId;
-use super::index::{self, COMPRESSED_JSON, Hex, Index, IndexBlob, IndexFile, IndexPack};
+use super::index::{COMPRESSED_JSON, Index, key};
+use super::request::Source;
+use super::spool::{HEADER_BYTES, Records, Spool};
 use crate::cipher::Cipher;
 use crate::error::{Error, Result};
-use crate::format::BlobKind;
+use crate::format::{Blob, BlobKind, IndexFile, IndexPack};
 use crate::id::{FileType, Id};
-use crate::password::Password;
 use crate::repository::{
     MAX_CHUNK_BYTES, MIN_CHUNK_BYTES, PACK_BYTES, read_config, to_json, unlock,
 };
@@ -33,7 +33,7 @@ const INDEX_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Default)]
 struct Pack {
     data: Vec<u8>,
-    blobs: Vec<IndexBlob>,
+    blobs: Vec<Blob>,
 }
 
 /// Adds files to one repository. It must not be used after an error, since it then counts blobs as stored that are not.
@@ -42,8 +42,10 @@ pub(super) struct Writer {
     cipher: Cipher,
     compressor: Compressor<'static>,
     compressed: Vec<u8>,
-    index: Index,
-    index_cache: PathBuf,
+    pub index: Index,
+    version: Id,
+    /// While this is set, nothing is uploaded.
+    pub spool: Option<Spool>,
     /// restic keeps data and trees in separate packs.
     data_pack: Pack,
     tree_pack: Pack,
@@ -56,24 +58,22 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub fn open(
-        storage: Arc<dyn Storage>,
-        password: &Password,
-        index_cache: PathBuf,
-    ) -> Result<Self> {
-        let cipher = Cipher::new(&unlock(&*storage, password)?);
+    pub fn open(source: &Source) -> Result<Self> {
+        let storage = source.storage.clone();
+        let cipher = Cipher::new(&unlock(&*storage, &source.password)?);
         let chunk_bytes = read_config(&*storage, &cipher)?
             .chunk_size
             .unwrap_or(0)
             .clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES)
             .next_power_of_two();
         Ok(Self {
-            index: Index::load(&*storage, &cipher, &index_cache)?,
+            index: Index::load(&*storage, &cipher, &source.cache)?,
             storage,
             cipher,
             compressor: Compressor::new(ZSTD_LEVEL).expect("the level is valid"),
             compressed: Vec::new(),
-            index_cache,
+            version: Id::random(),
+            spool: None,
             data_pack: Pack::default(),
             tree_pack: Pack::default(),
             unindexed: IndexFile::default(),
@@ -84,14 +84,66 @@ impl Writer {
         })
     }
 
-    pub fn has_chunk(&self, id: &BlobId) -> bool {
-        self.index.contains(BlobKind::Data, id)
+    /// Identifies the file cache that this capture saves.
+    pub fn version(&self) -> Id {
+        self.version
     }
 
-    /// Stores a blob unless the repository has it. It may stay in memory until [`Writer::flush`].
+    /// Whether all repositories of the capture have every blob of that file cache.
+    pub fn has_version(&self, version: Id) -> bool {
+        self.index.version == Some(version)
+            && (self.spool.iter()).all(|spool| spool.peers_have_version(version))
+    }
+
+    /// Whether all repositories of the capture have the blob.
+    pub fn contains(&self, kind: BlobKind, id: &BlobId) -> bool {
+        let key = key(kind, id);
+        self.index.contains(key) && self.spool.iter().all(|spool| spool.peers_have(key))
+    }
+
+    /// The same for the chunks of a file of this size.
+    pub fn contains_file(&self, chunks: &[BlobId], bytes: u64) -> bool {
+        let is_in =
+            |index: &Index| (chunks.iter()).all(|id| index.contains(key(BlobKind::Data, id)));
+        is_in(&self.index) && (self.spool.iter()).all(|spool| spool.peers_have_file(bytes, &is_in))
+    }
+
+    /// Uploads the spool, and all later blobs directly. Unless it was published, the other workers capture for themselves.
+    pub fn drain_spool(&mut self, advance: &mut dyn FnMut(u64)) -> Result<()> {
+        let Some(spool) = self.spool.take() else {
+            return Ok(());
+        };
+        // Nobody may wait for this repository's network.
+        spool.leader.resign();
+        self.add_records(&spool.records, advance)
+    }
+
+    /// Stores the blobs of a spool, and verifies them.
+    pub fn add_records(&mut self, records: &Records, advance: &mut dyn FnMut(u64)) -> Result<()> {
+        let failed = |error: io::Error| Error::io("read", &records.path)(error);
+        let (mut offset, mut plaintext) = (0, Vec::new());
+        while offset < records.end {
+            let expected = records.read(offset, &mut plaintext).map_err(failed)?;
+            let kind = [BlobKind::Data, BlobKind::Tree][(expected & 1) as usize];
+            if key(kind, &self.add(kind, &plaintext)?) != expected {
+                return Err(failed(io::ErrorKind::InvalidData.into()));
+            }
+            let length = (HEADER_BYTES + plaintext.len()) as u64;
+            offset += length;
+            advance(length);
+        }
+        Ok(())
+    }
+
+    /// Stores a blob unless the repository has it. It may stay in memory until [`Writer::flush`], or in the spool.
     pub fn add(&mut self, kind: BlobKind, plaintext: &[u8]) -> Result<BlobId> {
-        let id = Sha256::digest(plaintext).into();
-        if !self.index.insert(kind, id) {
+        let id = *content_id(plaintext).as_bytes();
+        let push = |spool: &mut Spool| spool.push(key(kind, &id), plaintext);
+        if self.contains(kind, &id) || self.spool.as_mut().is_some_and(push) {
+            return Ok(id);
+        }
+        self.drain_spool(&mut drop)?;
+        if !self.index.insert(key(kind, &id)) {
             return Ok(id);
         }
         // Leaves room for the rest of the pack below the format's 32-bit offsets.
@@ -113,8 +165,8 @@ impl Writer {
             },
             &mut pack.data,
         );
-        pack.blobs.push(IndexBlob {
-            id: Hex(id),
+        pack.blobs.push(Blob {
+            id: Id::new(id),
             kind,
             offset: offset as u32,
             length: (pack.data.len() - offset) as u32,
@@ -202,7 +254,7 @@ impl Writer {
         if !file.packs.is_empty() {
             let data = self.encode_json(&file);
             let id = self.upload(FileType::Index, &data)?;
-            index::cache_file(&self.index_cache, &id, &data);
+            self.index.add_file(id, &file);
         }
         (self.unindexed_bytes, self.indexed_at) = (0, Instant::now());
         Ok(())
@@ -218,7 +270,7 @@ impl Writer {
     }
 }
 
-fn pack_header(blobs: &[IndexBlob]) -> Vec<u8> {
+fn pack_header(blobs: &[Blob]) -> Vec<u8> {
     let mut header = Vec::new();
     for blob in blobs {
         header.push(
@@ -231,7 +283,7 @@ fn pack_header(blobs: &[IndexBlob]) -> Vec<u8> {
                 .iter()
                 .flat_map(|length| length.to_le_bytes()),
         );
-        header.extend(blob.id.0);
+        header.extend(blob.id.as_bytes());
     }
     header
 }

@@ -162,6 +162,12 @@ impl Schedule {
         regular.unwrap_or_default().max(retry)
     }
 
+    /// Returns whether the last attempt at a capture has succeeded.
+    pub fn is_steady(&self, capture: &Capture) -> bool {
+        let is_steady = |entry: &Entry| entry.age.is_some() && entry.failures.0 == 0;
+        (self.0.iter()).any(|entry| entry.is_for(capture) && is_steady(entry))
+    }
+
     /// Returns the interval for a capture whose last backup of a new volume was empty.
     pub fn interval_while_empty(&self, capture: &Capture, interval: Duration) -> Duration {
         let is_new = |entry: &Entry| entry.is_for(capture) && entry.successes <= MAX_EMPTY_REPEATS;
@@ -179,6 +185,11 @@ impl Schedule {
                 .0
                 .saturating_sub(now.boot.saturating_sub(boot).as_secs()),
         );
+        // A node that was too slow for a round waits for the next, which saves a freeze.
+        let others = (self.0.iter()).filter(|entry| entry.volumes == capture.volumes);
+        let last_round = others
+            .filter_map(|entry| Some(entry.age?.1))
+            .fold(boot, Duration::max);
         let entry = self.entry(capture);
         if !is_triggered {
             entry.period = Some(Period::new(
@@ -189,7 +200,7 @@ impl Schedule {
         }
         entry.succeeded = Some(wall);
         entry.successes = entry.successes.saturating_add(1);
-        entry.age = Some((Duration::ZERO, boot));
+        entry.age = Some((Duration::ZERO, last_round));
         entry.failures = (0, Duration::ZERO);
     }
 
@@ -281,6 +292,20 @@ mod tests {
             let schedule = restart(&schedule, at(10, wall));
             assert_eq!(schedule.due(&capture(1), INTERVAL).as_secs(), due);
         }
+    }
+
+    #[test]
+    fn node_that_missed_a_round_waits_for_the_next() {
+        let (mut schedule, to) = (Schedule::default(), "grumpy".into());
+        let slow = Capture { to, ..capture(1) };
+        back_up(&mut schedule, &capture(1), 0);
+        back_up(&mut schedule, &capture(1), 900);
+        assert!(!schedule.is_steady(&slow));
+        schedule.succeeded(&slow, Duration::ZERO, false, at(1000, 1000));
+        assert_eq!(schedule.due(&slow, INTERVAL).as_secs(), 1800);
+        assert!(schedule.is_steady(&slow));
+        schedule.failed(&slow, at(1800, 1800));
+        assert!(!schedule.is_steady(&slow));
     }
 
     /// Returns whether the backup is triggered.

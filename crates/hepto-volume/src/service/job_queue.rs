@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hepto_diagnostic::{diagnostic, text};
+use hepto_diagnostic::{diagnostic, log, text};
 use hepto_restic::LiveReason;
 use hepto_rpc::Cancel;
 
 use super::error::Error;
-use super::jobs::{self, Output};
+use super::jobs::{self, Output, Round};
 use super::settings::copy_path;
 use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};
@@ -18,10 +18,14 @@ use crate::system::now;
 use crate::worker::backup::BackupOutput;
 use crate::{clock, fence};
 
+/// Workers for standby copies. A first copy takes hours, and must not delay backups.
+const MAX_STANDBY: usize = 2;
 /// Workers that an operation waits for.
 const MAX_URGENT: usize = 4;
 /// Workers for regular backups and cleanup.
 const MAX_BACKGROUND: usize = 3;
+/// A backup joins a round despite those limits, unless this many uploads to its node are running.
+const MAX_PER_NODE: usize = 6;
 /// A regular backup that has run this long yields to one that is waiting. It resumes later.
 const TIME_SLICE: Duration = Duration::from_secs(1800);
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(3600);
@@ -35,7 +39,10 @@ enum Class {
     /// It needs no worker.
     Inline,
     Urgent,
+    Standby,
     Background,
+    /// The seeds of one backup node take turns. They run for days, so no other limit counts them.
+    Seed,
 }
 
 fn class(work: &Work) -> Class {
@@ -49,6 +56,8 @@ fn class(work: &Work) -> Class {
             | Job::DiscardSnapshots(..),
         )
         | Work::StartGuard => Class::Inline,
+        Work::Seed(_) => Class::Seed,
+        Work::Job(Job::UpdateStandby(_)) => Class::Standby,
         _ => Class::Background,
     }
 }
@@ -56,7 +65,9 @@ fn class(work: &Work) -> Class {
 /// Returns the backup node that a job uploads to.
 fn destination(work: &Work) -> Option<&str> {
     match work {
-        Work::Scheduled(capture) | Work::Job(Job::Backup { capture, .. }) => Some(&capture.to),
+        Work::Seed(capture) | Work::Scheduled(capture) | Work::Job(Job::Backup { capture, .. }) => {
+            Some(&capture.to)
+        }
         Work::Job(Job::UploadDiverged { to, .. }) => Some(to),
         _ => None,
     }
@@ -74,7 +85,7 @@ fn conflicts(work: &Work, running: &Running) -> bool {
 /// Whether a job may run although the assignment that requires it is not stored. These free space
 /// or change nothing on this node.
 fn is_safe_while_unsaved(work: &Work) -> bool {
-    class(work) == Class::Background || *work == Work::StartGuard
+    matches!(class(work), Class::Background | Class::Seed) || *work == Work::StartGuard
 }
 
 pub struct JobQueue {
@@ -109,6 +120,7 @@ impl JobQueue {
         let mut due: Vec<Work> = state.node.jobs(now).into_iter().map(Work::Job).collect();
         let mut captures = state.node.captures();
         captures.retain(|_| state.sandbox.is_some());
+        let seeds = state.seeds.split_off(&mut captures);
         for (capture, time) in &mut captures {
             let facts = &state.node.facts.volumes;
             let mut sent =
@@ -118,9 +130,12 @@ impl JobQueue {
             }
             *time = state.schedule.due(capture, *time);
         }
-        captures.sort_by_key(|(_, time)| *time);
-        let later = captures.split_off(captures.partition_point(|(_, time)| *time <= now.boot));
-        due.extend(captures.into_iter().map(|(next, _)| Work::Scheduled(next)));
+        let captures = (captures.into_iter()).map(|(next, time)| (Work::Scheduled(next), time));
+        let seeds = (seeds.into_iter()).map(|(next, time)| (Work::Seed(next), time));
+        let mut timed = Vec::from_iter(captures.chain(seeds));
+        timed.sort_by_key(|(_, time)| *time);
+        let later = timed.split_off(timed.partition_point(|(_, time)| *time <= now.boot));
+        due.extend(timed.into_iter().map(|(work, _)| work));
 
         let can_guard = state.sandbox.is_some() && now.boot >= self.next_guard_start;
         if !state.needs_guard || fence::is_running(&shared.settings.run_directory) {
@@ -139,10 +154,12 @@ impl JobQueue {
 
         // Before the first member list, every connection would fail.
         let has_members = shared.requests.members().local_address().is_some();
-        for work in due {
-            let is_possible = has_members || class(&work) == Class::Inline;
-            if is_possible && make_room(state, &work, now) {
-                start(shared, state, work, now);
+        // First, so that the backups of one request all wait for the same jobs, and start together.
+        due.iter().for_each(|work| preempt(state, work));
+        for work in &due {
+            let is_possible = has_members || class(work) == Class::Inline;
+            if is_possible && is_free(state, work) && make_room(state, work, now) {
+                start_round(shared, state, members(state, work, &due, &later), now);
             }
         }
         let next_capture = later.first().map(|(_, time)| *time);
@@ -150,32 +167,74 @@ impl JobQueue {
     }
 }
 
-/// Returns whether `work` can start now. Otherwise it may cancel a regular backup in its way.
-fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
-    if state.is_unsaved && !is_safe_while_unsaved(work) {
-        return false;
+/// Whether two backups to different nodes can share a capture.
+fn is_same_backup(first: &Work, second: &Work) -> bool {
+    match (first, second) {
+        (Work::Scheduled(first), Work::Scheduled(second)) => first.volumes == second.volumes,
+        (Work::Job(Job::Backup { task, .. }), Work::Job(Job::Backup { task: other, .. })) => {
+            task == other && first.volumes() == second.volumes()
+        }
+        _ => false,
     }
-    let class = class(work);
-    let mut is_free = true;
+}
+
+/// Returns `work`, and the backups that start with it: those that are due, and those of `later` that
+/// are only out of step. A retry takes none of the latter along.
+fn members(state: &State, work: &Work, due: &[Work], later: &[(Work, Duration)]) -> Vec<Work> {
+    let is_steady =
+        |work: &Work| matches!(work, Work::Scheduled(capture) if state.schedule.is_steady(capture));
+    let early = later.iter().map(|(other, _)| other);
+    let early = early.filter(|other| is_steady(work) && is_steady(other));
+    let others = due.iter().chain(early).filter(|other| {
+        let uploads =
+            (state.running.iter()).filter(|job| destination(&job.work) == destination(other));
+        *other != work
+            && is_same_backup(work, other)
+            && is_free(state, other)
+            && uploads.count() < MAX_PER_NODE
+    });
+    [work].into_iter().chain(others).cloned().collect()
+}
+
+fn is_free(state: &State, work: &Work) -> bool {
+    (!state.is_unsaved || is_safe_while_unsaved(work))
+        && !state.running.iter().any(|job| conflicts(work, job))
+}
+
+/// Cancels the regular backups that are in the way of urgent work.
+fn preempt(state: &State, work: &Work) {
     for running in state.running.iter().filter(|job| conflicts(work, job)) {
-        if class == Class::Urgent && self::class(&running.work) == Class::Background {
+        let yields = matches!(class(&running.work), Class::Background | Class::Seed);
+        if yields && class(work) == Class::Urgent && !state.is_unsaved {
             running.cancel.cancel();
         }
-        is_free = false;
     }
-    let limit = match class {
-        Class::Inline => usize::MAX,
+}
+
+/// Counts the jobs that `work` competes with. All uploads to another node count as one, so that a
+/// slow node cannot occupy every worker.
+fn load<'a>(work: &Work, running: impl Iterator<Item = &'a Work>) -> usize {
+    let mut counted = Vec::new();
+    for node in running.map(destination) {
+        if node.is_none() || node == destination(work) || !counted.contains(&node) {
+            counted.push(node);
+        }
+    }
+    counted.len()
+}
+
+/// Returns whether the limits let `work` start now. Otherwise it may cancel a regular backup.
+fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
+    let peers = || (state.running.iter()).filter(|job| class(&job.work) == class(work));
+    let limit = match class(work) {
+        Class::Inline => return true,
+        Class::Seed => return peers().all(|job| destination(&job.work) != destination(work)),
         Class::Urgent => MAX_URGENT,
+        Class::Standby => MAX_STANDBY,
         Class::Background => MAX_BACKGROUND,
     };
-    let peers = || {
-        state
-            .running
-            .iter()
-            .filter(|job| self::class(&job.work) == class)
-    };
-    if !is_free || peers().count() < limit {
-        return is_free;
+    if load(work, peers().map(|job| &job.work)) < limit {
+        return true;
     }
     let oldest = peers().find_map(|running| match &running.work {
         Work::Scheduled(capture) => Some((capture, running)),
@@ -190,7 +249,16 @@ fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
     false
 }
 
-fn start(shared: &Arc<Shared>, state: &mut State, work: Work, now: Now) {
+fn start_round(shared: &Arc<Shared>, state: &mut State, members: Vec<Work>, now: Now) {
+    let nodes = Vec::from_iter(members.iter().filter_map(destination).map(str::to_owned));
+    let sandbox = state.sandbox.as_ref().filter(|_| nodes.len() > 1);
+    let round = sandbox.map(|sandbox| Arc::new(Round::new(&shared.settings, sandbox, nodes)));
+    for work in members {
+        start(shared, state, work, round.clone(), now);
+    }
+}
+
+fn start(shared: &Arc<Shared>, state: &mut State, work: Work, round: Option<Arc<Round>>, now: Now) {
     if let Work::Job(Job::SetAside(volume, copy)) = &work
         && let Some(assignment) = state.node.assignment(*volume)
     {
@@ -202,6 +270,7 @@ fn start(shared: &Arc<Shared>, state: &mut State, work: Work, now: Now) {
         work,
         cancel: Cancel::default(),
         started: now,
+        round,
     };
     state.running.push(running.clone());
     let job = running.clone();
@@ -227,6 +296,9 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
         Work::Job(core_job) => {
             let outcome = result.as_ref().map(|output| match output {
                 Output::Outcome(outcome) => outcome.clone(),
+                Output::NeedsSeeds(_) | Output::Slice { .. } => {
+                    unreachable!("the core has no seeds")
+                }
                 Output::Backup(_) if matches!(core_job, Job::UploadDiverged { .. }) => {
                     Outcome::Done
                 }
@@ -251,6 +323,7 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
             }
         }
         Work::Scheduled(capture) => record_backup(state, capture, job.started, result),
+        Work::Seed(capture) => record_seed(state, capture, result),
         Work::StartGuard => {
             let problem = result
                 .err()
@@ -262,6 +335,30 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
                 tracing::info!(%error, "cannot delete unused temporary data of volumes");
             }
         }
+    }
+}
+
+fn record_seed(state: &mut State, capture: &Capture, result: Result<Output, JobError>) {
+    let (application, node, volume) = (&capture.application, &capture.to, capture.volumes[0].0);
+    let Some(seed) = state.seeds.get(volume, node) else {
+        return;
+    };
+    let Err(error) = result else {
+        return seed.finish_slice(
+            matches!(result, Ok(Output::Slice { is_last: true })),
+            now().boot,
+        );
+    };
+    let failures = seed.failed(now().boot);
+    if let Some(progress) = state.facts(volume).first_backups.get_mut(node) {
+        progress.remaining_s = None;
+    }
+    if failures >= REPORTED_FAILURES {
+        let mut problem = diagnostic!(W_BACKUP_FAILED, application, node, error);
+        if error.is_permanent() {
+            problem = problem.with_fix(text!(backup_fix_local));
+        }
+        state.set_problem(Subject::Seed(volume, node.clone()), Some(problem));
     }
 }
 
@@ -280,7 +377,11 @@ fn record_backup(
                 live_reason,
                 frozen_for,
                 uploaded_bytes,
+                missed_change,
             } = backup;
+            if let Some(path) = missed_change.as_deref().map(hepto_base::plain_text) {
+                log!(WARN, diagnostic!(W_BACKUP_MISSED_CHANGE, path));
+            }
             let frozen_ms = frozen_for.as_millis();
             tracing::info!(
                 application,
@@ -294,6 +395,8 @@ fn record_backup(
                 let facts = state.facts(*volume);
                 facts.errors.remove(node);
                 facts.sent.insert(node.clone(), snapshot);
+                facts.first_backups.remove(node);
+                (state.seeds.0).retain(|seed| (seed.volume, &seed.to) != (*volume, node));
             }
             state
                 .schedule
@@ -310,7 +413,18 @@ fn record_backup(
             });
             state.set_problem(subject, problem);
         }
-        Ok(Output::Outcome(_)) => {}
+        Ok(Output::NeedsSeeds(volumes)) => {
+            state.set_problem(subject, None);
+            for (volume, progress) in volumes {
+                tracing::info!(application, node, %volume, "uploading a large first backup separately");
+                state.seeds.add(volume, node);
+                let facts = state.facts(volume);
+                facts.errors.remove(node);
+                facts.sent.remove(node);
+                facts.first_backups.insert(node.clone(), progress.into());
+            }
+        }
+        Ok(Output::Outcome(_) | Output::Slice { .. }) => {}
         Err(error) => {
             tracing::debug!(application, node, %error, "a backup failed");
             for (volume, _) in &capture.volumes {
@@ -325,5 +439,25 @@ fn record_backup(
                 state.set_problem(subject, Some(problem));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slow_node_leaves_a_worker_for_the_others() {
+        let backup = |to: &str| {
+            Work::Scheduled(Capture {
+                application: String::new(),
+                to: to.into(),
+                volumes: Vec::new(),
+            })
+        };
+        let mut running = vec![backup("slow"); MAX_PER_NODE];
+        running.push(Work::Housekeeping);
+        assert!(load(&backup("slow"), running.iter()) >= MAX_BACKGROUND);
+        assert!(load(&backup("fast"), running.iter()) < MAX_BACKGROUND);
     }
 }

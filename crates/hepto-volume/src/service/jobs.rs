@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use hepto_restic::Password;
 
 pub use self::restore::check_restore;
+pub use self::transfer::Round;
 use super::error::{Error, Result, failed};
 use super::repositories;
 use super::settings::{Paths, copy_path};
@@ -27,15 +28,24 @@ use crate::worker::{Priority, Task};
 
 /// The time that killed or evicted pods may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
-/// In the work directory: the engine's caches, named `VOLUME.NODE` or `VOLUME.NODE.COPY`.
+/// In the work directory: the engine's caches, named `VOLUME.NODE` or `VOLUME.NODE.COPY`, and the
+/// directories of the rounds.
 const CACHE_DIR: &str = "cache";
 /// In the work directory: restores into new claims, named by their task.
 const NEW_DIR: &str = "new";
+/// In the work directory: what was read and downloaded for a restore in place, by volume.
+const PREFETCH_DIR: &str = "prefetch";
 
 /// The result of a job that has succeeded.
 pub enum Output {
     Outcome(Outcome),
     Backup(BackupOutput),
+    /// No backup was made, because these volumes need a seed first.
+    NeedsSeeds(Vec<(VolumeId, Progress)>),
+    /// Of a seed.
+    Slice {
+        is_last: bool,
+    },
 }
 
 pub fn run(shared: &Shared, job: &Running) -> Result<Output> {
@@ -51,7 +61,7 @@ pub fn run(shared: &Shared, job: &Running) -> Result<Output> {
     });
     match &job.work {
         Work::Job(job) => return context.run_job(job),
-        Work::Scheduled(capture) => {
+        Work::Scheduled(capture) | Work::Seed(capture) => {
             return context.back_up(capture, SnapshotKind::Regular, None, &mut drop);
         }
         Work::StartGuard => context.0.start_guard()?,
@@ -93,6 +103,7 @@ impl Context<'_> {
             Job::Restore(volume, task) => {
                 return self.restore(job, *volume, task).map(Output::Outcome);
             }
+            Job::UpdateStandby(volume) => return self.update_standby(*volume).map(Output::Outcome),
             Job::Install(volume) => self.install(*volume)?,
             Job::DeleteCopy(volume, copy) => self.delete_copy(*volume, *copy)?,
             Job::DeleteStaging(volume) => {

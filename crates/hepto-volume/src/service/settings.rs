@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 
 use hepto_base::name::NodeName;
 use hepto_config::Config;
-use hepto_restic::CaptureLimits;
+use hepto_restic::{CaptureLimits, Slice};
 use hepto_sandbox::disk::{VOLUMES, WORK_DIR};
 
 use super::error::{Error, Result};
@@ -34,6 +34,8 @@ pub struct Settings {
     pub eviction_thresholds: String,
     pub launcher: Launcher,
     pub limits: CaptureLimits,
+    /// A first backup that exceeds one slice is uploaded apart from its namespace.
+    pub slice: Slice,
     /// Replaces the node's sandbox in tests.
     pub sandbox: Option<Sandbox>,
 }
@@ -56,6 +58,7 @@ impl Settings {
             eviction_thresholds,
             launcher: Launcher(vec!["volume-worker".into()]),
             limits: CaptureLimits::default(),
+            slice: Slice::DEFAULT,
             sandbox: None,
         }
     }

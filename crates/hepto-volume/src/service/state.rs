@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
@@ -12,6 +13,8 @@ use hepto_rpc::Cancel;
 
 use super::backup_disk::Unavailable;
 use super::backup_schedule::Schedule;
+use super::first_backups::Seeds;
+use super::jobs::Round;
 use super::quantity::available_before_eviction;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
@@ -29,6 +32,8 @@ pub enum Work {
     Job(Job),
     /// A regular backup.
     Scheduled(Capture),
+    /// Uploads a slice of one volume ahead of its first backup.
+    Seed(Capture),
     StartGuard,
     /// Deletes unused temporary data, and scrubs idle repositories.
     Housekeeping,
@@ -42,7 +47,9 @@ impl Work {
     pub fn volumes(&self) -> Vec<VolumeId> {
         match self {
             Work::Job(job) => job.volumes(),
-            Work::Scheduled(capture) => capture.volumes.iter().map(|(id, _)| *id).collect(),
+            Work::Scheduled(capture) | Work::Seed(capture) => {
+                capture.volumes.iter().map(|(id, _)| *id).collect()
+            }
             Work::StartGuard | Work::Housekeeping => Vec::new(),
         }
     }
@@ -54,6 +61,8 @@ pub struct Running {
     pub work: Work,
     pub cancel: Cancel,
     pub started: Now,
+    /// Set for backups that share a capture.
+    pub round: Option<Arc<Round>>,
 }
 
 /// A use of a repository on this node.
@@ -82,6 +91,8 @@ pub enum Subject {
     Guard,
     /// The backups of an application to a node.
     Backup(String, String),
+    /// The seed of a volume on a node.
+    Seed(VolumeId, String),
     /// The disk of `backup.directory`.
     Disk,
     /// The store as a whole.
@@ -96,6 +107,7 @@ pub enum Subject {
 pub struct State {
     pub node: Node,
     pub schedule: Schedule,
+    pub seeds: Seeds,
     /// See [`Stored::evicting`].
     pub evicting: BTreeSet<PathBuf>,
     /// See [`Stored::histories`].
@@ -141,6 +153,7 @@ impl State {
         let mut state = State {
             node,
             schedule: stored.schedule,
+            seeds: Seeds::default(),
             evicting: stored.evicting,
             histories: stored.histories,
             disk: None,
@@ -215,6 +228,7 @@ impl State {
         self.node.facts.available = disk.map(|disk| {
             let [size, free] =
                 [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
+            self.node.facts.capacity = size;
             available_before_eviction(&settings.eviction_thresholds, size, free)
         });
         let check = self.node.assignments().filter_map(|assignment| {
@@ -243,6 +257,7 @@ impl State {
     /// it after every change of the core, before unlocking.
     pub fn apply(&mut self, settings: &Settings) {
         self.forget_former_backup_nodes(settings);
+        self.node.reconcile_standby();
         self.save(settings);
         let now = now();
         self.cancel_unwanted(settings, now);
@@ -268,13 +283,20 @@ impl State {
         }
         let is_used = |id: VolumeId, node: &str| targets.contains(&(id, node.to_owned()));
         self.schedule.retain(is_used);
+        self.seeds.0.retain(|seed| is_used(seed.volume, &seed.to));
         for (id, facts) in &mut self.node.facts.volumes {
             facts.sent.retain(|node, _| is_used(*id, node));
             facts.errors.retain(|node, _| is_used(*id, node));
+            facts.first_backups.retain(|node, _| is_used(*id, node));
         }
-        let is_current =
-            |key: &Subject| !matches!(key, Subject::Backup(..)) || groups.contains(key);
-        self.problems.retain(|subject, _| is_current(subject));
+        self.problems.retain(|subject, _| match subject {
+            Subject::Backup(..) => groups.contains(subject),
+            Subject::Seed(id, node) => self
+                .seeds
+                .get(*id, node)
+                .is_some_and(|seed| seed.is_failing()),
+            _ => true,
+        });
     }
 
     fn save(&mut self, settings: &Settings) {
@@ -303,11 +325,13 @@ impl State {
     }
 
     fn cancel_unwanted(&self, settings: &Settings, now: Now) {
-        let (jobs, captures) = (self.node.jobs(now), self.node.captures());
+        let (jobs, mut captures) = (self.node.jobs(now), self.node.captures());
+        let seeds = self.seeds.split_off(&mut captures);
         for running in &self.running {
             let is_wanted = match &running.work {
                 Work::Job(job) => jobs.contains(job),
                 Work::Scheduled(capture) => captures.iter().any(|(wanted, _)| wanted == capture),
+                Work::Seed(capture) => seeds.iter().any(|(wanted, _)| wanted == capture),
                 Work::StartGuard | Work::Housekeeping => true,
             };
             if !is_wanted {

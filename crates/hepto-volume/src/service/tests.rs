@@ -7,6 +7,7 @@ mod disks;
 mod fences;
 mod protection;
 mod released;
+mod rounds;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hepto_restic::{CaptureLimits, Password};
+use hepto_restic::{CaptureLimits, Password, Slice};
 use hepto_rpc::{Error, Reason, Request, Route, Service};
 use tempfile::TempDir;
 
@@ -77,6 +78,7 @@ struct Cluster {
     subnet: [u8; 2],
     /// `backup.directory`, relative to a node's directory.
     store: &'static str,
+    slice: Slice,
     password: Password,
     assignment: Assignment,
 }
@@ -90,6 +92,7 @@ impl Cluster {
             directory: tempfile::tempdir().unwrap(),
             subnet: [a.max(1), b],
             store: "backups",
+            slice: Slice::DEFAULT,
             password: Password::generate(),
             assignment,
         };
@@ -144,6 +147,7 @@ impl Cluster {
                 freeze_timeout: TIMEOUT,
                 ..CaptureLimits::default()
             },
+            slice: self.slice,
             sandbox: Some(Sandbox {
                 init: self.path(node, "init"),
                 cgroups: Default::default(),

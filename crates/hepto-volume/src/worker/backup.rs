@@ -1,10 +1,14 @@
 //! Captures a group of volumes to one backup node, and commits the snapshots.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_base::Timestamp;
-use hepto_restic::{CaptureLimits, CaptureRequest, Consistency, LiveReason, Source, capture};
+use hepto_restic::{
+    Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, FileType, Freeze,
+    LiveReason, Round, Slice, Source, capture, capture_shared, seed,
+};
 use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +21,7 @@ use crate::repository::client::Remote;
 use crate::repository::message::{Append, Commit, Open};
 use crate::sandbox::Sandbox;
 
-/// The task. Its output is a [`BackupOutput`].
+/// The task. Its output is a [`BackupResult`].
 #[derive(Serialize, Deserialize)]
 pub struct Backup {
     pub route: Route,
@@ -26,6 +30,10 @@ pub struct Backup {
     pub capture_id: String,
     pub staging: PathBuf,
     pub limits: CaptureLimits,
+    pub slice: Slice,
+    /// Only uploads the next slice of the one volume.
+    pub is_seed: bool,
+    pub round: Option<Round>,
     pub volumes: Vec<BackupVolume>,
 }
 
@@ -41,9 +49,24 @@ pub struct BackupVolume {
     /// The record of the directory's identity. A diverged copy has none.
     pub record: Option<PathBuf>,
     pub cache: PathBuf,
+    /// The volume's caches for the nodes that have a backup of it.
+    pub other_caches: Vec<PathBuf>,
+    /// Whether it may be listed in [`BackupResult::NeedsSeeds`].
+    pub may_seed: bool,
 }
 
 /// The result of a [`Backup`].
+#[derive(Serialize, Deserialize)]
+pub enum BackupResult {
+    Committed(BackupOutput),
+    /// Nothing was captured, because the first backups of these volumes would delay the others.
+    NeedsSeeds(Vec<(VolumeId, Progress)>),
+    Slice {
+        is_last: bool,
+    },
+}
+
+/// A backup that was committed.
 #[derive(Serialize, Deserialize)]
 pub struct BackupOutput {
     /// In the order of the volumes.
@@ -51,10 +74,36 @@ pub struct BackupOutput {
     pub live_reason: Option<LiveReason>,
     pub frozen_for: Duration,
     pub uploaded_bytes: u64,
+    pub missed_change: Option<String>,
 }
 
 impl Backup {
-    pub(super) fn run(&self, context: &Context) -> Result<BackupOutput, Failure> {
+    pub(super) fn run(&self, context: &Context) -> Result<BackupResult, Failure> {
+        let directories = (self.volumes.iter()).map(|volume| volume.sandbox_path.clone());
+        let freeze = &mut PodFreeze::new(context, self.sandbox.clone(), directories.collect());
+        let report = &mut |progress| context.report(convert(progress));
+        let (remotes, request) = self.open()?;
+        if self.is_seed {
+            let is_last = seed(&request, 0, self.slice, freeze, report)?;
+            // The backup node verifies a slice when the next session opens.
+            drop((remotes, request));
+            self.open()?;
+            return Ok(BackupResult::Slice { is_last });
+        }
+        let large = self.large_first_backups(&request, freeze)?;
+        if !large.is_empty() {
+            return Ok(BackupResult::NeedsSeeds(large));
+        }
+        let captured = match &self.round {
+            Some(round) => capture_shared(&request, round, freeze, report)?,
+            None => capture(&request, freeze, report)?,
+        };
+        self.commit(context, &remotes, captured)
+            .inspect_err(|_| request.volumes.iter().for_each(Source::request_full_check))
+            .map(BackupResult::Committed)
+    }
+
+    fn open(&self) -> Result<(Vec<Arc<Remote>>, CaptureRequest), Failure> {
         self.check_directories()?;
         let (mut remotes, mut sources) = (Vec::new(), Vec::new());
         for volume in &self.volumes {
@@ -66,12 +115,16 @@ impl Backup {
             // Both only make a capture faster or consistent, so a full disk must not prevent it.
             let _ = create_private_directory(&self.staging);
             let _ = create_private_directory(&volume.cache);
-            sources.push(Source {
+            let source = Source {
                 directory: hide::locate(&volume.directory),
                 storage: remote.clone(),
                 password: volume.append.password.clone(),
                 cache: volume.cache.clone(),
-            });
+            };
+            for other in &volume.other_caches {
+                source.inherit_cache(other);
+            }
+            sources.push(source);
             remotes.push(remote);
         }
         // The volumes of a capture are all of one kind. Its tag lets stock restic select snapshots.
@@ -84,31 +137,43 @@ impl Backup {
             tags: Vec::from_iter(kind.map(|kind| kind.name().to_owned())),
             limits: self.limits,
         };
-        let mut freeze = PodFreeze {
-            launcher: context.settings.launcher.clone(),
-            run_directory: context.settings.run_directory.clone(),
-            sandbox: self.sandbox.clone(),
-            directories: self
-                .volumes
-                .iter()
-                .map(|it| it.sandbox_path.clone())
-                .collect(),
-            priority: context.settings.priority,
-            frozen: None,
-        };
-        let captured = capture(&request, &mut freeze, &mut |progress| {
-            context.report(Progress {
-                done: progress.read_bytes,
-                total: progress.total_bytes,
-            });
-        })?;
+        Ok((remotes, request))
+    }
+
+    /// A volume that has a snapshot is never among them, because a failover needs a recent capture
+    /// of all volumes.
+    fn large_first_backups(
+        &self,
+        request: &CaptureRequest,
+        freeze: &mut dyn Freeze,
+    ) -> Result<Vec<(VolumeId, Progress)>, Failure> {
+        let mut large = Vec::new();
+        for (index, (volume, source)) in self.volumes.iter().zip(&request.volumes).enumerate() {
+            if volume.may_seed && source.storage.list(FileType::Snapshot)?.is_empty() {
+                let mut last = Progress::default();
+                let record = &mut |progress| last = convert(progress);
+                seed(request, index, Slice::MEASURE, freeze, record)?;
+                large.extend(
+                    (last.total - last.done > self.slice.bytes).then_some((volume.id, last)),
+                );
+            }
+        }
+        Ok(large)
+    }
+
+    fn commit(
+        &self,
+        context: &Context,
+        remotes: &[Arc<Remote>],
+        captured: Capture,
+    ) -> Result<BackupOutput, Failure> {
         self.check_directories()?;
         let since_epoch = captured.time.duration_since(UNIX_EPOCH).unwrap_or_default();
         let commits = remotes.iter().zip(&captured.snapshots);
         let snapshots = commits.map(|(remote, snapshot)| {
             remote.commit(Commit {
                 snapshot: snapshot.id,
-                capture: self.capture_id.clone(),
+                capture: captured.id.clone(),
                 is_consistent: captured.consistency == Consistency::Crash,
                 captured: Timestamp(since_epoch.as_secs()),
                 size: snapshot.bytes,
@@ -120,6 +185,7 @@ impl Backup {
             snapshots: snapshots.collect::<Result<_, _>>()?,
             live_reason: captured.live_reason,
             frozen_for: captured.frozen_for,
+            missed_change: (captured.missed_change).map(|path| context.describe(path.display())),
             uploaded_bytes: captured.snapshots.iter().map(|it| it.uploaded_bytes).sum(),
         })
     }
@@ -135,5 +201,12 @@ impl Backup {
             }
         }
         Ok(())
+    }
+}
+
+fn convert(progress: CaptureProgress) -> Progress {
+    Progress {
+        done: progress.read_bytes,
+        total: progress.total_bytes,
     }
 }

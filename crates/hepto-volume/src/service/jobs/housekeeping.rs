@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use super::{CACHE_DIR, Context, NEW_DIR};
+use super::{CACHE_DIR, Context, NEW_DIR, PREFETCH_DIR};
 use crate::core::node::Job;
 use crate::service::error::Result;
 use crate::service::repositories;
 use crate::service::repository_permit::Permit;
 use crate::system::now;
 use crate::worker::store::Operation;
+
+/// After this time, a prefetch belongs to a restore that never started.
+const PREFETCH_SECONDS: u64 = 24 * 3600;
 
 impl Context<'_> {
     /// Finishes interrupted removals, and deletes the caches and drafts that nothing needs.
@@ -36,6 +39,13 @@ impl Context<'_> {
         let found: Vec<_> = list(CACHE_DIR).chain(list(NEW_DIR)).collect();
         let needed = self.needed_temporary_names();
         let unused = found.into_iter().filter(|(_, name)| !needed.contains(name));
+        let unused = unused.chain(list(PREFETCH_DIR).filter(|(path, _)| {
+            let time = fs::metadata(path).and_then(|metadata| metadata.modified());
+            time.is_ok_and(|time| {
+                time.elapsed()
+                    .is_ok_and(|age| age.as_secs() > PREFETCH_SECONDS)
+            })
+        }));
         let unused: Vec<_> = unused.map(|(path, _)| path).collect();
         if unused.is_empty() {
             Ok(())
@@ -62,6 +72,8 @@ impl Context<'_> {
                 needed.extend(nodes.map(|node| format!("{}.{node}", assignment.id())));
             }
         }
+        let rounds = state.running.iter().filter_map(|job| job.round.as_ref());
+        needed.extend(rounds.map(|round| round.name.clone()));
         for job in state.node.jobs(now()) {
             if let Job::UploadDiverged {
                 volume, copy, to, ..

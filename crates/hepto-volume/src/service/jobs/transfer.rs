@@ -2,18 +2,57 @@
 
 use std::path::PathBuf;
 
-use hepto_restic::TRIGGERED_SUFFIX;
+use hepto_restic::{CaptureLimits, TRIGGERED_SUFFIX};
 
 use super::{CACHE_DIR, Context, Output};
+use crate::clock::boot_time;
 use crate::core::node::{Capture, CopyId};
-use crate::model::{JobError, Progress, SnapshotKind};
+use crate::model::{FirstBackup, JobError, Phase, Progress, SnapshotKind};
 use crate::repository::message::Append;
-use crate::service::error::Result;
-use crate::service::settings::copy_path;
-use crate::service::state::Work;
+use crate::sandbox::Sandbox;
+use crate::service::error::{Error, Result};
+use crate::service::settings::{Settings, copy_path};
+use crate::service::state::{Running, Work};
 use crate::system::random;
 use crate::worker::Task;
-use crate::worker::backup::{Backup, BackupVolume};
+use crate::worker::backup::{Backup, BackupResult, BackupVolume};
+
+/// Backups of the same volumes that start together, and share one capture. No job joins later, so
+/// none gets a capture from before its start. Dropping it deletes the spool.
+#[derive(Debug)]
+pub struct Round {
+    pub(super) name: String,
+    caches: PathBuf,
+    nodes: Vec<String>,
+}
+
+impl Round {
+    pub fn new(settings: &Settings, sandbox: &Sandbox, nodes: Vec<String>) -> Round {
+        Round {
+            name: format!("round-{:016x}", random()),
+            caches: settings.work_directory(sandbox, CACHE_DIR),
+            nodes,
+        }
+    }
+
+    fn request(&self, capture: &Capture) -> hepto_restic::Round {
+        let peers = capture.volumes.iter().map(|(id, _)| {
+            let others = self.nodes.iter().filter(|node| **node != capture.to);
+            Vec::from_iter(others.map(|node| self.caches.join(format!("{id}.{node}"))))
+        });
+        hepto_restic::Round {
+            directory: self.caches.join(&self.name),
+            peers: peers.collect(),
+        }
+    }
+}
+
+impl Drop for Round {
+    fn drop(&mut self) {
+        // Otherwise housekeeping deletes it.
+        let _ = std::fs::remove_dir_all(self.caches.join(&self.name));
+    }
+}
 
 impl Context<'_> {
     pub(super) fn back_up(
@@ -24,6 +63,9 @@ impl Context<'_> {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Output> {
         let (shared, to) = (self.0.shared, &capture.to);
+        let is_own = |job: &&Running| job.cancel.is_same(self.0.cancel);
+        let job = shared.state().running.iter().find(is_own).cloned();
+        let job = job.ok_or(Error::Cancelled)?;
         let (mut volumes, mut staging) = (Vec::new(), PathBuf::new());
         for &(id, epoch) in &capture.volumes {
             let (volume, sandbox, paths) = self.locate(id, copy)?;
@@ -35,6 +77,9 @@ impl Context<'_> {
                 epoch,
                 password,
             };
+            let may_seed = matches!(job.work, Work::Scheduled(_))
+                && shared.state().seeds.get(id, to).is_none();
+            let sent = shared.state().facts(id).sent.clone().into_keys();
             volumes.push(match copy {
                 None => BackupVolume {
                     id,
@@ -46,6 +91,10 @@ impl Context<'_> {
                     },
                     directory,
                     record: Some(paths.marked.record),
+                    other_caches: sent
+                        .map(|node| caches.join(format!("{id}.{node}")))
+                        .collect(),
+                    may_seed,
                     cache,
                 },
                 Some(copy) => BackupVolume {
@@ -54,6 +103,8 @@ impl Context<'_> {
                     directory: copy_path(&directory, copy),
                     sandbox_path: copy_path(&volume.path, copy),
                     record: None,
+                    other_caches: Vec::new(),
+                    may_seed,
                     cache: cache.with_added_extension(copy.to_string()),
                 },
             });
@@ -64,43 +115,78 @@ impl Context<'_> {
             route: shared.requests.members().route(to)?,
             sandbox,
             hostname: shared.settings.name.to_string(),
-            capture_id: self.capture_id(),
+            capture_id: self.capture_id(&job),
             staging,
-            limits: shared.settings.limits,
+            limits: self.limits(capture, kind),
+            slice: shared.settings.slice,
+            is_seed: matches!(job.work, Work::Seed(_)),
+            round: job.round.as_ref().map(|round| round.request(capture)),
             volumes,
         });
         let result = self.0.run(task, &mut |value| {
             progress(value);
-            self.set_first_backup_progress(capture, Some(value).filter(|_| copy.is_none()));
+            self.set_first_backup_progress(
+                &job.work,
+                capture,
+                Some(value).filter(|_| copy.is_none()),
+            );
         });
-        self.set_first_backup_progress(capture, None);
-        result.map(Output::Backup)
+        self.set_first_backup_progress(&job.work, capture, None);
+        Ok(match result? {
+            BackupResult::Committed(backup) => Output::Backup(backup),
+            BackupResult::NeedsSeeds(volumes) => Output::NeedsSeeds(volumes),
+            BackupResult::Slice { is_last } => Output::Slice { is_last },
+        })
     }
 
-    /// Returns a random ID for this job's capture, marked if the backup is triggered.
-    fn capture_id(&self) -> String {
+    /// The last backup of a directory lists all files, because no later one could find an unreported change.
+    fn limits(&self, capture: &Capture, kind: SnapshotKind) -> CaptureLimits {
+        let (state, mut limits) = (self.0.shared.state(), self.0.shared.settings.limits);
+        let volumes = capture.volumes.iter();
+        let mut assignments = volumes.filter_map(|(id, _)| state.node.assignment(*id));
+        let is_stopped = assignments.any(|own| own.version.phase != Phase::Active);
+        if is_stopped || kind != SnapshotKind::Regular {
+            limits.full_scan_interval = std::time::Duration::ZERO;
+        }
+        limits
+    }
+
+    /// Returns a random ID for a job's capture, marked if the backup is triggered.
+    fn capture_id(&self, job: &Running) -> String {
         let state = self.0.shared.state();
-        let mut running = state.running.iter();
-        let job = running.find(|job| job.cancel.is_same(self.0.cancel));
-        let (schedule, mut captures) = (&state.schedule, state.node.captures().into_iter());
-        let is_triggered = job.is_some_and(|job| {
-            captures.any(|(capture, interval)| {
-                schedule.is_triggered(&capture, interval, job.started.boot)
-                    && job.work == Work::Scheduled(capture)
-            })
+        let mut captures = state.node.captures();
+        state.seeds.split_off(&mut captures);
+        let is_triggered = captures.into_iter().any(|(capture, interval)| {
+            (state.schedule).is_triggered(&capture, interval, job.started.boot)
+                && job.work == Work::Scheduled(capture)
         });
         let suffix = if is_triggered { TRIGGERED_SUFFIX } else { "" };
         format!("{:016x}{:016x}{suffix}", random(), random())
     }
 
     /// Later backups have no progress in the report, since every change of it costs traffic.
-    fn set_first_backup_progress(&self, capture: &Capture, progress: Option<Progress>) {
-        let mut state = self.0.shared.state();
+    fn set_first_backup_progress(&self, job: &Work, capture: &Capture, progress: Option<Progress>) {
+        let (state, to) = (&mut *self.0.shared.state(), &capture.to);
         for (id, _) in &capture.volumes {
-            let facts = state.facts(*id);
-            match progress.filter(|_| !facts.sent.contains_key(&capture.to)) {
-                Some(progress) => facts.first_backups.insert(capture.to.clone(), progress),
-                None => facts.first_backups.remove(&capture.to),
+            let facts = state.node.facts.volumes.entry(*id).or_default();
+            let value = match (state.seeds.get(*id, to), progress) {
+                (Some(seed), Some(progress))
+                    if progress.total > 0 && matches!(job, Work::Seed(_)) =>
+                {
+                    Some(seed.advance(progress, boot_time()))
+                }
+                // What a seed has uploaded stays there.
+                (Some(_), _) => facts.first_backups.get(to).map(|last| FirstBackup {
+                    remaining_s: last.remaining_s.filter(|_| matches!(job, Work::Seed(_))),
+                    ..*last
+                }),
+                (None, _) => progress
+                    .filter(|_| !facts.sent.contains_key(to))
+                    .map(Into::into),
+            };
+            match value {
+                Some(value) => facts.first_backups.insert(to.clone(), value),
+                None => facts.first_backups.remove(to),
             };
         }
     }

@@ -322,6 +322,7 @@ fn damage_is_reported_while_the_primary_is_offline() {
         work: Work::Housekeeping,
         cancel: Default::default(),
         started: crate::system::now(),
+        round: None,
     };
     assert!(jobs::run(&happy.shared, &job).is_ok());
     let codes: Vec<_> = happy.problems().iter().map(|it| it.code()).collect();

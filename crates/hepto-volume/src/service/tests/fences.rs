@@ -135,6 +135,7 @@ fn as_root_thaw_of_a_backup_does_not_lift_a_fence() {
             directories: vec![pod.data()],
             priority: Priority::Normal,
             frozen: None,
+            client: Default::default(),
         };
         freeze.freeze(TIMEOUT).unwrap();
         assert!(pod.cgroup.is_frozen().unwrap());

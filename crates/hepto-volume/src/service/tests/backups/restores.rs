@@ -14,6 +14,7 @@ fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Resto
         snapshot: snapshot.into(),
         path: path.map(Into::into),
         is_in_place: true,
+        is_prefetch: false,
     }
 }
 

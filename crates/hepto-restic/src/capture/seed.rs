@@ -1,0 +1,79 @@
+//! Uploads a volume's data ahead of its first capture, without a freeze and without a snapshot.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::request::{CaptureProgress, CaptureRequest, Freeze};
+use super::{Group, open_writers};
+use crate::error::{Error, Result};
+
+/// One call of [`seed`]. It ends at the first file after both limits are reached, so it advances even if the file cache cannot be saved.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Slice {
+    /// The time since the volume was listed.
+    pub time: Duration,
+    /// The uploaded bytes.
+    pub bytes: u64,
+}
+
+impl Slice {
+    /// What is read again after a crash.
+    pub const DEFAULT: Self = Self {
+        time: Duration::from_secs(600),
+        bytes: 1 << 30,
+    };
+    /// Only reports the progress.
+    pub const MEASURE: Self = Self {
+        time: Duration::ZERO,
+        bytes: 0,
+    };
+}
+
+/// Uploads the next slice of the request's volume with this index, and returns whether it was the last.
+///
+/// The progress is that of the whole volume, including earlier calls.
+pub fn seed(
+    request: &CaptureRequest,
+    index: usize,
+    slice: Slice,
+    freeze: &mut dyn Freeze,
+    report: &mut dyn FnMut(CaptureProgress),
+) -> Result<bool> {
+    let request = &CaptureRequest {
+        volumes: vec![request.volumes[index].clone()],
+        ..request.clone()
+    };
+    let writers = open_writers(request)?;
+    // This includes what the file cache does not know of, such as a part of a large file.
+    let stored = writers[0].index.data_bytes;
+    let size: Cell<Option<u64>> = Cell::new(None);
+    let report_whole = &mut |progress: CaptureProgress| {
+        if let Some(size) = size.get() {
+            let total_bytes = size.max(progress.total_bytes);
+            let cached = total_bytes - progress.total_bytes;
+            let read_bytes = stored.clamp(cached + progress.read_bytes, total_bytes);
+            report(CaptureProgress {
+                read_bytes,
+                total_bytes,
+            });
+        }
+    };
+    let mut group = Group::open(request, writers, freeze, report_whole)?;
+    let backlog = group.measure()?;
+    size.set(Some(group.volumes[0].data_bytes()));
+    group.progress.set_remaining(backlog.allocated_bytes);
+    group.volumes[0].chunker.slice_end = Some((Instant::now() + slice.time, slice.bytes));
+    let result = group.store_files(false);
+    group.volumes[0].save_cache();
+    let is_last = match result {
+        Err(Error::SliceEnded) => false,
+        result => result.map(|()| true)?,
+    };
+    let writer = &mut group.volumes[0].chunker.writer;
+    writer.flush()?;
+    writer.index.save_version(writer.version());
+    group.progress.report();
+    Ok(is_last)
+}

@@ -1,0 +1,126 @@
+//! Holds the blobs of one volume that any repository of a round lacks, until each has received them.
+//!
+//! A record is a blob's key, its length and its plaintext. Only the workers of one round read the file, so it has no version.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+use std::rc::Rc;
+
+use super::index::Index;
+use super::round::Leader;
+use crate::format::MAX_TREE_BYTES;
+use crate::id::Id;
+
+pub(super) const HEADER_BYTES: usize = 20;
+/// What a blob or a file costs besides its content. It bounds their number, and thus memory and seeks.
+const OVERHEAD_BYTES: u64 = 16 << 10;
+
+/// Another repository of the round.
+struct Peer {
+    cache: PathBuf,
+    index: Index,
+    /// How much the leader may still read only for this repository. `None` once it has proved too far behind.
+    allowance: Cell<Option<u64>>,
+}
+
+pub(super) struct Spool {
+    pub leader: Rc<Leader>,
+    pub records: Records,
+    keys: BTreeSet<u128>,
+    peers: Vec<Peer>,
+}
+
+impl Spool {
+    pub fn create(leader: Rc<Leader>, path: PathBuf, peers: &[PathBuf]) -> io::Result<Self> {
+        let file = File::create_new(&path)?;
+        let peers = peers.iter().map(|cache| Peer {
+            cache: cache.clone(),
+            index: Index::last_known(cache),
+            allowance: Cell::new(Some(leader.free_bytes() / 2)),
+        });
+        Ok(Self {
+            records: Records { file, path, end: 0 },
+            keys: BTreeSet::new(),
+            peers: peers.collect(),
+            leader,
+        })
+    }
+
+    fn peers(&self) -> impl Iterator<Item = &Peer> {
+        (self.peers.iter()).filter(|peer| peer.allowance.get().is_some())
+    }
+
+    /// See [`Part::followers`](super::manifest::Part::followers).
+    pub fn followers(&self) -> Vec<(PathBuf, Option<Id>)> {
+        self.peers()
+            .map(|peer| (peer.cache.clone(), peer.index.version))
+            .collect()
+    }
+
+    pub fn peers_have_version(&self, version: Id) -> bool {
+        self.peers().all(|peer| peer.index.version == Some(version))
+    }
+
+    pub fn peers_have(&self, key: u128) -> bool {
+        self.peers().all(|peer| peer.index.contains(key))
+    }
+
+    /// Returns whether a file need not be read for the peers. One that lacks too much is left out, so that it cannot delay the others.
+    pub fn peers_have_file(&self, bytes: u64, is_in: &dyn Fn(&Index) -> bool) -> bool {
+        let (cost, mut is_needed) = (bytes.saturating_add(OVERHEAD_BYTES), false);
+        for peer in self.peers().filter(|peer| !is_in(&peer.index)) {
+            let left = peer.allowance.get().and_then(|left| left.checked_sub(cost));
+            peer.allowance.set(left);
+            is_needed |= left.is_some();
+        }
+        !is_needed
+    }
+
+    /// Returns false if the spool or the disk is full.
+    pub fn push(&mut self, key: u128, plaintext: &[u8]) -> bool {
+        let cost = OVERHEAD_BYTES.max(plaintext.len() as u64);
+        !self.keys.insert(key)
+            || self.leader.reserve(cost) && self.records.append(key, plaintext).is_ok()
+    }
+}
+
+/// The file of a spool.
+pub(super) struct Records {
+    file: File,
+    pub path: PathBuf,
+    /// The end of the last complete record.
+    pub end: u64,
+}
+
+impl Records {
+    pub fn open(path: PathBuf, end: u64) -> io::Result<Self> {
+        File::open(&path).map(|file| Self { file, path, end })
+    }
+
+    fn append(&mut self, key: u128, plaintext: &[u8]) -> io::Result<()> {
+        let (length, start) = (plaintext.len() as u32, self.end + HEADER_BYTES as u64);
+        let header = [&key.to_le_bytes()[..], &length.to_le_bytes()].concat();
+        self.file.write_all_at(&header, self.end)?;
+        self.file.write_all_at(plaintext, start)?;
+        self.end = start + u64::from(length);
+        Ok(())
+    }
+
+    /// Reads the record at `offset`, and returns its key.
+    pub fn read(&self, offset: u64, plaintext: &mut Vec<u8>) -> io::Result<u128> {
+        let mut header = [0; HEADER_BYTES];
+        self.file.read_exact_at(&mut header, offset)?;
+        let [key @ .., a, b, c, d] = header;
+        let length = u32::from_le_bytes([a, b, c, d]);
+        if length > MAX_TREE_BYTES {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        plaintext.resize(length as usize, 0);
+        (self.file).read_exact_at(plaintext, offset + HEADER_BYTES as u64)?;
+        Ok(u128::from_le_bytes(key))
+    }
+}

@@ -1,0 +1,145 @@
+//! Backups to several nodes, and large first backups. Snapshots have the same capture ID only if
+//! they are from the same freeze.
+
+use super::*;
+use crate::core::node::Access;
+use crate::model::VolumeId;
+use crate::service::state::{Session, Work};
+
+const ALL: [&str; 3] = ["happy", "grumpy", "sleepy"];
+
+fn start_all() -> (Cluster, [Volumes; 3]) {
+    let mut cluster = Cluster::new();
+    cluster.assignment.backup_nodes.push("grumpy".into());
+    let nodes = ALL.map(|node| cluster.start(node));
+    (cluster, nodes)
+}
+
+/// Makes new sessions on a repository hang, as they do while another node writes to it.
+fn block(node: &Volumes, volume: VolumeId) {
+    node.shared.state().sessions.push(Session {
+        volume,
+        peer: "master".parse().unwrap(),
+        access: Some(Access::Append(SnapshotKind::Regular, 1)),
+        cancel: Default::default(),
+    });
+}
+
+fn unblock(node: &Volumes) {
+    let sessions = &mut node.shared.state().sessions;
+    sessions.retain(|session| session.peer.to_string() != "master");
+}
+
+fn captures(cluster: &Cluster, node: &str) -> Vec<String> {
+    let history = cluster.history(node).into_iter();
+    history.map(|snapshot| snapshot.capture).collect()
+}
+
+#[test]
+fn scheduled_and_requested_backups_are_each_one_capture_and_leave_no_spool() {
+    let (mut cluster, nodes) = start_all();
+    cluster.set_interval(&ALL, 3600);
+    cluster.wait_for_report("sleepy", |report| report.facts.sent.len() == 2);
+    fs::write(cluster.data("sleepy").join("file"), "second").unwrap();
+    cluster.assign(&ALL, |new| {
+        let (id, nodes, kind) = (TaskId(1), new.backup_nodes.clone(), SnapshotKind::Regular);
+        new.backup = Some(BackupTask { id, nodes, kind });
+    });
+    cluster.wait_for_report("sleepy", |report| {
+        report.task(TaskId(1)).is_some_and(|task| task.is_done)
+    });
+    assert_eq!(captures(&cluster, "happy"), captures(&cluster, "grumpy"));
+    let sizes = (cluster.history("grumpy").into_iter()).map(|snapshot| snapshot.size);
+    assert_eq!(Vec::from_iter(sizes), [5, 6]);
+    let caches = cluster.path("sleepy", "init/root/volumes/.hepto/cache");
+    wait_until("only the caches remain", || {
+        fs::read_dir(&caches).unwrap().count() == 2
+    });
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn hanging_node_delays_no_other_and_then_rejoins_the_rounds() {
+    let (mut cluster, nodes) = start_all();
+    block(&nodes[1], cluster.assignment.id());
+    cluster.set_interval(&ALL, 3600);
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    let first = &report.facts.sent["happy"];
+    fs::write(cluster.data("sleepy").join("file"), "second").unwrap();
+    cluster.back_up(&ALL, "happy", SnapshotKind::Regular);
+    assert_eq!(cluster.history("happy").pop().unwrap().size, 6);
+
+    unblock(&nodes[1]);
+    let report = cluster.wait_for_report("sleepy", |report| report.facts.sent.len() == 2);
+    let late = &report.facts.sent["grumpy"];
+    assert_eq!((&late.capture, late.size), (&first.capture, 5));
+    cluster.set_interval(&ALL, 2);
+    wait_until("both nodes have a later capture", || {
+        let happy = captures(&cluster, "happy");
+        (captures(&cluster, "grumpy").iter()).any(|id| *id != first.capture && happy.contains(id))
+    });
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn large_first_backup_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
+    let mut cluster = Cluster::new();
+    (cluster.slice.time, cluster.slice.bytes) = (Duration::ZERO, 1000);
+    // A full pack ends the first slice before the next file.
+    let size = (4 << 20) + 5;
+    let mut random = std::io::Read::take(fs::File::open("/dev/urandom").unwrap(), 4 << 20);
+    let mut file = fs::File::create(cluster.data("sleepy").join("archive")).unwrap();
+    std::io::copy(&mut random, &mut file).unwrap();
+    fs::create_dir(cluster.data("sleepy").with_file_name("small")).unwrap();
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+    // A node receives one seed at a time, so this holds back the real one.
+    let (application, to, volumes) = (String::new(), "happy".into(), Vec::new());
+    let other = Work::Seed(crate::core::node::Capture {
+        application,
+        to,
+        volumes,
+    });
+    sleepy
+        .shared
+        .state()
+        .running
+        .push(crate::service::state::Running {
+            work: other.clone(),
+            cancel: Default::default(),
+            started: crate::system::now(),
+            round: None,
+        });
+    cluster.assignment.interval = Some(Duration::from_secs(3600));
+    let mut request = cluster.delivery();
+    request.deliveries.extend(cluster.delivery().deliveries);
+    request.deliveries[1].assignment.volume = fixtures::claim("small");
+    let small = request.deliveries[1].assignment.id();
+    for node in BOTH {
+        wait_for("a response", || cluster.call("master", node, &request).ok());
+    }
+    let sent = || {
+        sleepy
+            .shared
+            .state()
+            .facts(small)
+            .sent
+            .get("happy")
+            .cloned()
+    };
+    wait_for("a backup of the small volume", sent);
+    let report = cluster.wait_for_report("sleepy", |report| {
+        let progress = report.facts.first_backups.get("happy");
+        progress.is_some_and(|progress| (progress.done, progress.total) == (0, size))
+    });
+    assert!(report.facts.sent.is_empty());
+
+    (sleepy.shared).update(|state| state.running.retain(|job| job.work != other));
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    let large = &report.facts.sent["happy"];
+    assert_eq!(
+        (&large.capture, large.size),
+        (&sent().unwrap().capture, size)
+    );
+    assert!(report.facts.first_backups.is_empty());
+    [happy, sleepy].into_iter().for_each(stop);
+}
