@@ -4,6 +4,7 @@
 
 mod cgroup;
 mod mappings;
+mod open_files;
 mod procfs;
 #[cfg(test)]
 mod tests;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 pub use cgroup::{Cgroup, freeze_all, thaw_all};
 pub use mappings::mapped_inodes;
+pub use open_files::{add_open_inodes, all_pids};
 
 /// The longest time for which a capture keeps pods frozen.
 pub const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -7,9 +7,11 @@
 
 mod backup_disk;
 mod backup_schedule;
+mod change_tracking;
 mod controller;
 mod error;
 mod exports;
+mod first_backups;
 mod handlers;
 mod images;
 mod inheritance;

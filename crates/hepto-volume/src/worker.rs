@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hepto_base::helper_process::Channel;
-use hepto_restic::{remove_tree, with_depth_resources};
+use hepto_restic::{ChangeQuery, remove_tree, with_depth_resources};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use serde::{Deserialize, Serialize};
 
@@ -71,6 +71,8 @@ pub enum Task {
 #[derive(Serialize, Deserialize)]
 pub enum Event {
     Progress(Progress),
+    /// The worker waits for a `ChangeResponse`.
+    Changes(ChangeQuery),
     /// The task's output, or its error.
     Finished(Result<serde_json::Value, JobError>),
 }

@@ -282,7 +282,7 @@ fn create_volumes(cluster: &Cluster, size: Size) -> (Vec<Value>, String) {
 }
 
 /// Hashes the names and contents of the files under a directory.
-fn digest(directory: &Path) -> String {
+pub fn digest(directory: &Path) -> String {
     let mut hash = Sha256::new();
     for file in files_under(directory) {
         let name = file.strip_prefix(directory).expect("a file below it");

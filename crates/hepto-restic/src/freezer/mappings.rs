@@ -25,7 +25,7 @@ pub fn mapped_inodes(cgroups: &[Cgroup]) -> Result<HashSet<u64>> {
     for cgroup in cgroups {
         for pid in cgroup.pids()? {
             inodes.extend(
-                procfs::read(pid, "maps")?
+                procfs::read(procfs::live_thread(pid)?, "maps")?
                     .lines()
                     .filter_map(shared_writable_inode),
             );
@@ -34,10 +34,15 @@ pub fn mapped_inodes(cgroups: &[Cgroup]) -> Result<HashSet<u64>> {
     Ok(inodes)
 }
 
-/// Parses a line of proc_pid_maps(5): address, permissions, offset, device, inode, path.
 fn shared_writable_inode(line: &str) -> Option<u64> {
+    let permissions = line.split(' ').nth(1)?;
+    shared_inode(line).filter(|_| permissions.contains('w'))
+}
+
+/// Parses a line of proc_pid_maps(5): address, permissions, offset, device, inode, path.
+pub(super) fn shared_inode(line: &str) -> Option<u64> {
     let mut fields = line.split_ascii_whitespace();
-    if !matches!(fields.nth(1)?.as_bytes(), [_, b'w', _, b's']) {
+    if !matches!(fields.nth(1)?.as_bytes(), [_, _, _, b's']) {
         return None;
     }
     let inode = fields.nth(2)?.parse().ok()?;

@@ -1,7 +1,7 @@
 //! Reads the files of processes that may exit at any time.
 
-use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
+use std::{fs, io};
 
 use rustix::io::Errno;
 
@@ -9,13 +9,36 @@ use crate::error::{Error, Result};
 
 /// Returns the text of `/proc/<pid>/<name>`, which is empty once the process has exited.
 pub(super) fn read(pid: u32, name: &str) -> Result<String> {
-    let path = PathBuf::from(format!("/proc/{pid}/{name}"));
-    match fs::read(&path) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Err(error) => match Errno::from_io_error(&error) {
-            // Opening a zombie's mountinfo fails with EINVAL.
-            Some(Errno::NOENT | Errno::SRCH | Errno::INVAL) => Ok(String::new()),
-            _ => Err(Error::io("read", &path)(error)),
-        },
+    let path = format!("/proc/{pid}/{name}");
+    let bytes = unless_exited(&path, fs::read(&path))?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the numeric names in a directory.
+pub(super) fn numbers(path: &str) -> Result<Vec<u32>> {
+    let list = || {
+        let mut numbers = Vec::new();
+        for entry in fs::read_dir(path)? {
+            numbers.extend(entry?.file_name().to_string_lossy().parse::<u32>());
+        }
+        Ok(numbers)
+    };
+    unless_exited(path, list())
+}
+
+/// Returns a thread that shows the process's descriptors and mappings. A main thread that has exited shows none.
+pub(super) fn live_thread(pid: u32) -> Result<u32> {
+    let is_live = |thread: &u32| fs::read_link(format!("/proc/{thread}/exe")).is_ok();
+    if is_live(&pid) {
+        return Ok(pid);
     }
+    let threads = numbers(&format!("/proc/{pid}/task"))?;
+    Ok(threads.into_iter().find(is_live).unwrap_or(pid))
+}
+
+fn unless_exited<T: Default>(path: &str, result: io::Result<T>) -> Result<T> {
+    result.or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::NOENT | Errno::SRCH | Errno::INVAL) => Ok(T::default()),
+        _ => Err(Error::io("read", Path::new(path))(error)),
+    })
 }

@@ -64,6 +64,9 @@ fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
     if has_volumes || state.needs_guard {
         state.observe(settings);
     }
+    // A former primary still backs up its diverged copy.
+    let may_back_up = is_primary || !state.running.is_empty();
+    shared.changes.watcher.stop_unused(may_back_up);
     finish_evictions(&mut state);
     shared.apply(&mut state);
     let now = now();

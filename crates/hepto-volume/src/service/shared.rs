@@ -9,6 +9,7 @@ use hepto_base::sync::{Wakeup, lock};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_rpc::Service;
 
+use super::change_tracking::ChangeTracking;
 use super::settings::Settings;
 use super::state::State;
 use crate::core::node::{Job, Node};
@@ -28,6 +29,7 @@ pub struct Shared {
     pub images: Mutex<KeepImages>,
     /// Wakes the thread that keeps the images.
     pub images_changed: Wakeup,
+    pub changes: ChangeTracking,
     state: Mutex<State>,
     view: Mutex<View>,
     is_stopping: AtomicBool,
@@ -52,6 +54,7 @@ impl Shared {
             view: Mutex::default(),
             images: Mutex::default(),
             images_changed: Wakeup::new()?,
+            changes: ChangeTracking::default(),
             is_stopping: AtomicBool::new(false),
             has_panicked: AtomicBool::new(false),
             settings,
@@ -88,6 +91,7 @@ impl Shared {
                 .values()
                 .cloned()
                 .chain(job_problems(&state.node))
+                .chain(self.changes.problems(&state.node, &self.settings.name))
                 .collect(),
         };
         *self.view() = view;

@@ -52,7 +52,9 @@ impl Runner<'_> {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<T> {
         let request = Role::Worker(self.settings(), Box::new(task));
-        let output = self.exchange(request, |channel| receive_result(channel, progress))?;
+        let output = self.exchange(request, |channel| {
+            receive_result(self.shared, channel, progress)
+        })?;
         serde_json::from_value(output).map_err(|error| Error::Worker(error.into()))
     }
 
@@ -112,6 +114,7 @@ pub fn poll_until<T>(cancel: &Cancel, mut check: impl FnMut() -> Result<Option<T
 }
 
 fn receive_result(
+    shared: &Shared,
     channel: &mut Channel,
     progress: &mut dyn FnMut(Progress),
 ) -> io::Result<Result<serde_json::Value, JobError>> {
@@ -127,6 +130,11 @@ fn receive_result(
         if is_readable {
             match channel.receive(None)? {
                 Event::Progress(value) => latest = value,
+                Event::Changes(query) => {
+                    channel.send(&shared.changes.query(&query))?;
+                    // The pods may be frozen, and the callback may wait for the disk.
+                    continue;
+                }
                 Event::Finished(result) => return Ok(result),
             }
         }

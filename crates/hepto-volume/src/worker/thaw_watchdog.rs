@@ -12,11 +12,14 @@ use std::process::Child;
 use std::time::Duration;
 
 use hepto_base::helper_process::Channel;
-use hepto_restic::{Cgroup, Error, Freeze, freeze_all, mapped_inodes, thaw_all};
+use hepto_restic::{
+    Cgroup, ChangeClient, Changes, Cursor, Error, Freeze, FullListing, freeze_all, mapped_inodes,
+    thaw_all,
+};
 use serde::{Deserialize, Serialize};
 
-use super::Role;
 use super::priority::{self, Priority};
+use super::{Context, Event, Role};
 use crate::clock::boot_time;
 use crate::fence::{Lock, hide, pods};
 use crate::launcher::Launcher;
@@ -76,6 +79,7 @@ pub struct PodFreeze {
     /// Applies outside a freeze.
     pub priority: Priority,
     pub frozen: Option<Frozen>,
+    pub client: ChangeClient,
 }
 
 /// A freeze in progress.
@@ -87,7 +91,22 @@ pub struct Frozen {
 }
 
 impl PodFreeze {
+    pub(super) fn new(context: &Context, sandbox: Sandbox, directories: Vec<PathBuf>) -> Self {
+        Self {
+            launcher: context.settings.launcher.clone(),
+            run_directory: context.settings.run_directory.clone(),
+            sandbox,
+            directories,
+            priority: context.settings.priority,
+            frozen: None,
+            client: ChangeClient::default(),
+        }
+    }
+
     fn pods(&self) -> Result<Vec<Cgroup>, Error> {
+        if let Some(frozen) = &self.frozen {
+            return Ok(frozen.pods.clone());
+        }
         let directories = self.directories.iter();
         let paths: Vec<_> = directories
             .flat_map(|it| [hide::hidden_path(it), it.clone()])
@@ -122,10 +141,18 @@ impl PodFreeze {
 
 impl Freeze for PodFreeze {
     fn mapped_inodes(&mut self) -> Result<HashSet<u64>, Error> {
-        match &self.frozen {
-            Some(frozen) => mapped_inodes(&frozen.pods),
-            None => mapped_inodes(&self.pods()?),
-        }
+        mapped_inodes(&self.pods()?)
+    }
+
+    fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
+        let (Ok(pods), Ok(mut service)) = (self.pods(), Channel::to_parent()) else {
+            return vec![Changes::default(); volumes.len()];
+        };
+        self.client.changes(&pods, volumes, &mut |query| {
+            let sent = service.send(&Event::Changes(query.clone()));
+            let response = sent.and_then(|()| service.receive(None));
+            response.unwrap_or_else(|error| FullListing::Failed(error.to_string()).into())
+        })
     }
 
     fn freeze(&mut self, timeout: Duration) -> Result<(), Error> {

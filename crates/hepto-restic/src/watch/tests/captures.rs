@@ -1,0 +1,140 @@
+//! Under a random writer, a capture with change tracking stores the same tree as one that reads everything.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{BTRFS, EXT4, Pod, XFS, pod_client, setting};
+use crate::cipher::Cipher;
+use crate::format::read_snapshot;
+use crate::repository::unlock;
+use crate::*;
+
+const SETTLE_TIME: Duration = Duration::from_millis(50);
+
+/// Lets the writer work during the walks that precede the freeze.
+struct Tracked<'a> {
+    pod: &'a mut Pod,
+    watcher: &'a Watcher,
+    client: ChangeClient,
+    is_writing: bool,
+    pending_requests: usize,
+    full_listings: usize,
+    /// Fails the capture after its last walk.
+    fails: bool,
+}
+
+impl Tracked<'_> {
+    fn stop_writer(&mut self) {
+        self.is_writing = false;
+        (0..std::mem::take(&mut self.pending_requests)).for_each(|_| self.pod.wait());
+    }
+}
+
+impl Freeze for Tracked<'_> {
+    fn mapped_inodes(&mut self) -> Result<HashSet<u64>> {
+        mapped_inodes(&self.pod.cgroups)
+    }
+
+    fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
+        let send = &mut |query: &ChangeQuery| self.watcher.query(query);
+        let changes = self.client.changes(&self.pod.cgroups, volumes, send);
+        // A busy io_uring may be a reason for one.
+        self.full_listings += usize::from(changes[0].inodes.is_none() && !self.is_writing);
+        if self.is_writing {
+            self.pod.send("8");
+            self.pending_requests += 1;
+        }
+        changes
+    }
+
+    fn freeze(&mut self, _: Duration) -> Result<()> {
+        self.stop_writer();
+        Ok(())
+    }
+
+    fn thaw(&mut self) -> Result<bool> {
+        if self.fails {
+            return Err(Error::io("thaw", &self.pod.volume)(
+                std::io::ErrorKind::Other,
+            ));
+        }
+        Ok(true)
+    }
+}
+
+fn compare_methods(mount: &str) {
+    let (mut pod, watcher) = (Pod::start(mount), Watcher::default());
+    let (root, directory) = (pod.root.path().to_owned(), pod.volume.clone());
+    let (storage, password) = (
+        Arc::new(Directory::new(root.join("repository"))),
+        Password::generate(),
+    );
+    create_repository(&*storage, &password, 0).unwrap();
+    let cipher = Cipher::new(&unlock(&*storage, &password).unwrap());
+    let capture_tree = |cache: &str, freeze: &mut dyn Freeze| {
+        let request = CaptureRequest {
+            volumes: vec![Source {
+                directory: directory.clone(),
+                storage: storage.clone(),
+                password: password.clone(),
+                cache: root.join(cache),
+            }],
+            staging: root.join("staging"),
+            hostname: "sleepy".into(),
+            capture_id: "c1".into(),
+            tags: Vec::new(),
+            limits: CaptureLimits {
+                freeze_timeout: Duration::from_secs(300),
+                settle_time: SETTLE_TIME,
+                ..CaptureLimits::default()
+            },
+        };
+        let captured = capture(&request, freeze, &mut |_| {})?;
+        Result::Ok(read_snapshot(&*storage, &cipher, &captured.snapshots[0].id).unwrap())
+    };
+    // With few files in each directory, the event of one rarely hides a missed change of another.
+    pod.run("for a in $(seq 30); do mkdir -p disk/volume/$a/0; seq 15000 >disk/volume/$a/0/0; truncate -s $(getconf PAGESIZE) disk/volume/$a/0/0; done");
+    for round in 0..setting("HEPTO_WATCH_ROUNDS", 15) {
+        pod.run("6");
+        std::thread::sleep(2 * SETTLE_TIME);
+        let mut tracked = Tracked {
+            pod: &mut pod,
+            watcher: &watcher,
+            client: pod_client(),
+            is_writing: round % 3 == 0,
+            pending_requests: 0,
+            full_listings: 0,
+            fails: round % 7 == 6,
+        };
+        let result: Result<Id> = capture_tree("tracked", &mut tracked);
+        // Without a freeze, the snapshot is from before the latest writes.
+        let is_comparable = !tracked.is_writing && !tracked.fails;
+        tracked.stop_writer();
+        match result {
+            Err(error) => assert!(tracked.fails, "{error}"),
+            Ok(tree) if is_comparable => {
+                let expected = capture_tree(&format!("empty-{round}"), &mut NoFreeze);
+                assert_eq!(tree, expected.unwrap(), "round {round}");
+            }
+            Ok(_) => {}
+        }
+        assert_eq!(tracked.full_listings, 0, "round {round}");
+    }
+}
+
+#[test]
+fn as_root_both_methods_agree_on_ext4() {
+    compare_methods(EXT4);
+}
+
+#[test]
+fn as_root_both_methods_agree_on_xfs() {
+    compare_methods(XFS);
+}
+
+#[test]
+fn as_root_both_methods_agree_on_btrfs() {
+    compare_methods(BTRFS);
+}
