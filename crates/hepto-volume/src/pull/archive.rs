@@ -101,7 +101,7 @@ impl Archive {
         |error| failed(&self.root, &error)
     }
 
-    /// Checks that the directory is this cluster's, and frees the space of deleted copies.
+    /// Checks that the directory is this cluster's.
     pub(super) fn prepare(&self, cluster: &ClusterName) -> Result<(), Diagnostic> {
         let (marker, text) = (self.root.join("format"), format!("{FORMAT}{cluster}\n"));
         let names = names(&self.root).map_err(self.failed())?;
@@ -116,7 +116,14 @@ impl Archive {
                 path = self.root.display()
             ));
         }
-        self.collect_garbage().map_err(self.failed())
+        Ok(())
+    }
+
+    /// Fails on a file system without hard links, such as exFAT.
+    pub(super) fn check_hard_links(&self) -> io::Result<()> {
+        let link = self.draft("probe")?.join("link");
+        fs::hard_link(self.root.join("format"), &link)?;
+        fs::remove_file(link)
     }
 
     fn collect_garbage(&self) -> io::Result<()> {
@@ -198,8 +205,10 @@ impl Archive {
         atomic_file::commit(&new, &path).map(|()| path)
     }
 
-    /// Deletes the expired copies, and after a complete pull the drafts.
+    /// Deletes the expired copies, unused files, and after a complete pull the drafts.
     pub(super) fn clean_up(&self, keep_days: Option<usize>, is_complete: bool) -> io::Result<()> {
+        // First, because a full disk has no room for the directory of a draft.
+        self.collect_garbage()?;
         for time in expired(&times(&self.root)?, keep_days.unwrap_or(usize::MAX)) {
             let copy = self.root.join(time.to_string());
             if !copy.join("keep").try_exists()? {

@@ -64,6 +64,11 @@ pub fn pull(
         return Err(broken("the list of volumes is invalid"));
     }
     archive.prepare(&cluster)?;
+    // Also before the download, which may need the space.
+    archive
+        .clean_up(keep_days, false)
+        .map_err(archive.failed())?;
+    archive.check_hard_links().map_err(archive.failed())?;
     let mut client = Client {
         archive,
         input,

@@ -335,6 +335,32 @@ fn retention_frees_space_and_keeps_the_first_copy_of_each_month() {
 }
 
 #[test]
+fn shorter_retention_frees_space_before_the_download() {
+    let mut fixture = Fixture::new();
+    let copies = [(); 3].map(|()| fixture.complete_pull());
+    (fixture.keep_days, fixture.max_requests) = (Some(1), 1);
+    assert_eq!(fixture.pull().unwrap_err().code(), Code::E_PULL_CONNECTION);
+    assert_eq!(copies.map(|copy| copy.exists()), [true, false, true]);
+}
+
+#[test]
+fn disk_without_hard_links_is_refused_before_the_download() {
+    let mut fixture = Fixture::new();
+    fixture.complete_pull();
+    // A link to another file system fails too.
+    let other = tempfile::tempdir_in("/dev/shm").unwrap();
+    let drafts = fixture.root().join(".partial");
+    fs::remove_dir(&drafts).unwrap();
+    std::os::unix::fs::symlink(&other, drafts).unwrap();
+    fixture.max_requests = 0;
+    let error = fixture.pull().unwrap_err().to_string();
+    assert!(
+        error.contains("os error 18") && error.contains("exFAT"),
+        "{error}"
+    );
+}
+
+#[test]
 fn clock_that_was_set_back_never_reorders_the_copies() {
     let mut fixture = Fixture::new();
     let first = fixture.complete_pull();
