@@ -208,13 +208,7 @@ impl Supervisor {
 
     /// Warns that k3s is slow to become ready, and names what is missing.
     pub fn log_stall(&self, lifecycle: &Lifecycle) {
-        let missing = match lifecycle.awaits_master() {
-            true => lifecycle
-                .awaited()
-                .or(Some("the master is not a live peer")),
-            false => lifecycle.last_error(),
-        };
-        let missing = missing.unwrap_or("k3s has not reported READY");
+        let missing = lifecycle.stall_reason();
         log!(WARN, diagnostic!(W_K3S_SLOW::stalled), missing);
     }
 

@@ -33,11 +33,10 @@ pub fn check(
         } else {
             MAX_KUBELET_SKEW
         };
-        // Any master may become the leader, which runs the rollout.
-        let is_unsupported = matches!(member.response, Response::Unsupported);
-        if member.is_master && (is_unsupported || !member.is_available()) {
-            return Err(diagnostic!(E_UPGRADE_REFUSED::master, node));
-        } else if member.is_master && minor(&running) > minor(version) {
+        if member.is_master {
+            check_master(member)?;
+        }
+        if member.is_master && minor(&running) > minor(version) {
             return Err(diagnostic!(
                 E_UPGRADE_REFUSED::downgrade,
                 node,
@@ -49,6 +48,17 @@ pub fn check(
         }
     }
     Ok(())
+}
+
+/// Any master may become the leader, which runs the rollout.
+fn check_master(master: &Node) -> Result<(), Diagnostic> {
+    let node = &master.name;
+    match master.response {
+        Response::Offline => Err(diagnostic!(E_UPGRADE_REFUSED::offline, node)),
+        Response::Unsupported => Err(diagnostic!(E_UPGRADE_REFUSED::unsupported, node)),
+        _ if master.is_available() => Ok(()),
+        _ => Err(diagnostic!(E_UPGRADE_REFUSED::unready, node)),
+    }
 }
 
 /// Returns a table of what will happen to each node.

@@ -146,9 +146,31 @@ fn plan_enforces_the_skew_policy() {
     (nodes[1].response, nodes[1].kubelet) = (Response::Unsupported, "v1.33.1+k3s1".into());
     assert_eq!(check(PATCH, &nodes), Ok(()));
     assert!(check(MINOR, &nodes).is_err());
-    nodes[0].response = Response::Unsupported;
-    let refusal = diagnostic!(E_UPGRADE_REFUSED::master, node = nodes[0].name);
-    assert_eq!(check(PATCH, &nodes), Err(refusal));
+}
+
+#[test]
+fn plan_reports_why_a_master_is_unavailable() {
+    let world = World::new(1, 1, PATCH);
+    let (mut nodes, node) = (world.nodes(), "m0");
+    let mut degraded = world.machines[0].report.clone();
+    degraded.is_ready = false;
+    for (response, refusal) in [
+        (
+            Response::Offline,
+            diagnostic!(E_UPGRADE_REFUSED::offline, node),
+        ),
+        (
+            Response::Unsupported,
+            diagnostic!(E_UPGRADE_REFUSED::unsupported, node),
+        ),
+        (
+            Response::OptedIn(degraded),
+            diagnostic!(E_UPGRADE_REFUSED::unready, node),
+        ),
+    ] {
+        nodes[0].response = response;
+        assert_eq!(plan::check(&version(PATCH), &nodes, None), Err(refusal));
+    }
 }
 
 #[test]

@@ -191,6 +191,7 @@ fn server_starts_without_peers() {
     assert_eq!(harness.advance(Duration::ZERO), [Action::Probe { pid: 41 }]);
     harness.probed(41, Err(not_ready("API server: 500")));
     assert_eq!(harness.lifecycle.last_error(), Some("API server: 500"));
+    assert_eq!(harness.lifecycle.stall_reason(), "API server: 500");
     assert_eq!(harness.advance(SECOND), [Action::Probe { pid: 41 }]);
     harness.probed(41, Ok(()));
     assert_eq!(harness.lifecycle.state(), State::Ready);
@@ -254,6 +255,10 @@ fn crash_loop_backs_off_from_one_to_sixty_seconds() {
     assert_eq!(
         harness.lifecycle.last_error(),
         Some("k3s exited: exit code 1")
+    );
+    assert_eq!(
+        harness.lifecycle.stall_reason(),
+        "k3s has not reported READY"
     );
 }
 

@@ -155,6 +155,15 @@ impl Lifecycle {
         self.last_error.as_deref()
     }
 
+    /// Returns what the running k3s lacks to be ready. The exit of an earlier one is not the cause.
+    pub fn stall_reason(&self) -> &str {
+        if self.awaits_master() {
+            return self.awaited().unwrap_or("the master is not a live peer");
+        }
+        let probe_error = self.last_error().filter(|_| self.not_ready.is_some());
+        probe_error.unwrap_or("k3s has not reported READY")
+    }
+
     /// Returns the reason for the last unexpected exit or failed start, until k3s is ready again.
     pub fn last_exit_reason(&self) -> Option<&str> {
         self.last_exit_reason.as_deref()
