@@ -11,6 +11,7 @@ mod fixture;
 mod interruptions;
 mod lifecycle;
 mod objects;
+mod one_freeze;
 mod operations;
 mod protection;
 mod remote;
@@ -19,9 +20,11 @@ mod scope;
 mod selection;
 mod sequences;
 mod stand_in;
+mod standby;
 mod steps;
 mod switchover;
 mod takeover;
+mod unchanged;
 
 use std::time::Duration;
 

@@ -175,8 +175,25 @@ impl Admin {
             now: now(),
         };
         let mut plan = plan(world, &command, &pods)?;
-        plan.is_unchanged = restore_check::run(&self.members, world, &command).await?;
+        plan.is_unchanged = restore_check::run(&self.members, world, &command, false).await?;
         Ok(plan)
+    }
+
+    /// Has the primaries read and download what [`Plan::restore_in_place`] needs, while the pods run.
+    pub async fn prefetch(&self, restore: &Command) -> Result<(), Diagnostic> {
+        let view = &self.view().await?;
+        let own = view
+            .assignments()
+            .filter(|volume| volume.volume.application() == restore.subject());
+        let (peers, now) = (
+            &self
+                .reports(own.map(|volume| &*volume.primary).collect())
+                .await,
+            now(),
+        );
+        restore_check::run(&self.members, World { view, peers, now }, restore, true)
+            .await
+            .map(drop)
     }
 
     /// Returns which of the pods in [`Plan::unready`] is still not Ready, and why.

@@ -22,4 +22,5 @@ pub(crate) mod peers;
 pub(crate) mod placement;
 pub(crate) mod readiness;
 pub(crate) mod recovery;
+mod standby;
 pub(crate) mod view;

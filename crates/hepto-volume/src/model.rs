@@ -14,6 +14,7 @@ mod lineage;
 mod record;
 pub mod rehearsal;
 mod report;
+mod standby;
 mod unused_retention;
 mod volume;
 
@@ -24,12 +25,14 @@ pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::lineage::ForkPoint;
 pub use self::record::{
-    Cancel, Entry, ExpectedPods, Finished, Operation, OperationKind, RECORD_FORMAT, Record,
-    RestorePoint, RestorePoints, Step, UnreadyPods,
+    Cancel, Entry, ExpectedPods, Finished, LastFailover, Operation, OperationKind, RECORD_FORMAT,
+    Record, RestorePoint, RestorePoints, Step, UnreadyPods,
 };
 pub use self::report::{
-    Facts, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts, VolumeReport,
+    Facts, FirstBackup, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts,
+    VolumeReport,
 };
+pub use self::standby::Standby;
 pub(crate) use self::unused_retention::UNUSED_RETENTION;
 pub use self::volume::{
     Branch, Epoch, Now, Snapshot, SnapshotKind, Source, TaskId, Volume, VolumeId,

@@ -46,6 +46,9 @@ pub struct RestoreCheck {
     pub path: Option<PathBuf>,
     /// Otherwise only the snapshot and the path are checked, and no directory or disk.
     pub is_in_place: bool,
+    /// The restore is confirmed: compare the files and download what differs. Older releases only check again.
+    #[serde(default)]
+    pub is_prefetch: bool,
 }
 
 impl Request for RestoreCheck {
@@ -74,6 +77,9 @@ pub struct SyncRequest {
     /// The repositories that the node is no longer allowed to keep, as of these assignments.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub evictions: Vec<(VolumeId, Version)>,
+    /// The standby copies to start (true) or to delete. Older nodes would drop a field of the signed assignment.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub standby: Vec<(VolumeId, bool)>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
     /// The client sets it.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::summary::cluster;
 pub use self::summary::local;
 pub use crate::core::recovery::{Part, Recovery};
-use crate::model::{Epoch, Progress, Snapshot, VolumeId};
+use crate::model::{Epoch, FirstBackup, Snapshot, Standby, VolumeId};
 
 /// On a master, the whole cluster. On an agent, the volumes in which it has a role.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,7 +90,10 @@ pub struct BackupStatus {
     /// Its newest regular snapshot.
     pub newest: Option<Snapshot>,
     /// Of the first backup, while it runs.
-    pub progress: Option<Progress>,
+    pub progress: Option<FirstBackup>,
+    /// Its standby copy.
+    #[serde(default)]
+    pub standby: Standby,
 }
 
 /// An operation in progress.

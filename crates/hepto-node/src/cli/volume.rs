@@ -251,6 +251,11 @@ fn start(
             return Ok(Exit::Failed.into());
         }
     }
+    if let Some(restore) = plan.restore_in_place() {
+        let mut display = progress::Progress::default();
+        display.update("reading the data while the application runs", None);
+        session.run(session.admin.prefetch(&restore))?;
+    }
     if matches!(
         plan.kind,
         OperationKind::Backup { .. }

@@ -108,15 +108,32 @@ pub struct BackupStatus {
     pub consistent: Option<bool>,
     /// The progress of the first backup to this node; `null` unless that is running.
     pub progress: Option<BackupProgress>,
+    /// The unencrypted standby copy, if this node keeps one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyStatus>,
 }
 
-/// The progress of a backup. It counts all of the namespace's volumes on the primary.
+/// A restored copy that a backup node keeps current.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct StandbyStatus {
+    /// The bytes that count against the node's offer.
+    pub size: u64,
+    /// The restic snapshot ID of its contents; `null` while it is being created.
+    pub snapshot: Option<String>,
+    /// The age in seconds of that snapshot.
+    pub age_s: Option<u64>,
+}
+
+/// The progress of a first backup. Up to 1 GiB, it counts all of the namespace's volumes on the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupProgress {
     /// The bytes that were read.
     pub done: u64,
     /// The bytes to read. It grows if files change meanwhile.
     pub total: u64,
+    /// The estimated remaining time in seconds, from the rate of the last one to two hours; `null`
+    /// for a small backup, in the first minute, and while it is interrupted.
+    pub remaining_s: Option<u64>,
 }
 
 /// An operation in progress.
@@ -135,7 +152,7 @@ pub struct OperationStatus {
 pub struct StoreStatus {
     /// `backup.space`, in bytes.
     pub offered: u64,
-    /// The bytes in use.
+    /// The bytes in use, including standby copies.
     pub used: u64,
     /// The names of the volumes.
     pub repositories: Vec<String>,
@@ -181,9 +198,15 @@ impl VolumeStatus {
     pub fn backups_text(&self) -> String {
         let describe = |backup: &BackupStatus| match (backup.age_s, backup.consistent) {
             (None, _) => match backup.progress {
-                Some(BackupProgress { done, total }) => {
+                Some(BackupProgress {
+                    done,
+                    total,
+                    remaining_s,
+                }) => {
                     let (done, total) = (bytes(done), bytes(total));
-                    format!("{} in progress ({done} of {total})", backup.node)
+                    let left = remaining_s.map(|left| format!(", about {} left", duration(left)));
+                    let left = left.unwrap_or_default();
+                    format!("{} in progress ({done} of {total}{left})", backup.node)
                 }
                 None => format!("{} none yet", backup.node),
             },
@@ -193,6 +216,18 @@ impl VolumeStatus {
             (Some(age), _) => format!("{} {} ago", backup.node, duration(age)),
         };
         let mut backups: Vec<String> = self.backups.iter().map(describe).collect();
+        backups.extend(self.backups.iter().filter_map(|backup| {
+            let age = backup
+                .standby
+                .as_ref()?
+                .age_s
+                .map(|age| duration(age) + " old");
+            let state = age.as_deref().unwrap_or("in progress");
+            Some(format!(
+                "unencrypted standby copy on {} ({state})",
+                backup.node
+            ))
+        }));
         let former = self.former_backup_age_s().map(duration);
         backups.extend(former.map(|age| format!("a former backup node {age} ago")));
         match backups.is_empty() {
@@ -304,6 +339,7 @@ pub(crate) mod tests {
             age_s: *age,
             consistent: age.map(|_| true),
             progress: None,
+            standby: None,
         };
         let last_backup_age_s = ages.iter().flatten().min().copied();
         VolumeStatus {

@@ -71,7 +71,7 @@ pub struct Plan {
     pub target: Option<String>,
     /// The same, if the namespace restricts its backup nodes to others.
     pub unlisted_target: Option<String>,
-    /// For a failover: the times of the oldest and of the newest snapshot that it would restore.
+    /// For a failover: the oldest capture and the newest arrival of the snapshots that it would restore.
     pub backup_times: Option<(Timestamp, Timestamp)>,
     /// The operation.
     pub kind: OperationKind,
@@ -85,6 +85,25 @@ pub struct Plan {
     pub unready: ExpectedPods,
     pub(super) objects: Option<ObjectRestore>,
     primaries: BTreeMap<VolumeId, String>,
+}
+
+impl Plan {
+    /// Returns the part of the operation that restores volumes in place, if any.
+    pub fn restore_in_place(&self) -> Option<Command> {
+        let (points, path) = match self.kind.clone() {
+            OperationKind::Restore { points, path, .. } => (points, path),
+            OperationKind::RestoreClaims { in_place, .. } if !in_place.is_empty() => {
+                (in_place, None)
+            }
+            _ => return None,
+        };
+        Some(Command::Restore {
+            name: self.application.clone(),
+            points,
+            path,
+            into: None,
+        })
+    }
 }
 
 /// A volume that an operation does not affect.
@@ -253,7 +272,8 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
         let (node, points) = group.failover_plan(target, force, pods)?;
         target = Some(node);
         let times = points.values().map(|(_, snapshot)| snapshot.time);
-        backup_times = times.clone().min().zip(times.max());
+        let captures = points.values().map(|(_, snapshot)| snapshot.data_time());
+        backup_times = captures.min().zip(times.max());
     }
     let target = target.map(str::to_owned);
     let kind = match kind {

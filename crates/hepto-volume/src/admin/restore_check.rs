@@ -8,11 +8,13 @@ use crate::client;
 use crate::core::placement::World;
 use crate::requests::RestoreCheck;
 
-/// Returns whether the command is a restore that would change nothing.
+/// Returns whether the command is a restore that would change nothing. See also
+/// [`RestoreCheck::is_prefetch`].
 pub async fn run(
     members: &Members,
     world: World<'_>,
     command: &Command,
+    is_prefetch: bool,
 ) -> Result<bool, Diagnostic> {
     let Command::Restore {
         points, path, into, ..
@@ -35,6 +37,7 @@ pub async fn run(
             snapshot: point.snapshot.clone(),
             path: path.clone(),
             is_in_place,
+            is_prefetch,
         };
         let error = match client::call(members, node, &request).await {
             Ok(verdict) => {

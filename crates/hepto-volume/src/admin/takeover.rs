@@ -281,11 +281,13 @@ impl Takeover {
                 let own = entries.filter(|entry| was_on(world, master, &entry.assignment));
                 let times = own.filter_map(|entry| match entry.assignment.lifecycle {
                     Lifecycle::Orphaned if *attempts > 0 => {
-                        Some(world.peers.newest(entry.assignment.id())?.time)
+                        Some(world.peers.newest(entry.assignment.id())?.data_time())
                     }
                     _ => Some(entry.fork?.1),
                 });
                 if let Some(time) = times.min() {
+                    let failover = record.and_then(|record| record.last_failover.as_ref());
+                    let time = failover.map_or(time, |failover| failover.data_time.min(time));
                     self.recovered.insert(application.into(), time);
                     let is_down =
                         *attempts > 0 || record.is_some_and(|record| record.unready.is_some());

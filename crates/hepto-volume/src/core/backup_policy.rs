@@ -13,6 +13,7 @@ const FAILOVER: &str = "hepto-node/failover";
 const DELAY: &str = "hepto-node/failover-delay";
 const MAX_AGE: &str = "hepto-node/failover-max-age";
 const READY_TIMEOUT: &str = "hepto-node/ready-timeout";
+const STANDBY: &str = "hepto-node/standby";
 
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(15 * 60);
 const DEFAULT_DELAY: Duration = Duration::from_secs(5 * 60);
@@ -37,6 +38,8 @@ pub struct Policy {
     pub ready_timeout: Duration,
     /// It belongs on the node of the application's other volumes, unless it is a replica's.
     pub is_colocated: bool,
+    /// Set if it needs a standby copy: `true`, or the node to keep it.
+    pub standby: Option<String>,
     /// One for each invalid annotation, which has its default instead.
     pub problems: Vec<Diagnostic>,
 }
@@ -86,6 +89,7 @@ impl Policy {
         });
         let delay = parser.duration(DELAY, DELAYS).unwrap_or(DEFAULT_DELAY);
         let default_age = (interval * DEFAULT_AGE_INTERVALS).max(MIN_DEFAULT_AGE);
+        let standby = parser.get(STANDBY, "true, false, NODE", |text| Some(text.to_owned()));
         Policy {
             interval: is_enabled.then_some(interval),
             failover_max_age: parser.duration(MAX_AGE, DELAYS).unwrap_or(default_age),
@@ -95,6 +99,7 @@ impl Policy {
             failover_delay: (is_enabled && is_automatic == Some(true)).then_some(delay),
             is_colocated: parser.get(COLOCATE, "true, false", |text| text.parse().ok())
                 != Some(false),
+            standby: standby.filter(|value| is_enabled && value != "false"),
             problems: parser.problems,
         }
     }

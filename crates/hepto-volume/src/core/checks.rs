@@ -239,7 +239,8 @@ impl<'a> Group<'a> {
                 .iter()
                 .filter(|volume| nodes.get(&volume.id()) == Some(node));
             let volumes = &Vec::from_iter(volumes.copied());
-            Group { volumes, ..*self }.check_target(node, &Pods::default(), true)
+            self.check_destination(node, &Pods::default(), true)?;
+            self.check_space(node, self.world.size(volumes))
         })
     }
 
@@ -333,7 +334,10 @@ impl<'a> Group<'a> {
 
     fn check_target(&self, node: &str, pods: &Pods, force: bool) -> Result<(), Diagnostic> {
         self.check_destination(node, pods, force)?;
-        let needed = self.world.size(self.volumes);
+        self.check_space(node, self.world.size_beyond_standby(node, self.volumes))
+    }
+
+    fn check_space(&self, node: &str, needed: u64) -> Result<(), Diagnostic> {
         let available = self.world.peers.report(node).and_then(|it| it.available);
         if let Some(available) = available.filter(|it| *it < needed) {
             let (available, needed) = (available / MIB, needed.div_ceil(MIB));

@@ -3,7 +3,7 @@
 //! The service feeds [`Node`] with requests, facts and results. After each call that takes
 //! `&mut self`, it must, in this order:
 //!
-//! 1. store [`Node::take_unsaved`] durably,
+//! 1. call [`Node::reconcile_standby`], and store [`Node::take_unsaved`] durably,
 //! 2. apply [`Node::gates`],
 //! 3. send the response, if there is one,
 //! 4. stop the running jobs that [`Node::jobs`] no longer lists, and then start the new ones.
@@ -15,6 +15,7 @@ mod job;
 mod lease_renewal;
 mod plan;
 mod progress;
+mod standby;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -27,6 +28,7 @@ use hepto_restic::Password;
 
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
+pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::model::{
@@ -186,6 +188,10 @@ impl Node {
         if !request.evictions.is_empty() {
             self.evictions = request.evictions;
         }
+        for (volume, is_wanted) in request.standby {
+            self.request_standby(volume, is_wanted);
+        }
+        self.reconcile_standby();
         self.forget_purged_volumes();
         let report = self.report(now);
         if report != self.last_report {
@@ -245,7 +251,7 @@ impl Node {
         let password = delivery.password.or(known);
         if entry.stores_password(&self.name) {
             entry.password = password;
-        } else if new.restore_on(&self.name).is_some() {
+        } else if entry.restores(&self.name) {
             self.passwords.extend(password.map(|it| (id, it)));
         }
         self.is_unsaved = true;
@@ -334,8 +340,9 @@ impl Node {
         let (assignment, id) = (&entry.assignment, entry.assignment.id());
         let mut facts = self.facts.volumes.get(&id).cloned().unwrap_or_default();
         facts.progress = self.progress(assignment);
-        let uses_password =
-            entry.stores_password(&self.name) || assignment.restore_on(&self.name).is_some();
+        facts.standby = Some(entry.standby.clone());
+        facts.standby_error = self.reported_error(&Job::UpdateStandby(id));
+        let uses_password = entry.stores_password(&self.name) || entry.restores(&self.name);
         let failures = self.failures.iter();
         let failures = failures.filter(|it| it.job.is_task() && it.job.volumes().contains(&id));
         let failure = failures.max_by_key(|failure| (failure.error.is_permanent(), failure.count));

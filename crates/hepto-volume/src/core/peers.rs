@@ -6,7 +6,9 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 
 use crate::history;
-use crate::model::{Assignment, LocalState, Report, Snapshot, VolumeFacts, VolumeId, VolumeReport};
+use crate::model::{
+    Assignment, LocalState, Report, Snapshot, Standby, VolumeFacts, VolumeId, VolumeReport,
+};
 use crate::requests::{SyncResponse, Token};
 
 /// One node. Times are by the master's `CLOCK_BOOTTIME`.
@@ -167,6 +169,17 @@ impl Peers {
         let report = self.volume(&assignment.primary, assignment.id());
         report.is_some_and(|report| !(assignment.may_adopt && report.facts.is_missing))
             && !self.is_missing(assignment)
+    }
+
+    /// Returns the state of the standby copy, if the node may keep one and its release can.
+    pub fn standby(&self, node: &str, assignment: &Assignment) -> Option<&Standby> {
+        let standby = self.volume(node, assignment.id())?.facts.standby.as_ref();
+        standby.filter(|_| assignment.allows_standby_on(node))
+    }
+
+    /// Returns whether the node has a complete standby copy.
+    pub fn has_standby(&self, node: &str, assignment: &Assignment) -> bool {
+        matches!(self.standby(node, assignment), Some(Standby::Ready(_)))
     }
 
     /// Returns the newest regular snapshot on any node.

@@ -22,6 +22,8 @@ const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// With [`STARTUP_TIME`], a little slower than the failover in docs/benchmarks/cluster.md.
 const RESTORED_BYTES_PER_SECOND: u64 = 50_000_000;
 const RESTORED_FILES_PER_SECOND: u64 = 2_000;
+/// In a standby copy.
+const INSPECTED_FILES_PER_SECOND: u64 = 20_000;
 /// An uplink of 20 Mbit/s.
 const DOWNLOADED_BYTES_PER_SECOND: u64 = 2_500_000;
 
@@ -114,7 +116,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
                 .map(|assignment| assignment.volume.name())
                 .collect(),
             targets: result.map(|(nodes, points)| {
-                let target = |node: &str| (node.into(), estimate(world, &points, node));
+                let target = |node: &str| (node.into(), estimate(group, &points, node));
                 nodes.into_iter().map(target).collect()
             }),
         });
@@ -157,8 +159,14 @@ pub fn excluded_volume(group: Group) -> Option<String> {
 }
 
 /// Returns the time from the start of a failover until the pods run on `node`.
-fn estimate(world: World, points: &Points, node: &str) -> Duration {
+fn estimate(Group { world, volumes }: Group, points: &Points, node: &str) -> Duration {
     let times = points.iter().map(|(id, (source, snapshot))| {
+        if volumes
+            .iter()
+            .any(|volume| volume.id() == *id && world.peers.has_standby(node, volume))
+        {
+            return Duration::from_secs(snapshot.files / INSPECTED_FILES_PER_SECOND);
+        }
         let has_backup = world
             .peers
             .volume(node, *id)

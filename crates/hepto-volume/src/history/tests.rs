@@ -21,6 +21,7 @@ fn snapshot(volume: usize, text: &str) -> Snapshot {
         id: format!("{volume}{capture}"),
         capture: format!("{capture}{suffix}"),
         time: Timestamp(START.saturating_add_signed(seconds.parse().unwrap())),
+        captured: None,
         epoch: 1,
         primary: if capture.ends_with('\'') {
             "ceres"

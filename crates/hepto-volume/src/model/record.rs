@@ -39,12 +39,28 @@ pub struct Record {
     /// What stands in the way of an automatic failover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failover_problems: Vec<Diagnostic>,
+    /// What the last failover has given up.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failover: Option<LastFailover>,
     /// Why the leader cannot export the application's objects.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub export_error: Option<Diagnostic>,
     /// The images that its nodes keep.
     #[serde(default, skip_serializing_if = "Images::is_empty")]
     pub images: Images,
+}
+
+/// A failover that has switched the primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastFailover {
+    /// The former primary.
+    pub from: String,
+    /// The new primary.
+    pub to: String,
+    /// The time of the switch.
+    pub time: Timestamp,
+    /// Later writes of the former primary are missing.
+    pub data_time: Timestamp,
 }
 
 /// The pods that an operation has stopped waiting for.
@@ -67,6 +83,7 @@ impl Default for Record {
             finished: Vec::new(),
             unready: None,
             failover_problems: Vec::new(),
+            last_failover: None,
             export_error: None,
             images: Images::new(),
         }

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
 use super::image::ImageReport;
+use super::standby::Standby;
 use super::volume::{Epoch, Snapshot, TaskId, VolumeId};
 
 /// What the service observes on its node. It should change only when something happens, since an
@@ -18,6 +19,8 @@ pub struct Facts {
     pub used: u64,
     /// Bytes available for volumes, if known.
     pub available: Option<u64>,
+    /// The size of that file system.
+    pub capacity: u64,
     /// By volume.
     pub volumes: BTreeMap<VolumeId, VolumeFacts>,
     /// By application.
@@ -36,9 +39,9 @@ pub struct VolumeFacts {
     pub sent: BTreeMap<String, Snapshot>,
     /// On the primary: why the last backup to a node failed.
     pub errors: BTreeMap<String, String>,
-    /// On the primary: how far the first backup to a node is. It counts all volumes of the capture.
+    /// On the primary: how far the first backup to a node is.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub first_backups: BTreeMap<String, Progress>,
+    pub first_backups: BTreeMap<String, FirstBackup>,
     /// On a backup node: it has refused data for lack of space, and has committed no backup since.
     pub is_full: bool,
     /// On a backup node: the disk of `backup.directory` is missing, or accepts no writes.
@@ -51,6 +54,11 @@ pub struct VolumeFacts {
     pub repository: Option<Repository>,
     /// Of the current task, over all backup nodes.
     pub progress: Option<Progress>,
+    /// The core sets it. `None` from a release that keeps no standby copies.
+    pub standby: Option<Standby>,
+    /// Why the updates of that copy keep failing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub standby_error: Option<String>,
 }
 
 /// A summary of one repository.
@@ -63,6 +71,28 @@ pub struct Repository {
     pub newest: Vec<Snapshot>,
     /// All diverged snapshots that are not discarded.
     pub diverged: Vec<Snapshot>,
+}
+
+/// How far a first backup is. Unless it is large, it counts all volumes of the capture.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstBackup {
+    /// Bytes processed so far.
+    pub done: u64,
+    /// Zero if unknown.
+    pub total: u64,
+    /// The estimated remaining time, while a large one makes progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remaining_s: Option<u64>,
+}
+
+impl From<Progress> for FirstBackup {
+    fn from(Progress { done, total }: Progress) -> FirstBackup {
+        FirstBackup {
+            done,
+            total,
+            remaining_s: None,
+        }
+    }
 }
 
 /// Bytes of a transfer.

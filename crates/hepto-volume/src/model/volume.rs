@@ -171,6 +171,9 @@ pub struct Snapshot {
     pub capture: String,
     /// Arrival, in cluster time. In one node's list it never contradicts the order of arrival.
     pub time: Timestamp,
+    /// When the data was captured, by the primary's clock. Older releases do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub captured: Option<Timestamp>,
     /// The epoch in which the data was written.
     pub epoch: Epoch,
     /// The node that sent it.
@@ -193,6 +196,13 @@ impl Snapshot {
     /// one after a restore.
     pub fn is_triggered(&self) -> bool {
         self.capture.ends_with(hepto_restic::TRIGGERED_SUFFIX)
+    }
+
+    /// Returns the time after which writes are missing from it. The upload may have taken hours.
+    /// A capture after the arrival, or over a day before it, means that a clock was wrong.
+    pub fn data_time(&self) -> Timestamp {
+        let is_credible = |time: &Timestamp| *time <= self.time && time.until(self.time) < 86_400;
+        self.captured.filter(is_credible).unwrap_or(self.time)
     }
 
     /// Sort key: oldest first. The epoch comes first, because clocks differ.

@@ -333,6 +333,7 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         id: entry.snapshot.to_hex().to_string(),
         capture: entry.capture_id.clone(),
         time: Timestamp(entry.time),
+        captured: Some(Timestamp(entry.captured)),
         epoch: entry.epoch,
         primary: entry.primary.clone(),
         kind: entry.kind,

@@ -165,6 +165,21 @@ impl World {
         }
     }
 
+    /// Toggles the annotation, or takes a machine's room for a while.
+    fn disturb_standby(&mut self) {
+        if self.random.percent(50) {
+            let is_wanted = self.random.percent(70);
+            return self.api.annotate("standby", &is_wanted.to_string());
+        }
+        let machine = self.random.below(NAMES.len());
+        for (delay, used) in [(0, 1000 << 20), (self.random.within(1..40 * SECOND), 0)] {
+            self.after(delay, move |world| {
+                world.machines[machine].used = used;
+                world.refresh(machine);
+            });
+        }
+    }
+
     fn change_policy(&mut self) {
         let (name, values) = match self.random.percent(50) {
             true => ("failover", ["manual", "automatic"]),
@@ -191,6 +206,8 @@ fn run(seed: u64) -> World {
     // With a long lease, the old primary would still write when the new one starts.
     let delay = ["20s", "60s"][world.random.below(2)];
     world.api.annotate("failover-delay", delay);
+    let has_standby = !seed.is_multiple_of(3);
+    world.api.annotate("standby", &has_standby.to_string());
     let mut snapshots = vec![world.api.data.clone()];
     assert!(world.run_until(60 * SECOND, World::is_converged));
     world.elect();
@@ -225,6 +242,7 @@ fn run(seed: u64) -> World {
                 let snapshot = snapshots[world.random.below(snapshots.len())].clone();
                 world.restore_datastore(snapshot);
             }
+            48..=51 if has_standby => world.disturb_standby(),
             _ => {}
         }
         world.run(SECOND);
@@ -271,6 +289,8 @@ fn invariants_hold_under_random_faults() {
         "move done",
         "restore done",
         "move Reopen",
+        "move to a standby copy",
+        "failover to a standby copy",
     ] {
         let is_complete = time.is_none() && count >= DEFAULT_SEEDS;
         assert!(

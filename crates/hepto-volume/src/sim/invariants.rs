@@ -110,6 +110,12 @@ impl World {
         history.handed_over.extend(&data.writes);
         data.incarnation = history.installed;
         let disk = self.machines[machine].disks.get_mut(&volume).unwrap();
+        if std::mem::take(&mut disk.is_standby) {
+            let kind = if is_move { "move" } else { "failover" };
+            self.ledger
+                .coverage
+                .insert(format!("{kind} to a standby copy"));
+        }
         assert_eq!(disk.live.replace(data), None, "a directory was overwritten");
     }
 
@@ -214,17 +220,47 @@ impl World {
         let mut problems = status.problems.iter();
         let mut disks = self.machines.iter().enumerate();
         let is_tidy = disks.all(|(machine, it)| {
-            let is_tidy = |disk: &super::machine::Disk| {
-                disk.staging.is_none() && disk.live.is_some() == (Some(machine) == primary)
-            };
+            let is_tidy =
+                |disk: &super::machine::Disk| disk.live.is_some() == (Some(machine) == primary);
             it.disks.values().all(is_tidy)
         });
         is_tidy
+            && self.are_standby_copies_current()
             && status
                 .volumes
                 .iter()
                 .all(|it| it.protection == Protection::Protected)
-            && problems.all(|it| it.code() == Code::W_VOLUME_DIVERGED)
+            && problems.all(|problem| {
+                [Code::W_VOLUME_DIVERGED, Code::W_VOLUME_FAILED_OVER].contains(&problem.code())
+            })
+    }
+
+    /// Returns the machines that have a staging directory.
+    pub fn standby_nodes(&self) -> Vec<&'static str> {
+        let has_copy = |name: &&str| {
+            self.machines[index(name)]
+                .disks
+                .values()
+                .any(|disk| disk.staging.is_some())
+        };
+        NAMES.into_iter().filter(has_copy).collect()
+    }
+
+    /// With the annotation, exactly one machine has its newest backups restored. Otherwise none has.
+    fn are_standby_copies_current(&self) -> bool {
+        let annotation = self.api.data.cluster.namespaces[NAMESPACE].get("hepto-node/standby");
+        let nodes = self.standby_nodes();
+        let mut disks = nodes
+            .iter()
+            .flat_map(|name| self.machines[index(name)].disks.values());
+        nodes.len() == usize::from(annotation.is_some_and(|value| value != "false"))
+            && disks.all(|disk| {
+                let newest = disk
+                    .repository
+                    .iter()
+                    .rfind(|(snapshot, _)| snapshot.kind == SnapshotKind::Regular);
+                disk.staging.as_ref() == newest.map(|(_, data)| data)
+            })
     }
 
     /// Returns whether every directory that was set aside is reported and uploaded.
@@ -266,7 +302,12 @@ impl World {
         }
         let is_clean = |world: &mut World| {
             let mut disks = world.machines.iter().flat_map(|it| it.disks.values());
-            disks.all(|disk| disk.copies.is_empty()) && world.status().problems.is_empty()
+            disks.all(|disk| disk.copies.is_empty())
+                && world
+                    .status()
+                    .problems
+                    .iter()
+                    .all(|problem| problem.code() == Code::W_VOLUME_FAILED_OVER)
         };
         assert!(
             self.run_until(120 * SECOND, is_clean),

@@ -19,6 +19,7 @@ impl World {
             Job::Adopt(_) | Job::AwaitUnused(..) => {}
             Job::Backup { capture, kind, .. } => return self.capture(index, capture, *kind),
             Job::Restore(_, task) => self.restore(index, volume, task)?,
+            Job::UpdateStandby(_) => return self.update_standby(index, volume),
             Job::SetAside(_, copy) if disk.copies.contains_key(copy) => {}
             Job::SetAside(_, copy) => match disk.live.take() {
                 Some(data) => drop(disk.copies.insert(*copy, data)),
@@ -41,7 +42,7 @@ impl World {
                     self.check_deletion(index, volume, &data);
                 }
             }
-            Job::DeleteStaging(_) => disk.staging = None,
+            Job::DeleteStaging(_) => (disk.staging, disk.is_standby) = (None, false),
             Job::DiscardSnapshots(_, Branch { node, epoch }) => {
                 disk.repository.retain(|(it, _)| {
                     (it.kind, &it.primary, it.epoch) != (SnapshotKind::Diverged, node, *epoch)
@@ -94,6 +95,7 @@ impl World {
             id: format!("{:x}", self.random.next()),
             capture: capture.to_string(),
             time: self.now(to).wall,
+            captured: Some(hepto_base::Timestamp(self.now(to).wall.0.saturating_sub(7))),
             epoch,
             primary: NAMES[from].into(),
             kind,
@@ -111,6 +113,22 @@ impl World {
         Ok(id)
     }
 
+    fn update_standby(&mut self, machine: usize, id: VolumeId) -> Result<Outcome> {
+        let node = self.machines[machine].node.as_ref().unwrap();
+        let snapshot = node.standby_source(id).unwrap().clone();
+        let task = RestoreTask {
+            id: crate::model::TaskId(0),
+            node: NAMES[machine].into(),
+            from: NAMES[machine].into(),
+            snapshot: snapshot.id.clone(),
+            path: None,
+            destination: Destination::Staging,
+        };
+        self.restore(machine, id, &task)?;
+        self.machines[machine].disk(id).is_standby = true;
+        Ok(Outcome::Updated(snapshot))
+    }
+
     fn restore(&mut self, machine: usize, id: VolumeId, task: &RestoreTask) -> Result<()> {
         let from = index(&task.from);
         self.connect((machine, from), id, Access::Read)?;
@@ -122,7 +140,9 @@ impl World {
         let data = found.ok_or("no such snapshot")?.1.clone();
         let disk = self.machines[machine].disk(id);
         match task.destination {
-            Destination::Staging => disk.staging = Some(data),
+            Destination::Staging => {
+                disk.full_restores += u32::from(disk.staging.replace(data).is_none())
+            }
             Destination::InPlace => {
                 let incarnation = self.ledger.incarnation(id);
                 let live = disk.live.get_or_insert(Data {

@@ -31,6 +31,10 @@ pub struct Disk {
     /// Checking the directory fails.
     pub is_unreadable: bool,
     pub staging: Option<Data>,
+    /// The staging directory is or was a standby copy.
+    pub is_standby: bool,
+    /// How often the staging directory was restored from scratch.
+    pub full_restores: u32,
     /// Restores from this repository fail.
     pub is_repository_broken: bool,
     /// The store refuses backups.
@@ -48,6 +52,10 @@ pub struct Machine {
     /// `None` while the service is not running.
     pub node: Option<Node>,
     pub offer: u64,
+    /// What the repositories use of the offer.
+    pub used: u64,
+    /// Of a disk of 1 GiB.
+    pub available: u64,
     pub disks: BTreeMap<VolumeId, Disk>,
     /// For the test that the invariants notice it.
     pub is_guard_broken: bool,
@@ -72,6 +80,8 @@ impl Machine {
             clock_offset: random.within(0..60),
             node: None,
             offer: 1 << 30,
+            used: 0,
+            available: 1 << 30,
             disks: volume_ids().map(|id| (id, Disk::default())).into(),
             is_guard_broken: false,
             pod: None,
@@ -97,6 +107,8 @@ impl Machine {
             return;
         };
         node.facts.offered = self.offer;
+        node.facts.used = self.used;
+        (node.facts.available, node.facts.capacity) = (Some(self.available), 1 << 30);
         for (id, disk) in &self.disks {
             let of_kind = |kind| {
                 let snapshots = disk.repository.iter().rev().map(|it| &it.0);
@@ -253,6 +265,7 @@ impl World {
         let Some(node) = &mut machine.node else {
             return;
         };
+        node.reconcile_standby();
         if let Some(saved) = node.take_unsaved() {
             machine.saved = saved.clone();
         }
@@ -261,6 +274,11 @@ impl World {
         machine.jobs.retain(|(job, _)| jobs.contains(job));
         jobs.retain(|job| machine.jobs.iter().all(|(running, _)| running != job));
         for job in jobs {
+            if let Job::UpdateStandby(volume) | Job::DeleteStaging(volume) = job
+                && let Some(data) = &mut self.machines[index].disk(volume).staging
+            {
+                (data.writes, data.is_torn) = (Vec::new(), true);
+            }
             if let Job::Restore(volume, task) = &job {
                 let disk = self.machines[index].disk(*volume);
                 let target = match task.destination {

@@ -6,6 +6,7 @@ mod placement;
 mod readiness;
 mod restore;
 mod safe_failover;
+mod standby;
 mod takeover;
 
 use std::ops::Range;

@@ -32,6 +32,11 @@ impl Backup<'_> {
             node: self.node.into(),
             progress: progress.filter(|progress| progress.total > 0 && newest.is_none()),
             newest: newest.cloned(),
+            standby: self
+                .peers
+                .standby(self.node, self.assignment)
+                .cloned()
+                .unwrap_or_default(),
         }
     }
 

@@ -11,10 +11,13 @@ use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
+use crate::history::rfc3339;
 use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_pull};
 
 /// Limits the length of a message.
 const MAX_NAMES: usize = 5;
+/// For how many seconds a failover is reported.
+const FAILOVER_REPORT_PERIOD: u64 = 86_400;
 
 /// Returns the status of the whole cluster.
 pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
@@ -44,10 +47,15 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             .iter()
             .map(|node| diagnostic!(W_VOLUME_OLD_NODE, node)),
     );
+    let world = World { view, peers, now };
+    problems.extend(
+        view.assignments()
+            .filter_map(|volume| world.standby_problem(volume)),
+    );
     let unreadable = view.unreadable.iter();
     problems.extend(unreadable.map(|application| diagnostic!(W_VOLUME_RECORD, application)));
     for application in view.allowed.keys() {
-        problems.extend(World { view, peers, now }.restriction_problems(application));
+        problems.extend(world.restriction_problems(application));
         let is_explained =
             |name: &str| view.is_in_use() && name.split('/').next() == Some(application);
         summary.unplaced.retain(|name| !is_explained(name));
@@ -60,6 +68,18 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     }
     for (application, record) in &view.records {
         problems.extend(record.problems(application));
+        if let Some(last) = &record.last_failover
+            && last.time.0.abs_diff(now.wall.0) < FAILOVER_REPORT_PERIOD
+        {
+            let (from, to, time) = (&last.from, &last.to, rfc3339(last.data_time));
+            problems.push(diagnostic!(
+                W_VOLUME_FAILED_OVER,
+                application,
+                from,
+                to,
+                time
+            ));
+        }
         let Some(current) = &record.operation else {
             continue;
         };

@@ -7,7 +7,8 @@ use hepto_base::atomic_file;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{
-    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot, restore,
+    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot,
+    prefetch, restore, restore_prefetched, update_copy,
 };
 use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
@@ -36,6 +37,12 @@ pub struct Restore {
     pub baseline: Option<PathBuf>,
     /// A rollback may use the reserve, since the data had that space before.
     pub is_rollback: bool,
+    /// No pod will use the result before another restore has inspected it.
+    pub is_standby: bool,
+    /// Replaces the default number of bytes that it leaves free.
+    pub reserve: Option<u64>,
+    /// The directory that a check fills for a restore in place.
+    pub prefetch: Option<PathBuf>,
 }
 
 impl Restore {
@@ -44,10 +51,16 @@ impl Restore {
         let parent = atomic_file::folder(&self.target);
         create_private_directory(parent)
             .map_err(|error| self.job_error(&Error::io("create", parent)(error).into()))?;
-        let report = restore(&self.request(&storage), &mut |progress| {
+        let request = &self.request(&storage);
+        let progress = &mut |progress: hepto_restic::RestoreProgress| {
             let (done, total) = (progress.done, progress.total);
             context.report(Progress { done, total });
-        });
+        };
+        let report = match &self.prefetch {
+            Some(directory) => restore_prefetched(request, directory, progress),
+            None if self.is_standby => update_copy(request, progress),
+            None => restore(request, progress),
+        };
         Ok(report.map_err(|error| self.job_error(&error))?.skipped)
     }
 
@@ -74,7 +87,8 @@ impl Restore {
             reserve: if self.is_rollback {
                 0
             } else {
-                (size / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES)
+                self.reserve
+                    .unwrap_or((size / RESERVE_DIVISOR).min(MAX_RESERVE_BYTES))
             },
         }
     }
@@ -107,7 +121,13 @@ impl Check {
     pub(super) fn run(&self, context: &Context) -> Result<Result<bool, Diagnostic>, JobError> {
         let storage = self.restore.connect()?;
         let request = self.restore.request(&storage);
-        let result = if self.is_in_place {
+        let result = if let Some(directory) = &self.restore.prefetch {
+            // Without it the restore is only slower, so a full disk is no reason to refuse.
+            let damage = prefetch(&request, directory)
+                .err()
+                .filter(RestoreError::is_damage);
+            damage.map_or(Ok(false), Err)
+        } else if self.is_in_place {
             check_restore(&request)
         } else {
             check_snapshot(&request).map(|()| false)

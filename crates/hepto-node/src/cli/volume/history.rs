@@ -184,6 +184,13 @@ fn describe_volume(point: &Point, alternatives: &Alternatives, now: Timestamp) -
         format!("  older: {}", neighbour(alternatives.older.as_ref())),
         format!("  newer: {}", neighbour(alternatives.newer.as_ref())),
     ];
+    if point.1.data_time() < point.1.time {
+        let time = rfc3339(point.1.data_time().0);
+        lines.insert(
+            1,
+            format!("  captured at {time}; later writes are not in it"),
+        );
+    }
     if let Some(newest) = alternatives.skipped.first() {
         let count = alternatives.skipped.len();
         lines.push(format!(
@@ -254,6 +261,7 @@ mod tests {
                 id: capture[..2].repeat(32),
                 capture: capture.into(),
                 time: Timestamp(time),
+                captured: None,
                 epoch: 1,
                 primary: "sleepy".into(),
                 kind: SnapshotKind::Regular,

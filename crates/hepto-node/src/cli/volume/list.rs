@@ -110,12 +110,13 @@ mod tests {
     fn first_backup_shows_its_progress_and_deleted_claim_its_expiry() {
         let mut status = sample_volumes();
         status.volumes[3].expires = Some("2027-01-25T12:00:00Z".into());
-        let progress = serde_json::json!({ "done": 1 << 30, "total": 3_u64 << 30 });
+        let progress =
+            serde_json::json!({ "done": 1 << 30, "total": 3_u64 << 30, "remaining_s": 840 });
         status.volumes[4].backups[0].progress = serde_json::from_value(progress).unwrap();
         status.uncovered.push("media/nfs".into());
         let text = text(&status);
         assert!(text.contains("\nmedia/nfs has NO BACKUP"));
-        assert!(text.contains("happy in progress (1.0 GiB of 3.0 GiB)\n"));
+        assert!(text.contains("happy in progress (1.0 GiB of 3.0 GiB, about 14 min left)\n"));
         assert!(text.contains("deleted old/data expire at 2027-01-25T12:00:00Z\n"));
     }
 }

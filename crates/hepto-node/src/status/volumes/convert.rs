@@ -5,8 +5,8 @@ use hepto_volume::model::Report;
 use hepto_volume::status::{self as internal, Protection};
 
 use super::{
-    ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, OperationStatus, StoreStatus,
-    VolumeState, VolumeStatus, VolumesStatus,
+    ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, OperationStatus, StandbyStatus,
+    StoreStatus, VolumeState, VolumeStatus, VolumesStatus,
 };
 use crate::status::format::rfc3339;
 
@@ -36,9 +36,13 @@ impl StoreStatus {
         let stored = (report.volumes.values()).filter(|it| it.facts.repository.is_some());
         let mut repositories: Vec<String> = stored.map(|it| it.assignment.volume.name()).collect();
         repositories.sort();
+        let copies = report
+            .volumes
+            .values()
+            .filter_map(|volume| volume.facts.standby.as_ref()?.size());
         (report.offered > 0 || !repositories.is_empty()).then_some(StoreStatus {
             offered: report.offered,
-            used: report.used,
+            used: copies.fold(report.used, u64::saturating_add),
             repositories,
         })
     }
@@ -47,15 +51,22 @@ impl StoreStatus {
 fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
     let backup = |backup: &internal::BackupStatus| {
         let newest = backup.newest.as_ref();
+        let restored = backup.standby.snapshot();
         BackupStatus {
             node: backup.node.clone(),
             snapshot: newest.map(|it| it.id.clone()),
             time: newest.map(|it| rfc3339(it.time.0)),
             age_s: newest.map(|it| it.time.until(now)),
             consistent: newest.map(|it| it.is_consistent),
+            standby: backup.standby.size().map(|size| StandbyStatus {
+                size,
+                snapshot: restored.map(|snapshot| snapshot.id.clone()),
+                age_s: restored.map(|snapshot| snapshot.time.until(now)),
+            }),
             progress: backup.progress.map(|it| BackupProgress {
                 done: it.done,
                 total: it.total,
+                remaining_s: it.remaining_s,
             }),
         }
     };

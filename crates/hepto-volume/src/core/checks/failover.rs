@@ -78,6 +78,7 @@ impl<'a> Group<'a> {
                 !self.shares_affinity(node, Affinity::Together, pods),
                 !images::has_all(self.world, application, node),
                 // The closer a node is to a backup, the faster it restores.
+                !self.has_standby(node),
                 node != source,
                 !self.volumes[0].is_backup_node(node),
                 !view.is_same_home(node, source),
@@ -90,6 +91,11 @@ impl<'a> Group<'a> {
             }
         })?;
         Ok((targets, points))
+    }
+
+    fn has_standby(&self, node: &str) -> bool {
+        let mut volumes = self.volumes.iter();
+        volumes.any(|volume| self.world.peers.has_standby(node, volume))
     }
 
     /// Returns the target of a failover, and what it restores.
@@ -126,12 +132,28 @@ impl<'a> Group<'a> {
             is_needed && peers.is_reachable(node)
         };
         let holders = peers.holders(volume).filter(|it| is_source(it.0));
-        let mut all: Vec<_> = holders
-            .flat_map(|(node, report)| report.newest().iter().map(move |it| (node, it)))
-            .collect();
+        // A slow node may commit a capture after the other node has committed the next one.
+        let first_arrival = |snapshot: &Snapshot| {
+            let copies = holders.clone().flat_map(|(_, report)| report.newest());
+            copies
+                .filter(|copy| copy.capture == snapshot.capture)
+                .map(Snapshot::age_key)
+                .min()
+        };
+        let mut all = Vec::new();
+        for (node, report) in holders.clone() {
+            for (index, snapshot) in report.newest().iter().enumerate() {
+                // Whatever the other node's clock says, a node's own order holds.
+                let age = report.newest()[index..]
+                    .iter()
+                    .filter_map(first_arrival)
+                    .max();
+                all.push((age, (node, snapshot)));
+            }
+        }
         // Of two snapshots from the same second, a node lists the newer one first.
-        all.sort_by_key(|(node, it)| std::cmp::Reverse((it.age_key(), Some(*node) == to)));
-        all
+        all.sort_by_key(|(age, (node, _))| std::cmp::Reverse((*age, Some(*node) == to)));
+        all.into_iter().map(|(_, point)| point).collect()
     }
 
     /// Returns the recent captures that one node has for all the volumes: the consistent ones
@@ -152,6 +174,16 @@ impl<'a> Group<'a> {
             captures.retain(|(key, _)| key.0 == epoch && key.1.until(newest) <= MAX_EXTRA_AGE);
         }
         captures.sort_by_key(|(_, points)| points.values().any(|(_, it)| !it.is_consistent));
+        // One capture arrives on its nodes at different times. The target reads its own repository.
+        let part = |points: &Points<'a>| points[&all[0].0];
+        let local = captures.iter().position(|(_, points)| {
+            let (node, snapshot) = part(points);
+            snapshot.capture == part(&captures[0].1).1.capture
+                && to.map_or(self.has_standby(node), |to| to == node)
+        });
+        if let Some(index) = local {
+            captures[..=index].rotate_right(1);
+        }
         captures.into_iter().map(|(_, points)| points).collect()
     }
 

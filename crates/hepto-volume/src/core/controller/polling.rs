@@ -8,7 +8,7 @@ use super::Controller;
 use crate::core::placement::World;
 use crate::core::view::View;
 use crate::model::image::revision;
-use crate::model::{Assignment, LocalState, Now, Phase, Version};
+use crate::model::{Assignment, LocalState, Now, Phase, Standby, Version};
 use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
@@ -126,7 +126,7 @@ impl Controller {
         };
         let intervals = concerns
             .iter()
-            .filter_map(|it| self.interval_for(view, node, it));
+            .filter_map(|it| self.interval_for(view, node, it, now));
         let intervals = intervals.chain(limit.map(|limit| backoff.min(limit)));
         let interval = intervals.chain(self.operation_interval(view, node)).min()?;
         Some(last + interval)
@@ -145,9 +145,17 @@ impl Controller {
         is_involved.then_some(OPERATION_INTERVAL * if is_urgent { 1 } else { 4 })
     }
 
-    fn interval_for(&self, view: &View, node: &str, assignment: &Assignment) -> Option<Duration> {
+    fn interval_for(
+        &self,
+        view: &View,
+        node: &str,
+        assignment: &Assignment,
+        now: Now,
+    ) -> Option<Duration> {
         let peers = &self.peers;
-        if view.cluster.is_leader && peers.is_reachable(node) && self.is_behind(node, assignment) {
+        let change = World { view, peers, now }.standby_change(node, assignment);
+        let is_behind = change.is_some() || self.is_behind(node, assignment);
+        if view.cluster.is_leader && peers.is_reachable(node) && is_behind {
             return Some(DELIVERY_INTERVAL);
         }
         // Keep the reported age of a backup well below the age at which it counts as late.
@@ -166,8 +174,11 @@ impl Controller {
             .min()
     }
 
-    fn uses_password(node: &str, assignment: &Assignment) -> bool {
-        assignment.primary == node || assignment.restore_on(node).is_some()
+    fn uses_password(&self, node: &str, assignment: &Assignment) -> bool {
+        let standby = self.peers.standby(node, assignment);
+        assignment.primary == node
+            || standby.is_some_and(|state| *state != Standby::Off)
+            || assignment.restore_on(node).is_some()
     }
 
     fn is_behind(&self, node: &str, assignment: &Assignment) -> bool {
@@ -175,7 +186,7 @@ impl Controller {
             .volume(node, assignment.id())
             .is_none_or(|report| {
                 let needs_password = report.needs_password
-                    && Controller::uses_password(node, assignment)
+                    && self.uses_password(node, assignment)
                     && report.assignment.signature == assignment.signature;
                 needs_password || assignment.version.supersedes(report.assignment.version)
             })
@@ -205,7 +216,11 @@ impl Controller {
                     .push(self.delivery(view, node, assignment));
             }
             let peers = &self.peers;
-            if (World { view, peers, now }).should_evict(node, assignment) {
+            let world = World { view, peers, now };
+            if let Some(is_wanted) = world.standby_change(node, assignment) {
+                poll.request.standby.push((volume, is_wanted));
+            }
+            if world.should_evict(node, assignment) {
                 poll.request.evictions.push((volume, assignment.version));
             }
             if self.may_grant(node, assignment) {
@@ -232,7 +247,7 @@ impl Controller {
         let record = record.filter(|_| restore != assignment.origin);
         let recipient = assignment.recipient.as_ref();
         let recipient = recipient.filter(|_| assignment.is_backup_node(node));
-        let uses_password = Controller::uses_password(node, assignment);
+        let uses_password = self.uses_password(node, assignment);
         Delivery {
             assignment: assignment.clone(),
             fork: record.and_then(|record| record.volumes.get(&volume)?.fork),

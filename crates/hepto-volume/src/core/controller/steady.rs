@@ -10,6 +10,7 @@ use super::{automatic_failover, record_size, repair};
 use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
+use crate::core::recovery;
 use crate::model::{Assignment, Branch, Entry, Lifecycle, LocalState, Source};
 
 /// Between checks of the pods that an operation has left not Ready.
@@ -155,8 +156,8 @@ fn update_policy(
     }
 }
 
-fn update_from_reports(assignment: &mut Assignment, World { view, peers, .. }: World) {
-    let id = assignment.id();
+fn update_from_reports(assignment: &mut Assignment, world: World) {
+    let (World { view, peers, .. }, id) = (world, assignment.id());
     let report = peers.confirmed(&assignment.primary, assignment);
     if report.is_some_and(|it| matches!(it.state, LocalState::Open | LocalState::Fenced)) {
         assignment.may_adopt = false;
@@ -173,7 +174,25 @@ fn update_from_reports(assignment: &mut Assignment, World { view, peers, .. }: W
         .filter(|it| has_backup(it))
         .count();
     assignment.has_backup |= count > 0;
-    assignment.is_replicated |= count > 0 && count == assignment.backup_nodes.len();
+    // A large volume arrives days after the others. Until then, only a former backup node has a capture of all.
+    let is_awaited = |other: &Assignment| {
+        let lacks = |node: &String| {
+            peers
+                .volume(node, other.id())
+                .is_none_or(|report| report.newest().is_empty())
+        };
+        other.primary == assignment.primary
+            && (other.has_backup || other.origin.is_some())
+            && assignment.backup_nodes.iter().any(lacks)
+    };
+    let is_last = || {
+        !recovery::parts(world, &assignment.volume.application())
+            .into_iter()
+            .flatten()
+            .any(is_awaited)
+    };
+    assignment.is_replicated = assignment.is_replicated
+        || (count > 0 && count == assignment.backup_nodes.len() && is_last());
     // A node that a typo has dropped must keep its history, however long the correction takes.
     assignment.is_replicated &= view
         .restriction_error(&assignment.volume.application())

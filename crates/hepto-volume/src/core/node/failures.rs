@@ -45,6 +45,11 @@ impl Node {
             .map(|failure| (&failure.job, &failure.error))
     }
 
+    pub(super) fn reported_error(&self, job: &Job) -> Option<String> {
+        let failure = self.failures.iter().find(|failure| failure.job == *job)?;
+        (failure.count >= REPORTED_FAILURES).then(|| failure.describe())
+    }
+
     /// Whether the job restores the safety backup that its operation has taken.
     pub fn is_rollback(&self, job: &Job) -> bool {
         let Job::Restore(volume, task) = job else {

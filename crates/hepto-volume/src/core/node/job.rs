@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::{Branch, Epoch, RestoreTask, SnapshotKind, TaskId, VolumeId};
+use crate::model::{Branch, Epoch, RestoreTask, Snapshot, SnapshotKind, TaskId, VolumeId};
 
 use super::state::CopyId;
 
@@ -46,6 +46,9 @@ pub enum Job {
     },
     /// Restores a snapshot. After a restore in place, records the directory's identity.
     Restore(VolumeId, RestoreTask),
+    /// Restores this node's newest backup into the staging directory. It names no snapshot, so that
+    /// a newer one does not cancel it. Its outcome is [`Outcome::Updated`].
+    UpdateStandby(VolumeId),
     /// Kills the pods that use the directory without thawing them, and renames it to this copy. Its
     /// outcome is [`Outcome::Absent`] if neither exists.
     SetAside(VolumeId, CopyId),
@@ -82,6 +85,7 @@ impl Job {
             | Job::Restore(volume, _)
             | Job::SetAside(volume, _)
             | Job::Install(volume)
+            | Job::UpdateStandby(volume)
             | Job::UploadDiverged { volume, .. }
             | Job::DeleteCopy(volume, _)
             | Job::DeleteStaging(volume)
@@ -100,6 +104,8 @@ pub enum Outcome {
     Absent,
     /// A restore in place found the directory missing or replaced, and filled the staging directory.
     Staged,
+    /// The standby copy now equals this snapshot.
+    Updated(Snapshot),
     /// The ids of the committed snapshots, in the order of the capture's volumes.
     Snapshots(Vec<String>),
 }

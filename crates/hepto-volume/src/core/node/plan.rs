@@ -7,7 +7,8 @@ use super::Node;
 use super::job::{Capture, Job, Outcome};
 use super::state::{Directory, Entry, OldCopy, Staging};
 use crate::model::{
-    Assignment, Branch, Destination, JobError, Lifecycle, Now, Phase, Repository, UNUSED_RETENTION,
+    Assignment, Branch, Destination, JobError, Lifecycle, Now, Phase, Repository, Standby,
+    UNUSED_RETENTION,
 };
 
 impl Job {
@@ -153,7 +154,7 @@ impl Node {
             return None;
         }
         let Some(task) = assignment.restore_on(&self.name) else {
-            return (entry.staging != Staging::None).then_some(Job::DeleteStaging(id));
+            return self.staging_job(entry);
         };
         let is_in_use = task.destination == Destination::InPlace
             && assignment.volume.claim().is_some()
@@ -315,6 +316,11 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
                     }
                     return true;
                 }
+            }
+        }
+        Job::UpdateStandby(_) => {
+            if let Outcome::Updated(snapshot) = outcome {
+                entry.standby = Standby::Ready(snapshot.clone());
             }
         }
         Job::SetAside(..) => set_aside(entry, node, outcome),

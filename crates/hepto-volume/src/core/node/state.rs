@@ -7,7 +7,9 @@ use std::time::Duration;
 use hepto_restic::Password;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Destination, Epoch, ForkPoint, Phase, TaskId, TaskState, VolumeId};
+use crate::model::{
+    Assignment, Destination, Epoch, ForkPoint, Phase, Standby, TaskId, TaskState, VolumeId,
+};
 
 /// A node's durable state. It contains passwords, so store it with mode 0600.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -49,6 +51,8 @@ pub(super) struct Entry {
     pub recovery_key: Option<String>,
     pub directory: Directory,
     pub staging: Staging,
+    #[serde(default)]
+    pub standby: Standby,
     pub copies: BTreeMap<CopyId, OldCopy>,
     pub tasks: Vec<(TaskId, TaskState)>,
     /// By `CLOCK_BOOTTIME`, so it is valid only until the next boot.
@@ -129,6 +133,7 @@ impl Entry {
             recovery_key: None,
             directory: Directory::None,
             staging: Staging::None,
+            standby: Standby::Off,
             copies: BTreeMap::new(),
             tasks: Vec::new(),
             lease_end: Duration::ZERO,
@@ -176,6 +181,11 @@ impl Entry {
         self.assignment.primary == node
             || matches!(self.directory, Directory::Retiring { .. })
             || self.copies.values().any(|copy| !copy.is_superseded)
+    }
+
+    /// Returns whether `node` needs the password for restores.
+    pub fn restores(&self, node: &str) -> bool {
+        self.assignment.restore_on(node).is_some() || self.standby != Standby::Off
     }
 
     pub fn has_directories(&self) -> bool {

@@ -6,16 +6,17 @@ use std::path::{Path, PathBuf};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_sandbox::disk::WORK_DIR;
 
-use super::{Context, NEW_DIR};
-use crate::core::node::{Gate, Job, Outcome};
+use super::{Context, NEW_DIR, PREFETCH_DIR};
+use crate::core::node::{Access, Gate, Job, Outcome, STANDBY_RESERVE_PERCENT};
 use crate::directory_identity::create_private_directory;
 use crate::fence::hide;
 use crate::model::{Destination, JobError, Progress, RestoreTask, Volume, VolumeId};
 use crate::requests::{RestoreCheck, RestorePreview};
 use crate::service::error::{Error, Result, failed};
+use crate::service::quantity::available_before_eviction;
 use crate::service::settings::{Paths, copy_path};
-use crate::service::state::Work;
-use crate::service::worker_runner::Runner;
+use crate::service::state::{Session, Work};
+use crate::service::worker_runner::{Runner, poll_until};
 use crate::system::now;
 use crate::worker::Task;
 use crate::worker::restore::{Check, Restore};
@@ -49,15 +50,25 @@ pub fn check_restore(
         )));
     }
     let is_live = target != paths.staging();
-    let restore = context.request(volume.id, (&check.from, &check.snapshot), path, target)?;
+    let mut restore = context.request(volume.id, (&check.from, &check.snapshot), path, target)?;
+    let directory = context.prefetch_directory(volume.id)?;
+    // The pods of a directory of node.data keep writing during the restore.
+    let stops_pods = is_live && volume.claim().is_some();
+    if check.is_prefetch && stops_pods && create_private_directory(&directory).is_ok() {
+        (restore.prefetch, restore.reserve) =
+            (Some(directory.clone()), Some(context.background_reserve()));
+    }
     let task = Task::CheckRestore(Check {
         restore,
         is_in_place: check.is_in_place,
         volume: volume.name(),
         node,
     });
-    let verdict: Result<bool, Diagnostic> = runner.run(task, &mut |_| tick())?;
-    Ok(verdict.map(|is_unchanged| RestorePreview {
+    let verdict: Result<Result<bool, Diagnostic>> = runner.run(task, &mut |_| tick());
+    if check.is_prefetch && !matches!(verdict, Ok(Ok(_))) {
+        let _ = fs::remove_dir_all(directory);
+    }
+    Ok(verdict?.map(|is_unchanged| RestorePreview {
         is_unchanged: is_unchanged && is_live,
     }))
 }
@@ -97,6 +108,7 @@ impl Context<'_> {
                 };
                 let mut restore = request(target)?;
                 restore.is_rollback = shared.state().node.is_rollback(job);
+                restore.prefetch = Some(self.prefetch_directory(id)?);
                 self.run_restore(restore, progress)?;
                 if !paths.marked.is_intact().unwrap_or(false) {
                     self.adopt(id)?;
@@ -118,6 +130,59 @@ impl Context<'_> {
         Ok(Outcome::Done)
     }
 
+    pub(super) fn update_standby(&self, id: VolumeId) -> Result<Outcome> {
+        let shared = self.0.shared;
+        // Maintenance follows a backup in the same session, and a reader would cancel it every time.
+        let writer = || {
+            let is_writer =
+                |session: &&Session| session.volume == id && session.access != Some(Access::Read);
+            Some(
+                shared
+                    .state()
+                    .sessions
+                    .iter()
+                    .find(is_writer)?
+                    .cancel
+                    .clone(),
+            )
+        };
+        if let Some(first) = writer() {
+            let has_ended = || writer().is_none_or(|current| !current.is_same(&first));
+            poll_until(self.0.cancel, || Ok(has_ended().then_some(())))?;
+        }
+        let (.., paths) = self.claim(id)?;
+        let snapshot = shared
+            .state()
+            .node
+            .standby_source(id)
+            .cloned()
+            .ok_or(Error::Cancelled)?;
+        let source = (shared.settings.name.as_str(), snapshot.id.as_str());
+        let restore = Restore {
+            baseline: Some(paths.baseline()),
+            is_standby: true,
+            reserve: Some(self.background_reserve()),
+            ..self.request(id, source, None, paths.staging())?
+        };
+        self.0.run::<u64>(Task::Restore(restore), &mut drop)?;
+        Ok(Outcome::Updated(snapshot))
+    }
+
+    /// Returns the bytes that optional data must leave free, so that it gets no pod evicted.
+    fn background_reserve(&self) -> u64 {
+        let size = self.0.shared.state().node.facts.capacity;
+        let usable =
+            available_before_eviction(&self.0.shared.settings.eviction_thresholds, size, size);
+        size - usable + size / 100 * STANDBY_RESERVE_PERCENT
+    }
+
+    fn prefetch_directory(&self, id: VolumeId) -> Result<PathBuf> {
+        let (settings, sandbox) = (&self.0.shared.settings, self.volume(id)?.1);
+        Ok(settings
+            .work_directory(&sandbox, PREFETCH_DIR)
+            .join(id.to_string()))
+    }
+
     fn request(
         &self,
         volume: VolumeId,
@@ -135,6 +200,9 @@ impl Context<'_> {
             path: path.map(Into::into),
             baseline: None,
             is_rollback: false,
+            is_standby: false,
+            reserve: None,
+            prefetch: None,
         })
     }
 

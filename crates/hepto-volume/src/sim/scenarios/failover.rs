@@ -26,6 +26,24 @@ fn automatic_failover_keeps_and_reports_the_last_writes() {
 }
 
 #[test]
+fn failover_reports_the_capture_time_of_its_backup() {
+    let mut world = steady("automatic");
+    world.power_off(CERES);
+    let disks = world
+        .machines
+        .iter()
+        .flat_map(|machine| machine.disks.values());
+    let snapshots = disks.flat_map(|disk| &disk.repository);
+    let captured = snapshots
+        .filter_map(|(snapshot, _)| snapshot.captured)
+        .max();
+    assert!(world.run_until(3 * MINUTE, runs_elsewhere));
+    assert!(problems(&mut world).contains(&Code::W_VOLUME_FAILED_OVER));
+    let last = world.api.data.record.last_failover.as_ref().unwrap();
+    assert_eq!((&*last.from, Some(last.data_time)), ("ceres", captured));
+}
+
+#[test]
 #[should_panic = "two writers"]
 fn invariants_detect_a_broken_fence() {
     let mut world = steady("automatic");

@@ -49,3 +49,22 @@ fn full_backup_node_is_replaced_after_an_hour_if_another_node_has_room() {
     );
     assert!(!world.machines[PLUTO].disks[&id].repository.is_empty());
 }
+
+#[test]
+fn former_backup_node_keeps_every_volume_until_its_successor_has_all() {
+    let mut world = steady("manual");
+    let (venus, mut ids) = (index("venus"), volume_ids());
+    // A capture uploads its volumes in this order.
+    ids.sort();
+    let [small, large] = ids;
+    world.machines[venus].disk(large).is_full = true;
+    world.api.annotate("backup-nodes", "venus");
+    world.run(3 * MINUTE);
+    for machine in [venus, PLUTO] {
+        assert!(!world.machines[machine].disk(small).repository.is_empty());
+    }
+    world.machines[venus].disk(large).is_full = false;
+    assert!(world.run_until(3 * MINUTE, |world| {
+        world.machines[PLUTO].disk(small).repository.is_empty()
+    }));
+}

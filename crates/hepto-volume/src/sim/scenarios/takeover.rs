@@ -320,3 +320,18 @@ fn force_overrides_an_unreachable_backup_node_but_not_the_checks_of_the_pods() {
     pods.workloads.pods[0].workload = "Pod/blog-0".into();
     assert!(plan_failover(world, "blog/db", true, &pods).is_err());
 }
+
+#[test]
+fn takeover_uses_a_standby_copy_that_the_master_snapshot_does_not_know() {
+    for node in ["ceres", "pluto"] {
+        let mut world = on_master(1, "manual");
+        let snapshot = world.api.data.clone();
+        world.api.annotate("standby", node);
+        assert!(world.run_until(MINUTE, World::is_converged));
+        replace_master(&mut world, snapshot, "venus", [0; 4]);
+        world.run(MINUTE);
+        assert_eq!(recover(&mut world, false), Action::Done);
+        assert_eq!(world.primary(), index(node));
+        assert!(world.ledger.coverage.contains("failover to a standby copy"));
+    }
+}

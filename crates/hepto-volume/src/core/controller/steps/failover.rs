@@ -5,7 +5,9 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Run;
 use crate::core::checks;
 use crate::core::controller::automatic_failover::is_too_old;
-use crate::model::{OperationKind, RestorePoint, RestorePoints, Snapshot, Step, fence_time};
+use crate::model::{
+    LastFailover, OperationKind, RestorePoint, RestorePoints, Snapshot, Step, fence_time,
+};
 
 impl<'a> Run<'_, 'a> {
     /// Returns the target, whether the failover is forced, and whether it is automatic.
@@ -143,12 +145,30 @@ impl<'a> Run<'_, 'a> {
         }
     }
 
+    /// Nobody watches an automatic failover, and a manual one may use another backup than planned.
+    fn record_loss(&mut self, to: &str) {
+        let times = self.group.volumes.iter().filter_map(|volume| {
+            let task = volume.restore.as_ref()?;
+            let mut snapshots = self.peers.volume(&task.from, volume.id())?.newest().iter();
+            let restored = snapshots.find(|snapshot| snapshot.id == task.snapshot);
+            restored.map(Snapshot::data_time)
+        });
+        let data_time = times.min().or(self.operation.oldest_backup);
+        self.context.record.last_failover = data_time.map(|data_time| LastFailover {
+            from: self.group.primary().into(),
+            to: to.into(),
+            time: self.group.world.now.wall,
+            data_time,
+        });
+    }
+
     pub(super) fn restore_for_failover(&mut self) -> Result<(), Diagnostic> {
         // A new leader waits again, because its record may be from an old snapshot.
         let is_fenced = self.is_fenced()?;
         let tasks = self.restore_tasks();
         if self.is_restored() {
             if let Some(task) = tasks.first().filter(|_| is_fenced) {
+                self.record_loss(&task.node);
                 self.switch(&task.node);
             }
             return Ok(());
