@@ -6,7 +6,6 @@ import tempfile
 import time
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from functools import partial
 
 from . import processes, provision
 from .administrator import Administrator, run_command
@@ -83,9 +82,7 @@ class Injector:
             case "destroy":
                 self._destroy(machine)
             case "upgrade":
-                machine.install(self.lab.program)
-                for node in machine.nodes():
-                    retry(partial(node.run, "reload --wait"))
+                provision.upgrade(self.lab, machine)
             case "move":
                 run_command(self.recorder, retry(self.lab.master), f"volume move {NAMESPACE} {machine.nodes()[-1].name}")
             case "restore":
@@ -115,6 +112,7 @@ class Injector:
         while time.monotonic() < deadline and not self.is_site_up():
             time.sleep(1)
         self.recorder.record("replacement", home=machine.home)
+        self.lab.remove_port_forwards(machine.home)
         if self.lab.settings.masters > 1:
             provision.replace_master_disk(self.lab, nodes[0])
         else:

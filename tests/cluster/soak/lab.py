@@ -87,6 +87,10 @@ class Lab:
             )
         self.update_anchor(home)
 
+    def remove_port_forwards(self, home: str) -> None:
+        """The fix of W-PORT-CONFLICT: a destroyed node cannot withdraw its own."""
+        self.routers[home].run("nft flush chain inet filter prerouting_miniupnpd; nft flush chain inet filter miniupnpd")
+
     def update_anchor(self, home: str) -> None:
         """Acts as the router's dynamic DNS client."""
         curl = f'curl -qfsS4 -m 10 --resolve update.dedyn.io:443:11.0.20.2 -H "Authorization: Token $(cat {self.dns_token_file})"'

@@ -13,7 +13,7 @@ from .machine import Node
 from .processes import read
 
 # These grow with the application's data, or belong to k3s.
-NOT_STATE = {"rancher", "backups", "snapshots", "log", "kubelet", "hepto-node.log"}
+NOT_STATE = {"rancher", "backups", "snapshots", "log", "kubelet", "cni", "opt-cni", "hepto-node.log"}
 
 
 class Observers:

@@ -18,7 +18,7 @@ CLUSTER_TESTS = Path(__file__).resolve().parent.parent
 
 def set_up(lab: Lab) -> None:
     """After a failure, a second call continues with the failed step."""
-    for step in (create_nodes, promote_agents, wait_for_nodes, trust_charts, enable_ingress, deploy):
+    for step in (create_nodes, promote_agents, wait_for_nodes, prepare_master, trust_charts, enable_ingress, deploy):
         marker = lab.directory / f"{step.__name__}.done"
         if not marker.exists():
             log(f"set-up: {step.__name__}")
@@ -90,6 +90,19 @@ def wait_for_nodes(lab: Lab) -> None:
         retry(partial(node.run, "wait --for ready --timeout 10m"))
 
 
+def prepare_master(lab: Lab) -> None:
+    """The lab has neither the charts of the earlier release nor the image of metrics-server."""
+    if lab.settings.released:
+        upgrade(lab, lab.master().machine)
+    retry(lambda: lab.master().kubectl("-n kube-system scale deployment metrics-server --replicas 0"))
+
+
+def upgrade(lab: Lab, machine: Machine) -> None:
+    machine.install(lab.program)
+    for node in machine.nodes():
+        retry(partial(node.run, "reload --wait"))
+
+
 def apply(lab: Lab, manifest: str) -> None:
     retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} apply --validate=false -f -", manifest))
 
@@ -118,8 +131,9 @@ def deploy(lab: Lab) -> None:
     policy = f"hepto-node/backup-interval=1m hepto-node/failover={lab.settings.failover} hepto-node/failover-delay=3m"
     kubectl(f"annotate --overwrite namespace {NAMESPACE} {policy}")
     helm = shlex.join([os.environ.get("HEPTO_HELM", "helm"), "template", "gitea", str(CLUSTER_TESTS / "survival/chart")])
-    manifest = lab.visitor.run(f"{helm} -n {NAMESPACE} --set gitea.admin.username=tester,gitea.admin.password=test-password")
-    apply(lab, manifest)
+    values = "gitea.admin.username=tester,gitea.admin.password=test-password"
+    # The database's password is random, so a second call must not render the chart again.
+    apply(lab, lab.visitor.run(f"[ -s gitea.yaml ] || {helm} -n {NAMESPACE} --set {values} >gitea.yaml; cat gitea.yaml"))
     rule = f"--rule='{SITE}/*=gitea-http:3000,tls=site-tls' --annotation kubernetes.io/tls-acme=true"
     apply(lab, kubectl(f"create ingress site {rule} --dry-run=client -o yaml"))
     kubectl("rollout status deployment/gitea --timeout 4m")

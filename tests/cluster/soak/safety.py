@@ -10,7 +10,7 @@ from .history import Event, clock, faults, from_ranges, select, to_ranges
 
 STORES = ("git", "database")
 # How failover, takeover and restore name their backup. A restore also lists others, which it does not use.
-BACKUP_TIME = re.compile(r"(?:backup,? of|: snapshot [0-9a-f]+ of) (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)Z")
+BACKUP_TIME = re.compile(r"(?:backup,? of|captured at|: snapshot [0-9a-f]+ of) (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)Z")
 # Seconds for a reconnected primary to learn that it has been replaced.
 DEMOTION_TIMEOUT = 120
 # Seconds by which the notification of a loss may follow it.

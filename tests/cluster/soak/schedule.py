@@ -63,7 +63,7 @@ def episodes(seed: int, with_upgrade: bool) -> Iterator[list[Fault]]:
         return [Fault(kind, rng.choice(HOMES + ROLES), duration, rng.randint(1, within)) for kind, duration in kinds]
 
     # Drawn in any case, so that the other episodes depend only on the seed.
-    upgrade = [Fault("upgrade", home, 0, 45 * index) for index, home in enumerate(HOMES)] + side_faults(90)
+    upgrade = [Fault("upgrade", home, 0, 45 * index) for index, home in enumerate(HOMES[1:])] + side_faults(90)
     if with_upgrade:
         yield upgrade
     for kind, duration in shuffled(MAIN_FAULTS):
