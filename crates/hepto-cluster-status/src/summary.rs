@@ -80,9 +80,9 @@ impl Summary {
         let mut hasher = DefaultHasher::new();
         (&self.version, self.ready, self.paused, self.has_snapshot).hash(&mut hasher);
         (self.ingress_active, self.ingress_standby).hash(&mut hasher);
-        // That hint causes a notification.
-        let is_urgent =
-            |problem: &&Problem| !problem.hint || problem.code == Code::W_NOTIFY_SENDERS.as_str();
+        // These hints cause a notification.
+        let sent = [Code::W_NOTIFY_SENDERS, Code::W_VOLUME_FAILED_OVER].map(|code| code.as_str());
+        let is_urgent = |problem: &&Problem| !problem.hint || sent.contains(&&*problem.code);
         let problems = self.problems.iter().filter(is_urgent);
         problems.for_each(|problem| problem.key().hash(&mut hasher));
         let inventory = self.inventory.clone();

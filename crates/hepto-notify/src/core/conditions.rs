@@ -72,13 +72,13 @@ impl Conditions {
     fn add_problems(&mut self, node: &Node, is_own: bool) {
         for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
             // The hints of other nodes may be outdated. A paused node still stores backups.
-            if (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
+            let is_relevant = (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
                 && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY"))
                 && !has_code(problem, &REDUNDANT)
                 // Its monitor reports that.
                 && !is_failure_of(problem, HEARTBEAT)
-                && !self.is_consequence(problem)
-            {
+                && !self.is_consequence(problem);
+            if is_relevant || is_event(problem) {
                 let entry = self.present.entry(key(&node.name, problem));
                 entry.or_insert_with(|| (node.name.clone(), problem.clone()));
             }
@@ -94,6 +94,9 @@ impl Conditions {
 
     /// Returns the text that resolves an absent condition, unless it may only be hidden.
     pub fn resolution(&self, inputs: &Inputs, node: &str, problem: &Problem) -> Option<Problem> {
+        if is_event(problem) {
+            return None;
+        }
         let Some(member) = inputs.node(node) else {
             return Some(Problem::from(&diagnostic!(
                 I_NOTIFY_RESOLVED::removed,
@@ -152,6 +155,11 @@ fn key(node: &str, problem: &Problem) -> String {
     let mut stable = problem.clone();
     stable.what = subject.unwrap_or(summary).into();
     format!("* {}", stable.key())
+}
+
+/// Whether a hint reports the past. It is sent once, without a delay, and never resolved.
+pub fn is_event(problem: &Problem) -> bool {
+    has_code(problem, &[Code::W_VOLUME_FAILED_OVER])
 }
 
 fn has_code(problem: &Problem, codes: &[Code]) -> bool {

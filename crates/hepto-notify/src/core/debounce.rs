@@ -6,7 +6,7 @@ use hepto_cluster_status::Problem;
 use hepto_diagnostic::Code;
 
 use super::alerts::{Alert, Alerts, DAY, HOUR, Phase, is_outage};
-use super::conditions::Conditions;
+use super::conditions::{Conditions, is_event};
 use super::inputs::Inputs;
 
 /// Seconds until a change causes a message, and until it may join another change's message.
@@ -82,6 +82,7 @@ impl Debouncer {
                 (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
                 (Phase::Reminder, Some(old)) if lasted >= OFFLINE.due => (old.age(now), REMINDER),
                 (Phase::Reminder, _) => return,
+                _ if is_event(problem) => (lasted, IMMEDIATE),
                 (Phase::Firing | Phase::Flapping, _) if is_upgrade => (lasted, IMMEDIATE),
                 // A retry may stop again within minutes, which needs another message.
                 (Phase::Resolved, _) if is_upgrade => (lasted, ONLINE),

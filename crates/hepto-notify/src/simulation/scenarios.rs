@@ -337,6 +337,21 @@ fn paused_node_reports_its_backup_disk() {
 }
 
 #[test]
+fn each_failover_is_one_message_although_its_node_is_offline() {
+    let mut cluster = Simulation::new(0, 2);
+    cluster.machines[PLUTO].is_off = true;
+    cluster.expect(10, &["pluto is offline"]);
+    for time in ["2026-12-25T18:00:00Z", "2026-12-25T19:00:00Z"] {
+        let what = format!("blog has failed over from pluto to the backup of {time}; later");
+        cluster.machines[MARS].problems = vec![problem(Code::W_VOLUME_FAILED_OVER, &what)];
+        cluster.expect(1, &[time]);
+        cluster.expect(30, &[]);
+    }
+    cluster.machines[MARS].problems.clear();
+    cluster.expect(30, &[]);
+}
+
+#[test]
 fn stopped_upgrade_is_sent_at_once() {
     let mut cluster = Simulation::new(0, 2);
     cluster.machines[MARS].problems = vec![problem(Code::E_UPGRADE_STOPPED, "it stopped")];
