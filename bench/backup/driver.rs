@@ -1,82 +1,100 @@
-//! Runs one capture for `make bench-backup`, and prints the result as JSON.
+//! Runs one worker's task for `make bench-backup`, and prints the result as JSON.
 
-use std::collections::HashSet;
+mod capture;
+
 use std::env;
 use std::error::Error;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 use hepto_restic::{
-    CaptureLimits, CaptureRequest, Cgroup, Directory, Freeze, Password, Result, Source, capture,
-    create_repository, freeze_all, mapped_inodes, thaw_all,
+    CatalogEntry, Id, Password, RestoreRequest, SnapshotKind, Store, check_restore, restore,
+    update_copy,
 };
+use serde_json::{Value, json};
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const USAGE: &str = "\
-usage: backup-driver capture STATE DIRECTORY...
+usage: backup-driver watch SOCKET
+       backup-driver capture STORE DIRECTORY...
+       backup-driver commit STORE VOLUME SNAPSHOT
+       backup-driver maintain|scrub STORE VOLUME
+       backup-driver restore|update|check STORE VOLUME TARGET
 
-Backs up each DIRECTORY to STATE/<its name>/repository, with the password in RESTIC_PASSWORD.
-Freezes the cgroup in FREEZE_CGROUP if that is set.";
+A volume has the name of its directory, and the password in RESTIC_PASSWORD.
+A capture also reads these variables, if they are set:
+  FREEZE_CGROUP      the cgroup to freeze
+  WATCH_SOCKET       the socket of `backup-driver watch`
+  ROUND, PEER_STORE  a new directory that it shares with the capture to another store, and that store";
 
-struct Cgroups(Vec<Cgroup>);
-
-impl Freeze for Cgroups {
-    fn mapped_inodes(&mut self) -> Result<HashSet<u64>> {
-        mapped_inodes(&self.0)
-    }
-
-    fn freeze(&mut self, timeout: Duration) -> Result<()> {
-        freeze_all(&self.0, timeout)
-    }
-
-    fn thaw(&mut self) -> Result<bool> {
-        thaw_all(&self.0).map(|()| true)
-    }
+fn open_store(directory: &str) -> Store {
+    Store::new(directory, 1 << 40).with_reserve(0)
 }
 
-fn source(state: &Path, directory: &Path, password: &Password) -> Result<Source> {
-    let state = state.join(directory.file_name().unwrap_or_default());
-    let storage = Directory::new(state.join("repository"));
-    if !storage.root().exists() {
-        create_repository(&storage, password, 0)?;
-    }
-    Ok(Source {
-        directory: directory.to_owned(),
-        storage: Arc::new(storage),
-        password: password.clone(),
-        cache: state.join("cache"),
+fn password() -> Result<Password> {
+    Ok(env::var("RESTIC_PASSWORD")?.parse()?)
+}
+
+fn commit(store: &Store, volume: &str, snapshot: Id, now: u64) -> Result<Value> {
+    let entry = CatalogEntry {
+        snapshot,
+        time: now,
+        captured: now,
+        epoch: 1,
+        primary: "bench".to_owned(),
+        capture_id: snapshot.to_string(),
+        kind: SnapshotKind::Regular,
+        consistent: true,
+        size: 0,
+        data_size: None,
+        files: 0,
+        damaged: false,
+    };
+    Ok(json!(store.commit(
+        volume,
+        &password()?,
+        &entry,
+        &mut drop
+    )?))
+}
+
+fn restore_newest(command: &str, store: &Store, volume: &str, target: &Path) -> Result<Value> {
+    let baseline = target.with_extension("baseline");
+    let request = RestoreRequest {
+        storage: &store.read(volume)?,
+        password: &password()?,
+        snapshot: store.catalog(volume)?.last().ok_or("no backup")?.snapshot,
+        target,
+        path: None,
+        baseline: Some(&baseline),
+        reserve: 1,
+    };
+    Ok(match command {
+        "restore" => json!(restore(&request, &mut drop)?),
+        "update" => json!(update_copy(&request, &mut drop)?),
+        "check" => json!(check_restore(&request)?),
+        _ => return Err(USAGE.into()),
     })
 }
 
-fn main() -> Result<(), Box<dyn Error>> {
-    let arguments: Vec<PathBuf> = env::args_os().map(PathBuf::from).collect();
-    let [_, command, state, directories @ ..] = arguments.as_slice() else {
-        return Err(USAGE.into());
-    };
-    let password = env::var("RESTIC_PASSWORD")?.parse()?;
-    let volumes = directories
-        .iter()
-        .map(|directory| source(state, directory, &password))
-        .collect::<Result<Vec<_>>>()?;
-    match command.to_str() {
-        Some("capture") => {
-            let request = CaptureRequest {
-                volumes,
-                staging: state.clone(),
-                hostname: "bench".to_owned(),
-                capture_id: "bench".to_owned(),
-                tags: Vec::new(),
-                limits: CaptureLimits::default(),
-            };
-            let cgroup = env::var_os("FREEZE_CGROUP").map(Cgroup::open).transpose()?;
-            let result = capture(
-                &request,
-                &mut Cgroups(cgroup.into_iter().collect()),
-                &mut |_| {},
-            )?;
-            println!("{}", serde_json::to_string(&result)?);
+fn main() -> Result<()> {
+    let arguments: Vec<String> = env::args().skip(1).collect();
+    let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    let result = match arguments[..] {
+        ["watch", socket] => return capture::watch(socket),
+        ["capture", store, ref directories @ ..] => json!(capture::run(store, directories)?),
+        ["commit", store, volume, id] => commit(&open_store(store), volume, id.parse()?, now)?,
+        ["maintain", store, volume] => {
+            json!(open_store(store).maintain(volume, &password()?, now, &mut drop)?)
+        }
+        ["scrub", store, volume] => json!(open_store(store).scrub(volume, now)?),
+        [command, store, volume, target] => {
+            restore_newest(command, &open_store(store), volume, target.as_ref())?
         }
         _ => return Err(USAGE.into()),
-    }
+    };
+    println!("{result}");
     Ok(())
 }
