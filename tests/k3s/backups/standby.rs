@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use hepto_tests::{NodeSpec, isolated_for, stdout, until};
 use serde_json::json;
@@ -126,23 +126,25 @@ fn failover_downtime_with_a_standby_copy() {
         }
         let back_up = || {
             cluster.run_with_retries("backup blog --no-wait");
-            cluster.wait_for_operations();
-            let start = SystemTime::now();
-            (wait_for_copy(&cluster, "pluto"), start.elapsed().unwrap())
+            until(TEST_TIMEOUT, "the backup ends", || {
+                cluster
+                    .record()
+                    .is_ok_and(|record| record["operation"].is_null())
+            });
+            wait_for_copy(&cluster, "pluto")
         };
-        let (_, creation) = back_up();
+        back_up();
         for number in (0..files).step_by(files / 10) {
             fs::write(file(number), random_bytes(FILE_BYTES)).unwrap();
         }
-        let (copy, update) = back_up();
+        let copy = back_up();
         assert_eq!(
             fs::read(copy.join("0/0")).unwrap(),
             fs::read(file(0)).unwrap()
         );
         let downtime = measure_failover(&mut cluster);
-        let result = format!(
-            "standby copy of {files} files of 1 MB: created in {creation:.1?}, ten files updated in {update:.1?}, failover downtime {downtime:.1?}\n"
-        );
+        let result =
+            format!("standby copy of {files} files of 1 MB: failover downtime {downtime:.1?}\n");
         if let Some(path) = std::env::var_os("HEPTO_STANDBY_RESULT") {
             fs::write(path, result).unwrap();
         }
