@@ -21,7 +21,7 @@ pub fn check(report: &mut Report) {
     report.step("the annotation creates the copies", || {
         gitea.wait_for_backups(&[FILES, DATABASE])?;
         gitea.kubectl("annotate namespace blog hepto-node/standby=pluto")?;
-        push_and_back_up(&mut gitea, "first", "pluto")?;
+        push_and_back_up(&mut gitea, "one", "pluto")?;
         gitea.kubectl("annotate --overwrite namespace blog hepto-node/standby=true")?;
         terminal::try_run(gitea.master(), "hepto-node volume list")?
             .require(0, &["unencrypted standby copy on pluto"])?;
@@ -37,7 +37,7 @@ pub fn check(report: &mut Report) {
     });
     let mut downtime = String::new();
     report.step("a failover selects the copy", || {
-        let copy = push_and_back_up(&mut gitea, "second", "pluto")?;
+        let copy = push_and_back_up(&mut gitea, "two", "pluto")?;
         let start = Instant::now();
         gitea.cluster.node_mut("venus").power_off();
         terminal::run_when_accepted(gitea.master(), "hepto-node volume failover blog")?
@@ -50,7 +50,7 @@ pub fn check(report: &mut Report) {
         eventually(|| current_copy(&gitea, FILES, "mars"))?;
         gitea.cluster.node_mut("venus").start();
         wait_for_state(gitea.cluster.node("venus"), "ready");
-        let copy = push_and_back_up(&mut gitea, "third", "mars")?;
+        let copy = push_and_back_up(&mut gitea, "three", "mars")?;
         gitea.push("after-the-backup")?;
         terminal::run(gitea.master(), "hepto-node volume move blog mars")?;
         check_runs_on_copy(&gitea, "mars", copy)
