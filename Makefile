@@ -35,7 +35,7 @@ CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
 LINT_VENV := $(TOOLS)/lint-venv
 
 .PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup processors scale rules picture page
-.PHONY: check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
+.PHONY: soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
@@ -85,6 +85,9 @@ test-apps: toolchain ## Test add-ons on a real k3s: Traefik, MetalLB, Prometheus
 
 test-ingress: toolchain ## Test HTTPS websites and DNS failover on a real k3s (root); needs HEPTO_K3S, HEPTO_K3S_IMAGES and HEPTO_CHARTS
 	@scripts/cluster.sh ingress
+
+soak: toolchain ## Gitea under random, overlapping faults (root); SEED=1 TIME=2h MASTERS=3 select a run; see tests/cluster/soak
+	@scripts/cluster.sh soak
 
 test-notify: toolchain ## Test notifications against real SMTP, Matrix and ntfy servers (root)
 	@scripts/test-notify.sh
@@ -210,6 +213,10 @@ bench-backup: ## Benchmark volume backups against restic (root; 20 GB of disk)
 	target=$$(scripts/toolchain.sh) && \
 		$(CARGO) build --release --locked --target "$$target" --package hepto-restic --features bench --bin backup-driver && \
 		python3 bench/backup/compare.py "target/$$target/release/backup-driver"
+	@scripts/toolchain.sh mkfs.xfs:xfsprogs >/dev/null
+	$(CARGO) build --workspace --bins --test k3s --locked
+	for size in 1 10; do HEPTO_STANDBY_GB=$$size HEPTO_STANDBY_RESULT=$(CURDIR)/target/standby.txt \
+		$(CARGO) test --quiet --workspace --locked --test k3s -- --ignored failover_downtime && cat target/standby.txt || exit; done
 
 processors: toolchain ## Measure the cost per packet on old PCs and ARM, against a native build
 	@scripts/toolchain.sh qemu-aarch64-static:qemu-user-static >/dev/null

@@ -24,6 +24,10 @@ export RUSTFLAGS
 for extension in DBSTAT_VTAB FTS3 FTS5 RTREE STAT4; do
     export LIBSQLITE3_FLAGS="${LIBSQLITE3_FLAGS:-} -USQLITE_ENABLE_$extension"
 done
+# Backups are compressed at levels up to 3, which use none of these zstd strategies.
+for strategy in LAZY LAZY2 BTLAZY2 BTOPT BTULTRA; do
+    export CFLAGS="${CFLAGS:-} -DZSTD_EXCLUDE_${strategy}_BLOCK_COMPRESSOR"
+done
 # Packed relocations need musl 1.2.4, which Rust has had since 1.93. Older linkers ignore the option.
 set --
 [ "$target" != x86_64-unknown-linux-musl ] || set -- -C link-arg=-Wl,-z,pack-relative-relocs

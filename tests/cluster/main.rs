@@ -44,6 +44,7 @@ mod rollout;
 mod server_settings;
 mod shared_host;
 mod small;
+mod soak;
 mod survival;
 mod terminal;
 mod traffic;
@@ -257,6 +258,13 @@ fn cordons_and_volumes() {
 }
 
 #[test]
+fn volume_with_a_million_files() {
+    isolated_for(2 * TEST_TIMEOUT, || {
+        Report::new("A million files beside two databases").run(replication::many_files::check);
+    });
+}
+
+#[test]
 fn volume_snapshots_under_writes() {
     isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("Snapshots of databases under writes").run(replication::snapshots::check);
@@ -303,6 +311,13 @@ fn volume_of_the_local_path_provisioner() {
 fn volume_pull_with_gitea() {
     isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("A pulled copy rebuilds Gitea").run(replication::pull::check);
+    });
+}
+
+#[test]
+fn volume_standby_with_gitea() {
+    isolated_for(2 * TEST_TIMEOUT, || {
+        Report::new("Gitea with a standby copy").run(replication::standby::check);
     });
 }
 
@@ -398,5 +413,13 @@ fn ingress_tutorial() {
 fn ingress_after_a_takeover() {
     isolated_for(3 * TEST_TIMEOUT, || {
         Report::new("The tutorial's master is lost").run(ingress::takeover::check);
+    });
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak() {
+    isolated_for(soak::TIMEOUT, || {
+        soak::run(&cluster::program_under_test());
     });
 }

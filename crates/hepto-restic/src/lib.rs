@@ -14,10 +14,12 @@ mod restore;
 mod sparse;
 mod storage;
 mod store;
+mod watch;
 
 pub use capture::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
-    NoFreeze, Snapshot, Source, capture, is_file_cache,
+    NoFreeze, Round, Slice, Snapshot, Source, capture, capture_shared, is_file_cache,
+    is_index_cache, seed,
 };
 pub use depth::{MAX_DEPTH, with_depth_resources};
 pub use error::{Error, Result};
@@ -27,11 +29,15 @@ pub use password::Password;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
 pub use restore::{
     Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, SnapshotPath,
-    check_restore, check_snapshot, remove_tree, restore,
+    check_restore, check_snapshot, prefetch, remove_tree, restore, restore_prefetched, update_copy,
 };
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
     CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,
     MaintenanceReport, ReadSession, RepositoryInfo, SnapshotKind, Store, StoreError, StoreProgress,
     StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession, decode_catalog, ordered_times,
+};
+pub use watch::{
+    ChangeClient, ChangeQuery, ChangeResponse, Changes, Cursor, FullListing, Inodes, Watcher,
+    decode_events,
 };
