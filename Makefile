@@ -207,7 +207,7 @@ bench-bufferbloat: toolchain ## Measure the delay that a busy node adds to a slo
 	@scripts/toolchain.sh iperf3:iperf3 ss:iproute2 nft:nftables >/dev/null
 	@python3 bench/bufferbloat.py
 
-# RESTIC=/path/to/restic selects another version; SCALE=1 skips the large data sets.
+# RESTIC=/path/to/restic selects another version; FILES=100000 shortens it.
 bench-backup: ## Benchmark volume backups against restic (root; 20 GB of disk)
 	@scripts/toolchain.sh restic:restic sqlite3:sqlite3 pg_ctlcluster:postgresql time:time >/dev/null
 	target=$$(scripts/toolchain.sh) && \

@@ -15,6 +15,7 @@ mod entry;
 mod file_cache;
 mod index;
 mod index_cache;
+mod leader;
 mod manifest;
 mod parents;
 mod progress;

@@ -22,6 +22,7 @@ mod quantity;
 mod repositories;
 mod repository_permit;
 mod repository_session;
+mod round;
 mod settings;
 mod shared;
 mod state;

@@ -5,7 +5,6 @@
 //!
 //! Sharing is an optimization. If the leader fails, the spool is full, or a repository is far behind, a worker captures for itself.
 
-use std::cell::Cell;
 use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -16,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::BlobId;
 use super::file_cache::has_all_blobs;
+use super::leader::Leader;
 use super::manifest::{Manifest, Part};
 use super::progress::Progress;
 use super::request::{Capture, CaptureProgress, CaptureRequest, Freeze, Source};
@@ -64,7 +64,7 @@ pub fn capture_shared(
         }
     };
     let (manifest, mut writers) = read_volumes(request, writers, freeze, report_uploads)?;
-    if let Some(Err(error)) = leader.map(|leader| leader.publish(request, &manifest)) {
+    if let Some(Err(error)) = leader.map(|leader| publish(&leader, request, &manifest)) {
         tracing::info!(%error, "cannot share the capture");
     }
     let mut progress = upload_progress(&manifest, report);
@@ -75,53 +75,18 @@ pub fn capture_shared(
     manifest.upload(request, writers)
 }
 
-/// The right to capture for the round.
-pub(super) struct Leader {
-    lock: File,
-    shared: PathBuf,
-    /// The room in the spools. `None` once the lock is released.
-    free_bytes: Cell<Option<u64>>,
-}
-
-impl Leader {
-    fn is_leading(&self) -> bool {
-        self.free_bytes.get().is_some()
+fn publish(leader: &Leader, request: &CaptureRequest, manifest: &Manifest) -> io::Result<()> {
+    if !leader.is_leading() {
+        return Ok(());
     }
-
-    pub fn free_bytes(&self) -> u64 {
-        self.free_bytes.get().unwrap_or(0)
+    for (number, source) in request.volumes.iter().enumerate() {
+        link_files(&source.cache, &leader.shared.join(number.to_string()))?;
     }
-
-    /// Returns false if the spools have no room.
-    pub fn reserve(&self, bytes: u64) -> bool {
-        let left = self.free_bytes().checked_sub(bytes);
-        self.free_bytes.update(|free| left.or(free));
-        left.is_some()
-    }
-
-    /// Lets the other workers continue without a manifest. Open spools stay readable.
-    pub fn resign(&self) {
-        if self.free_bytes.take().is_some() {
-            tracing::info!("each backup node gets its own capture, because the spool is full");
-            let _ = fs::remove_dir_all(&self.shared);
-            let _ = self.lock.unlock();
-        }
-    }
-
-    fn publish(&self, request: &CaptureRequest, manifest: &Manifest) -> io::Result<()> {
-        if !self.is_leading() {
-            return Ok(());
-        }
-        for (number, source) in request.volumes.iter().enumerate() {
-            link_files(&source.cache, &self.shared.join(number.to_string()))?;
-        }
-        fs::write(
-            self.shared.join(MANIFEST_FILE),
-            serde_json::to_vec(manifest)?,
-        )?;
-        self.free_bytes.set(None);
-        self.lock.unlock()
-    }
+    fs::write(
+        leader.shared.join(MANIFEST_FILE),
+        serde_json::to_vec(manifest)?,
+    )?;
+    leader.release()
 }
 
 /// Makes this worker the leader and gives its writers spools, or else waits for the leader.
@@ -147,12 +112,7 @@ fn elect(
     lock.set_len(1)?;
     let (total, free) = staging::space(&lock)?;
     let budget = staging::budget(total, free).min(request.limits.max_staging_bytes);
-    let free_bytes = Cell::new(Some(MAX_SPOOL_BYTES.min(budget / 2)));
-    let leader = Rc::new(Leader {
-        lock,
-        shared,
-        free_bytes,
-    });
+    let leader = Rc::new(Leader::new(lock, shared, MAX_SPOOL_BYTES.min(budget / 2)));
     let mut spools = Vec::new();
     for (number, peers) in round.peers.iter().enumerate() {
         let path = spool_path(&leader.shared, number);

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use super::index::Index;
-use super::round::Leader;
+use super::leader::Leader;
 use crate::format::MAX_TREE_BYTES;
 use crate::id::Id;
 

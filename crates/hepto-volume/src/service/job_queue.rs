@@ -8,7 +8,8 @@ use hepto_restic::LiveReason;
 use hepto_rpc::Cancel;
 
 use super::error::Error;
-use super::jobs::{self, Output, Round};
+use super::jobs::{self, Output};
+use super::round::Round;
 use super::settings::copy_path;
 use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use hepto_restic::Password;
 
 pub use self::restore::check_restore;
-pub use self::transfer::Round;
 use super::error::{Error, Result, failed};
 use super::repositories;
+use super::round::CACHE_DIR;
 use super::settings::{Paths, copy_path};
 use super::shared::Shared;
 use super::state::{Running, Work};
@@ -28,9 +28,6 @@ use crate::worker::{Priority, Task};
 
 /// The time that killed or evicted pods may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
-/// In the work directory: the engine's caches, named `VOLUME.NODE` or `VOLUME.NODE.COPY`, and the
-/// directories of the rounds.
-const CACHE_DIR: &str = "cache";
 /// In the work directory: restores into new claims, named by their task.
 const NEW_DIR: &str = "new";
 /// In the work directory: what was read and downloaded for a restore in place, by volume.

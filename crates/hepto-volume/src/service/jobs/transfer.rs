@@ -9,50 +9,12 @@ use crate::clock::boot_time;
 use crate::core::node::{Capture, CopyId};
 use crate::model::{FirstBackup, JobError, Phase, Progress, SnapshotKind};
 use crate::repository::message::Append;
-use crate::sandbox::Sandbox;
 use crate::service::error::{Error, Result};
-use crate::service::settings::{Settings, copy_path};
+use crate::service::settings::copy_path;
 use crate::service::state::{Running, Work};
 use crate::system::random;
 use crate::worker::Task;
 use crate::worker::backup::{Backup, BackupResult, BackupVolume};
-
-/// Backups of the same volumes that start together, and share one capture. No job joins later, so
-/// none gets a capture from before its start. Dropping it deletes the spool.
-#[derive(Debug)]
-pub struct Round {
-    pub(super) name: String,
-    caches: PathBuf,
-    nodes: Vec<String>,
-}
-
-impl Round {
-    pub fn new(settings: &Settings, sandbox: &Sandbox, nodes: Vec<String>) -> Round {
-        Round {
-            name: format!("round-{:016x}", random()),
-            caches: settings.work_directory(sandbox, CACHE_DIR),
-            nodes,
-        }
-    }
-
-    fn request(&self, capture: &Capture) -> hepto_restic::Round {
-        let peers = capture.volumes.iter().map(|(id, _)| {
-            let others = self.nodes.iter().filter(|node| **node != capture.to);
-            Vec::from_iter(others.map(|node| self.caches.join(format!("{id}.{node}"))))
-        });
-        hepto_restic::Round {
-            directory: self.caches.join(&self.name),
-            peers: peers.collect(),
-        }
-    }
-}
-
-impl Drop for Round {
-    fn drop(&mut self) {
-        // Otherwise housekeeping deletes it.
-        let _ = std::fs::remove_dir_all(self.caches.join(&self.name));
-    }
-}
 
 impl Context<'_> {
     pub(super) fn back_up(
