@@ -123,13 +123,9 @@ impl JobQueue {
         captures.retain(|_| state.sandbox.is_some());
         let seeds = state.seeds.split_off(&mut captures);
         for (capture, time) in &mut captures {
-            let facts = &state.node.facts.volumes;
-            let mut sent =
-                (capture.volumes.iter()).filter_map(|(id, _)| facts.get(id)?.sent.get(&capture.to));
-            if sent.any(|snapshot| snapshot.epoch == 1 && snapshot.size == 0) {
-                *time = state.schedule.interval_while_empty(capture, *time);
-            }
-            *time = state.schedule.due(capture, *time);
+            *time = state
+                .schedule
+                .due(capture, state.backup_interval(capture, *time));
         }
         let captures = (captures.into_iter()).map(|(next, time)| (Work::Scheduled(next), time));
         let seeds = (seeds.into_iter()).map(|(next, time)| (Work::Seed(next), time));

@@ -411,6 +411,18 @@ impl State {
         table.extend(self.evicting.iter().map(|copy| (copy.clone(), Rule::Evict)));
         table
     }
+
+    /// Returns a capture's interval, which is shorter while a new volume's last backup is empty.
+    pub fn backup_interval(&self, capture: &Capture, configured: Duration) -> Duration {
+        let facts = &self.node.facts.volumes;
+        let mut sent =
+            (capture.volumes.iter()).filter_map(|(id, _)| facts.get(id)?.sent.get(&capture.to));
+        if sent.any(|snapshot| snapshot.epoch == 1 && snapshot.size == 0) {
+            self.schedule.interval_while_empty(capture, configured)
+        } else {
+            configured
+        }
+    }
 }
 
 fn is_resource_exhausted(error: &io::Error) -> bool {

@@ -104,7 +104,8 @@ fn moved_name_stays_linked_to_one_in_an_unchanged_directory() {
 
 #[test]
 fn baseline_survives_an_interruption_but_no_reboot_or_clock_step_after_it() {
-    let cases: [(fn(&mut serde_json::Value), u64); 3] = [
+    type Edit = fn(&mut serde_json::Value);
+    let cases: [(Edit, u64); 3] = [
         (|_| {}, 1),
         (|json| json["interrupted"] = "another boot".into(), 6),
         (|json| json["periods"][0][1][0] = i64::MAX.into(), 6),

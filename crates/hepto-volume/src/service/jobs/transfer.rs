@@ -119,6 +119,7 @@ impl Context<'_> {
         let mut captures = state.node.captures();
         state.seeds.split_off(&mut captures);
         let is_triggered = captures.into_iter().any(|(capture, interval)| {
+            let interval = state.backup_interval(&capture, interval);
             (state.schedule).is_triggered(&capture, interval, job.started.boot)
                 && job.work == Work::Scheduled(capture)
         });

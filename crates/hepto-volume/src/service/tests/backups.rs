@@ -90,6 +90,35 @@ fn backup_waits_for_its_node_and_the_schedule_survives_a_restart() {
 }
 
 #[test]
+fn repeat_of_an_empty_first_backup_is_restored_by_default() {
+    let mut cluster = Cluster::new();
+    fs::write(cluster.data("sleepy").join("file"), "").unwrap();
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+    assert_eq!(first_backup(&mut cluster).size, 0);
+    wait_until("the session ends", || {
+        happy.shared.state().sessions.is_empty()
+    });
+    fs::write(cluster.data("sleepy").join("file"), "data").unwrap();
+    let (capture, _) = sleepy.shared.state().node.captures().remove(0);
+    let mut job = Running {
+        work: Work::Scheduled(capture),
+        cancel: Default::default(),
+        started: crate::system::now(),
+        round: None,
+    };
+    job.started.boot += Duration::from_secs(180);
+    sleepy.shared.state().running.push(job.clone());
+    let result = jobs::run(&sleepy.shared, &job);
+    (sleepy.shared.state().running).retain(|other| other.work != job.work);
+    let Ok(jobs::Output::Backup(output)) = result else {
+        panic!("the backup failed");
+    };
+    assert_eq!(output.snapshots[0].size, 4);
+    assert!(!output.snapshots[0].is_triggered());
+    [happy, sleepy].into_iter().for_each(stop);
+}
+
+#[test]
 fn move_carries_the_last_write_and_deletes_the_old_copy() {
     let mut cluster = Cluster::new();
     let nodes = ALL.map(|node| cluster.start(node));
