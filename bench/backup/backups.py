@@ -6,7 +6,7 @@ from pathlib import Path
 
 from backup_tools import SETTLE_SECONDS, Tools, size
 from host import evict
-from report import MB, Report
+from results import MB, Report
 from workloads import Database
 
 TRANSACTIONS = 90

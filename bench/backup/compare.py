@@ -14,8 +14,8 @@ import million
 from backup_tools import Restic, Tools, running_watcher, size
 from backups import measure_database, measure_first
 from host import enter_mount_namespace, ext4, temporary_cgroup
-from report import MB, Report
 from restores import check_stock_restore, measured_restore
+from results import MB, Report
 from stalls import measure_stalls
 from workloads import FILES, VIDEOS, Previews, create_files, create_sqlite, create_videos, running_postgres
 

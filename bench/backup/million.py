@@ -4,7 +4,7 @@ import time
 from pathlib import Path
 
 from backup_tools import SETTLE_SECONDS, Restic, Tools, Usage
-from report import MB, Report
+from results import MB, Report
 from workloads import Previews
 
 MAX_WORKER_MB = 200

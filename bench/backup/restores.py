@@ -9,7 +9,7 @@ from pathlib import Path
 from backup_tools import Restic, Tools, Usage
 from host import evict, ext4, sync
 from million import MAX_WORKER_MB
-from report import MB, Report
+from results import MB, Report
 
 TABLE = "data | seconds | restic | restic without the sync | CPU s | restic | peak RSS, MB | restic"
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from backup_tools import Tools
 from host import evict, evict_metadata, in_cgroup, remount, thaw
 from million import MAX_WORKER_MB
-from report import MB, Report
+from results import MB, Report
 from workloads import Database, Previews, running_postgres
 
 TRANSACTION_INTERVAL_SECONDS = 0.02
