@@ -12,6 +12,8 @@ use crate::repository::unlock;
 use crate::*;
 
 const SETTLE_TIME: Duration = Duration::from_millis(50);
+/// The number of walks depends on timing. The writes must not, so that a seed reproduces.
+const REQUESTS_PER_CAPTURE: usize = 4;
 
 /// Lets the writer work during the walks that precede the freeze.
 struct Tracked<'a> {
@@ -26,7 +28,15 @@ struct Tracked<'a> {
 }
 
 impl Tracked<'_> {
+    fn request_writes(&mut self) {
+        if self.is_writing && self.pending_requests < REQUESTS_PER_CAPTURE {
+            self.pod.send("8");
+            self.pending_requests += 1;
+        }
+    }
+
     fn stop_writer(&mut self) {
+        (0..REQUESTS_PER_CAPTURE).for_each(|_| self.request_writes());
         self.is_writing = false;
         (0..std::mem::take(&mut self.pending_requests)).for_each(|_| self.pod.wait());
     }
@@ -42,10 +52,7 @@ impl Freeze for Tracked<'_> {
         let changes = self.client.changes(&self.pod.cgroups, volumes, send);
         // A busy io_uring may be a reason for one.
         self.full_listings += usize::from(changes[0].inodes.is_none() && !self.is_writing);
-        if self.is_writing {
-            self.pod.send("8");
-            self.pending_requests += 1;
-        }
+        self.request_writes();
         changes
     }
 

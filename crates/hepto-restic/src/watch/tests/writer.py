@@ -26,7 +26,7 @@ AIO_CALLS = {"x86_64": (206, 207, 209, 208), "aarch64": (0, 1, 2, 4)}
 IO_SETUP, IO_DESTROY, IO_SUBMIT, IO_GETEVENTS = AIO_CALLS[os.uname().machine]
 URING_SETUP, URING_ENTER, URING_REGISTER = 425, 426, 427
 # A random operation may not suit its arguments or the file system.
-EXPECTED = (errno.EINVAL, errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EOPNOTSUPP)
+EXPECTED = (errno.EEXIST, errno.EINVAL, errno.EISDIR, errno.ENOTDIR, errno.ENOTEMPTY, errno.EOPNOTSUPP)
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
