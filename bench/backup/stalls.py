@@ -7,8 +7,8 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 from backup_tools import Tools
@@ -21,7 +21,7 @@ TRANSACTION_INTERVAL_SECONDS = 0.02
 MAX_STALL_SECONDS = 0.5
 MAX_STALL_RATIO = 2
 # The number of backups for each state of the cache. A remount ends the watch, as a reboot does.
-BACKUPS = {"remounted": 1, "warm": 5, "cold": 3}
+BACKUPS = {"remounted": 3, "warm": 5, "cold": 3}
 TABLE = "files | cache | backups | median stall, s | maximum | median freeze, s | backup, s | read, MB | peak RSS, MB"
 
 
@@ -65,22 +65,31 @@ def running_probe(pod: Path) -> Iterator[Callable[[], float]]:
         yield take_stall
 
 
-def measure_series(
-    tools: Tools, report: Report, files: Previews, database: Path, cache: str, take_stall: Callable[[], float]
-) -> float:
+def running_pods(tools: Tools, disk: Path, database: Path, cache: str) -> Generator[Callable[[], float], None, None]:
+    """Yields the probe of a running pod once for each backup."""
+    starts = BACKUPS[cache] if cache == "remounted" else 1
+    for _ in range(starts):
+        if cache == "remounted":
+            remount(disk)
+        with running_postgres(database, tools.pod) as postgres, running_probe(tools.pod) as probe, busy(postgres, tools.pod):
+            yield from [probe] * (BACKUPS[cache] // starts)
+
+
+def measure_series(tools: Tools, report: Report, files: Previews, disk: Path, database: Path, cache: str) -> float:
     """Returns the median stall."""
     directories = [database, files.directory]
     stalls, backups = [], []
-    for _ in range(BACKUPS[cache]):
-        files.change_ten()
-        if cache == "cold":
-            for directory in (*tools.state.glob("store-*"), database):
-                evict(directory)
-            evict_metadata(database)
-        take_stall()
-        backups.append(tools.capture(directories, stores=2))
-        stalls.append(take_stall())
-        tools.commit(directories, backups[-1])
+    with closing(running_pods(tools, disk, database, cache)) as probes:
+        for take_stall in probes:
+            files.change_ten()
+            if cache == "cold":
+                for directory in (*tools.state.glob("store-*"), database):
+                    evict(directory)
+                evict_metadata(database)
+            take_stall()
+            backups.append(tools.capture(directories, stores=2))
+            stalls.append(take_stall())
+            tools.commit(directories, backups[-1])
     freezes = [[json.loads(usage.output)["frozen_for"] for usage in backup] for backup in backups]
     peak = max(usage.peak_rss_bytes for backup in backups for usage in backup) // MB
     report.row(
@@ -104,10 +113,8 @@ def measure_stalls(tools: Tools, report: Report, disk: Path, database: Path, few
     medians = {}
     start, cpu_before = time.monotonic(), tools.watcher.cpu_seconds()
     for files in (few, many):
-        remount(disk)
-        with running_postgres(database, tools.pod) as postgres, running_probe(tools.pod) as probe, busy(postgres, tools.pod):
-            for cache in BACKUPS:
-                medians[files, cache] = measure_series(tools, report, files, database, cache, probe)
+        for cache in BACKUPS:
+            medians[files, cache] = measure_series(tools, report, files, disk, database, cache)
     for cache in BACKUPS:
         report.require(f"The median stall, {cache},", medians[many, cache], MAX_STALL_RATIO * medians[few, cache])
     share = (tools.watcher.cpu_seconds() - cpu_before) / (time.monotonic() - start)
