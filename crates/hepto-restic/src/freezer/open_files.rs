@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 use std::fs;
 use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
 
 use rustix::fs::{AtFlags, CWD, FileType, StatxFlags, statx};
 use rustix::io::Errno;
@@ -10,10 +12,13 @@ use rustix::io::Errno;
 use super::{mappings, procfs};
 use crate::error::{Error, Result};
 
+const MAX_RING_READS: u32 = 50;
+const RING_RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Adds the regular files that a process has open or mapped shared, on any file system.
-/// Returns false if it may hold more as the registered files of an io_uring.
-pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>) -> Result<bool> {
-    let (pid, mut is_complete) = (procfs::live_thread(pid)?, true);
+/// Clears `is_complete` if it may hold more as the registered files of an io_uring. Once that is false, no ring is inspected.
+pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bool) -> Result<()> {
+    let pid = procfs::live_thread(pid)?;
     for descriptor in procfs::numbers(&format!("/proc/{pid}/fd"))? {
         let path = format!("/proc/{pid}/fd/{descriptor}");
         // DONT_SYNC never waits for an NFS server, or for a FUSE daemon that may be frozen.
@@ -25,9 +30,8 @@ pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>) -> Result<bool> {
         };
         let is_ring = |target| target == Path::new("anon_inode:[io_uring]");
         if stat.stx_size == 0 && fs::read_link(&path).is_ok_and(is_ring) {
-            // The kernel omits this line while the ring is locked.
-            let info = procfs::read(pid, &format!("fdinfo/{descriptor}"))?;
-            is_complete &= info.is_empty() || info.contains("UserFiles:\t0\n");
+            let read_info = || procfs::read(pid, &format!("fdinfo/{descriptor}"));
+            *is_complete = *is_complete && has_no_registered_files(read_info)?;
         } else if FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile {
             inodes.insert(stat.stx_ino);
         }
@@ -35,10 +39,42 @@ pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>) -> Result<bool> {
     // These come second, because a mapping outlives its descriptor. One that is read-only may have been writable.
     let maps = procfs::read(pid, "maps")?;
     inodes.extend(maps.lines().filter_map(mappings::shared_inode));
-    Ok(is_complete)
+    Ok(())
+}
+
+/// The kernel omits the count while the ring is locked: by a submission, a completion or another reader.
+fn has_no_registered_files(mut read_info: impl FnMut() -> Result<String>) -> Result<bool> {
+    for _ in 0..MAX_RING_READS {
+        let info = read_info()?;
+        if info.is_empty() || info.contains("UserFiles:") {
+            return Ok(info.is_empty() || info.contains("UserFiles:\t0\n"));
+        }
+        sleep(RING_RETRY_INTERVAL);
+    }
+    Ok(false)
 }
 
 /// Returns all processes of this PID namespace.
 pub fn all_pids() -> Result<Vec<u32>> {
     procfs::numbers("/proc")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locked_ring_is_read_again() {
+        const LOCKED: &str = "pos:\t0\n";
+        for (later, expected) in [
+            ("UserFiles:\t0\n", true),
+            ("UserFiles:\t1\n", false),
+            ("", true),
+            (LOCKED, false),
+        ] {
+            let mut info = LOCKED;
+            let read_info = || Ok(std::mem::replace(&mut info, later).to_owned());
+            assert_eq!(has_no_registered_files(read_info).unwrap(), expected);
+        }
+    }
 }

@@ -65,13 +65,13 @@ impl ChangeClient {
         if !std::mem::replace(&mut self.has_host_files, true) {
             // The host's processes may write to a volume too, but must not prolong a freeze or force a full listing.
             for pid in all_pids()? {
-                let _ = add_open_inodes(pid, &mut self.open);
+                let _ = add_open_inodes(pid, &mut self.open, &mut false);
             }
         }
         let mut is_complete = true;
         for pod in pods {
             for pid in pod.pids()? {
-                is_complete &= add_open_inodes(pid, &mut self.open)?;
+                add_open_inodes(pid, &mut self.open, &mut is_complete)?;
             }
         }
         Ok(is_complete)
