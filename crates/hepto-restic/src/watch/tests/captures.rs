@@ -21,6 +21,7 @@ struct Tracked<'a> {
     watcher: &'a Watcher,
     client: ChangeClient,
     is_writing: bool,
+    sent_requests: usize,
     pending_requests: usize,
     full_listings: usize,
     /// Fails the capture after its last walk.
@@ -29,8 +30,9 @@ struct Tracked<'a> {
 
 impl Tracked<'_> {
     fn request_writes(&mut self) {
-        if self.is_writing && self.pending_requests < REQUESTS_PER_CAPTURE {
+        if self.is_writing && self.sent_requests < REQUESTS_PER_CAPTURE {
             self.pod.send("8");
+            self.sent_requests += 1;
             self.pending_requests += 1;
         }
     }
@@ -38,12 +40,18 @@ impl Tracked<'_> {
     fn stop_writer(&mut self) {
         (0..REQUESTS_PER_CAPTURE).for_each(|_| self.request_writes());
         self.is_writing = false;
+        self.wait_for_writes();
+    }
+
+    fn wait_for_writes(&mut self) {
         (0..std::mem::take(&mut self.pending_requests)).for_each(|_| self.pod.wait());
     }
 }
 
 impl Freeze for Tracked<'_> {
     fn mapped_inodes(&mut self) -> Result<HashSet<u64>> {
+        // A capture assumes that no write takes longer than the settle time, which is short here.
+        self.wait_for_writes();
         mapped_inodes(&self.pod.cgroups)
     }
 
@@ -111,6 +119,7 @@ fn compare_methods(mount: &str) {
             watcher: &watcher,
             client: pod_client(),
             is_writing: round % 3 == 0,
+            sent_requests: 0,
             pending_requests: 0,
             full_listings: 0,
             fails: round % 7 == 6,
