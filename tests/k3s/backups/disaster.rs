@@ -64,6 +64,12 @@ fn restored_master_and_stock_restic_find_the_backups() {
         fs::copy(&cluster.key, directory.join("operator.key")).unwrap();
         cluster.create_namespace("kube-system", &json!({}));
         create_master_snapshot(cluster.master());
+        // A pull is incomplete while a claim lacks its first backup.
+        for name in ["blog/found", "wiki/found"] {
+            cluster.wait_for_volume(name, "has a backup", |volume| {
+                volume["backups"][0]["snapshot"].is_string()
+            });
+        }
         pull(&cluster, &directory.join("offline")).assert(0, &[": complete"]);
         assert!(cluster.run("list")["last_pull_age_s"].is_u64());
         cluster.stop();

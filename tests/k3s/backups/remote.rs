@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use hepto_tests::{Laptop, Node, Outcome, assert_contains, assert_lacks, isolated_for, until};
+use hepto_tests::{
+    Laptop, Node, Outcome, assert_contains, assert_lacks, isolated_for, shell, until,
+};
 use serde_json::json;
 
 use super::TEST_TIMEOUT;
@@ -151,6 +153,10 @@ fn check_removal_on_a_full_disk(cluster: &Cluster, alice: &Laptop) {
 
     let follower = alice.spawn("exec hepto-node logs mars --follow >/dev/null");
     until(TIMEOUT, "the command starts", is_following);
+    // Other writers free blocks at any time, but a mount point can never be replaced.
+    let list = node_path(master, "administrators.json");
+    let host = master.home().space();
+    shell(host, &format!("mount --no-mtab --bind {list:?} {list:?}"));
     let disk = FullDisk::new(master);
     master
         .run(&["admin", "remove", "alice"])
@@ -162,7 +168,8 @@ fn check_removal_on_a_full_disk(cluster: &Cluster, alice: &Laptop) {
         .run(&["admin", "remove", "alice"])
         .assert(1, &["E-ADMIN-QUORUM"]);
     drop(disk);
+    shell(host, &format!("umount --no-mtab --lazy {list:?}"));
     master.wait_for_no_problem("E-ADMIN-STORE", TIMEOUT);
-    let stored = fs::read_to_string(node_path(master, "administrators.json"));
+    let stored = fs::read_to_string(list);
     assert_contains(stored.expect("the list"), &["removal", "vault"]);
 }
