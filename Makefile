@@ -208,15 +208,14 @@ bench-bufferbloat: toolchain ## Measure the delay that a busy node adds to a slo
 	@python3 bench/bufferbloat.py
 
 # RESTIC=/path/to/restic selects another version; FILES=100000 shortens it.
-bench-backup: ## Benchmark volume backups against restic (root; 20 GB of disk)
+bench-backup: static ## Benchmark volume backups against restic (root; 20 GB of disk)
 	@scripts/toolchain.sh restic:restic sqlite3:sqlite3 pg_ctlcluster:postgresql time:time >/dev/null
 	target=$$(scripts/toolchain.sh) && \
 		$(CARGO) build --release --locked --target "$$target" --package hepto-restic --features bench --bin backup-driver && \
 		python3 bench/backup/compare.py "target/$$target/release/backup-driver"
 	@scripts/toolchain.sh mkfs.xfs:xfsprogs >/dev/null
 	$(CARGO) build --workspace --bins --test k3s --locked
-	for size in 1 10; do HEPTO_STANDBY_GB=$$size HEPTO_STANDBY_RESULT=$(CURDIR)/target/standby.txt \
-		$(CARGO) test --quiet --workspace --locked --test k3s -- --ignored failover_downtime && cat target/standby.txt || exit; done
+	python3 bench/backup/failover.py target/hepto-node
 
 processors: toolchain ## Measure the cost per packet on old PCs and ARM, against a native build
 	@scripts/toolchain.sh qemu-aarch64-static:qemu-user-static >/dev/null

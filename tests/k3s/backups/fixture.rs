@@ -41,7 +41,8 @@ impl Cluster {
 
     /// Creates nodes with adjusted settings, without starting them.
     pub fn create(names: &[&str], settings: impl Fn(NodeSpec) -> NodeSpec) -> Cluster {
-        let lab = Lab::new(PROGRAM);
+        // `make bench-backup` selects the release build.
+        let lab = Lab::new(std::env::var("HEPTO_NODE").as_deref().unwrap_or(PROGRAM));
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         let node = |(number, name): (u8, &&str)| {
             let spec = lab.spec(number, name).with_master(names[0]);

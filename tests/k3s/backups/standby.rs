@@ -143,10 +143,8 @@ fn failover_downtime_with_a_standby_copy() {
             fs::read(file(0)).unwrap()
         );
         let downtime = measure_failover(&mut cluster);
-        let result =
-            format!("standby copy of {files} files of 1 MB: failover downtime {downtime:.1?}\n");
         if let Some(path) = std::env::var_os("HEPTO_STANDBY_RESULT") {
-            fs::write(path, result).unwrap();
+            fs::write(path, downtime.as_secs_f64().to_string()).unwrap();
         }
         cluster.restart("venus");
         cluster.stop();
