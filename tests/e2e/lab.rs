@@ -3,9 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use hepto_lab::LAN;
 use hepto_tests::{
     Capture, Echo, Filter, Home, Inventory, SlowDisks, SlowLink, TIMEOUT, assert_contains,
-    assert_lacks, echo, enter, isolated, until, within,
+    assert_lacks, echo, enter, isolated, shell, until, within,
 };
 
 use crate::timing::record_time;
@@ -58,6 +59,26 @@ fn filter_drops_packets_only_while_active() {
         until(TIMEOUT, "a ping is lost", || !can_ping(&homes[0], 3));
         drop(filter);
         until(TIMEOUT, "the loss stops", || can_ping(&homes[0], 3));
+    });
+}
+
+#[test]
+fn bridge_learns_no_address_from_an_offline_home() {
+    isolated(|| {
+        let lab = new_lab();
+        let homes = [lab.home(1), lab.home(2)];
+        let offline = Filter::offline(&lab.internet, &homes[0]);
+        let mac = "02:00:00:00:47:11";
+        shell(
+            homes[0].space(),
+            &format!("ip link set {LAN} address {mac}"),
+        );
+        let learned = || shell(lab.internet.space(), "bridge fdb show");
+        assert!(!can_ping(&homes[0], 2));
+        assert_lacks(learned(), &[mac]);
+        drop(offline);
+        until(TIMEOUT, "the home is online", || can_ping(&homes[0], 2));
+        assert_contains(learned(), &[mac]);
     });
 }
 

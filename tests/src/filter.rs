@@ -52,8 +52,11 @@ impl<'a> Filter<'a> {
     /// this leaves a [`SlowLink`](crate::SlowLink) in place.
     pub fn offline(internet: &'a Internet, home: &Home) -> Filter<'a> {
         let link = home.bridge_port();
-        let rules = format!("iifname \"{link}\" drop\n oifname \"{link}\" drop");
-        Filter::new(internet, &format!("{link}_offline"), &rules)
+        // The bridge learns source addresses before the forward hook, and a node that is restored
+        // in another home has the same MAC address.
+        let chains = chain("prerouting", &format!("iifname \"{link}\" drop"))
+            + &chain("forward", &format!("oifname \"{link}\" drop"));
+        Filter::with_chains(internet, &format!("{link}_offline"), &chains)
     }
 
     /// Limits a home's upload rate to `kilobytes` per second.
@@ -68,14 +71,13 @@ impl<'a> Filter<'a> {
     }
 
     fn new(internet: &'a Internet, name: &str, rules: &str) -> Filter<'a> {
+        Filter::with_chains(internet, name, &chain("forward", rules))
+    }
+
+    fn with_chains(internet: &'a Internet, name: &str, chains: &str) -> Filter<'a> {
         let space = internet.space();
         let table = format!("lab_{name}");
-        nft(
-            space,
-            &format!(
-                "table bridge {table} {{\n chain forward {{\n type filter hook forward priority 0;\n {rules}\n }}\n}}\n"
-            ),
-        );
+        nft(space, &format!("table bridge {table} {{\n{chains}}}\n"));
         Filter { space, table }
     }
 }
@@ -84,6 +86,10 @@ impl Drop for Filter<'_> {
     fn drop(&mut self) {
         nft(self.space, &format!("delete table bridge {}\n", self.table));
     }
+}
+
+fn chain(hook: &str, rules: &str) -> String {
+    format!("chain {hook} {{\n type filter hook {hook} priority 0;\n {rules}\n }}\n")
 }
 
 /// Runs an nftables script in a namespace.
