@@ -9,7 +9,7 @@ use std::process::Command;
 use hepto_lab::{Home, LAN};
 use hepto_tests::{
     Filter, Machine, Node, Outcome, Transactions, assert_contains, isolated_for, serve_dns, shell,
-    until, within,
+    until, wait_for_mesh, within,
 };
 use serde_json::json;
 
@@ -79,6 +79,13 @@ impl Site {
         });
         child.kill().expect("the child process exists");
         child.wait().expect("the child process exists");
+        // A master that it has spawned survives, and the next run finds it only once it responds.
+        let mut pgrep = Command::new("pgrep");
+        let directory = self.master.config.parent().expect("a directory");
+        pgrep.arg("-f").arg(directory);
+        until(OPERATION_TIMEOUT, "no master is starting", || {
+            Outcome::of(&mut pgrep).code == 1 || self.master.status().is_ok()
+        });
     }
 
     fn shell(&self, script: &str) {
@@ -113,14 +120,22 @@ fn agent_takes_over_despite_kills_and_the_old_master_stops() {
         let stale_store = fs::read(&peer_store).unwrap();
         let preflight = format!("ip -n hepto-{}.mars.preflight address", cluster.lab.cluster);
         site.kill_when(key, "preflight holds the address", || {
+            // On a busy machine, preflight can pass between two polls.
             shell(venus.home().space(), &format!("{preflight} || true")).contains("192.168.77.")
+                || agent_config().contains("pids = 2000")
         });
         site.kill_when(key, "the limits are divided", || {
             agent_config().contains("pids = 2000")
         });
+        // The reload that it has requested would close the connections of the next run.
+        within(OPERATION_TIMEOUT, "no reload is pending", || {
+            venus.run(&["reload"]).into_result()
+        });
+        wait_for_mesh(&cluster.nodes[1..]);
         site.kill_when(key, "the snapshot is restored", || {
             node_path(&site.master, "identity").exists()
         });
+        wait_for_mesh(&cluster.nodes[1..]);
         site.kill_when(key, "the failover has started", || {
             let volumes = site.master.run(&["volume", "list", "--json"]).stdout;
             volumes.contains("\"step\"")
@@ -195,6 +210,7 @@ fn refusals_change_nothing_and_a_new_machine_takes_over() {
         let mut cluster = Cluster::start();
         cluster.lab.serve_dns_roots();
         let key = &cluster.key.clone();
+        wait_for_mesh(&cluster.nodes);
         let agent = Site::new(&cluster, "agent", cluster.node("venus").home());
         agent.assert_no_change(key, &["--dry-run"], 1, &["E-TAKEOVER-SNAPSHOT"]);
         create_application(&cluster, "shop");
