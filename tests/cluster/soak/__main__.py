@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from itertools import islice
 from pathlib import Path
 
@@ -40,6 +41,8 @@ def enter_lab() -> Lab:
 
 
 def stop(lab: Lab) -> None:
+    while (lab.settings.output / "keep").exists():
+        time.sleep(1)
     for master in [node for node in lab.nodes() if node.is_master()][:1]:
         scripts = [f"hepto-node {words}" if words.startswith("kubectl") else master.command(words) for words in DIAGNOSTICS]
         texts = [f"# {script}\n{master.machine.try_run(script, timeout=30).text}" for script in scripts]

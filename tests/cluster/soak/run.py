@@ -17,9 +17,10 @@ from .processes import require, retry
 from .safety import STORES
 from .visitor import Repository, Visitor
 
-WRITE_INTERVAL = 5
+# A push is costly: its hook starts another Gitea process.
+WRITE_INTERVALS = {"git": 15, "database": 5}
 # After this many writes to each store, the site counts as up.
-STABLE_WRITES = 5
+STABLE_WRITES = 3
 # Long enough for the checker to judge a status that stays bad.
 STATUS_TIMEOUT = RECOVERY_TIMEOUT + STATUS_LAG + 45
 
@@ -38,7 +39,7 @@ class Run:
         settings = self.lab.settings
         self.recorder.record("start", format=FORMAT, seed=settings.seed, masters=settings.masters, failover=settings.failover)
         self.administrator.listen()
-        threads = [self._repeat(visitor.visit, WRITE_INTERVAL) for visitor in self.visitors]
+        threads = [self._repeat(visitor.visit, WRITE_INTERVALS[visitor.store]) for visitor in self.visitors]
         threads.append(self._repeat(self.observers.sample_writers, 1))
         threads.append(self._repeat(self.observers.sample_status, 10))
         threads.append(self._repeat(self.observers.sample_resources, 20))

@@ -4,10 +4,9 @@ import json
 import time
 
 from .history import Recorder, to_ranges
-from .lab import SITE, Lab
+from .lab import NAMESPACE, SITE, Lab
 from .processes import StepError, retry
 
-URL = f"https://tester:test-password@{SITE}"
 REQUEST_TIMEOUT = 20
 READ_INTERVAL = 60
 GIT = "git -c user.name=tester -c user.email=tester@example.org -c gc.auto=0"
@@ -17,18 +16,26 @@ class Repository:
     """A new repository on the site, with one issue."""
 
     def __init__(self, lab: Lab) -> None:
-        self.visitor, self.name = lab.visitor, ""
+        self.visitor, self.name, self.url = lab.visitor, "", ""
         retry(self._create)
+        # These hooks only protect branches, and each would start Gitea once more for every push.
+        hooks = f"/data/git/gitea-repositories/tester/{self.name}.git/hooks"
+        retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} exec deployment/gitea -- rm -f {hooks}/pre-receive {hooks}/update"))
 
     def _create(self) -> None:
         self.name = f"soak-{int(time.time())}"
-        self._api("user/repos", {"name": self.name, "auto_init": True, "default_branch": "main"}, timeout=120)
+        self.url = f"https://tester:test-password@{SITE}"
+        # Gitea would hash a password for each request.
+        token = json.loads(self._api("users/tester/tokens", {"name": self.name, "scopes": ["all"]}, timeout=120))["sha1"]
+        self.url = f"https://tester:{token}@{SITE}"
+        self._api("user/repos", {"name": self.name, "default_branch": "main"}, timeout=120)
         self._api(f"repos/tester/{self.name}/issues", {"title": "Numbers"}, timeout=120)
-        self.visitor.run(f"{GIT} clone -q {URL}/tester/{self.name}.git", timeout=120)
+        self.visitor.run(f"git init -qb main {self.name}; git -C {self.name} remote add origin {self.url}/tester/{self.name}.git")
+        self._in_clone(f"{GIT} commit -qm start --allow-empty; git push -q origin main", timeout=120)
 
     def _api(self, path: str, body: object = None, timeout: int = REQUEST_TIMEOUT) -> str:
         options = "-H 'Content-Type: application/json' --data @-" if body else ""
-        return self.visitor.run(f"curl -qfsS4 --connect-timeout 10 {options} {URL}/api/v1/{path}", json.dumps(body), timeout)
+        return self.visitor.run(f"curl -qfsS4 --connect-timeout 10 {options} {self.url}/api/v1/{path}", json.dumps(body), timeout)
 
     def _in_clone(self, script: str, timeout: int = REQUEST_TIMEOUT) -> str:
         # A timeout kills Git, which then leaves its locks.
@@ -52,7 +59,7 @@ class Repository:
 
     def verify(self) -> None:
         """Downloads and checks every object."""
-        self.visitor.run(f"rm -rf copy; git clone -q --bare {URL}/tester/{self.name}.git copy; git -C copy fsck", timeout=300)
+        self.visitor.run(f"rm -rf copy; git clone -q --bare {self.url}/tester/{self.name}.git copy; git -C copy fsck", timeout=300)
 
 
 class Visitor:
