@@ -152,6 +152,21 @@ pub fn now() -> Timestamp {
     clock().time(local())
 }
 
+/// Returns the last reading of the majority's time, for a worker process.
+pub(crate) fn agreed() -> Option<Now> {
+    clock().agreed
+}
+
+/// Converts a recent reading of the system clock into the cluster time.
+pub(crate) fn to_cluster_time(time: Timestamp, agreed: Option<Now>, local: Now) -> Timestamp {
+    let now = Clock {
+        agreed,
+        ..Clock::default()
+    }
+    .time(local);
+    Timestamp(now.0.saturating_sub(time.until(local.wall)))
+}
+
 /// On a master: records a node's own time, from the response to a poll that was sent at `sent`.
 pub(crate) fn record(node: &str, time: Timestamp, sent: Duration) {
     let local = local();
@@ -209,6 +224,10 @@ mod tests {
             let mut node = Clock::default();
             node.follow(master.master_time(local), at(100, wrong));
             assert_eq!(node.time(at(110, wrong + 10)).0, RIGHT + 15);
+            for (own, expected) in [(wrong, RIGHT + 5), (RIGHT, RIGHT)] {
+                let captured = to_cluster_time(Timestamp(own), node.agreed, at(700, own + 600));
+                assert_eq!(captured.0, expected);
+            }
             assert_eq!(node.problems("pluto", at(110, wrong + 10)).len(), 1);
             assert_eq!(node.problems("pluto", at(110, RIGHT + 17)), []);
         }

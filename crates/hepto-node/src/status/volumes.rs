@@ -102,7 +102,7 @@ pub struct BackupStatus {
     pub snapshot: Option<String>,
     /// The time of arrival by the backup node's clock, in RFC 3339 format.
     pub time: Option<String>,
-    /// Its age in seconds.
+    /// The seconds since its data was captured.
     pub age_s: Option<u64>,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: Option<bool>,

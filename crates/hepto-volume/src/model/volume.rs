@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 pub type Epoch = u64;
 
 /// The current time on one machine.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Now {
     /// `CLOCK_BOOTTIME`. Leases and timeouts use only this.
     pub boot: Duration,
@@ -171,7 +171,7 @@ pub struct Snapshot {
     pub capture: String,
     /// Arrival, in cluster time. In one node's list it never contradicts the order of arrival.
     pub time: Timestamp,
-    /// When the data was captured, by the primary's clock. Older releases do not report it.
+    /// When the data was captured, according to the primary. Older releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub captured: Option<Timestamp>,
     /// The epoch in which the data was written.

@@ -33,14 +33,42 @@ struct Entry {
     /// The age of that capture at a boot time.
     #[serde(skip)]
     age: Option<(Duration, Duration)>,
-    /// The failures since then, and the boot time of the last one.
     #[serde(skip)]
-    failures: (u32, Duration),
+    retry: Retry,
     #[serde(default)]
     successes: u8,
     /// Unlike the fields above, it outlasts a change of the volumes or their epochs.
     #[serde(default)]
     period: Option<Period>,
+}
+
+/// The backoff of a backup or a seed.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Retry {
+    /// The failures in a row.
+    pub failures: u32,
+    /// The boot time at which the last attempt ended.
+    ended: Duration,
+}
+
+impl Retry {
+    pub fn new(failures: u32, ended: Duration) -> Retry {
+        Retry { failures, ended }
+    }
+
+    /// Records a failure, and returns how many there were in a row.
+    pub fn failed(&mut self, boot: Duration) -> u32 {
+        *self = Retry::new(self.failures.saturating_add(1), boot);
+        self.failures
+    }
+
+    /// Returns the earliest boot time for the next attempt.
+    pub fn due(self, max_delay: Duration) -> Duration {
+        match self.failures {
+            0 => self.ended,
+            count => self.ended + RETRY_BACKOFF.delay(count - 1).min(max_delay),
+        }
+    }
 }
 
 /// The interval in which backups are triggered.
@@ -155,16 +183,12 @@ impl Schedule {
             return Duration::ZERO;
         };
         let regular = entry.age.map(|(age, at)| at + interval.saturating_sub(age));
-        let retry = match entry.failures {
-            (0, at) => at,
-            (count, at) => at + RETRY_BACKOFF.delay(count - 1).min(interval),
-        };
-        regular.unwrap_or_default().max(retry)
+        regular.unwrap_or_default().max(entry.retry.due(interval))
     }
 
     /// Returns whether the last attempt at a capture has succeeded.
     pub fn is_steady(&self, capture: &Capture) -> bool {
-        let is_steady = |entry: &Entry| entry.age.is_some() && entry.failures.0 == 0;
+        let is_steady = |entry: &Entry| entry.age.is_some() && entry.retry.failures == 0;
         (self.0.iter()).any(|entry| entry.is_for(capture) && is_steady(entry))
     }
 
@@ -201,24 +225,22 @@ impl Schedule {
         entry.succeeded = Some(wall);
         entry.successes = entry.successes.saturating_add(1);
         entry.age = Some((Duration::ZERO, last_round));
-        entry.failures = (0, Duration::ZERO);
+        entry.retry = Retry::default();
     }
 
     /// Records a failure, and returns how many there were in a row.
     pub fn failed(&mut self, capture: &Capture, now: Now) -> u32 {
-        let entry = self.entry(capture);
-        entry.failures = (entry.failures.0.saturating_add(1), now.boot);
-        entry.failures.0
+        self.entry(capture).retry.failed(now.boot)
     }
 
     /// Records a failure that a prompt retry would repeat, so the longest delay applies.
     pub fn failed_permanently(&mut self, capture: &Capture, now: Now) {
-        self.entry(capture).failures = (u32::MAX, now.boot);
+        self.entry(capture).retry = Retry::new(u32::MAX, now.boot);
     }
 
     /// Puts a capture behind those that are due now.
     pub fn postpone(&mut self, capture: &Capture, now: Now) {
-        self.entry(capture).failures = (0, now.boot);
+        self.entry(capture).retry = Retry::new(0, now.boot);
     }
 
     /// Forgets the captures of which no volume is in use any more.

@@ -7,7 +7,8 @@
 
 use std::time::Duration;
 
-use crate::core::node::{Capture, RETRY_BACKOFF};
+use super::backup_schedule::Retry;
+use crate::core::node::Capture;
 use crate::model::{FirstBackup, Progress, VolumeId};
 
 /// Buffers distort the rate of a shorter time.
@@ -15,14 +16,15 @@ const MIN_SAMPLE_TIME: Duration = Duration::from_secs(60);
 /// The rate is the average of the last one to two of these periods, with any interruptions.
 const SAMPLE_PERIOD: Duration = Duration::from_secs(3600);
 
+/// Each has its interval, or the boot time at which it is due.
+pub type Captures = Vec<(Capture, Duration)>;
+
 /// The upload of one volume to one node.
 pub struct Seed {
     pub volume: VolumeId,
     pub to: String,
     is_complete: bool,
-    /// The failures since the last slice.
-    failures: u32,
-    due_at: Duration,
+    pub retry: Retry,
     /// The boot time and the bytes done, at the start of the previous and the current period.
     samples: Option<[(Duration, u64); 2]>,
 }
@@ -46,18 +48,7 @@ impl Seed {
 
     /// Puts the seed behind those that are waiting.
     pub fn finish_slice(&mut self, is_last: bool, boot: Duration) {
-        (self.is_complete, self.failures, self.due_at) = (is_last, 0, boot);
-    }
-
-    pub fn is_failing(&self) -> bool {
-        self.failures > 0
-    }
-
-    /// Records a failure, and returns how many there were in a row.
-    pub fn failed(&mut self, boot: Duration) -> u32 {
-        self.due_at = boot + RETRY_BACKOFF.delay(self.failures);
-        self.failures = self.failures.saturating_add(1);
-        self.failures
+        (self.is_complete, self.retry) = (is_last, Retry::new(0, boot));
     }
 }
 
@@ -71,9 +62,7 @@ impl Seeds {
             volume,
             to: to.into(),
             is_complete: false,
-            failures: 0,
-            due_at: Duration::ZERO,
-
+            retry: Retry::default(),
             samples: None,
         });
     }
@@ -82,22 +71,22 @@ impl Seeds {
         (self.0.iter_mut()).find(|seed| seed.volume == volume && seed.to == to)
     }
 
-    /// Takes the volumes with incomplete seeds out of the regular backups. Returns each of them
-    /// with the boot time at which its seed is due.
-    pub fn split_off(&self, captures: &mut Vec<(Capture, Duration)>) -> Vec<(Capture, Duration)> {
+    /// Takes the volumes with incomplete seeds out of the regular backups. Returns those backups,
+    /// and the seeds.
+    pub fn split(&self, mut captures: Captures) -> (Captures, Captures) {
         let mut seeds = Vec::new();
         for seed in self.0.iter().filter(|seed| !seed.is_complete) {
-            for (capture, _) in captures.iter_mut() {
+            for (capture, _) in &mut captures {
                 let position = (capture.volumes.iter()).position(|(id, _)| *id == seed.volume);
                 if let Some(position) = position.filter(|_| capture.to == seed.to) {
                     let mut alone = capture.clone();
                     alone.volumes = vec![capture.volumes.remove(position)];
-                    seeds.push((alone, seed.due_at));
+                    seeds.push((alone, seed.retry.due(Duration::MAX)));
                 }
             }
         }
         captures.retain(|(capture, _)| !capture.volumes.is_empty());
-        seeds
+        (captures, seeds)
     }
 }
 

@@ -8,13 +8,14 @@ use hepto_restic::LiveReason;
 use hepto_rpc::Cancel;
 
 use super::error::Error;
+use super::first_backups::Captures;
 use super::jobs::{self, Output};
 use super::round::Round;
 use super::settings::copy_path;
 use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};
 use crate::core::node::{Capture, Job, Outcome, REPORTED_FAILURES};
-use crate::model::{JobError, Now, Snapshot, SnapshotKind};
+use crate::model::{JobError, Now, Progress, Snapshot, SnapshotKind};
 use crate::system::now;
 use crate::worker::backup::BackupOutput;
 use crate::{clock, fence};
@@ -119,9 +120,11 @@ impl JobQueue {
             .schedule
             .observe(&shared.settings.name, state.node.assignments(), local);
         let mut due: Vec<Work> = state.node.jobs(now).into_iter().map(Work::Job).collect();
-        let mut captures = state.node.captures();
-        captures.retain(|_| state.sandbox.is_some());
-        let seeds = state.seeds.split_off(&mut captures);
+        let (mut captures, seeds) = match state.sandbox {
+            Some(_) => state.captures_and_seeds(),
+            None => Default::default(),
+        };
+        due.retain(|work| !defer_for_seeds(state, work, &seeds));
         for (capture, time) in &mut captures {
             *time = state
                 .schedule
@@ -162,6 +165,29 @@ impl JobQueue {
         let next_capture = later.first().map(|(_, time)| *time);
         next_capture.into_iter().chain(self.next_housekeeping).min()
     }
+}
+
+/// Returns whether a requested backup waits for seeds, whose progress then becomes its own. If it
+/// uploaded their data itself, the namespace would get no other backup for days. It does not wait
+/// for a seed that keeps failing, so that its operation gets the error.
+fn defer_for_seeds(state: &mut State, work: &Work, seeds: &Captures) -> bool {
+    let Work::Job(job @ Job::Backup { capture, .. }) = work else {
+        return false;
+    };
+    let mut sum = Progress::default();
+    for (Capture { to, volumes, .. }, _) in seeds {
+        let id = volumes[0].0;
+        if *to == capture.to
+            && capture.volumes.contains(&volumes[0])
+            && (state.seeds.get(id, to)).is_some_and(|seed| seed.retry.failures < REPORTED_FAILURES)
+            && let Some(progress) = state.facts(id).first_backups.get(to)
+        {
+            sum.done = sum.done.saturating_add(progress.done);
+            sum.total = sum.total.saturating_add(progress.total);
+        }
+    }
+    state.node.record_progress(job, sum);
+    sum.total > 0
 }
 
 /// Whether two backups to different nodes can share a capture.
@@ -290,6 +316,9 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
     }
     let result = result.map_err(JobError::from);
     match &job.work {
+        Work::Job(Job::Backup { capture, .. }) if matches!(result, Ok(Output::NeedsSeeds(_))) => {
+            record_backup(state, capture, job.started, result);
+        }
         Work::Job(core_job) => {
             let outcome = result.as_ref().map(|output| match output {
                 Output::Outcome(outcome) => outcome.clone(),
@@ -346,7 +375,8 @@ fn record_seed(state: &mut State, capture: &Capture, result: Result<Output, JobE
             now().boot,
         );
     };
-    let failures = seed.failed(now().boot);
+    tracing::debug!(application, node, %error, "a large first backup failed");
+    let failures = seed.retry.failed(now().boot);
     if let Some(progress) = state.facts(volume).first_backups.get_mut(node) {
         progress.remaining_s = None;
     }

@@ -4,12 +4,18 @@ use std::path::PathBuf;
 
 use super::settings::Settings;
 use crate::core::node::Capture;
+use crate::model::VolumeId;
 use crate::sandbox::Sandbox;
 use crate::system::random;
 
 /// In the work directory: the engine's caches, named `VOLUME.NODE` or `VOLUME.NODE.COPY`, and the
 /// directories of the rounds.
 pub const CACHE_DIR: &str = "cache";
+
+/// Returns the name of a volume's cache for one backup node.
+pub fn cache_name(volume: VolumeId, node: &str) -> String {
+    format!("{volume}.{node}")
+}
 
 /// Backups of the same volumes that start together, and share one capture. No job joins later, so
 /// none gets a capture from before its start. Dropping it deletes the spool.
@@ -32,7 +38,7 @@ impl Round {
     pub fn request(&self, capture: &Capture) -> hepto_restic::Round {
         let peers = capture.volumes.iter().map(|(id, _)| {
             let others = self.nodes.iter().filter(|node| **node != capture.to);
-            Vec::from_iter(others.map(|node| self.caches.join(format!("{id}.{node}"))))
+            Vec::from_iter(others.map(|node| self.caches.join(cache_name(*id, node))))
         });
         hepto_restic::Round {
             directory: self.caches.join(&self.name),

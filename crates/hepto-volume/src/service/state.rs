@@ -13,7 +13,7 @@ use hepto_rpc::Cancel;
 
 use super::backup_disk::Unavailable;
 use super::backup_schedule::Schedule;
-use super::first_backups::Seeds;
+use super::first_backups::{Captures, Seeds};
 use super::quantity::available_before_eviction;
 use super::round::Round;
 use super::settings::Settings;
@@ -294,7 +294,7 @@ impl State {
             Subject::Seed(id, node) => self
                 .seeds
                 .get(*id, node)
-                .is_some_and(|seed| seed.is_failing()),
+                .is_some_and(|seed| seed.retry.failures > 0),
             _ => true,
         });
     }
@@ -325,8 +325,7 @@ impl State {
     }
 
     fn cancel_unwanted(&self, settings: &Settings, now: Now) {
-        let (jobs, mut captures) = (self.node.jobs(now), self.node.captures());
-        let seeds = self.seeds.split_off(&mut captures);
+        let (jobs, (captures, seeds)) = (self.node.jobs(now), self.captures_and_seeds());
         for running in &self.running {
             let is_wanted = match &running.work {
                 Work::Job(job) => jobs.contains(job),
@@ -410,6 +409,20 @@ impl State {
         table.extend(self.inherited.clone());
         table.extend(self.evicting.iter().map(|copy| (copy.clone(), Rule::Evict)));
         table
+    }
+
+    /// Returns the regular backups with their intervals, and the seeds with the boot times at which
+    /// they are due.
+    pub fn captures_and_seeds(&self) -> (Captures, Captures) {
+        self.seeds.split(self.node.captures())
+    }
+
+    /// Whether a volume has no seed on a node, and one would be scheduled.
+    pub fn may_seed(&mut self, volume: VolumeId, to: &str) -> bool {
+        let has_volume = |capture: &Capture| capture.volumes.iter().any(|(id, _)| *id == volume);
+        self.seeds.get(volume, to).is_none()
+            && (self.node.captures().iter())
+                .any(|(capture, _)| capture.to == to && has_volume(capture))
     }
 
     /// Returns a capture's interval, which is shorter while a new volume's last backup is empty.

@@ -66,7 +66,9 @@ impl Backup<'_> {
         let Some(newest) = self.newest() else {
             return Some(diagnostic!(W_VOLUME_LATE::none, node, volume, primary));
         };
-        let age = Duration::from_secs(newest.time.until(now));
+        // A long upload makes the data old, but not the next backup late.
+        let [since_arrival, age] =
+            [newest.time, newest.data_time()].map(|time| Duration::from_secs(time.until(now)));
         if self.is_of_previous_directory(newest) {
             Some(diagnostic!(
                 W_VOLUME_DEGRADED::previous,
@@ -74,7 +76,7 @@ impl Backup<'_> {
                 node,
                 primary
             ))
-        } else if age > assignment.interval? * 2 + GRACE {
+        } else if since_arrival > assignment.interval? * 2 + GRACE {
             Some(diagnostic!(W_VOLUME_LATE::old, volume, primary, node, age))
         } else if !newest.is_consistent {
             Some(diagnostic!(W_VOLUME_DEGRADED::live, volume, node, primary))

@@ -213,7 +213,10 @@ impl<'a> Summary<'a> {
         let backups: Vec<_> = on_nodes.iter().map(Backup::status).collect();
         let current = backups.iter().filter_map(|backup| backup.newest.as_ref());
         let all = current.chain(peers.newest(id));
-        let newest = all.max_by_key(|snapshot| snapshot.age_key()).cloned();
+        // The last to arrive may be an earlier capture, on a slow node.
+        let newest = all
+            .max_by_key(|snapshot| (snapshot.epoch, snapshot.data_time(), snapshot.time))
+            .cloned();
         let is_complete = !backups.is_empty()
             && !peers.is_missing(assignment)
             && on_nodes

@@ -194,3 +194,13 @@ fn uncovered_claim_is_reported_unless_it_is_pending_or_excluded() {
     let status = fixture.assert(Protected, &[Code::W_VOLUME_UNCOVERED]);
     assert_eq!(status.uncovered, ["blog/nfs", "blog/shared"]);
 }
+
+#[test]
+fn newest_backup_is_the_last_capture_and_not_the_last_arrival() {
+    let mut fixture = Fixture::new();
+    fixture.newest("happy").captured = Some(Timestamp(990));
+    let slow = fixture.newest("dopey");
+    (slow.captured, slow.time) = (Some(Timestamp(90)), Timestamp(1005));
+    let newest = fixture.assert(Protected, &[]).volumes.remove(0).newest;
+    assert_eq!(newest.unwrap().data_time(), Timestamp(990));
+}

@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 
 use super::thaw_watchdog::PodFreeze;
 use super::{Context, Failure};
+use crate::clock;
 use crate::directory_identity::{Marked, create_private_directory};
 use crate::fence::hide;
-use crate::model::{Progress, Snapshot, VolumeId};
+use crate::model::{Now, Progress, Snapshot, VolumeId};
 use crate::repository::client::Remote;
 use crate::repository::message::{Append, Commit, Open};
 use crate::sandbox::Sandbox;
@@ -28,6 +29,8 @@ pub struct Backup {
     pub sandbox: Sandbox,
     pub hostname: String,
     pub capture_id: String,
+    /// Corrects the time of the capture if the system clock is wrong.
+    pub agreed_time: Option<Now>,
     pub staging: PathBuf,
     pub limits: CaptureLimits,
     pub slice: Slice,
@@ -169,13 +172,15 @@ impl Backup {
     ) -> Result<BackupOutput, Failure> {
         self.check_directories()?;
         let since_epoch = captured.time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        let time = Timestamp(since_epoch.as_secs());
+        let time = clock::to_cluster_time(time, self.agreed_time, clock::local());
         let commits = remotes.iter().zip(&captured.snapshots);
         let snapshots = commits.map(|(remote, snapshot)| {
             remote.commit(Commit {
                 snapshot: snapshot.id,
                 capture: captured.id.clone(),
                 is_consistent: captured.consistency == Consistency::Crash,
-                captured: Timestamp(since_epoch.as_secs()),
+                captured: time,
                 size: snapshot.bytes,
                 data_size: Some(snapshot.data_bytes),
                 files: snapshot.files,

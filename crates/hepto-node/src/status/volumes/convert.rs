@@ -1,7 +1,7 @@
 //! Converts the volume service's internal status into the published one, whose format is stable.
 
 use hepto_base::Timestamp;
-use hepto_volume::model::Report;
+use hepto_volume::model::{Report, Snapshot};
 use hepto_volume::status::{self as internal, Protection};
 
 use super::{
@@ -49,6 +49,7 @@ impl StoreStatus {
 }
 
 fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
+    let age = |snapshot: &Snapshot| snapshot.data_time().until(now);
     let backup = |backup: &internal::BackupStatus| {
         let newest = backup.newest.as_ref();
         let restored = backup.standby.snapshot();
@@ -56,12 +57,12 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
             node: backup.node.clone(),
             snapshot: newest.map(|it| it.id.clone()),
             time: newest.map(|it| rfc3339(it.time.0)),
-            age_s: newest.map(|it| it.time.until(now)),
+            age_s: newest.map(age),
             consistent: newest.map(|it| it.is_consistent),
             standby: backup.standby.size().map(|size| StandbyStatus {
                 size,
                 snapshot: restored.map(|snapshot| snapshot.id.clone()),
-                age_s: restored.map(|snapshot| snapshot.time.until(now)),
+                age_s: restored.map(age),
             }),
             progress: backup.progress.map(|it| BackupProgress {
                 done: it.done,
@@ -88,7 +89,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
             Some(_) => FailoverMode::Automatic,
             None => FailoverMode::Manual,
         },
-        last_backup_age_s: volume.newest.as_ref().map(|it| it.time.until(now)),
+        last_backup_age_s: volume.newest.as_ref().map(age),
         backups: volume.backups.iter().map(backup).collect(),
         diverged: volume.diverged.iter().cloned().collect(),
         expires: volume.expires.map(|it| rfc3339(it.0)),

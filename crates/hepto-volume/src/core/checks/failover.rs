@@ -142,12 +142,10 @@ impl<'a> Group<'a> {
         };
         let mut all = Vec::new();
         for (node, report) in holders.clone() {
+            let arrivals = Vec::from_iter(report.newest().iter().map(first_arrival));
             for (index, snapshot) in report.newest().iter().enumerate() {
                 // Whatever the other node's clock says, a node's own order holds.
-                let age = report.newest()[index..]
-                    .iter()
-                    .filter_map(first_arrival)
-                    .max();
+                let age = arrivals[index..].iter().copied().max();
                 all.push((age, (node, snapshot)));
             }
         }

@@ -9,6 +9,7 @@ use crate::core::node::Job;
 use crate::service::error::Result;
 use crate::service::repositories;
 use crate::service::repository_permit::Permit;
+use crate::service::round::cache_name;
 use crate::system::now;
 use crate::worker::store::Operation;
 
@@ -69,7 +70,7 @@ impl Context<'_> {
             needed.extend(assignment.restore.iter().map(|task| task.id.to_string()));
             if assignment.primary == *self.0.shared.settings.name && !assignment.is_purged() {
                 let nodes = assignment.backup_nodes.iter();
-                needed.extend(nodes.map(|node| format!("{}.{node}", assignment.id())));
+                needed.extend(nodes.map(|node| cache_name(assignment.id(), node)));
             }
         }
         let rounds = state.running.iter().filter_map(|job| job.round.as_ref());
@@ -79,7 +80,7 @@ impl Context<'_> {
                 volume, copy, to, ..
             } = job
             {
-                needed.insert(format!("{volume}.{to}.{copy}"));
+                needed.insert(format!("{}.{copy}", cache_name(volume, &to)));
             }
         }
         needed

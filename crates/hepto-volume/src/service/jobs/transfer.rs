@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use hepto_restic::{CaptureLimits, TRIGGERED_SUFFIX};
 
 use super::{CACHE_DIR, Context, Output};
-use crate::clock::boot_time;
+use crate::clock::{self, boot_time};
 use crate::core::node::{Capture, CopyId};
 use crate::model::{FirstBackup, JobError, Phase, Progress, SnapshotKind};
 use crate::repository::message::Append;
 use crate::service::error::{Error, Result};
+use crate::service::round::cache_name;
 use crate::service::settings::copy_path;
 use crate::service::state::{Running, Work};
 use crate::system::random;
@@ -32,15 +33,14 @@ impl Context<'_> {
         for &(id, epoch) in &capture.volumes {
             let (volume, sandbox, paths) = self.locate(id, copy)?;
             let caches = shared.settings.work_directory(&sandbox, CACHE_DIR);
-            let cache = caches.join(format!("{id}.{to}"));
+            let cache = caches.join(cache_name(id, to));
             let (directory, password) = (paths.marked.directory, self.password(id)?);
             let append = Append {
                 kind,
                 epoch,
                 password,
             };
-            let may_seed = matches!(job.work, Work::Scheduled(_))
-                && shared.state().seeds.get(id, to).is_none();
+            let may_seed = kind == SnapshotKind::Regular && shared.state().may_seed(id, to);
             let sent = shared.state().facts(id).sent.clone().into_keys();
             volumes.push(match copy {
                 None => BackupVolume {
@@ -54,7 +54,7 @@ impl Context<'_> {
                     directory,
                     record: Some(paths.marked.record),
                     other_caches: sent
-                        .map(|node| caches.join(format!("{id}.{node}")))
+                        .map(|node| caches.join(cache_name(id, &node)))
                         .collect(),
                     may_seed,
                     cache,
@@ -78,6 +78,7 @@ impl Context<'_> {
             sandbox,
             hostname: shared.settings.name.to_string(),
             capture_id: self.capture_id(&job),
+            agreed_time: clock::agreed(),
             staging,
             limits: self.limits(capture, kind),
             slice: shared.settings.slice,
@@ -116,8 +117,7 @@ impl Context<'_> {
     /// Returns a random ID for a job's capture, marked if the backup is triggered.
     fn capture_id(&self, job: &Running) -> String {
         let state = self.0.shared.state();
-        let mut captures = state.node.captures();
-        state.seeds.split_off(&mut captures);
+        let (captures, _) = state.captures_and_seeds();
         let is_triggered = captures.into_iter().any(|(capture, interval)| {
             let interval = state.backup_interval(&capture, interval);
             (state.schedule).is_triggered(&capture, interval, job.started.boot)

@@ -83,6 +83,16 @@ fn hanging_node_delays_no_other_and_then_rejoins_the_rounds() {
 
 #[test]
 fn large_first_backup_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
+    check_large_first_backup(None);
+}
+
+#[test]
+fn requested_backup_waits_for_a_large_first_backup_and_reports_its_progress() {
+    let (id, nodes, kind) = (TaskId(1), vec!["happy".into()], SnapshotKind::Regular);
+    check_large_first_backup(Some(&BackupTask { id, nodes, kind }));
+}
+
+fn check_large_first_backup(task: Option<&BackupTask>) {
     let mut cluster = Cluster::new();
     (cluster.slice.time, cluster.slice.bytes) = (Duration::ZERO, 1000);
     // A full pack ends the first slice before the next file.
@@ -110,6 +120,7 @@ fn large_first_backup_does_not_delay_the_other_volume_and_ends_in_a_common_captu
             round: None,
         });
     cluster.assignment.interval = Some(Duration::from_secs(3600));
+    cluster.assignment.backup = task.cloned();
     let mut request = cluster.delivery();
     request.deliveries.extend(cluster.delivery().deliveries);
     request.deliveries[1].assignment.volume = fixtures::claim("small");
@@ -132,9 +143,19 @@ fn large_first_backup_does_not_delay_the_other_volume_and_ends_in_a_common_captu
         progress.is_some_and(|progress| (progress.done, progress.total) == (0, size))
     });
     assert!(report.facts.sent.is_empty());
+    wait_until("a request has the seed's progress", || {
+        let report = sleepy.shared.state().node.report(crate::system::now());
+        let progress = report
+            .volumes
+            .values()
+            .find_map(|volume| volume.facts.progress);
+        progress.map(|progress| progress.total) == task.map(|_| size)
+    });
 
     (sleepy.shared).update(|state| state.running.retain(|job| job.work != other));
-    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    let report = cluster.wait_for_report("sleepy", |report| {
+        !report.facts.sent.is_empty() && task.is_none_or(|task| report.task(task.id).is_some())
+    });
     let large = &report.facts.sent["happy"];
     assert_eq!(
         (&large.capture, large.size),
