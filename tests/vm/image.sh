@@ -138,7 +138,7 @@ INIT
 chmod +x "$initrd/init"
 (cd "$initrd" && find . | cpio --quiet -o -H newc) >"$place/initrd"
 
-truncate -s 3G "$place/disk"
+truncate -s 8G "$place/disk"
 mke2fs -q -t ext4 -d "$root" "$place/disk"
 echo "$version" >"$place/kernel"
 echo "$stamp" >"$place/stamp"
