@@ -181,8 +181,9 @@ pub fn run_confirmed(node: &Node, args: &[&str]) -> Result<String, String> {
 pub fn agent_token(master: &Node) -> Result<String, String> {
     let table = data_dir(master).join("server/cred/passwd");
     let table = fs::read_to_string(table).map_err(|error| error.to_string())?;
-    let mut tokens = table.lines().filter(|line| line.contains("k3s:agent"));
-    tokens.next().map(str::to_owned).ok_or(table)
+    let row = table.lines().find(|line| line.contains("k3s:agent"));
+    let token = row.and_then(|row| row.split(',').next());
+    token.map(str::to_owned).ok_or(table)
 }
 
 /// Waits until `status` reports this code, and returns the diagnostic's text.

@@ -7,7 +7,7 @@ use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
 use crate::check::time_until;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, program_under_test};
 use crate::cordon::{await_running, deployment};
 use crate::node::{run_cli, wait_for_state};
 use crate::objects::{elements, local_volume};
@@ -74,7 +74,8 @@ pub fn check(cluster: &Cluster, report: &mut Report) {
 /// Returns the stdout and stderr of a command, regardless of its exit code.
 fn output_of(node: &Node, arguments: &[&str]) -> String {
     let mut shell = Command::new("sh");
-    shell.args(["-c", "\"$@\" </dev/null 2>&1 || true", "sh", crate::PROGRAM]);
+    shell.args(["-c", "\"$@\" </dev/null 2>&1 || true", "sh"]);
+    shell.arg(program_under_test());
     shell.args(arguments).arg("--config").arg(&node.config);
     run(node.home(), &mut shell).unwrap_or_else(|error| error)
 }

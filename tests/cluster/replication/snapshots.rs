@@ -17,10 +17,10 @@ use crate::TIMEOUT;
 use crate::check::{retry, seconds, seconds_since, wait_for};
 use crate::masters::env_number;
 use crate::node::wait_for_state;
-use crate::objects::{elements, get};
+use crate::objects::{elements, get, kubectl};
 use crate::report::Report;
 
-/// Each takes its own snapshot, with its own freeze.
+/// Each stores its own snapshot of a shared capture.
 const BACKUP_NODES: [&str; 2] = ["mars", "pluto"];
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// After this many failed backups, the test stops taking more.
@@ -240,6 +240,9 @@ fn check_restarts(shop: &Shop) -> Result<String, String> {
 }
 
 fn crash_during_freeze(shop: &mut Shop, freezer: &PodFreezer) -> Result<String, String> {
+    // A backup's only freeze is short enough to be missed, so schedule more.
+    let annotate = "annotate namespace shop hepto-node/backup-interval=60s";
+    kubectl(shop.master(), annotate)?;
     shop.master().volume("backup shop --no-wait")?;
     shop.node_mut("venus").crash_during_freeze(TIMEOUT);
     let thawed = retry(TIMEOUT / 5, || ensure(!freezer.is_frozen(), "still frozen"));
