@@ -44,6 +44,7 @@ pub use request::{
 };
 pub use round::{Round, capture_shared};
 pub use seed::{Slice, seed};
+pub use spool::read_spool;
 
 use crate::error::Result;
 use entry::Time;

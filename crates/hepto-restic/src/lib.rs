@@ -19,7 +19,7 @@ mod watch;
 pub use capture::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
     NoFreeze, Round, Slice, Snapshot, Source, capture, capture_shared, is_file_cache,
-    is_index_cache, seed,
+    is_index_cache, read_spool, seed,
 };
 pub use depth::{MAX_DEPTH, with_depth_resources};
 pub use error::{Error, Result};
@@ -29,7 +29,8 @@ pub use password::Password;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
 pub use restore::{
     Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, SnapshotPath,
-    check_restore, check_snapshot, prefetch, remove_tree, restore, restore_prefetched, update_copy,
+    check_restore, check_snapshot, prefetch, read_prefetched, remove_tree, restore,
+    restore_prefetched, update_copy,
 };
 pub use storage::{Directory, Storage, content_id};
 pub use store::{

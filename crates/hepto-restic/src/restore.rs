@@ -41,6 +41,7 @@ pub use self::error::{Lock, RestoreError};
 use self::error::{Result, failed, needed_by};
 use self::plan::{Plan, Planner, Purpose};
 use self::prefetched::Prefetched;
+pub use self::prefetched::read_prefetched;
 use self::probe::Probe;
 use self::scope::Scope;
 use self::space::Disk;

@@ -116,11 +116,22 @@ impl Records {
         self.file.read_exact_at(&mut header, offset)?;
         let [key @ .., a, b, c, d] = header;
         let length = u32::from_le_bytes([a, b, c, d]);
-        if length > MAX_TREE_BYTES {
+        let start = offset + HEADER_BYTES as u64;
+        if length > MAX_TREE_BYTES || start + u64::from(length) > self.end {
             return Err(ErrorKind::InvalidData.into());
         }
         plaintext.resize(length as usize, 0);
-        (self.file).read_exact_at(plaintext, offset + HEADER_BYTES as u64)?;
+        self.file.read_exact_at(plaintext, start)?;
         Ok(u128::from_le_bytes(key))
     }
+}
+
+/// Reads the records in the first `end` bytes of a spool. It is public for the fuzz targets.
+pub fn read_spool(path: PathBuf, end: u64) -> io::Result<()> {
+    let (records, mut offset, mut plaintext) = (Records::open(path, end)?, 0, Vec::new());
+    while offset < end {
+        records.read(offset, &mut plaintext)?;
+        offset += (HEADER_BYTES + plaintext.len()) as u64;
+    }
+    Ok(())
 }

@@ -75,12 +75,21 @@ impl Prefetched {
 
     /// Returns the extent's data, if it was downloaded and is intact.
     pub(super) fn read(&self, extent: &Extent) -> Option<Vec<u8>> {
-        let (id, _) = extent.blob?;
-        let (offset, mut data) = (self.find(&id)?, vec![0; extent.data_bytes() as usize]);
+        self.read_chunk(extent.blob?.0, extent.data_bytes() as usize)
+    }
+
+    fn read_chunk(&self, id: Id, length: usize) -> Option<Vec<u8>> {
+        let (offset, mut data) = (self.find(&id)?, vec![0; length]);
         self.chunks
             .as_ref()?
             .read_exact_at(&mut data, offset)
             .ok()?;
         (content_id(&data) == id).then_some(data)
     }
+}
+
+/// Reads a chunk through this index. It is public for the fuzz targets.
+pub fn read_prefetched(index: Vec<u8>, chunks: File, id: Id, length: usize) -> Option<Vec<u8>> {
+    let chunks = Some(chunks);
+    Prefetched { index, chunks }.read_chunk(id, length)
 }
