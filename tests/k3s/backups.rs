@@ -7,6 +7,7 @@ mod cluster_status;
 mod disaster;
 mod failover;
 mod faults;
+mod first_backup;
 mod fixture;
 mod interruptions;
 mod lifecycle;

@@ -13,7 +13,7 @@ use super::faults::{Fault, MATRIX_TIMEOUT, OUTAGE_DURATION};
 use super::fixture::{Cluster, NODES, random_bytes, text};
 use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
-/// Listing this many files makes a freeze long enough to be observed.
+/// These never change, so later snapshots take them from the file cache, which a fault may damage.
 const FILES: usize = 1000;
 
 /// A step of a backup from venus to pluto.
