@@ -89,7 +89,7 @@ class Injector:
                 run_command(self.recorder, retry(self.lab.master), f"volume restore {NAMESPACE}")
             case "planted-bug":
                 # To the checker, this is a rollback that nothing has announced.
-                self.lab.master().run(f"volume restore {NAMESPACE} --yes")
+                retry(lambda: self.lab.master().run(f"volume restore {NAMESPACE} --yes"))
             case _:
                 processes.kill(pid for node in machine.nodes() for pid in VICTIMS[fault.kind](node))
                 time.sleep(1)
