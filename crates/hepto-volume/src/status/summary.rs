@@ -169,12 +169,17 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
         if !is_primary {
             assignment.backup_nodes.retain(|it| it == node);
         }
+        let unplaced = summary.unplaced.len();
         if is_primary || volume.holds_data || !assignment.backup_nodes.is_empty() {
             summary.add(
                 &assignment,
                 false,
                 is_primary || !volume.diverged.is_empty(),
             );
+        }
+        if !volume.assignment.backup_nodes.is_empty() {
+            // It has backup nodes, even if this node does not list them.
+            summary.unplaced.truncate(unplaced);
         }
     }
     summary.finish()

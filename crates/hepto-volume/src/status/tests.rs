@@ -204,3 +204,14 @@ fn newest_backup_is_the_last_capture_and_not_the_last_arrival() {
     let newest = fixture.assert(Protected, &[]).volumes.remove(0).newest;
     assert_eq!(newest.unwrap().data_time(), Timestamp(990));
 }
+
+#[test]
+fn former_primary_reports_no_lack_of_space() {
+    let mut fixture = Fixture::new();
+    let volume = fixture.report("sleepy");
+    (volume.assignment.primary, volume.holds_data) = ("grumpy".into(), true);
+    volume.diverged.insert(1);
+    let report = fixture.peers.0["sleepy"].report.as_ref().unwrap();
+    let status = local("sleepy", report, Timestamp(1010));
+    assert_eq!((status.volumes.len(), status.problems), (1, Vec::new()));
+}
