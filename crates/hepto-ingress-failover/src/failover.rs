@@ -166,9 +166,11 @@ impl Failover {
         } else {
             TAKEOVER_DELAY
         };
+        // When a partition ends, the sites are back before the active peer's next announcement.
+        let is_useful = has_withdrawn.unwrap_or(self.monitor.serves_a_site());
         self.is_taking_over = (may_take_over || was_taking_over)
             && self.monitor.has_failed(now)
-            && (is_certain || has_withdrawn || self.monitor.serves_a_site())
+            && (is_certain || is_useful)
             && self.monitor.unserved_time(now) >= delay + rank_delay
             // Standbys that wait for the same rate limit keep their order.
             && now >= self.blocked_at + rank_delay;
@@ -182,16 +184,15 @@ impl Failover {
         }
     }
 
-    /// Returns whether the active peer is connected, but no longer an ingress node.
-    fn poll_withdrawal(&mut self, members: &[Member], now: u64) -> bool {
-        let Some((name, since)) = &mut self.active_peer else {
-            return false;
-        };
+    /// Returns whether the active peer is no longer an ingress node; `None` if it is not connected.
+    fn poll_withdrawal(&mut self, members: &[Member], now: u64) -> Option<bool> {
+        let (name, since) = self.active_peer.as_mut()?;
         let is_connected = |member: &Member| member.is_live && member.name == *name;
         if !members.iter().any(is_connected) {
             *since = now;
+            return None;
         }
-        now >= *since + WITHDRAWAL_TIMEOUT
+        Some(now >= *since + WITHDRAWAL_TIMEOUT)
     }
 
     /// `is_serving` is this node's own state.

@@ -60,6 +60,19 @@ fn name_stays_with_the_only_home_that_serves_the_site() {
 }
 
 #[test]
+fn site_that_returns_with_the_active_node_does_not_move_the_name() {
+    simulate("A B c", |world| {
+        world.internet.replicas = Some(vec![0]);
+        for duration in 60..70 {
+            isolate_all(world);
+            world.run(duration);
+            world.internet.cuts.clear();
+            assert_eq!((world.run(40), world.moves()), (0, "".into()));
+        }
+    });
+}
+
+#[test]
 fn name_moves_to_the_only_home_that_serves_the_site_and_stays() {
     simulate("A B C", |world| {
         world.internet.replicas = Some(vec![2]);

@@ -280,10 +280,11 @@ impl World {
                 let delay = if has_provider { 1 } else { 7 };
                 self.complete(node, delay, move |it, _| it.on_provider_check(has_provider));
             }
-            Action::CheckSites => {
-                let serves_site = self.internet.serves_site(home);
-                self.complete(node, 2, move |it, _| it.on_site_check(serves_site));
-            }
+            // The controller retries, so the end of the request decides.
+            Action::CheckSites => self.later(node, 2, move |world| {
+                let ingress = world.nodes[node].ingress.as_mut().unwrap();
+                ingress.on_site_check(world.internet.serves_site(home));
+            }),
             Action::Lookup => {
                 let records = self.nodes[node].resolver.resolve(&self.zone, is_online, at);
                 let lookups = match records {
