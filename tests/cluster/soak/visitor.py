@@ -16,11 +16,14 @@ class Repository:
     """A new repository on the site, with one issue."""
 
     def __init__(self, lab: Lab) -> None:
-        self.visitor, self.name, self.url = lab.visitor, "", ""
+        self.lab, self.visitor, self.name, self.url = lab, lab.visitor, "", ""
         retry(self._create)
         # These hooks only protect branches, and each would start Gitea once more for every push.
-        hooks = f"/data/git/gitea-repositories/tester/{self.name}.git/hooks"
-        retry(lambda: lab.master().kubectl(f"-n {NAMESPACE} exec deployment/gitea -- rm -f {hooks}/pre-receive {hooks}/update"))
+        retry(lambda: self._remove_on_server("hooks/pre-receive", "hooks/update"))
+
+    def _remove_on_server(self, *files: str) -> None:
+        paths = " ".join(f"/data/git/gitea-repositories/tester/{self.name}.git/{file}" for file in files)
+        self.lab.master().kubectl(f"-n {NAMESPACE} exec deployment/gitea -- rm -f {paths}")
 
     def _create(self) -> None:
         self.name = f"soak-{int(time.time())}"
@@ -45,6 +48,15 @@ class Repository:
         if store == "database":
             self._api(f"repos/tester/{self.name}/issues/1/comments", {"body": str(number)})
             return
+        try:
+            self._push(number)
+        except StepError as error:
+            # Gitea kills Git when a client disconnects, and does not remove its locks.
+            if ".lock': File exists" in str(error):
+                self._remove_on_server("HEAD.lock", "refs/heads/main.lock")
+            raise
+
+    def _push(self, number: int) -> None:
         # Without the lease, a push would upload lost commits again, and hide their loss.
         self._in_clone(
             f"git reset -q --hard origin/main; head -c 4096 /dev/urandom >data; git add data; {GIT} commit -qm {number}\n"
@@ -59,7 +71,9 @@ class Repository:
 
     def verify(self) -> None:
         """Downloads and checks every object."""
-        self.visitor.run(f"rm -rf copy; git clone -q --bare {self.url}/tester/{self.name}.git copy; git -C copy fsck", timeout=300)
+        self.visitor.run(
+            f"rm -rf copy; git clone -q --bare {self.url}/tester/{self.name}.git copy; git -C copy fsck", timeout=300
+        )
 
 
 class Visitor:
