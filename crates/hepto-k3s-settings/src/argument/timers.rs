@@ -61,8 +61,11 @@ pub(super) const TOLERATION: &str = "default-unreachable-toleration-seconds=60";
 /// is 85 % full. The age counts from the last start of k3s at the earliest, so it must be shorter
 /// than the time between two certificate renewals. Images from `agent/images` are pinned, and stay.
 const IMAGE_MAX_AGE_HOURS: u32 = 90 * 24;
+/// kubelet admits no pod for this long after disk or memory pressure has ended. An evicted pod with
+/// a local volume can run nowhere else, so the default of five minutes would be added to its outage.
+const PRESSURE_TRANSITION_SECONDS: u32 = 60;
 
-/// Renders the kubelet settings that have no flag. If `extra` (`k3s.args`) sets the status update
+/// Renders the kubelet's drop-in config file. If `extra` (`k3s.args`) sets the status update
 /// frequency, the default lease duration is kept.
 pub fn kubelet_file(extra: &[String]) -> String {
     let lease = if sets_update_frequency(extra) {
@@ -71,7 +74,7 @@ pub fn kubelet_file(extra: &[String]) -> String {
         NODE_GRACE_PERIOD
     };
     format!(
-        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nimageMaximumGCAge: {IMAGE_MAX_AGE_HOURS}h\nnodeLeaseDurationSeconds: {}\n",
+        "apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nevictionPressureTransitionPeriod: {PRESSURE_TRANSITION_SECONDS}s\nimageMaximumGCAge: {IMAGE_MAX_AGE_HOURS}h\nnodeLeaseDurationSeconds: {}\n",
         lease.as_secs()
     )
 }
@@ -126,6 +129,11 @@ mod tests {
     fn custom_update_frequency_keeps_default_lease() {
         assert!(kubelet_file(&words("--kubelet-arg=max-pods=9")).ends_with("Seconds: 120\n"));
         assert!(kubelet_file(&words(FREQUENCY_ARG)).ends_with("Seconds: 40\n"));
+    }
+
+    #[test]
+    fn evicted_pods_may_return_a_minute_after_the_pressure() {
+        assert!(kubelet_file(&[]).contains("\nevictionPressureTransitionPeriod: 60s\n"));
     }
 
     /// Returns the added arguments of a master, on one line.
