@@ -31,10 +31,11 @@ class Scenario:
         # The writes that disappear at each time.
         self.losses = {460: range(60, 100)}
         self.problems, self.extra = {}, []
+        self.settings = {"masters": 1, "failover": "manual"}
         self.usage = lambda _time: {}
 
     def events(self) -> list[history.Event]:
-        events = [{"type": "start", "time": 0, "format": 1, "seed": 1, "masters": 1, "failover": "manual"}]
+        events = [{"type": "start", "time": 0, "format": 1, "seed": 1, **self.settings}]
         events += [self.fault, self.command, {"type": "fault-end", "time": 1000, "id": 1}, {"type": "end", "time": END}]
         events += [{"type": "writers", "time": time, "homes": homes} for time, homes in self.writers.items()]
         stored = set()
@@ -108,6 +109,15 @@ class CheckerTest(unittest.TestCase):
         self.scenario.down = self.scenario.unhealthy = set(range(100, 1300))
         self.assert_violates()
         self.scenario.down.add(1300)
+        self.assert_violates("recovery")
+
+    def test_site_has_five_minutes_after_an_automatic_failover_is_due(self) -> None:
+        self.scenario.settings = {"masters": 3, "failover": "automatic"}
+        self.scenario.command = {"type": "notification", "time": 500, "text": FAILOVER}
+        self.scenario.writers = {1: ["venus"], 200: [], 440: ["mars"]}
+        self.scenario.down.update(range(460, 580))
+        self.assert_violates()
+        self.scenario.down.add(580)
         self.assert_violates("recovery")
 
     def test_outage_without_a_fault(self) -> None:

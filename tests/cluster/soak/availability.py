@@ -8,6 +8,10 @@ from .safety import STORES
 
 Interval = tuple[float, float]
 RECOVERY_TIMEOUT = 300
+# The namespace's policy.
+FAILOVER_DELAY = 180
+# An automatic failover repairs these, if it has a quorum of masters.
+HOME_FAULTS = {"power-cut", "offline", "partition", "destroy"}
 # Longer than one request's timeout. Shorter outages only lower the availability.
 MIN_OUTAGE = 30
 # A master reports a site after two polls, a minute apart, and then sends its summary.
@@ -44,7 +48,11 @@ def outages(events: list[Event]) -> list[Interval]:
 
 
 def disturbances(events: list[Event]) -> list[Interval]:
-    """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns."""
+    """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns.
+
+    An automatic failover counts as a repair at the time when it is due, whether or not it happens.
+    """
+    is_automatic = events[0]["failover"] == "automatic" and events[0]["masters"] > 1
     commands = [command for command in select(events, "command", code=0) if not command["command"].startswith("volume discard")]
     found = [(command["start"], command["time"]) for command in commands]
     for fault in faults(events):
@@ -52,6 +60,8 @@ def disturbances(events: list[Event]) -> list[Interval]:
         repairs = [
             command["time"] for command in commands if command["repairs"] in fault["nodes"] and start < command["time"] < end
         ]
+        if is_automatic and fault["kind"] in HOME_FAULTS:
+            repairs.append(min(start + FAILOVER_DELAY, end))
         returns = [event["time"] for event in select(events, "replacement", home=fault["home"]) if start < event["time"] < end]
         found += [(start, max(repairs, default=end)), (min(returns, default=end), end)]
     return merge([(start, end + RECOVERY_TIMEOUT) for start, end in found])

@@ -7,6 +7,7 @@ import shlex
 from functools import partial
 from pathlib import Path
 
+from .availability import FAILOVER_DELAY
 from .history import log
 from .lab import NAMESPACE, PUBLIC_HOMES, SITE, WEBHOOK, Lab, anchor
 from .machine import Machine, Node
@@ -128,8 +129,8 @@ def deploy(lab: Lab) -> None:
     others = f"{HOMES[0]} {HOMES[2]}"
     kubectl(f"cordon {others}")
     apply(lab, kubectl(f"create namespace {NAMESPACE} --dry-run=client -o yaml"))
-    policy = f"hepto-node/backup-interval=1m hepto-node/failover={lab.settings.failover} hepto-node/failover-delay=3m"
-    kubectl(f"annotate --overwrite namespace {NAMESPACE} {policy}")
+    failover = f"hepto-node/failover={lab.settings.failover} hepto-node/failover-delay={FAILOVER_DELAY}s"
+    kubectl(f"annotate --overwrite namespace {NAMESPACE} hepto-node/backup-interval=1m {failover}")
     helm = shlex.join([os.environ.get("HEPTO_HELM", "helm"), "template", "gitea", str(CLUSTER_TESTS / "survival/chart")])
     values = "gitea.admin.username=tester,gitea.admin.password=test-password"
     # The database's password is random, so a second call must not render the chart again.
