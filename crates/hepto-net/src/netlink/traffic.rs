@@ -57,13 +57,7 @@ impl Netlink {
     /// Reads the tree of a link.
     pub(crate) async fn tree(&self, link: u32) -> Result<Tree, Error> {
         let mut tree = Tree::default();
-        let mut message = message_for(link);
-        let qdiscs = self.dump(RouteNetlinkMessage::GetQueueDiscipline(message.clone()));
-        for qdisc in qdiscs.await? {
-            // Older kernels return the qdiscs of all links.
-            if qdisc.header.index != message.header.index {
-                continue;
-            }
+        for qdisc in self.qdiscs(link).await? {
             match kind(&qdisc) {
                 Some("htb") if qdisc.header.handle.major == TREE_MAJOR => {
                     tree.has_root = true;
@@ -76,8 +70,7 @@ impl Netlink {
         if !tree.has_root {
             return Ok(tree);
         }
-        message.header.parent = TcHandle::UNSPEC;
-        let classes = self.dump(RouteNetlinkMessage::GetTrafficClass(message));
+        let classes = self.dump(RouteNetlinkMessage::GetTrafficClass(message_for(link)));
         let classes = classes.await?;
         let class = |minor| classes.iter().find(|it| it.header.handle == handle(minor));
         // The backup class is created last, and earlier releases did not have it.
@@ -139,19 +132,34 @@ impl Netlink {
 
     /// Changes the rates of an existing tree, without dropping its queued packets.
     pub(crate) async fn update_tree(&self, link: u32, shape: Shape) -> Result<(), Error> {
+        let qdiscs = self.qdiscs(link).await?;
         for class in shape.classes() {
             let changed = self
                 .request(class_message(link, shape, class), NLM_F_ACK)
                 .await;
             changed.map_err(bandwidth_error)?;
-            if let Some(limit) = shape.queue_limit(&class).filter(|_| class.minor != LOCAL) {
-                // This fails for fq_codel, which keeps its queue short at any rate.
-                let _ = self
-                    .request(bfifo_message(link, class.minor, limit), NLM_F_ACK)
-                    .await;
-            }
+            let Some(limit) = shape.queue_limit(&class).filter(|_| class.minor != LOCAL) else {
+                continue;
+            };
+            // A request for another kind would replace the qdisc instead of changing it.
+            let leaf = (qdiscs.iter()).find(|qdisc| qdisc.header.parent == handle(class.minor));
+            let message = match leaf.and_then(kind) {
+                Some("fq_codel") => fq_codel_message(link, &class, limit),
+                Some("bfifo") => bfifo_message(link, class.minor, limit),
+                _ => continue,
+            };
+            let changed = self.request(message, NLM_F_ACK).await;
+            changed.map_err(bandwidth_error)?;
         }
         Ok(())
+    }
+
+    async fn qdiscs(&self, link: u32) -> Result<Vec<TcMessage>, Error> {
+        let request = RouteNetlinkMessage::GetQueueDiscipline(message_for(link));
+        let mut qdiscs = self.dump(request).await?;
+        // Older kernels return the qdiscs of all links.
+        qdiscs.retain(|qdisc| qdisc.header.index == link.cast_signed());
+        Ok(qdiscs)
     }
 
     async fn create_classes(
@@ -217,18 +225,7 @@ impl Netlink {
     /// it; all others use bfifo.
     async fn create_queue(&self, link: u32, class: &Class, limit: u32) -> Result<(), Error> {
         if class.minor == DEFAULT {
-            let options = vec![
-                attribute(1, words(&[bandwidth::target_delay(class.ceiling)])),
-                // The memory limit includes per-packet overhead, which roughly doubles the size.
-                attribute(9, words(&[2 * limit])),
-            ];
-            let mut message = message_for(link);
-            message.header.parent = handle(class.minor);
-            set_options(&mut message, "fq_codel", options);
-            match self
-                .create(RouteNetlinkMessage::NewQueueDiscipline(message))
-                .await
-            {
+            match self.create(fq_codel_message(link, class, limit)).await {
                 Err(error) if error.errno() == Some(Errno::ENOENT as i32) => {}
                 result => return result,
             }
@@ -385,6 +382,18 @@ fn class_message(link: u32, shape: Shape, class: Class) -> RouteNetlinkMessage {
     let parameters = parameters(class, shape.burst(&class));
     set_options(&mut message, "htb", vec![attribute(1, parameters)]);
     RouteNetlinkMessage::NewTrafficClass(message)
+}
+
+fn fq_codel_message(link: u32, class: &Class, limit: u32) -> RouteNetlinkMessage {
+    let options = vec![
+        attribute(1, words(&[bandwidth::target_delay(class.ceiling)])),
+        // The memory limit includes per-packet overhead, which roughly doubles the size.
+        attribute(9, words(&[2 * limit])),
+    ];
+    let mut message = message_for(link);
+    message.header.parent = handle(class.minor);
+    set_options(&mut message, "fq_codel", options);
+    RouteNetlinkMessage::NewQueueDiscipline(message)
 }
 
 fn bfifo_message(link: u32, class: u16, limit: u32) -> RouteNetlinkMessage {

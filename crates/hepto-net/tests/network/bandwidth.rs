@@ -141,6 +141,38 @@ fn automatic_limit_survives_convergence_but_not_adoption() {
 }
 
 #[test]
+fn rate_change_resizes_the_leaf_qdiscs_and_replaces_none() {
+    isolated(async || {
+        setup_lan();
+        let mut network = open_converged(settings()).await;
+        let mut leaves_at = async |rate| {
+            let limited = network.set_automatic_limit(Direction::Up, Some(rate));
+            limited.await.unwrap();
+            inside("tc qdisc show dev uplink")
+        };
+        // The kind and the handle, which the kernel chooses for each new qdisc.
+        let identities = |text: &str| {
+            let lines = text.lines().map(|line| line.split(' ').take(3).collect());
+            lines.collect::<Vec<String>>()
+        };
+        let (slow, fast) = (leaves_at(MEGA).await, leaves_at(80 * MEGA).await);
+        assert_eq!(identities(&slow), identities(&fast));
+        assert!(slow.contains("parent 1:18 limit 96Kb"), "{slow}");
+        assert!(fast.contains("parent 1:18 limit 500000b"), "{fast}");
+        if slow.contains("fq_codel") {
+            assert!(slow.contains("target 18.2ms"), "{slow}");
+            assert!(fast.contains("target 5ms"), "{fast}");
+        }
+
+        // Every kernel has pfifo, so it stands in for a kind other than bfifo.
+        inside("tc qdisc replace dev uplink parent 1:20 pfifo");
+        let slow = leaves_at(MEGA).await;
+        assert!(slow.contains("qdisc pfifo "), "{slow}");
+        close(network).await;
+    });
+}
+
+#[test]
 fn automatic_limit_exempts_the_local_network() {
     isolated(async || {
         setup_lan();
