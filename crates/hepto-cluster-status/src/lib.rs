@@ -4,6 +4,7 @@
 //! [`Inventory`]. Every node keeps the last ones in a [`Store`], so it can build a [`ClusterStatus`]
 //! without a master and without Kubernetes.
 
+mod crash_loop;
 mod home_loss;
 mod inventory;
 mod node;
@@ -17,6 +18,7 @@ pub mod testing;
 mod tests;
 mod text;
 
+pub use crash_loop::CrashLoops;
 pub use inventory::{Application, Inventory, Site, Volume};
 pub use node::{Node, NodeState};
 pub use scan::Scan;

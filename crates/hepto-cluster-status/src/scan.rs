@@ -6,13 +6,11 @@ use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde_json::Value;
 
+use crate::crash_loop::CrashLoops;
 use crate::inventory::{Application, Inventory, Site, Volume};
 
 /// A site must be down at two polls, so that a restart is not reported.
 const MIN_DOWN_SECONDS: u64 = 45;
-const MIN_RESTARTS: u64 = 3;
-/// After a run of this length, the kubelet resets a container's backoff.
-const STABLE_SECONDS: u64 = 600;
 const START_ERRORS: [&str; 6] = [
     "ErrImagePull",
     "ErrImageNeverPull",
@@ -27,7 +25,7 @@ type AddObject = fn(&mut Scan, &Value);
 /// One pass over the objects. It keeps none of them.
 #[derive(Default)]
 pub struct Scan {
-    now: u64,
+    crash_loops: CrashLoops,
     inventory: Inventory,
     applications: BTreeMap<String, Application>,
     unready_nodes: BTreeSet<String>,
@@ -49,10 +47,10 @@ impl Scan {
         ("/apis/networking.k8s.io/v1/ingresses", Scan::add_ingress),
     ];
 
-    /// Starts with the cluster's volumes.
-    pub fn new(volumes: Vec<Volume>, Timestamp(now): Timestamp) -> Scan {
+    /// Starts with the cluster's volumes, and the crash loops that the previous scan returned.
+    pub fn new(volumes: Vec<Volume>, previous: &CrashLoops, now: Timestamp) -> Scan {
         let mut scan = Scan {
-            now,
+            crash_loops: previous.next_poll(now),
             ..Scan::default()
         };
         for volume in volumes {
@@ -94,7 +92,7 @@ impl Scan {
         if has_ended || owner == "Job" || is_acme_solver(pod) {
             return;
         }
-        if let Some(failure) = failure(pod, self.now)
+        if let Some(failure) = failure(pod, &mut self.crash_loops)
             && !self.unready_nodes.contains(node)
         {
             let key = format!("{namespace}/{}", workload(pod));
@@ -149,8 +147,8 @@ impl Scan {
         nodes.find(|node| self.unready_nodes.contains(*node))
     }
 
-    /// Returns the inventory, without certificates, and the problems.
-    pub fn finish(mut self, previous: &Inventory) -> (Inventory, Vec<Diagnostic>) {
+    /// Returns the inventory, without certificates, the problems, and the next scan's state.
+    pub fn finish(mut self, previous: &Inventory) -> (Inventory, Vec<Diagnostic>, CrashLoops) {
         for old in &previous.applications {
             let new = self.applications.get_mut(&old.namespace);
             if let Some(new) = new.filter(|new| new.nodes.is_empty()) {
@@ -184,31 +182,33 @@ impl Scan {
             }
         }
         self.inventory.applications = self.applications.into_values().collect();
-        (self.inventory, problems)
+        (self.inventory, problems, self.crash_loops)
     }
 }
 
-fn failure(object: &Value, now: u64) -> Option<Diagnostic> {
+/// Returns the failure of the first container that has one. `crash_loops` observes them all.
+fn failure(object: &Value, crash_loops: &mut CrashLoops) -> Option<Diagnostic> {
     let (namespace, workload) = (text(object, "/metadata/namespace"), workload(object));
     let pod = text(object, "/metadata/name");
     let init = items(object, "/status/initContainerStatuses");
+    let mut failure = None;
     for status in init.chain(items(object, "/status/containerStatuses")) {
+        let is_looping = crash_loops.observe(text(object, "/metadata/uid"), status);
         let reason = text(status, "/state/waiting/reason");
         if START_ERRORS.contains(&reason) {
-            return Some(diagnostic!(
+            failure.get_or_insert(diagnostic!(
                 W_WORKLOAD_CRASHING::cannot_start,
                 namespace,
                 workload,
                 pod,
                 reason
             ));
-        }
-        if is_crash_looping(status, now) {
+        } else if is_looping {
             let exit = &status["lastState"]["terminated"];
             let code = exit["exitCode"].as_i64().unwrap_or_default();
             let reason = format!("{} ({code})", identifier(text(exit, "/reason")));
             let container = identifier(text(status, "/name"));
-            return Some(diagnostic!(
+            failure.get_or_insert(diagnostic!(
                 W_WORKLOAD_CRASHING::exits,
                 namespace,
                 workload,
@@ -218,26 +218,7 @@ fn failure(object: &Value, now: u64) -> Option<Diagnostic> {
             ));
         }
     }
-    None
-}
-
-/// A container in a crash loop is waiting, terminated and running in turn. It has recovered once it
-/// clearly outlives its last run.
-fn is_crash_looping(status: &Value, now: u64) -> bool {
-    let time =
-        |pointer| Some(Timestamp::from(humantime::parse_rfc3339(text(status, pointer)).ok()?).0);
-    let finished = time("/lastState/terminated/finishedAt");
-    let last_run = time("/lastState/terminated/startedAt").zip(finished);
-    let last_run = last_run.map(|(start, end)| end.saturating_sub(start));
-    let short_run = last_run.filter(|seconds| *seconds < STABLE_SECONDS);
-    let is_looping = match time("/state/running/startedAt") {
-        Some(start) => short_run.is_some_and(|seconds| now.abs_diff(start) < seconds + 60),
-        // An init container that has completed is ready.
-        None => finished.is_some() && status["ready"] != true,
-    };
-    // `Unknown` means that the node was restarted.
-    let has_crashed = text(status, "/lastState/terminated/reason") != "Unknown";
-    is_looping && has_crashed && status["restartCount"].as_u64() >= Some(MIN_RESTARTS)
+    failure
 }
 
 /// The name of the pod's Deployment or other owner, or else its own.

@@ -2,7 +2,7 @@ use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, Diagnostic};
 use serde_json::{Value, json};
 
-use crate::{Inventory, Problem, Scan};
+use crate::{CrashLoops, Inventory, Problem, Scan};
 
 /// A healthy Node, Pod, Service, EndpointSlice and Ingress.
 fn objects() -> [Value; 5] {
@@ -24,13 +24,21 @@ fn objects() -> [Value; 5] {
 
 /// Polls at 01:00, a minute after the previous poll.
 fn poll(objects: &[Value; 5], inventory: &mut Inventory) -> Vec<Diagnostic> {
-    let mut scan = Scan::new(Vec::new(), Timestamp(3600));
+    poll_with(objects, inventory, &mut CrashLoops::default())
+}
+
+fn poll_with(
+    objects: &[Value; 5],
+    inventory: &mut Inventory,
+    crash_loops: &mut CrashLoops,
+) -> Vec<Diagnostic> {
+    let mut scan = Scan::new(Vec::new(), crash_loops, Timestamp(3600));
     for ((_, add), object) in Scan::COLLECTIONS.iter().zip(objects) {
         add(&mut scan, object);
     }
     inventory.advance(60);
-    let (new, problems) = scan.finish(inventory);
-    *inventory = new;
+    let problems;
+    (*inventory, problems, *crash_loops) = scan.finish(inventory);
     problems
 }
 
@@ -72,6 +80,37 @@ fn crash_loop_is_one_problem_in_all_its_phases() {
     assert_eq!(key(&waiting("CrashLoopBackOff"), "Error", 2), None);
     assert_eq!(key(&running("59:58"), "Unknown", 9), None);
     assert!(key(&waiting("ImagePullBackOff"), "", 0).is_some());
+}
+
+#[test]
+fn restarts_before_a_reboot_or_a_stable_run_are_no_crash_loop() {
+    let time = |time: &str| format!("1970-01-01T00:{time}:00Z");
+    // The minutes at which the last and the current run started, and the reason of the exit.
+    let status = |last_start, start, reason: &str, restarts: u32| {
+        let last =
+            json!({ "startedAt": time(last_start), "finishedAt": time(start), "reason": reason });
+        let state = json!({ "running": { "startedAt": time(start) } });
+        json!([{ "state": state, "lastState": { "terminated": last }, "restartCount": restarts }])
+    };
+    for reset in [
+        status("55", "59", "Unknown", 7),
+        status("40", "59", "Error", 7),
+        status("44", "45", "Error", 7),
+    ] {
+        let crash_loops = &mut CrashLoops::default();
+        let mut is_reported = |uid: &str, statuses: Value| {
+            let mut objects = objects();
+            objects[1]["metadata"]["uid"] = uid.into();
+            objects[1]["status"]["containerStatuses"] = statuses;
+            !poll_with(&objects, &mut Inventory::default(), crash_loops).is_empty()
+        };
+        let crash = |restarts| status("55", "59", "Error", restarts);
+        assert!(!is_reported("first", reset.clone()), "{reset}");
+        let reports = [8, 9, 10].map(|restarts| is_reported("first", crash(restarts)));
+        assert_eq!(reports, [false, false, true], "{reset}");
+        // A StatefulSet's next pod has the same name, and its own count.
+        assert!(is_reported("second", crash(3)));
+    }
 }
 
 #[test]

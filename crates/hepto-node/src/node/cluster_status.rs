@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use hepto_base::sync::lock;
 use hepto_base::{StateFile, Timestamp};
-use hepto_cluster_status::{ClusterStatus, Exchange, Scan, Store};
+use hepto_cluster_status::{ClusterStatus, CrashLoops, Exchange, Scan, Store};
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Kube;
@@ -54,6 +54,7 @@ struct Kubernetes {
     /// The result of the last poll, until the next summary takes it.
     inventory: Option<hepto_cluster_status::Inventory>,
     problems: Option<(Instant, Vec<Diagnostic>)>,
+    crash_loops: CrashLoops,
     /// Counts the polls since the last complete one.
     failed_polls: u32,
     error: Option<String>,
@@ -182,7 +183,8 @@ impl Service {
     async fn poll_kubernetes(&self, status: &Status) -> Option<()> {
         let client = lock(&self.kubernetes).client.clone()?;
         lock(&self.kubernetes).failed_polls += 1;
-        let mut scan = Scan::new(convert::volumes(status), Timestamp::now());
+        let (volumes, now) = (convert::volumes(status), Timestamp::now());
+        let mut scan = Scan::new(volumes, &lock(&self.kubernetes).crash_loops, now);
         for (path, add) in Scan::COLLECTIONS {
             let mut visitor = |object| add(&mut scan, &object);
             if let Err(error) = client.visit_cached(path, &mut visitor).await {
@@ -191,11 +193,12 @@ impl Service {
             }
         }
         let previous = lock(&self.store).own_inventory(Timestamp::now());
-        let (inventory, problems) = scan.finish(&previous.unwrap_or_default());
+        let (inventory, problems, crash_loops) = scan.finish(&previous.unwrap_or_default());
         *lock(&self.kubernetes) = Kubernetes {
             client: Some(client),
             inventory: Some(inventory),
             problems: Some((Instant::now(), problems)),
+            crash_loops,
             ..Kubernetes::default()
         };
         self.refresh().await.map(drop)
