@@ -119,6 +119,12 @@ class CheckerTest(unittest.TestCase):
         self.assert_violates()
         self.scenario.down.add(580)
         self.assert_violates("recovery")
+        second = self.scenario.fault | {"id": 2, "time": 150, "home": "pluto", "nodes": ["pluto"]}
+        self.scenario.extra = [second, {"type": "fault-end", "time": 200, "id": 2}]
+        self.scenario.down.update(range(580, 680))
+        self.assert_violates()
+        self.scenario.down.add(680)
+        self.assert_violates("recovery")
 
     def test_outage_without_a_fault(self) -> None:
         self.scenario.down.update(range(2000, 2060))

@@ -47,6 +47,15 @@ def outages(events: list[Event]) -> list[Interval]:
     return merge(found)
 
 
+def failover_due(events: list[Event], fault: Event) -> float:
+    """The loss of a second home costs the quorum, and the next leader starts the delay again."""
+    due: float = fault["time"] + FAILOVER_DELAY
+    for other in faults(events):
+        if other["kind"] in HOME_FAULTS and other["home"] != fault["home"] and other["time"] < due:
+            due = max(due, other["end"] + FAILOVER_DELAY)
+    return due
+
+
 def disturbances(events: list[Event]) -> list[Interval]:
     """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns.
 
@@ -61,7 +70,7 @@ def disturbances(events: list[Event]) -> list[Interval]:
             command["time"] for command in commands if command["repairs"] in fault["nodes"] and start < command["time"] < end
         ]
         if is_automatic and fault["kind"] in HOME_FAULTS:
-            repairs.append(min(start + FAILOVER_DELAY, end))
+            repairs.append(min(failover_due(events, fault), end))
         returns = [event["time"] for event in select(events, "replacement", home=fault["home"]) if start < event["time"] < end]
         found += [(start, max(repairs, default=end)), (min(returns, default=end), end)]
     return merge([(start, end + RECOVERY_TIMEOUT) for start, end in found])
