@@ -27,7 +27,7 @@ pub enum NodeCommand {
     Revoke(NodeArgs),
     /// Accept a pending join request, from a new node or from one that lost its disk
     Accept(NodeArgs),
-    /// Remove a node that is permanently gone, and free its name
+    /// Remove an uninstalled node, and free its name; revoke one that may still have its keys
     Forget(NodeArgs),
     /// Apply a decision signed with `hepto-node sign`, or approve another node's request on a
     /// master
@@ -283,7 +283,7 @@ fn forget(
 ) -> Result<Decision, Diagnostic> {
     let node = other_node(membership, name)?;
     let mut consequences = format!(
-        "{name} disappears from every list, in Kubernetes too, and its name is free. For a machine that was stolen: hepto-node node revoke {name}"
+        "{name} disappears from every list, in Kubernetes too, and its name is free. If its machine may still have the keys: hepto-node node revoke {name}"
     );
     if node.is_reachable() {
         consequences.push_str(&format!(

@@ -112,9 +112,9 @@ fn render_plan(node: &RunDirectory, plan: &Plan) -> String {
 /// Explains the effect of uninstalling the only master, which the file list does not show.
 fn master_warning(purge: bool) -> &'static str {
     if purge {
-        "this is the master: Kubernetes and all that is deployed in it are permanently lost. To \
-         move them elsewhere, take a snapshot\nand restore it there first: hepto-node snapshot \
-         now\n"
+        "this is the master: unless it has moved to another machine, Kubernetes and all that is \
+         deployed in it are permanently lost.\nTo move it, take a snapshot and restore it there \
+         first: hepto-node snapshot now\n"
     } else {
         "this is the master: Kubernetes is unavailable until a node runs with this storage again\n"
     }
