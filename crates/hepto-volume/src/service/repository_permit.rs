@@ -131,14 +131,22 @@ impl<'a> Permit<'a> {
         }
     }
 
-    /// Runs maintenance if it is due or the store is full. A backup node has the password only
-    /// after a session. If another repository is being maintained, the next session tries again.
+    /// Runs maintenance if it is due, if it has failed, or if the store is full. A backup node has
+    /// the password only after a session. If another repository is being maintained, the next
+    /// session tries again.
     pub fn maintain(&self, password: &Password, is_full: bool) {
         let (shared, volume) = (self.shared, self.volume);
         let Ok(info) = shared.settings.store.open().info(&volume.to_string()) else {
             return;
         };
-        if !(is_full || info.health.maintenance_due(Timestamp::now().0))
+        let mut state = shared.state();
+        // A backup has fitted again, so the cause of the failure is gone.
+        if !is_full && state.awaiting_space.remove(&volume) {
+            state.maintenance_backoff.remove(&volume);
+        }
+        let has_failed = state.problems.contains_key(&Subject::Maintenance(volume));
+        drop(state);
+        if !(is_full || has_failed || info.health.maintenance_due(Timestamp::now().0))
             || !self.start_maintenance()
         {
             return;
@@ -156,6 +164,9 @@ impl<'a> Permit<'a> {
                 if is_full || result.is_err() {
                     let until = boot_time() + MAINTENANCE_BACKOFF;
                     state.maintenance_backoff.insert(volume, until);
+                }
+                if is_full && result.is_err() {
+                    state.awaiting_space.insert(volume);
                 }
                 let problem = result
                     .err()

@@ -126,6 +126,8 @@ pub struct State {
     pub verifying: usize,
     /// The boot time before which a repository gets no maintenance.
     pub maintenance_backoff: BTreeMap<VolumeId, Duration>,
+    /// The repositories whose maintenance failed while the store was full.
+    pub awaiting_space: BTreeSet<VolumeId>,
     /// The arrival time of recent captures, by peer and capture ID.
     pub arrivals: Vec<(NodeName, String, Timestamp)>,
     pub problems: BTreeMap<Subject, Diagnostic>,
@@ -165,6 +167,7 @@ impl State {
             sessions: Vec::new(),
             verifying: 0,
             maintenance_backoff: BTreeMap::new(),
+            awaiting_space: BTreeSet::new(),
             arrivals: Vec::new(),
             problems: BTreeMap::new(),
             inherited: Table::new(),

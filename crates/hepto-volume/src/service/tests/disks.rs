@@ -7,6 +7,7 @@ use hepto_restic::{FileType, Storage, content_id};
 
 use super::protection::Pair;
 use super::*;
+use crate::service::state::Subject;
 
 const EXT4: &str = "mkfs.ext4 -q disk && mount -o loop disk usb";
 const MOUNT: &str = "mount -o loop disk usb";
@@ -86,6 +87,28 @@ fn as_root_unmounted_disk_is_refused_while_running_and_after_a_reboot() {
         assert_refused_until_mounted(&mut pair);
         pair.assert_backup_works();
         assert!(pair.cluster.history("happy").len() >= 2);
+        pair
+    });
+}
+
+#[test]
+fn as_root_problems_of_a_full_disk_end_with_the_next_backup() {
+    with_disk(EXT4, |cluster| {
+        let mut pair = Pair::protected(cluster);
+        // Maintenance fails, since a prune cannot write its index.
+        fs::write(pair.cluster.data("sleepy").join("new"), "new").unwrap();
+        let fill = "fallocate -l 320M usb/filler || cat /dev/zero >usb/rest || true";
+        shell(&pair.cluster, fill);
+        pair.cluster
+            .request_backup(&BOTH, "happy", SnapshotKind::Regular);
+        let subject = Subject::Maintenance(pair.cluster.assignment.id());
+        wait_until("maintenance fails", || {
+            pair.happy.shared.state().problems.contains_key(&subject)
+        });
+
+        shell(&pair.cluster, "rm -f usb/filler usb/rest; sync -f usb");
+        pair.assert_backup_works();
+        pair.wait_for(true, &[]);
         pair
     });
 }
