@@ -7,6 +7,8 @@ use hepto_restic::{FileType, Storage, content_id};
 
 use super::protection::Pair;
 use super::*;
+use crate::core::node::Access;
+use crate::service::repository_permit::Permit;
 use crate::service::state::Subject;
 
 const EXT4: &str = "mkfs.ext4 -q disk && mount -o loop disk usb";
@@ -95,19 +97,24 @@ fn as_root_unmounted_disk_is_refused_while_running_and_after_a_reboot() {
 fn as_root_problems_of_a_full_disk_end_with_the_next_backup() {
     with_disk(EXT4, |cluster| {
         let mut pair = Pair::protected(cluster);
-        // Maintenance fails, since a prune cannot write its index.
-        fs::write(pair.cluster.data("sleepy").join("new"), "new").unwrap();
         let fill = "fallocate -l 320M usb/filler || cat /dev/zero >usb/rest || true";
         shell(&pair.cluster, fill);
-        pair.cluster
-            .request_backup(&BOTH, "happy", SnapshotKind::Regular);
-        let subject = Subject::Maintenance(pair.cluster.assignment.id());
-        wait_until("maintenance fails", || {
-            pair.happy.shared.state().problems.contains_key(&subject)
-        });
+        // This is how a session ends if the disk has filled during its upload.
+        let (peer, cancel) = ("sleepy".parse().unwrap(), Default::default());
+        let wanted = (pair.cluster.assignment.id(), Access::Read);
+        Permit::acquire(&pair.happy.shared, (&peer, &cancel), wanted, &mut || ())
+            .unwrap()
+            .maintain(&pair.cluster.password, true);
+        let subject = Subject::Maintenance(wanted.0);
+        assert!(pair.happy.shared.state().problems.contains_key(&subject));
 
         shell(&pair.cluster, "rm -f usb/filler usb/rest; sync -f usb");
-        pair.assert_backup_works();
+        // Scheduled backups, because maintenance yields to a requested one.
+        pair.cluster.set_interval(&BOTH, 1);
+        wait_until("maintenance succeeds", || {
+            !pair.happy.shared.state().problems.contains_key(&subject)
+        });
+        pair.cluster.set_interval(&BOTH, 3600);
         pair.wait_for(true, &[]);
         pair
     });
