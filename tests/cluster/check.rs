@@ -7,8 +7,9 @@ use std::time::{Duration, Instant};
 
 use crate::TIMEOUT;
 
-/// Interval between polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// Bounds of the interval between polls.
+const MIN_INTERVAL: Duration = Duration::from_millis(300);
+const MAX_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Like [`retry`] with the default timeout. Returns only the value.
 pub fn wait_for<T>(poll: impl FnMut() -> Result<T, String>) -> Result<T, String> {
@@ -45,13 +46,14 @@ pub fn retry<T>(
 ) -> Result<(T, Duration), String> {
     let (timeout, start) = (hepto_tests::scale_timeout(timeout), Instant::now());
     loop {
+        let poll_start = Instant::now();
         match poll() {
             Ok(response) => return Ok((response, start.elapsed())),
             Err(error) if start.elapsed() > timeout => {
                 return Err(format!("not within {} s: {error}", timeout.as_secs()));
             }
-            // Each poll spawns processes, so keep the rate low.
-            Err(_) => thread::sleep(POLL_INTERVAL),
+            // Starting kubectl takes CPU time from the cluster, so slow polls are less frequent.
+            Err(_) => thread::sleep((3 * poll_start.elapsed()).clamp(MIN_INTERVAL, MAX_INTERVAL)),
         }
     }
 }
