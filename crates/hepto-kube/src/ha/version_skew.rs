@@ -15,36 +15,47 @@ use crate::task::Updates;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks until a master has responded. None does just after a reload.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until no responding master has an older minor version than `new`.
+/// Waits until no responding master has an older minor version than `new`. It reports
+/// [`LockStatus::Waiting`] only for such a master, so that status means an unbounded wait.
 pub async fn run(context: Context, new: u32, updates: Updates<LockStatus>) {
-    let start = Instant::now();
     let wait = async {
-        loop {
-            let status = decide(new, &versions(&context).await, start.elapsed());
-            updates.send(status.clone());
-            if status == LockStatus::Acquired {
-                return;
-            }
+        let mut known = first_versions(&context).await;
+        while let Some(condition) = obstacle(new, &known) {
+            updates.send(LockStatus::Waiting(condition));
             sleep(POLL_INTERVAL).await;
+            let current = versions(&context).await;
+            // An outage does not upgrade a master.
+            if !current.is_empty() {
+                known = current;
+            }
         }
+        updates.send(LockStatus::Acquired);
     };
     updates.until_cancelled(wait).await;
 }
 
-/// Decides from the minor versions of the responding masters.
-fn decide(new: u32, versions: &[(NodeName, u32)], waited: Duration) -> LockStatus {
-    let older = versions.iter().filter(|(_, running)| new > *running);
-    let older: Vec<&str> = older.map(|(master, _)| master.as_str()).collect();
-    match (older.is_empty(), versions.is_empty()) {
-        (false, _) => LockStatus::Waiting(format!(
-            "{} has Kubernetes 1.{new} too: masters are upgraded first",
-            older.join(", ")
-        )),
-        // The wait is bounded, because this node's own k3s may be the problem.
-        (true, true) if waited < API_TIMEOUT => LockStatus::Waiting("a master responds".into()),
-        (true, _) => LockStatus::Acquired,
+/// Waits for a master's response. The wait is bounded, because this node's own k3s may be the
+/// problem.
+async fn first_versions(context: &Context) -> Vec<(NodeName, u32)> {
+    let start = Instant::now();
+    loop {
+        let versions = versions(context).await;
+        if !versions.is_empty() || start.elapsed() >= API_TIMEOUT {
+            return versions;
+        }
+        sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Names the masters that are older than `new`, in a phrase that follows "waits until".
+fn obstacle(new: u32, versions: &[(NodeName, u32)]) -> Option<String> {
+    let older = versions.iter().filter(|(_, running)| new > *running);
+    let older = Vec::from_iter(older.map(|(master, _)| master.as_str())).join(", ");
+    (!older.is_empty())
+        .then(|| format!("{older} has Kubernetes 1.{new} too: masters are upgraded first"))
 }
 
 /// Returns the minor version of each responding master.
@@ -59,22 +70,4 @@ async fn versions(context: &Context) -> Vec<(NodeName, u32)> {
         }
     }
     versions
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::fixture::name;
-
-    #[test]
-    fn agent_upgrades_once_no_master_is_older() {
-        let both = [(name("mars"), 37), (name("venus"), 36)];
-        let LockStatus::Waiting(condition) = decide(37, &both, 10 * API_TIMEOUT) else {
-            panic!("venus is older");
-        };
-        assert!(condition.starts_with("venus has Kubernetes 1.37 too"));
-        assert_eq!(decide(37, &both[..1], Duration::ZERO), LockStatus::Acquired);
-        assert_ne!(decide(37, &[], API_TIMEOUT / 2), LockStatus::Acquired);
-        assert_eq!(decide(37, &[], API_TIMEOUT), LockStatus::Acquired);
-    }
 }

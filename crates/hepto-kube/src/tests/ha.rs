@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use hepto_diagnostic::text;
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::fixture::{THREE_MASTERS, TestNode, api, cluster, label, names, pass};
 use super::mock::{Cluster, Fault};
@@ -174,4 +175,27 @@ async fn agent_waits_for_the_last_master_to_be_upgraded() {
     assert_waits_for(&mut task, "ceres has Kubernetes 1.36 too").await;
     cluster.clear(&old);
     assert_eq!(time_to_acquire(&mut task).await, 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn agent_keeps_waiting_while_an_older_master_is_offline() {
+    let (cluster, agent) = TestNode::in_cluster("mars pluto", "pluto", "mars");
+    let mut task = agent.kube.wait_for_masters(async { 99 });
+    assert_waits_for(&mut task, "mars has Kubernetes 1.99 too").await;
+    cluster.stop(api("mars"));
+    let update = timeout(Duration::from_secs(3600), task.recv()).await;
+    assert!(update.is_err(), "{update:?}");
+}
+
+/// `reload --wait` would return at `Waiting`, before the upgrade has been tried.
+#[tokio::test(start_paused = true)]
+async fn agent_reports_no_wait_before_a_master_has_responded() {
+    let (cluster, agent) = TestNode::in_cluster("mars pluto", "pluto", "mars");
+    cluster.stop(api("mars"));
+    let mut task = agent.kube.wait_for_masters(async { 36 });
+    assert_eq!(time_to_acquire(&mut task).await, 180);
+    let mut task = agent.kube.wait_for_masters(async { 36 });
+    pass(10).await;
+    cluster.clear(api("mars"));
+    assert!(time_to_acquire(&mut task).await <= 1);
 }
