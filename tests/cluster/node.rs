@@ -163,7 +163,10 @@ pub fn reload(node: &Node) -> Result<String, String> {
 pub fn wait_for_state(node: &Node, state: &str) {
     retry_or_panic(&format!("k3s of {} is {state}", node.name()), || {
         let k3s = node.status()?["k3s"].take();
-        ensure(k3s["state"] == state, &k3s)
+        if k3s["state"] == state {
+            return Ok(());
+        }
+        Err(format!("{k3s}\n{}", k3s_log_tail(node)))
     });
 }
 

@@ -199,15 +199,10 @@ fn check_token_rotation(master: &Node) -> Result<String, String> {
     const NEW: &str = "An0therClusterKeyAn0therKey00003";
     let program = stored_path(&master.spec.storage, &this_k3s());
     let program = program.display().to_string();
-    master.exec(&[
-        &program,
-        "token",
-        "rotate",
-        "--data-dir",
-        DATA,
-        "--new-token",
-        NEW,
-    ])?;
+    let options = ["--data-dir", DATA, "--new-token", NEW];
+    let command = [&[program.as_str(), "token", "rotate"][..], &options].concat();
+    // k3s's client gives up after 10 s, which a server that has just started may exceed.
+    wait_for(|| master.exec(&command))?;
     sigkill(k3s_pid(master)?)?;
     wait_for(|| {
         let status = master.status()?;
