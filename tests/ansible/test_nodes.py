@@ -171,9 +171,10 @@ class Nodes(unittest.TestCase):
         self.assertIsNone(self.ask("venus", "status")["k3s"])
         self.assertEqual(self.ask("mars", "status")["pid"], before)
         self.write("master=mars", "master=venus")
-        self.refused("E-RELOAD-FIXED", "cluster.master is venus now")
-        self.assertIn('master = "mars"', (ETC / "venus.toml").read_text(encoding="utf-8"))
+        self.refused("E-K3S-DATASTORE", "has the single master")
+        self.assertIn('master = "mars"', (ETC / "mars.toml").read_text(encoding="utf-8"))
         self.write("master=venus", "master=mars")
+        self.play()
 
     def moved_master(self):
         """On a new machine it is restored before it is started."""

@@ -88,6 +88,9 @@ fn single_master_grows_to_three_while_pods_keep_running() {
         set_masters(&nodes, &["mars"]);
         start_all(&mut nodes);
         let pods: Vec<u32> = nodes.iter().map(start_pod).collect();
+        // Without etcd, no other node can take over its data.
+        set_masters(&nodes[..1], &["venus"]);
+        nodes[0].run(&["reload"]).assert_fails(&["E-K3S-DATASTORE"]);
         set_masters(&nodes, &MASTERS);
         nodes.iter().for_each(request_reload);
         until(2 * TIMEOUT, "mars has an etcd", || {

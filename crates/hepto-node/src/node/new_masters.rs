@@ -1,8 +1,10 @@
 //! Changes to the list of masters: checks them against the node's datastore, and describes their
 //! effects.
 
+use std::path::Path;
+
 use hepto_config::Config;
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::{Role, ha};
 
 use crate::state::{MASTERS_KEY, RunRecord};
@@ -24,6 +26,21 @@ pub fn check_datastore(config: &Config) -> Result<(), Diagnostic> {
         Some(diagnostic) => Err(diagnostic),
         None => Ok(()),
     }
+}
+
+/// Like [`check_datastore`], but also refuses to make the only master an agent. Without etcd it
+/// cannot hand over its data, so the cluster would have no master.
+pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), Diagnostic> {
+    let is_only_master =
+        |record: RunRecord| record.immutable.get(MASTERS_KEY) == Some(&record.node);
+    if config.k3s.is_some()
+        && !config.is_master()
+        && !ha::has_etcd(&config.node_directory())
+        && RunRecord::read(run_directory).is_some_and(is_only_master)
+    {
+        return Err(diagnostic!(E_K3S_DATASTORE::not_first));
+    }
+    check_datastore(config)
 }
 
 /// Describes the effects of a reload with `masters` on the node of `record`, one sentence each.

@@ -190,7 +190,8 @@ pub fn can_take_over(config: &Config, run_directory: &Path) -> Result<String, Di
     if !changes.is_empty() {
         return Err(changes_error(&changes).with_exit(Exit::BadConfig));
     }
-    new_masters::check_datastore(config).map_err(|error| error.with_exit(Exit::BadConfig))?;
+    new_masters::check_before_reload(config, run_directory)
+        .map_err(|error| error.with_exit(Exit::BadConfig))?;
     replaced_key_check::check_before_reload(config)
         .map_err(|error| error.with_exit(Exit::BadConfig))?;
     server_settings::check_before_reload(config, run_directory)
