@@ -21,7 +21,7 @@ use crate::pods::{self, PodState};
 use crate::report::Report;
 
 /// Long enough for the API server of the k3s that never reports ready to serve requests.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(60);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Number of objects created during the failed upgrade, which the rollback discards.
 const LOST_OBJECTS: usize = 300;
 
@@ -200,6 +200,7 @@ fn config_map(name: String) -> serde_json::Value {
 fn write_during_upgrade(cluster: &Cluster, before: i32) -> Result<(), String> {
     let node = cluster.master();
     wait_for_new_k3s(node, before)?;
+    let trial = k3s_pid(node)?;
     let lost: Vec<_> = (0..LOST_OBJECTS)
         .map(|index| config_map(format!("lost-{index}")))
         .collect();
@@ -209,7 +210,9 @@ fn write_during_upgrade(cluster: &Cluster, before: i32) -> Result<(), String> {
     pod["metadata"]["name"] = "lost".into();
     pod["metadata"]["labels"]["app"] = "lost".into();
     pods::apply(node, &[pod])?;
-    wait_for_pod(node, "lost")
+    wait_for_pod(node, "lost")?;
+    let error = "the rollback came before the writes: the machine is too slow for UPGRADE_TIMEOUT";
+    ensure(k3s_pid(node)? == trial, error)
 }
 
 /// Waits until the application's single pod is running.
