@@ -10,7 +10,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::TIMEOUT;
-use crate::check::{retry_or_panic, verdict, wait_for};
+use crate::check::{verdict, wait_for};
 use crate::cluster::{install_images, program_under_test};
 use crate::objects::elements;
 
@@ -161,13 +161,14 @@ pub fn reload(node: &Node) -> Result<String, String> {
 
 /// Waits until `status` reports k3s in `state`.
 pub fn wait_for_state(node: &Node, state: &str) {
-    retry_or_panic(&format!("k3s of {} is {state}", node.name()), || {
+    let result = wait_for(|| {
         let k3s = node.status()?["k3s"].take();
-        if k3s["state"] == state {
-            return Ok(());
-        }
-        Err(format!("{k3s}\n{}", k3s_log_tail(node)))
+        ensure(k3s["state"] == state, &k3s)
     });
+    if let Err(error) = result {
+        let (name, log) = (node.name(), k3s_log_tail(node));
+        panic!("k3s of {name} is {state}: {error}\n{log}");
+    }
 }
 
 /// Whether `status` reports k3s as ready.

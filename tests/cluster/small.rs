@@ -14,7 +14,7 @@ use crate::check::{retry, seconds_since, verdict, wait_for};
 use crate::cluster::{Cluster, next_k3s, this_k3s};
 use crate::lifecycle::assert_undisturbed;
 use crate::node::{
-    config_line, data_dir, k3s_log_tail, k3s_pid, reload, set_config, sigkill, stop,
+    config_line, data_dir, k3s_log, k3s_log_tail, k3s_pid, reload, set_config, sigkill, stop,
     wait_for_diagnostic, wait_for_state,
 };
 use crate::objects::get;
@@ -197,12 +197,19 @@ fn check_changed_tokens(cluster: &mut Cluster) -> Result<String, String> {
 /// start.
 fn check_token_rotation(master: &Node) -> Result<String, String> {
     const NEW: &str = "An0therClusterKeyAn0therKey00003";
+    // Logged once the data is encrypted with the new token.
+    const BOOTSTRAP_SAVED: &str = "Saving cluster bootstrap data to datastore";
     let program = stored_path(&master.spec.storage, &this_k3s());
     let program = program.display().to_string();
     let options = ["--data-dir", DATA, "--new-token", NEW];
     let command = [&[program.as_str(), "token", "rotate"][..], &options].concat();
-    // k3s's client gives up after 10 s, which a server that has just started may exceed.
-    wait_for(|| master.exec(&command))?;
+    let saves = || k3s_log(master).matches(BOOTSTRAP_SAVED).count();
+    let saves_before = saves();
+    // k3s's client gives up after 10 s. The server continues, and then rejects a second request.
+    match master.exec(&command) {
+        Err(error) if !error.contains("Client.Timeout exceeded") => return Err(error),
+        _ => wait_for(|| ensure(saves() > saves_before, "the rotation has not finished"))?,
+    }
     sigkill(k3s_pid(master)?)?;
     wait_for(|| {
         let status = master.status()?;
