@@ -14,6 +14,10 @@ const MAX_ADDRESSES: usize = 8;
 const POLL_INTERVAL: Duration = Duration::from_secs(300);
 /// Poll interval for an anchor that has been unresponsive longer than [`RECENT_LOSS_WINDOW`].
 const UNRESPONSIVE_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Poll interval for an unresponsive anchor that is connected at another address. Our router may
+/// still translate this flow to a previous public address. Most expire an idle flow within three
+/// minutes.
+const STALE_FLOW_POLL_INTERVAL: Duration = Duration::from_secs(200);
 /// Time without a response after which an anchor counts as unresponsive.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(45);
 /// Time allowed for a response to arrive.
@@ -94,14 +98,18 @@ impl Anchors {
             .collect()
     }
 
-    /// Records a request to `address`.
-    pub fn on_request(&mut self, address: SocketAddr, now: Instant) {
+    /// Records a request to `address`. `is_connected`: a peer with a session publishes that address.
+    pub fn on_request(&mut self, address: SocketAddr, is_connected: bool, now: Instant) {
         for state in self.0.iter_mut() {
             if state.addresses.contains(&address) {
                 state.first_request.get_or_insert(now);
                 let since = *state.unanswered_since.get_or_insert(now);
-                let is_old = now.saturating_duration_since(since) >= RECENT_LOSS_WINDOW;
-                state.next_poll = is_old.then(|| now + UNRESPONSIVE_POLL_INTERVAL);
+                let unanswered = now.saturating_duration_since(since);
+                state.next_poll = if is_connected && unanswered >= UNRESPONSIVE_AFTER {
+                    Some(now + STALE_FLOW_POLL_INTERVAL)
+                } else {
+                    (unanswered >= RECENT_LOSS_WINDOW).then(|| now + UNRESPONSIVE_POLL_INTERVAL)
+                };
             }
         }
     }

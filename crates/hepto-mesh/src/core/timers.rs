@@ -424,7 +424,11 @@ impl Core {
         }
         for address in self.anchors.due(isolated || has_lost_peer, now) {
             if self.endpoints.is_reachable(address) {
-                self.anchors.on_request(address, now);
+                let is_connected = self.membership.live(now).any(|state| {
+                    let entry = self.store.get(&state.peer.name);
+                    entry.is_some_and(|entry| entry.record.content().has_endpoint(address))
+                });
+                self.anchors.on_request(address, is_connected, now);
                 self.send_hello(address, false, now);
             }
         }

@@ -176,6 +176,32 @@ fn anchor_outage_and_recovery_are_reported_once() {
     assert_eq!(world.nodes[0].notices, []);
 }
 
+/// The session continues over IPv6, so only the polls could keep the stale IPv4 flow alive.
+#[test]
+fn polls_let_a_stale_flow_to_a_connected_anchor_expire() {
+    let mut world = World::cluster(6, 2, 1);
+    for (node, ipv6) in ["2001:db8:1::1", "2001:db8:2::1"].into_iter().enumerate() {
+        let ipv6 = ipv6.parse().expect("valid address");
+        world.nodes[node].addresses.push(ipv6);
+    }
+    world.put_behind_nat(1);
+    world.router(1).lifetime = seconds(180);
+    (0..2).for_each(|node| world.boot(node));
+    world.wait_connected(seconds(5), "contact", &[0, 1]);
+    let now = world.now;
+    world
+        .router(1)
+        .change_public_ip_of_new_flows([30, 0, 9, 1], now);
+    world.restart(1);
+    let state = |world: &World| world.nodes[1].report(world.now).anchors[0].state;
+    world.advance(seconds(60));
+    assert!(world.connected(0, 1));
+    assert_eq!(state(&world), AnchorState::Unresponsive);
+    world.wait_until(seconds(240), "the anchor responds", |world| {
+        state(world) == AnchorState::Responsive
+    });
+}
+
 #[test]
 fn outage_is_not_blamed_on_an_earlier_key_mismatch() {
     let mut world = World::cluster(6, 2, 1);

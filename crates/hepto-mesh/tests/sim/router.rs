@@ -44,6 +44,8 @@ pub struct Router {
     ports: BTreeMap<(SocketAddr, Option<SocketAddr>), Port>,
     /// Time of the last outbound packet, by internal and remote address.
     flows: BTreeMap<(SocketAddr, SocketAddr), Instant>,
+    /// Flows that are still translated to a previous public address, with that source address.
+    stale_flows: BTreeMap<(SocketAddr, SocketAddr), SocketAddr>,
     /// Number of ports allocated so far.
     allocated: u64,
 }
@@ -96,6 +98,7 @@ impl Router {
             unsolicited_flows: None,
             ports: BTreeMap::new(),
             flows: BTreeMap::new(),
+            stale_flows: BTreeMap::new(),
             allocated: 0,
         }
     }
@@ -111,6 +114,7 @@ impl Router {
     pub fn restart(&mut self) {
         self.ports.clear();
         self.flows.clear();
+        self.stale_flows.clear();
         self.unsolicited_flows.iter_mut().for_each(BTreeMap::clear);
     }
 
@@ -118,6 +122,14 @@ impl Router {
     pub fn change_public_ip(&mut self, public: impl Into<Ipv4Addr>) {
         self.public = public.into();
         self.restart();
+    }
+
+    /// Like [`Self::change_public_ip`], but existing flows keep the old address until they expire.
+    pub fn change_public_ip_of_new_flows(&mut self, public: impl Into<Ipv4Addr>, now: Instant) {
+        let flows = self.flows.keys().filter(|(inner, _)| inner.is_ipv4());
+        let stale = flows.map(|&(inner, to)| ((inner, to), self.seen_from(inner, to, now)));
+        self.stale_flows = stale.collect();
+        self.public = public.into();
     }
 
     fn key(
@@ -169,6 +181,9 @@ impl Router {
         if inner.is_ipv6() {
             return inner;
         }
+        if let Some(stale) = self.stale_flows.get(&(inner, to)) {
+            return *stale;
+        }
         let preserved = self.preserves_ports.then_some(inner.port());
         let port = self.mapped_port(inner, to, now).or(preserved);
         SocketAddr::new(self.public.into(), port.unwrap_or_else(|| self.next_port()))
@@ -182,7 +197,10 @@ impl Router {
             self.flows.retain(|_, used| is_fresh(*used));
             self.ports.retain(|_, port| is_fresh(port.used));
         }
-        self.flows.insert((inner, to), now);
+        let last_used = self.flows.insert((inner, to), now);
+        if !last_used.is_some_and(|used| self.is_fresh(used, now)) {
+            self.stale_flows.remove(&(inner, to));
+        }
         let seen_from = self.seen_from(inner, to, now);
         if inner.is_ipv4() {
             self.allocated += u64::from(self.mapped_port(inner, to, now).is_none());

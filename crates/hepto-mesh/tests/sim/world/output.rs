@@ -69,7 +69,6 @@ impl World {
                     assert_eq!(notice.code(), notice.diagnostic().code());
                     it.notices.push(notice);
                 }
-                // The simulated routers keep no stale flows of an old public address.
                 Output::Effect(Effect::SourcePort { configured }) => {
                     let other = u16::try_from(20_000 + self.random_below(10_000)).expect("a port");
                     let it = &mut self.nodes[node];
