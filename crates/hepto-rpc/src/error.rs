@@ -33,6 +33,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// The connection ended before the expected data.
+    pub fn closed() -> Error {
+        let message = "the peer closed the connection";
+        Error::Io(io::Error::new(io::ErrorKind::UnexpectedEof, message))
+    }
+
     /// Whether the server rejected the request for this reason.
     pub fn is(&self, reason: Reason) -> bool {
         matches!(self, Error::Rejected(rejection) if rejection.reason == reason)
@@ -48,6 +54,7 @@ impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
         match error.kind() {
             io::ErrorKind::ConnectionRefused => Error::Refused,
+            io::ErrorKind::UnexpectedEof => Error::closed(),
             // This is how SO_RCVTIMEO and SO_SNDTIMEO report a timeout.
             io::ErrorKind::WouldBlock => Error::Io(io::ErrorKind::TimedOut.into()),
             _ => Error::Io(error),

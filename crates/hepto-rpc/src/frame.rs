@@ -118,7 +118,7 @@ pub fn encode(kind: Kind, message: &impl Serialize) -> Result<Vec<u8>, Error> {
 /// Returns [`Error::Rejected`] for an error frame, and fails on a truncated or invalid payload.
 pub fn decode<T: DeserializeOwned>(header: Header, payload: &[u8]) -> Result<T, Error> {
     if payload.len() != header.length as usize {
-        return Err(Error::Io(std::io::ErrorKind::UnexpectedEof.into()));
+        return Err(Error::closed());
     }
     match header.kind {
         Kind::Error => Err(Error::Rejected(serde_json::from_slice(payload)?)),

@@ -159,3 +159,18 @@ fn datagrams_need_the_address_and_port_of_a_member() {
     }
     assert_eq!(next(), "agent 6");
 }
+
+#[test]
+fn closed_connection_is_named_as_the_cause() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let frame = frame::encode(frame::Kind::Stream, &"text").unwrap();
+    for length in [0, 1, frame.len() - 1] {
+        let mut connection = Connection::connect(address.ip(), address).unwrap();
+        let (mut peer, _) = listener.accept().unwrap();
+        peer.write_all(&frame[..length]).unwrap();
+        drop(peer);
+        let error = connection.receive::<String>().unwrap_err();
+        assert_eq!(error.to_string(), "the peer closed the connection");
+    }
+}

@@ -75,7 +75,7 @@ impl Remote {
             payload.read_to_end(&mut data)?;
             match payload.limit() {
                 0 => Ok(data),
-                _ => Err(Error::Io(ErrorKind::UnexpectedEof.into())),
+                _ => Err(Error::closed()),
             }
         })
     }
