@@ -2,14 +2,13 @@
 //!
 //! Durations depend on the machine's load, so checks report them and never assert them.
 
-use std::thread;
+use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
 use crate::TIMEOUT;
 
-/// Bounds of the interval between polls.
-const MIN_INTERVAL: Duration = Duration::from_millis(300);
-const MAX_INTERVAL: Duration = Duration::from_secs(3);
+/// Bounds of the interval between polls. Starting kubectl takes CPU time from the cluster.
+const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(300)..=Duration::from_secs(3);
 
 /// Like [`retry`] with the default timeout. Returns only the value.
 pub fn wait_for<T>(poll: impl FnMut() -> Result<T, String>) -> Result<T, String> {
@@ -42,20 +41,9 @@ pub fn seconds(duration: Duration) -> String {
 /// timeout.
 pub fn retry<T>(
     timeout: Duration,
-    mut poll: impl FnMut() -> Result<T, String>,
+    poll: impl FnMut() -> Result<T, String>,
 ) -> Result<(T, Duration), String> {
-    let (timeout, start) = (hepto_tests::scale_timeout(timeout), Instant::now());
-    loop {
-        let poll_start = Instant::now();
-        match poll() {
-            Ok(response) => return Ok((response, start.elapsed())),
-            Err(error) if start.elapsed() > timeout => {
-                return Err(format!("not within {} s: {error}", timeout.as_secs()));
-            }
-            // Starting kubectl takes CPU time from the cluster, so slow polls are less frequent.
-            Err(_) => thread::sleep((3 * poll_start.elapsed()).clamp(MIN_INTERVAL, MAX_INTERVAL)),
-        }
-    }
+    hepto_tests::poll(timeout, INTERVAL, poll)
 }
 
 /// Like [`retry`] with the default timeout.

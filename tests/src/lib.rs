@@ -81,5 +81,5 @@ pub use stand_in::{sha256, stand_in, stored_path};
 pub use status::{find_by, start_mesh, wait_for_mesh};
 pub use transactions::{Transaction, Transactions};
 pub use volume::local_path_volume;
-pub use wait::{TIMEOUT, ensure, scale_timeout, until, within};
+pub use wait::{TIMEOUT, ensure, poll, scale_timeout, until, within};
 pub use webhook::Webhook;

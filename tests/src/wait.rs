@@ -2,6 +2,7 @@
 
 use std::env;
 use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -9,8 +10,7 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bounds of the polling interval.
-const MIN_INTERVAL: Duration = Duration::from_millis(20);
-const MAX_INTERVAL: Duration = Duration::from_millis(200);
+const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
 
 /// Multiplies a timeout by `HEPTO_PATIENCE`, for virtual machines without hardware acceleration.
 ///
@@ -27,32 +27,39 @@ pub fn scale_timeout(timeout: Duration) -> Duration {
 
 /// Retries `attempt` until it returns `Ok`. Returns the value and the elapsed time.
 ///
-/// # Panics
-/// After `timeout`, scaled by [`scale_timeout`]. The message contains `what` and the last error.
-pub fn within<T, E: Display>(
+/// # Errors
+/// After `timeout`, scaled by [`scale_timeout`], with the last error.
+pub fn poll<T, E: Display>(
     timeout: Duration,
-    what: &str,
+    interval: RangeInclusive<Duration>,
     mut attempt: impl FnMut() -> Result<T, E>,
-) -> (T, Duration) {
-    let timeout = scale_timeout(timeout);
+) -> Result<(T, Duration), String> {
+    let (timeout, (min, max)) = (scale_timeout(timeout), interval.into_inner());
     let start = Instant::now();
     loop {
         let attempt_start = Instant::now();
         match attempt() {
-            Ok(value) => return (value, start.elapsed()),
+            Ok(value) => return Ok((value, start.elapsed())),
             // An attempt that began in time may have been stalled, so another one follows.
             Err(error) if attempt_start - start > timeout => {
-                panic!(
-                    "timed out after {} s: {what}: {error}",
-                    timeout.as_secs_f32()
-                );
+                return Err(format!("not within {} s: {error}", timeout.as_secs_f32()));
             }
             // Poll expensive checks less often: they take CPU time from the process under test.
-            Err(_) => {
-                thread::sleep((4 * attempt_start.elapsed()).clamp(MIN_INTERVAL, MAX_INTERVAL))
-            }
+            Err(_) => thread::sleep((4 * attempt_start.elapsed()).clamp(min, max)),
         }
     }
+}
+
+/// Like [`poll`], at short intervals.
+///
+/// # Panics
+/// On timeout. The message contains `what` and the last error.
+pub fn within<T, E: Display>(
+    timeout: Duration,
+    what: &str,
+    attempt: impl FnMut() -> Result<T, E>,
+) -> (T, Duration) {
+    poll(timeout, INTERVAL, attempt).unwrap_or_else(|error| panic!("{what}: {error}"))
 }
 
 /// Turns a condition into an attempt for [`within`], which fails with what was `observed`.
