@@ -29,11 +29,13 @@ const MAX_REASON_CHARS: usize = 400;
 pub struct Workloads {
     /// The pods that have not finished.
     pub pods: Vec<Pod>,
+    /// The pods that have finished and are being deleted. Each blocks its name until it is gone.
+    pub awaiting_removal: Vec<Pod>,
     /// The desired replicas, by [`Pod::workload`].
     pub replicas: BTreeMap<String, usize>,
 }
 
-/// A pod that has not finished.
+/// A pod of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pod {
     /// Its name.
@@ -123,12 +125,19 @@ pub async fn list(client: Client, namespace: String, all: ListParams) -> Result<
     }
     let pods = objects.iter().filter(|pod| !has_finished(pod));
     let pods = pods.filter_map(|pod| parse(pod, &owners)).collect();
+    let finished = objects.iter().filter(|pod| has_finished(pod));
+    let finished = finished.filter_map(|pod| parse(pod, &owners));
+    let awaiting_removal = finished.filter(|pod| pod.is_terminating).collect();
     let replicas = owners.into_iter().map(|(name, owner)| {
         let count = owner.data["spec"]["replicas"].as_u64().unwrap_or(1);
         (name, count as usize)
     });
     let replicas = replicas.collect();
-    Ok(Workloads { pods, replicas })
+    Ok(Workloads {
+        pods,
+        awaiting_removal,
+        replicas,
+    })
 }
 
 fn controller_of(object: &impl ResourceExt) -> Option<String> {

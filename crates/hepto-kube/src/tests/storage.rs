@@ -244,3 +244,22 @@ async fn pod_has_its_deployment_and_the_reason_for_not_being_ready() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn finished_pod_is_listed_only_while_it_is_being_deleted() {
+    let cluster = cluster("mars");
+    let deleted = json!({ "deletionTimestamp": "2026-01-01T00:00:00Z" });
+    for (name, metadata, phase) in [
+        ("job", &json!({}), "Succeeded"),
+        ("stopping", &deleted, "Running"),
+        ("stopped", &deleted, "Succeeded"),
+    ] {
+        let pod = json!({ "metadata": metadata, "spec": {}, "status": { "phase": phase } });
+        cluster.put(&format!("pods/{name}"), pod);
+    }
+    let master = start(&cluster).await;
+    let workloads = master.kube.storage().workloads("blog").await.unwrap();
+    let names = [workloads.pods, workloads.awaiting_removal]
+        .map(|pods| Vec::from_iter(pods.into_iter().map(|pod| pod.name)));
+    assert_eq!(names, [["stopping"], ["stopped"]]);
+}

@@ -4,7 +4,7 @@ mod objects;
 
 use std::sync::Arc;
 
-use hepto_kube::storage::{Claim, Cluster, LocalVolume, StoredRecord};
+use hepto_kube::storage::{Claim, Cluster, LocalVolume, Pod, StoredRecord};
 
 use super::*;
 use crate::core::node::{Node, Saved};
@@ -15,7 +15,13 @@ use crate::model::{
 use crate::requests::{Delivery, SyncRequest};
 
 /// Returns the record that follows one with this volume and operation.
-fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Record {
+fn reconcile(cluster: Cluster, volume: Volume, operation: Operation) -> Record {
+    let (record, plan) = plan(cluster, volume, operation, &Pods::default());
+    plan.record.unwrap_or(record)
+}
+
+/// Returns a record with this volume and operation, and the plan for it.
+fn plan(mut cluster: Cluster, volume: Volume, operation: Operation, pods: &Pods) -> (Record, Plan) {
     let (id, application) = (volume.id, volume.application());
     let entry = Entry::new(Assignment::new(volume, "ceres"), Some("saved".into()));
     let record = Record {
@@ -30,13 +36,38 @@ fn reconcile(mut cluster: Cluster, volume: Volume, operation: Operation) -> Reco
     cluster.records.insert(application.clone(), stored);
     let view = View::new(Arc::new(cluster));
     let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
-    let plan = controller.reconcile(
-        &view,
-        &application,
-        Some(&Pods::default()),
-        crate::system::now(),
-    );
-    plan.record.unwrap_or(record)
+    let plan = controller.reconcile(&view, &application, Some(pods), crate::system::now());
+    (record, plan)
+}
+
+#[test]
+fn stopped_pod_that_the_kubelet_does_not_remove_is_deleted_by_force() {
+    let mut pods = Pods::default();
+    pods.workloads.awaiting_removal = Vec::from(["db", "other"].map(|claim| Pod {
+        name: format!("{claim}-0"),
+        node: Some("ceres".into()),
+        claims: [claim.into()].into(),
+        is_terminating: true,
+        ..Pod::default()
+    }));
+    let (volume, mut cluster) = (fixtures::claim("db"), Cluster::default());
+    cluster.claims.insert("db".into(), Claim::default());
+    let kind = OperationKind::Restore {
+        point: RestorePoint::new("mars", "old"),
+        points: BTreeMap::new(),
+        path: None,
+        is_rollback: false,
+    };
+    let operation = Operation {
+        step: Step::StopPods,
+        ..Operation::new(TaskId(1), kind, [volume.id].into())
+    };
+    let (_, plan) = plan(cluster, volume, operation, &pods);
+    let deleted = plan.effects.into_iter().filter_map(|effect| match effect {
+        Effect::DeletePod { pod, force } => Some((pod.name, force)),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(deleted), [("db-0".into(), true)]);
 }
 
 #[test]

@@ -46,6 +46,10 @@ impl Run<'_, '_> {
         let Some(pods) = self.context.pods() else {
             return Ok(());
         };
+        // A kubelet that has restarted retries the mount of the detached volume forever, and never
+        // removes the pod. A StatefulSet would then create no replacement.
+        let (group, finished) = (self.group, pods.workloads.awaiting_removal.iter());
+        self.delete_pods(finished.filter(|pod| group.is_used_by(pod)), true);
         let mut running = self.group.users(pods);
         running.retain(|pod| pod.node.is_some());
         if self.is_failover() {
