@@ -16,7 +16,9 @@ use super::shared::Shared;
 use super::state::{State, Subject};
 use crate::clock::correct_catalog;
 use crate::core::node::Job;
-use crate::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, Source, VolumeId};
+use crate::model::{
+    Assignment, Destination, Lifecycle, Repository, Snapshot, SnapshotKind, Source, VolumeId,
+};
 use crate::system::now;
 
 /// The number of regular snapshots in a report.
@@ -185,9 +187,11 @@ pub fn metadata(assignment: &Assignment) -> VolumeMetadata {
         } => (parse_quantity(capacity).unwrap_or(0), class.clone()),
         Source::Directory { .. } => (0, String::new()),
     };
+    // A deleted claim cannot grow, so it keeps no room from the other volumes.
+    let may_grow = matches!(assignment.lifecycle, Lifecycle::Bound | Lifecycle::Orphaned);
     VolumeMetadata {
         name: assignment.volume.name(),
-        size,
+        size: if may_grow { size } else { 0 },
         storage_class,
         extra: serde_json::to_value(assignment).unwrap_or_default(),
         ..VolumeMetadata::default()
@@ -341,5 +345,35 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         size: entry.size,
         data_size: entry.data_size,
         files: entry.files,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hepto_restic::Store;
+
+    use super::*;
+    use crate::model::fixtures;
+
+    #[test]
+    fn deleted_claim_gives_up_the_room_for_its_capacity() {
+        const OFFER: u64 = 64 << 20;
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::new(directory.path(), OFFER).with_reserve(0);
+        let mut other = Assignment::new(fixtures::claim("other"), "ceres");
+        if let Source::Claim { capacity, .. } = &mut other.volume.source {
+            *capacity = "1Gi".into();
+        }
+        store
+            .create("own", &VolumeMetadata::default(), None)
+            .unwrap();
+        let mut available = |lifecycle| {
+            other.lifecycle = lifecycle;
+            store.create("other", &metadata(&other), None).unwrap();
+            store.info("own").unwrap().available
+        };
+        assert!(available(Lifecycle::Bound) < OFFER / 2);
+        assert!(available(Lifecycle::Deleted(Timestamp(1))) > OFFER * 3 / 4);
+        assert!(available(Lifecycle::Orphaned) < OFFER / 2);
     }
 }
