@@ -111,6 +111,15 @@ class CheckerTest(unittest.TestCase):
         self.scenario.down.add(1300)
         self.assert_violates("recovery")
 
+    def test_slow_command_excuses_only_ten_minutes(self) -> None:
+        self.scenario.fault["kind"] = "restore"
+        self.scenario.command |= {"command": "volume restore forge", "start": 100, "time": 1000, "repairs": None}
+        self.scenario.writers, self.scenario.losses = {1: ["venus"]}, {}
+        self.scenario.down = self.scenario.unhealthy = set(range(100, 1000))
+        self.assert_violates()
+        self.scenario.down.add(1000)
+        self.assert_violates("recovery")
+
     def test_site_has_five_minutes_after_an_automatic_failover_is_due(self) -> None:
         self.scenario.settings = {"masters": 3, "failover": "automatic"}
         self.scenario.command = {"type": "notification", "time": 500, "text": FAILOVER}

@@ -8,6 +8,10 @@ from .safety import STORES
 
 Interval = tuple[float, float]
 RECOVERY_TIMEOUT = 300
+# A command that takes longer counts as finished by then.
+COMMAND_TIMEOUT = 600
+# These faults last as long as their command.
+COMMAND_FAULTS = {"move", "restore"}
 # The namespace's policy.
 FAILOVER_DELAY = 180
 # An automatic failover repairs these, if it has a quorum of masters.
@@ -63,9 +67,12 @@ def disturbances(events: list[Event]) -> list[Interval]:
     """
     is_automatic = events[0]["failover"] == "automatic" and events[0]["masters"] > 1
     commands = [command for command in select(events, "command", code=0) if not command["command"].startswith("volume discard")]
+    commands = [command | {"time": min(command["time"], command["start"] + COMMAND_TIMEOUT)} for command in commands]
     found = [(command["start"], command["time"]) for command in commands]
     for fault in faults(events):
         start, end = fault["time"], fault["end"]
+        if fault["kind"] in COMMAND_FAULTS:
+            end = min(end, start + COMMAND_TIMEOUT)
         repairs = [
             command["time"] for command in commands if command["repairs"] in fault["nodes"] and start < command["time"] < end
         ]
