@@ -7,6 +7,7 @@ spec:
   chart: traefik
   valuesContent: |
     global: {checkNewVersion: false}
+    image: {tag: TRAEFIK_IMAGE}
     deployment: {kind: DaemonSet}
     nodeSelector: {kubernetes.io/hostname: mars}
     service: {enabled: false}

@@ -38,7 +38,12 @@ pub fn disable(site: &Site) -> Result<String, String> {
 /// Installs another controller, and checks that `ingress enable` adds only checks and DNS.
 pub fn own_controller(site: &Site, addresses: &[IpAddr]) -> Result<String, String> {
     let master = site.master();
-    apply_manifest(master, "own.yaml", include_str!("own-controller.yaml"))?;
+    // The lab has only the pinned image, not the chart's default.
+    let mut versions = include_str!("../../../versions.env").lines();
+    let tag = versions.find_map(|line| line.strip_prefix("TRAEFIK_IMAGE="));
+    let tag = tag.ok_or("versions.env has no TRAEFIK_IMAGE")?;
+    let manifest = include_str!("own-controller.yaml").replace("TRAEFIK_IMAGE", tag);
+    apply_manifest(master, "own.yaml", &manifest)?;
     wait_for_available(&site.cluster, "kube-system", "daemonset/own-traefik")?;
     let patch = r#"--patch={"spec": {"ingressClassName": "own-traefik"}}"#;
     master.kubectl(&["patch", "ingress/site", patch])?;
