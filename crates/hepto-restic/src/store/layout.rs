@@ -38,7 +38,8 @@ const EPOCH_PREFIX: &str = "epoch-";
 pub struct VolumeMetadata {
     /// `NAMESPACE/CLAIM`, or `NODE:/PATH` for an included directory.
     pub name: String,
-    /// The claim's capacity in bytes. It determines how much room other volumes leave for this one.
+    /// The claim's capacity in bytes, or 0 after its deletion. It determines how much room other
+    /// volumes leave for this one.
     pub size: u64,
     /// The claim's storage class.
     pub storage_class: String,
