@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use crate::k3s_node::ready_nodes;
 use crate::{
-    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, k3s, k3s_log, node_path,
-    request_reload, start_all, start_count, start_pod, start_ready, stop_node, wait_all_exited,
-    wait_for_detail, wait_for_pid, wait_for_problem_with, wait_for_ready_nodes, wait_for_state,
-    with_k3s,
+    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, inject_faults, k3s, k3s_log,
+    node_path, request_reload, start_all, start_count, start_pod, start_ready, stop_node,
+    wait_all_exited, wait_for_detail, wait_for_pid, wait_for_problem_with, wait_for_ready_nodes,
+    wait_for_state, with_k3s,
 };
 
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
@@ -269,14 +269,30 @@ fn three_masters_become_one_and_three_again() {
 fn masters_restart_k3s_one_at_a_time() {
     isolated_for(8 * TIMEOUT, || {
         let (_lab, mut nodes) = cluster(&[]);
+        inject_faults(&nodes[0], "ignore-term\n");
         nodes.iter_mut().for_each(Node::start);
         wait_for_one_cluster(&nodes);
         let before: Vec<u64> = nodes.iter().map(start_count).collect();
         for node in &nodes {
             add_setting(node, "k3s", "args = [\"--node-label=new=yes\"]");
         }
-        nodes.iter().for_each(request_reload);
-        let mut waited = false;
+        // A restart can finish before the next reload does. To make the others wait, the old k3s of
+        // mars exits only once the new one is set to hang.
+        let (mars, others) = (&nodes[0], &nodes[1..]);
+        request_reload(mars);
+        until(TIMEOUT, "mars is stopping k3s", || {
+            k3s_log(mars).contains("SIGTERM: ignored")
+        });
+        inject_faults(mars, "crash\nhang\n");
+        others.iter().for_each(request_reload);
+        for node in others {
+            wait_for_detail(node, &["its turn", "until mars"]);
+        }
+        let starts: Vec<u64> = others.iter().map(start_count).collect();
+        assert_eq!(starts, before[1..]);
+
+        // The other two now compete for the lock.
+        inject_faults(mars, "");
         until(4 * TIMEOUT, "every k3s has restarted", || {
             let now: Vec<u64> = nodes.iter().map(start_count).collect();
             // The turn can pass between the requests to two nodes. Only those that are down in two
@@ -291,11 +307,8 @@ fn masters_restart_k3s_one_at_a_time() {
             };
             let down = (0..nodes.len()).filter(|it| is_down(first, *it) && is_down(second, *it));
             assert!(down.count() <= 1, "{now:?} {before:?} {states:?}");
-            let mut details = states.iter().flatten().map(|k3s| k3s["detail"].to_string());
-            waited |= details.any(|detail| detail.contains("its turn"));
             (0..nodes.len()).all(|index| now[index] > before[index] && !is_down(second, index))
         });
-        assert!(waited, "no master reported waiting for its turn");
         nodes.into_iter().for_each(stop_node);
     });
 }
