@@ -27,6 +27,10 @@ const ATTEMPTS: u32 = 20;
 /// Covers a request including its body; the default of 60 s cuts uploads. Without any limit, a
 /// client could hold a connection forever. It does not apply to an upgraded connection.
 const READ_TIMEOUT: &str = "1h";
+/// With the chart's liveness probe, 20 s of overload on the host restart Traefik, which then has no
+/// routes until a master responds. DNS failover covers a Traefik that hangs.
+const LIVENESS_TIMEOUT_SECONDS: u32 = 10;
+const LIVENESS_FAILURE_THRESHOLD: u32 = 12;
 
 pub fn traefik(settings: &Settings) -> Value {
     let chart = Chart::Traefik;
@@ -104,6 +108,10 @@ fn traefik_values() -> Value {
         "nodeSelector": { APPROVED_LABEL: "true" },
         "tolerations": master_tolerations(),
         "priorityClassName": "system-cluster-critical",
+        "livenessProbe": {
+            "timeoutSeconds": LIVENESS_TIMEOUT_SECONDS,
+            "failureThreshold": LIVENESS_FAILURE_THRESHOLD,
+        },
         // A second pod could not get the host ports.
         "updateStrategy": { "rollingUpdate": { "maxUnavailable": 1, "maxSurge": 0 } },
         "ingressClass": { "enabled": true, "isDefaultClass": true, "name": TRAEFIK },

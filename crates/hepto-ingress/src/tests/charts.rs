@@ -134,6 +134,15 @@ async fn enable_waits_for_the_chosen_version_and_adapts_the_values() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn liveness_probe_of_traefik_tolerates_an_overloaded_host() {
+    let (cluster, _nodes) = start_with_ingress().await;
+    let values = &cluster.get(TRAEFIK)["spec"]["valuesContent"];
+    let values: Value = serde_json::from_str(values.as_str().unwrap()).unwrap();
+    let expected = json!({ "timeoutSeconds": 10, "failureThreshold": 12 });
+    assert_eq!(values["livenessProbe"], expected);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rollout_is_awaited_unless_an_ingress_node_is_offline() {
     let (cluster, [mars, ceres, _]) = &start();
     opt_in(&[mars, ceres]).await;
