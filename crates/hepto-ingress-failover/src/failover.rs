@@ -98,14 +98,16 @@ pub(crate) struct Failover {
     pub monitor: Monitor,
     is_taking_over: bool,
     looked_up_at: Option<u64>,
-    /// The addresses that an active peer last announced.
+    /// When this node last updated the first name in a tenure that an announcement has ended.
+    yielded_update_at: Option<u64>,
+    /// The addresses of the active peer, or of one that wrote at the same time as this active node.
     announced: Vec<IpAddr>,
-    /// That peer, and when it last announced itself or was offline.
+    /// The active peer, and when it last announced itself or was offline.
     active_peer: Option<(NodeName, u64)>,
     /// When a peer last announced itself, or else when this node started.
     contact_at: u64,
-    /// When the provider's limits last forbade an update.
-    blocked_at: u64,
+    /// The last time that a takeover was not due, or that the provider's limits forbade it.
+    unready_at: u64,
 }
 
 impl Failover {
@@ -116,10 +118,11 @@ impl Failover {
             monitor: Monitor::new(now),
             is_taking_over: false,
             looked_up_at: None,
+            yielded_update_at: None,
             announced: Vec::new(),
             active_peer: None,
             contact_at: now,
-            blocked_at: 0,
+            unready_at: now,
         }
     }
 
@@ -148,9 +151,6 @@ impl Failover {
             };
         }
         let may_take_over = self.may_take_over(context.blocked_until, now);
-        if context.blocked_until.is_some_and(|at| now < at) {
-            self.blocked_at = now;
-        }
         // A name that works only over IPv6 is worth a move to a node with IPv4.
         let is_relevant = |it: &IpAddr| it.is_ipv4() || !offer.is_ipv4_verified;
         let addresses = record.into_iter().flat_map(Record::addresses);
@@ -168,12 +168,15 @@ impl Failover {
         };
         // When a partition ends, the sites are back before the active peer's next announcement.
         let is_useful = has_withdrawn.unwrap_or(self.monitor.serves_a_site());
-        self.is_taking_over = (may_take_over || was_taking_over)
+        let is_due = (may_take_over || was_taking_over)
             && self.monitor.has_failed(now)
             && (is_certain || is_useful)
-            && self.monitor.unserved_time(now) >= delay + rank_delay
-            // Standbys that wait for the same rate limit keep their order.
-            && now >= self.blocked_at + rank_delay;
+            && self.monitor.unserved_time(now) >= delay;
+        if !is_due || context.blocked_until.is_some_and(|at| now < at) {
+            self.unready_at = now;
+        }
+        // Standbys often wait for the same event, such as a site's return. They keep their order.
+        self.is_taking_over = is_due && now >= self.unready_at + rank_delay;
         let is_candidate = checks.is_some() && may_take_over;
         Decision {
             checks_provider: is_candidate,
@@ -206,10 +209,16 @@ impl Failover {
     ) {
         (self.state.has_peer, self.contact_at) = (true, now);
         if let Some(tenure) = &self.state.tenure {
-            let has_lost = tenure.is_older(peer.update_age, *from < self.name, now);
+            let order = tenure.compare_updates(peer.update_age, now);
+            if order.is_eq() && tenure.is_propagating(now) {
+                // The record may turn out to be this peer's, which would be no sign of a partition.
+                self.announced.clone_from(&peer.addresses);
+            }
+            let has_lost = order.then_with(|| from.cmp(&self.name)).is_lt();
             if !peer.is_serving || (is_serving && !has_lost) {
                 return;
             }
+            self.yielded_update_at = tenure.updated_at();
             self.state.tenure = None;
             self.monitor.reset(now);
         }
@@ -242,6 +251,9 @@ impl Failover {
             None => previous.is_none_or(|it| !is_same_home(record, &it)),
         };
         if !has_moved {
+            if (self.state.tenure.as_ref()).is_some_and(|it| !it.is_propagating(now)) {
+                self.announced.clear();
+            }
             return;
         }
         (self.state.tenure, self.active_peer) = (None, None);
@@ -328,7 +340,9 @@ impl Failover {
     }
 
     pub fn update_age(&self, now: u64) -> Option<u64> {
-        self.state.tenure.as_ref()?.update_age(now)
+        let tenure = self.state.tenure.as_ref();
+        let updated_at = tenure.map_or(self.yielded_update_at, Tenure::updated_at);
+        updated_at.map(|at| now.saturating_sub(at))
     }
 
     pub fn state(&self) -> &State {

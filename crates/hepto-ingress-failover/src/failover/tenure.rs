@@ -1,5 +1,6 @@
 //! What the active node has written, by which it recognizes another node's write.
 
+use std::cmp::Ordering;
 use std::net::{IpAddr, Ipv4Addr};
 
 use hepto_ddns::{Ipv4, Record, Target};
@@ -71,10 +72,7 @@ impl Tenure {
 
     /// Takes a record that is not empty. Returns false if another node has written it.
     pub fn on_record(&mut self, record: &Record, offer: &Offer, now: u64) -> bool {
-        if self
-            .update_age(now)
-            .is_some_and(|age| age < PROPAGATION_TIME)
-        {
+        if self.is_propagating(now) {
             return true;
         }
         let is_own =
@@ -98,19 +96,24 @@ impl Tenure {
         is_own_record || is_baseline
     }
 
-    /// Whether a peer whose last update has this age wrote later.
-    pub fn is_older(&self, peer_age: Option<u64>, peer_wins_tie: bool, now: u64) -> bool {
-        let own = self.update_age(now).unwrap_or(u64::MAX);
+    /// Compares the age of a peer's last update with that of this node's: `Less` if it is newer.
+    pub fn compare_updates(&self, peer_age: Option<u64>, now: u64) -> Ordering {
+        let own = (self.updated_at).map_or(u64::MAX, |at| now.saturating_sub(at));
         let peer = peer_age.unwrap_or(u64::MAX);
         if own.abs_diff(peer) <= AGE_TOLERANCE {
-            peer_wins_tie
+            Ordering::Equal
         } else {
-            peer < own
+            peer.cmp(&own)
         }
     }
 
-    pub fn update_age(&self, now: u64) -> Option<u64> {
-        self.updated_at.map(|at| now.saturating_sub(at))
+    /// Whether resolvers may still return a record from before the last update.
+    pub fn is_propagating(&self, now: u64) -> bool {
+        (self.updated_at).is_some_and(|at| now < at + PROPAGATION_TIME)
+    }
+
+    pub fn updated_at(&self) -> Option<u64> {
+        self.updated_at
     }
 
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {

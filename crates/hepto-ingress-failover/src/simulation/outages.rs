@@ -3,7 +3,7 @@
 use hepto_ddns::Provider;
 
 use super::network::Forward;
-use super::{HOUR, MAX_OUTAGE, simulate, simulate_with};
+use super::{HOUR, MAX_OUTAGE, SEEDS, World, simulate, simulate_with};
 
 #[test]
 fn healthy_cluster_sends_no_update_and_has_no_problem() {
@@ -75,6 +75,56 @@ fn third_node_takes_over_if_the_second_fails_right_after_its_takeover() {
 }
 
 #[test]
+fn only_one_of_two_controllers_that_start_together_publishes_the_name() {
+    for seed in SEEDS {
+        let mut world = World::new(Provider::Desec, "A B c", seed);
+        for node in 0..3 {
+            world.start(node);
+            world.internet.machines[node].has_controller = false;
+        }
+        world.run(60);
+        (0..2).for_each(|node| world.internet.machines[node].has_controller = true);
+        world.assert_recovers(MAX_OUTAGE);
+        assert_eq!(world.zone.writers, [0], "seed {seed}");
+    }
+}
+
+#[test]
+fn standbys_that_wait_for_the_same_site_keep_their_order() {
+    simulate("A B C", |world| {
+        world.internet.replicas = Some(vec![0]);
+        world.internet.homes[0].is_online = false;
+        world.run(600);
+        world.internet.replicas = Some(vec![2]);
+        world.assert_recovers(MAX_OUTAGE);
+        // The second standby writes too if it misses an announcement, but clearly later.
+        let times: Vec<u64> = world.zone.requests.iter().map(|it| it.at).collect();
+        assert!(times.windows(2).all(|it| it[1] > it[0] + 5), "{times:?}");
+        assert_eq!(world.zone.writers[0], 1);
+    });
+}
+
+#[test]
+fn name_moves_if_the_last_of_two_simultaneous_writers_fails() {
+    simulate("A B C", |world| {
+        // The standbys' timers start together, and neither knows that the other one exists.
+        world.internet.homes[0].is_online = false;
+        world.internet.cut(1, 2);
+        (1..3).for_each(|node| world.start(node));
+        let have_both_written = (0..MAX_OUTAGE).any(|_| {
+            world.run(1);
+            world.zone.writers.len() == 2
+        });
+        assert!(have_both_written, "{:?}", world.zone.requests);
+        world.internet.cuts.clear();
+        world.run(30);
+        world.stop(world.zone.writers[1]);
+        // The other writer believes its resolver only 90 s after its own update.
+        world.assert_recovers(MAX_OUTAGE + 60);
+    });
+}
+
+#[test]
 fn standby_that_restarts_during_the_outage_takes_over_without_a_checker() {
     simulate("A B", |world| {
         world.internet.homes[0].is_online = false;
@@ -102,7 +152,7 @@ fn restarts_send_no_update() {
 fn name_follows_an_address_change() {
     for layout in ["A B", "A b", "A B c"] {
         for has_ipv6 in [true, false] {
-            let configure = |world: &mut super::World| {
+            let configure = |world: &mut World| {
                 (world.internet.homes.iter_mut()).for_each(|it| it.has_ipv6 = has_ipv6);
             };
             simulate_with(Provider::Desec, layout, configure, |world| {
@@ -141,7 +191,7 @@ fn name_moves_when_the_controller_stops_or_the_router_closes_the_ports() {
 
 #[test]
 fn unreachable_standby_does_not_take_over() {
-    let configure = |world: &mut super::World| {
+    let configure = |world: &mut World| {
         let home = &mut world.internet.homes[1];
         (home.forward, home.is_ipv6_open) = (Forward::Closed, false);
     };
