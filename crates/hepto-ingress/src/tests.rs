@@ -156,6 +156,11 @@ fn token(node: &TestNode) -> Option<String> {
     }
 }
 
+fn traefik_values(cluster: &Cluster) -> Value {
+    let chart = cluster.get(TRAEFIK);
+    serde_json::from_str(chart["spec"]["valuesContent"].as_str().unwrap()).unwrap()
+}
+
 fn readers(cluster: &Cluster) -> Vec<Value> {
     let binding = cluster.get("rolebindings/hepto-ingress");
     let subjects = binding["subjects"].as_array().unwrap().iter();

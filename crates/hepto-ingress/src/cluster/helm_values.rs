@@ -27,8 +27,8 @@ const ATTEMPTS: u32 = 20;
 /// Covers a request including its body; the default of 60 s cuts uploads. Without any limit, a
 /// client could hold a connection forever. It does not apply to an upgraded connection.
 const READ_TIMEOUT: &str = "1h";
-/// With the chart's liveness probe, 20 s of overload on the host restart Traefik, which then has no
-/// routes until a master responds. DNS failover covers a Traefik that hangs.
+/// The chart's liveness probe restarts Traefik after 20 s of overload on the host, and Traefik then
+/// has no routes until a master responds. These values allow two minutes.
 const LIVENESS_TIMEOUT_SECONDS: u32 = 10;
 const LIVENESS_FAILURE_THRESHOLD: u32 = 12;
 

@@ -27,10 +27,8 @@ fn assert_privileged(cluster: &Cluster, expected: &[&str]) {
 async fn later_opt_in_needs_approval_except_on_a_master() {
     let (cluster, [mars, _ceres, pluto]) = start();
     enable(&cluster, "token").await.unwrap();
-    let values = &cluster.get("helmcharts/hepto-traefik")["spec"]["valuesContent"];
-    let values: Value = serde_json::from_str(values.as_str().unwrap()).unwrap();
     let selector = json!({ "node-restriction.kubernetes.io/hepto-ingress": "true" });
-    assert_eq!(values["nodeSelector"], selector);
+    assert_eq!(traefik_values(&cluster)["nodeSelector"], selector);
 
     publish(&mars, "192.0.2.1", Reachable);
     publish_as(DnsRole::Active, &pluto, "192.0.2.2", Reachable);

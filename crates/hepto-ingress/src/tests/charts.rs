@@ -123,8 +123,7 @@ async fn enable_waits_for_the_chosen_version_and_adapts_the_values() {
         update(&cluster, |settings| settings.chart_versions = versions()).await;
         let labels = &cluster.get(DAEMON_SET)["metadata"]["labels"];
         assert_eq!(labels["helm.sh/chart"], format!("traefik-{version}"));
-        let values = &cluster.get(TRAEFIK)["spec"]["valuesContent"];
-        let values: Value = serde_json::from_str(values.as_str().unwrap()).unwrap();
+        let values = traefik_values(&cluster);
         assert_eq!(
             values["providers"]["file"]["content"].is_object(),
             takes_object
@@ -136,10 +135,8 @@ async fn enable_waits_for_the_chosen_version_and_adapts_the_values() {
 #[tokio::test(start_paused = true)]
 async fn liveness_probe_of_traefik_tolerates_an_overloaded_host() {
     let (cluster, _nodes) = start_with_ingress().await;
-    let values = &cluster.get(TRAEFIK)["spec"]["valuesContent"];
-    let values: Value = serde_json::from_str(values.as_str().unwrap()).unwrap();
     let expected = json!({ "timeoutSeconds": 10, "failureThreshold": 12 });
-    assert_eq!(values["livenessProbe"], expected);
+    assert_eq!(traefik_values(&cluster)["livenessProbe"], expected);
 }
 
 #[tokio::test(start_paused = true)]
