@@ -34,8 +34,9 @@ const MOUNT_POINTS: [&str; 6] = [
 
 /// Mounts private file systems over everything that the tests write to.
 pub fn isolate() -> Result<()> {
+    // The default size, half of the memory, may be less than a disk limit and the host's reserve.
     for dir in ["/run", "/srv", "/mnt"] {
-        run("mount", &["-t", "tmpfs", "tmpfs", dir])?;
+        run("mount", &["-t", "tmpfs", "-o", "size=8G", "tmpfs", dir])?;
     }
     // Mount points are created in /etc, /opt and /var/lib, and concurrent tests use the same paths.
     for (index, dir) in ["/etc", "/opt", "/var"].iter().enumerate() {

@@ -93,7 +93,7 @@ fn an_address_of_another_ipvlan_is_refused() {
         let mut other = open(twin).await;
         let error = other.converge().await.unwrap_err();
         assert_eq!(error.code(), Code::E_NET_ADDR_DUP, "{error}");
-        close(other).await;
+        assert_eq!(codes(&other.close().await), []);
         close(network).await;
     });
 }
@@ -121,7 +121,7 @@ fn macvlan_is_rejected_beside_a_hidden_or_visible_ipvlan() {
             // In the second round the ipvlan is visible in the host's namespace.
             try_run("ip", "link add link ens1 name seen type ipvlan mode l2");
         }
-        close(other).await;
+        assert_eq!(codes(&other.close().await), []);
         close(network).await;
     });
 }
