@@ -333,3 +333,33 @@ fn join_on_the_masters_machine_succeeds_after_a_timeout() {
         }
     });
 }
+
+#[test]
+fn create_and_join_complete_a_prepared_config() {
+    isolated(|| {
+        let machine = Machine::new(&["192.168.77.1/24"]);
+        let cluster = &machine.lab.cluster;
+        fs::create_dir(machine.file("")).expect("create a directory");
+        let prepare = |node: &str, settings: &str| {
+            let text = format!("node.name = {node:?}\ncluster.name = {cluster:?}\n{settings}\n");
+            fs::write(machine.file(&format!("{node}.toml")), text).expect("write the config");
+        };
+        prepare("mars", "k3s.mirror = \"https://192.168.77.254/k3s\"");
+        let outcome = machine.setup(&["create", cluster, "--name=mars"]);
+        outcome.assert(0, &[]);
+        let k3s = &machine.config("mars")["k3s"];
+        assert_eq!(k3s["version"].as_str(), Some(hepto_config::default_k3s()));
+        assert_eq!(k3s["mirror"].as_str(), Some("https://192.168.77.254/k3s"));
+
+        let mut mars = start(&machine, &machine.create(&["--name=mars"]).text);
+        machine.create(&["--name=mars"]).assert(0, &[]);
+        let token = machine.cli(&["invite", "venus"], "mars");
+        prepare("venus", "mesh.port = 51999");
+        machine.setup(&["join", token.trim()]).assert(0, &[]);
+        let config = machine.config("venus");
+        assert_eq!(config["mesh"]["port"].as_integer(), Some(51999));
+        assert_eq!(config["cluster"]["master"].as_str(), Some("mars"));
+        mars.kill().expect("kill the node");
+        mars.wait().expect("wait for the process");
+    });
+}

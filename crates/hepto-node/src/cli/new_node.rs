@@ -20,7 +20,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::acquire::EMBEDDED;
 use hepto_net::{Connection, arp};
 use ipnet::IpNet;
-use toml::Table;
+use toml::{Table, Value};
 
 use super::{Target, print};
 use crate::join_token::InheritedSettings;
@@ -31,6 +31,9 @@ use crate::setup::{
 };
 use crate::state;
 use crate::systemd::CONFIG_DIR;
+
+/// Keys that a draft supplies by itself. They are added to an existing config that lacks them.
+const REQUIRED_KEYS: [(&str, &str); 2] = [("cluster", "overlay_key_file"), ("k3s", "version")];
 
 /// Options that override what is detected.
 #[derive(Debug, Args)]
@@ -182,10 +185,18 @@ impl NewNode {
         }
         self.plan = Plan::from_config(config, self.is_master);
         self.files.follow(config);
-        self.existing = Some(Existing {
-            text: hepto_config::read_text(&self.files.config)?,
-            draft: self.draft_table(),
-        });
+        let has_setting =
+            |section, key| config.get(section).is_some_and(|it| it.get(key).is_some());
+        let mut draft = self.draft_table();
+        for (section, key) in REQUIRED_KEYS {
+            if !has_setting(section, key)
+                && let Some(Value::Table(settings)) = draft.get_mut(section)
+            {
+                settings.remove(key);
+            }
+        }
+        let text = hepto_config::read_text(&self.files.config)?;
+        self.existing = Some(Existing { text, draft });
         // The plan has only this home's anchors.
         let others = InheritedSettings::of(&self.taken_over.clone().unwrap_or_default());
         if let Some(anchors) = &mut self.plan.anchors {
@@ -194,6 +205,9 @@ impl NewNode {
         let earlier = Progress::read(&self.files.config);
         let applied = (earlier.as_ref()).map(|it| InheritedSettings::of(&it.settings));
         let current = std::mem::take(&mut self.settings);
+        // The default key file may be that of another node on this machine.
+        let has_keys =
+            has_setting("cluster", "overlay_key_file") && self.files.has_key(&self.files.overlay);
         self.settings = match (self.is_master, applied) {
             (true, applied) => {
                 let changed = requested.changed_since(&applied.unwrap_or_default());
@@ -203,10 +217,11 @@ impl NewNode {
                 current.with(changed)
             }
             (false, Some(applied)) => current.merge(&applied, &requested),
-            (false, None) => current,
+            (false, None) if has_keys => current,
+            // The owner has prepared this config before the first `join`.
+            (false, None) => requested.with(current),
         };
         let Some(earlier) = earlier else {
-            let has_keys = self.files.has_key(&self.files.overlay);
             self.progress.redeemed = (has_keys && !self.is_master).then(|| Redeemed {
                 token: None,
                 storage: self.plan.storage.clone(),
