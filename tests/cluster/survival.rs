@@ -66,6 +66,12 @@ const ROWS: [(&str, &str, Scenario); 17] = [
         "pods without a claim join their application, and follow a move",
         Scenario::All(scheduling::colocation),
     ),
+    // Before claims are deleted: the earlier release reserves an equal share for each of them.
+    (
+        "released",
+        "a node of an earlier release gets volume backups, and volume list says what it lacks",
+        Scenario::All(nodes::earlier_release),
+    ),
     (
         "upgrade",
         "one command undoes an upgrade that migrates the database and crashes",
@@ -115,11 +121,6 @@ const ROWS: [(&str, &str, Scenario); 17] = [
         "automatic",
         "automatic failover recovers from a lost home",
         Scenario::All(nodes::automatic_failover),
-    ),
-    (
-        "released",
-        "a node of an earlier release gets volume backups, and volume list says what it lacks",
-        Scenario::All(nodes::earlier_release),
     ),
 ];
 
