@@ -141,7 +141,8 @@ start() {
         arm) machine="virt,gic-version=2 -cpu cortex-a72" ;;
         pi5) machine="virt,gic-version=2 -cpu cortex-a76
             -drive id=card,file=$place/card,if=none,format=raw -device sdhci-pci -device sd-card,drive=card" ;;
-        *) machine="q35 -cpu max" ;;
+        # Emulation is slow at bytewise string instructions, five-level paging and the kernel's hardening.
+        *) machine="q35 -cpu max,erms=off,fsrm=off,la57=off" append="mitigations=off init_on_alloc=0 $append" ;;
     esac
     # That machine has one serial line of its own.
     [ "$(machine_of "$vm")" != aarch64 ] || console=ttyAMA0 second="-device pci-serial,chardev=told"
