@@ -84,7 +84,7 @@ used=$(($(status mars .limits.cpu_used_us) - used))
 echo "$used of $wall us"
 [ $((used * 10)) -lt $((wall * 6)) ] || fail "it had more than half of the processor"
 status mars ".limits.cpu_thousandths.hit > $counted"
-told 'limit +cpu 0.5, [0-9]+ times throttled'
+told 'limit +cpu ([0-9.]+ of )?0.5, [0-9]+ times throttled'
 unharmed
 
 step "bandwidth: neither direction has more than it was granted, and most of it"

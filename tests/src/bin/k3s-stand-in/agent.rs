@@ -15,6 +15,7 @@ use crate::balancer::Balancer;
 use crate::client::{Auth, basic_auth};
 use crate::config::{Config, Role};
 use crate::control::Control;
+use crate::http::spawn_connection;
 use crate::pki;
 use crate::pod_manager::{self, Assignment, NodeReport};
 
@@ -166,7 +167,7 @@ fn forward(balancer: Balancer) -> anyhow::Result<()> {
     std::thread::spawn(move || {
         for downstream in listener.incoming().flatten() {
             let balancer = balancer.clone();
-            std::thread::spawn(move || {
+            spawn_connection(move || {
                 let Some(upstream) = balancer.connect() else {
                     return;
                 };

@@ -106,13 +106,20 @@ pub fn listen(
     std::thread::spawn(move || {
         for socket in listener.incoming().flatten() {
             let (handler, tls, control) = (handler.clone(), tls.clone(), control.clone());
-            std::thread::spawn(move || {
+            spawn_connection(move || {
                 if let Err(error) = serve(&handler, tls, &control, socket) {
                     eprintln!("API: {error:#}");
                 }
             });
         }
     });
+}
+
+/// Handles a connection on its own thread. At the node's PID limit, only the connection is dropped.
+pub fn spawn_connection(handle: impl FnOnce() + Send + 'static) {
+    if let Err(error) = std::thread::Builder::new().spawn(handle) {
+        eprintln!("cannot start a connection's thread: {error}");
+    }
 }
 
 fn serve(
