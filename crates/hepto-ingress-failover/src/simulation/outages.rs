@@ -61,11 +61,7 @@ fn name_survives_consecutive_outages() {
 fn third_node_takes_over_if_the_second_fails_right_after_its_takeover() {
     simulate("A B C", |world| {
         world.stop(0);
-        let has_moved = (0..MAX_OUTAGE).any(|_| {
-            world.run(1);
-            !world.moves().is_empty()
-        });
-        assert!(has_moved);
+        world.run_until(MAX_OUTAGE, |world| !world.moves().is_empty());
         world.run(15);
         world.stop(1);
         // The resolver may reveal the first move only after the second node has failed.
@@ -111,15 +107,11 @@ fn name_moves_if_the_last_of_two_simultaneous_writers_fails() {
         world.internet.homes[0].is_online = false;
         world.internet.cut(1, 2);
         (1..3).for_each(|node| world.start(node));
-        let have_both_written = (0..MAX_OUTAGE).any(|_| {
-            world.run(1);
-            world.zone.writers.len() == 2
-        });
-        assert!(have_both_written, "{:?}", world.zone.requests);
+        world.run_until(MAX_OUTAGE, |world| world.zone.writers.len() == 2);
         world.internet.cuts.clear();
         world.run(30);
         world.stop(world.zone.writers[1]);
-        // The other writer believes its resolver only 90 s after its own update.
+        // The other writer ignores the record for 90 s after its own update.
         world.assert_recovers(MAX_OUTAGE + 60);
     });
 }

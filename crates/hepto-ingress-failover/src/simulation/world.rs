@@ -196,6 +196,16 @@ impl World {
         self.last_failure.saturating_sub(start)
     }
 
+    /// Runs until the condition holds. Panics if that takes more than `timeout` seconds.
+    #[track_caller]
+    pub fn run_until(&mut self, timeout: u64, condition: impl Fn(&World) -> bool) {
+        let is_met = (0..timeout).any(|_| {
+            self.run(1);
+            condition(self)
+        });
+        assert!(is_met, "timeout after {timeout} s: {:?}", self.zone);
+    }
+
     /// The worst visitor: one whose resolver has the oldest permitted record of either name.
     fn visit(&mut self) {
         let addresses = self.zone.records.iter().flat_map(|it| it.addresses());
