@@ -42,7 +42,8 @@ pub struct Announcement {
     pub has_ipv4: bool,
     /// Nodes with a higher priority take over first; 0 if the node cannot take over.
     pub priority: u8,
-    /// Seconds since the sender last updated the first name. It stays after yielding to a peer.
+    /// Seconds since the sender last updated the first name. A node that has stepped down after a
+    /// peer's announcement still sends it, so that the peer detects simultaneous updates.
     pub update_age: Option<u64>,
     /// The node's use of the first name's zone, if the provider's rate limit is per zone.
     #[serde(skip_serializing_if = "Option::is_none")]
