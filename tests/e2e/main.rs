@@ -7,6 +7,7 @@
 mod anchors;
 mod background_traffic;
 mod bursts;
+mod busy_node;
 mod clock;
 mod collision;
 mod colocation;

@@ -1,5 +1,6 @@
 //! The lifecycle of a node's network.
 
+mod changes;
 mod converge;
 mod nat;
 mod observe;
@@ -11,7 +12,7 @@ use std::net::IpAddr;
 
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use ipnet::IpNet;
-use tokio::time::Instant;
+use tokio::task::JoinHandle;
 
 use crate::apply::{Context, apply};
 use crate::bandwidth::Rates;
@@ -22,13 +23,14 @@ use crate::host_offload::{self, HostOffload};
 use crate::namespace::{self, Netns};
 use crate::nat::{Host, Monitor, link_name};
 use crate::netlink::{self, Netlink};
-use crate::plan::{Action, Step, Subject, host_end, plan};
+use crate::plan::{Step, host_end, plan};
 use crate::settings::{Settings, UplinkKind};
 use crate::stable_address;
 use crate::state::{Desired, HostLink, Observed, Parent, Tuning};
 use crate::sysctl::{self, FailureLog};
 use crate::teardown;
-use crate::watch::{self, Event, ParentChange, Wake, Watch};
+use crate::watch::{self, Event, Watch};
+use changes::Checked;
 pub use nat::NatState;
 use retry::Retry;
 
@@ -77,6 +79,8 @@ pub struct Network {
     local_networks: Vec<IpNet>,
     /// See [`Network::set_automatic_limit`].
     automatic: Rates,
+    /// The check that is running in the background.
+    check: Option<JoinHandle<Checked>>,
     events: std::collections::VecDeque<Event>,
 }
 
@@ -218,6 +222,7 @@ impl Network {
             routers: Vec::new(),
             local_networks: Vec::new(),
             automatic: Rates::default(),
+            check: None,
             events: std::collections::VecDeque::new(),
             tools,
             settings,
@@ -245,72 +250,6 @@ impl Network {
     pub fn set_overlay_addresses(&mut self, addresses: Vec<IpNet>) {
         self.settings.overlay.addresses = addresses;
         self.ruleset = firewall::rules(&self.settings.firewall, &self.settings.overlay);
-    }
-
-    /// Waits for the next external change. Cancel-safe. Fails only if the kernel closes a
-    /// subscription.
-    pub async fn event(&mut self) -> Result<Event, Error> {
-        loop {
-            if let Some(event) = self.events.pop_front() {
-                return Ok(event);
-            }
-            let wake = tokio::select! {
-                wake = self.watch.wake() => wake,
-                due = nat::check_due(&mut self.nat_monitor) => due.map(|nft_changed| Wake::Nat { nft_changed }),
-                () = self.retry.due() => return Ok(Event::RetryDue),
-            };
-            match wake.map_err(|error| Error::netlink("reading netlink notifications", error))? {
-                Wake::Firewall => self.check_firewall().await?,
-                Wake::Nat { nft_changed } => self.check_nat(nft_changed).await,
-                Wake::Links => self.check_links().await?,
-                Wake::HostAddress(address) => {
-                    self.watch.host_address_seen(address);
-                    self.events.push_back(Event::HostAddress(address));
-                }
-            }
-        }
-    }
-
-    /// Loading the rules replaces the table, which also notifies a removal, so this checks whether
-    /// they are really gone.
-    async fn check_firewall(&mut self) -> Result<(), Error> {
-        let (_, loaded) = self.read_sysctls_and_firewall(Vec::new()).await?;
-        self.watch.firewall_seen();
-        if self.ruleset.is_some() && loaded != self.ruleset.as_ref().map(Ruleset::loaded) {
-            self.events.push_back(Event::FirewallGone);
-        }
-        Ok(())
-    }
-
-    async fn check_links(&mut self) -> Result<(), Error> {
-        let observed = self.observe_links().await?;
-        let events = self.watch.links_seen(&observed, Instant::now());
-        self.record_observation(&observed);
-        // A parent that reappears needs no retry: its uplink and addresses are recreated.
-        if events.contains(&Event::Parent(ParentChange::Up)) {
-            self.retry_duplicates = true;
-        }
-        let drift = self.drift(&observed);
-        // These events already trigger a convergence.
-        let converge_pending = events
-            .iter()
-            .any(|event| matches!(event, Event::Parent(_) | Event::UplinkGone));
-        self.events.extend(events);
-        if !converge_pending && self.is_nat_outdated(&observed) {
-            self.events.push_back(Event::Renumbered);
-        } else if !converge_pending && !drift.is_empty() && drift != self.unapplied_steps {
-            let is_renumbering = |step: &Step| {
-                let pair = matches!(step.subject, Subject::HostLink | Subject::HostEnd);
-                pair || matches!(step.action, Action::Deprecate(_))
-            };
-            let event = match drift.iter().all(is_renumbering) {
-                true => Event::Renumbered,
-                false => Event::Drift,
-            };
-            self.unapplied_steps = drift;
-            self.events.push_back(event);
-        }
-        Ok(())
     }
 
     fn record_observation(&mut self, observed: &Observed) {

@@ -29,6 +29,8 @@ impl Network {
     /// of them. [`crate::Event::RetryDue`] follows an error, and also a convergence during which
     /// another program kept changing the network.
     pub async fn converge(&mut self) -> Result<Converged, Error> {
+        // Its result would be outdated. It stays due.
+        self.check = None;
         let attempt = self.run_passes().await.unwrap_or_else(|error| Attempt {
             errors: vec![error],
             ..Attempt::default()

@@ -12,7 +12,6 @@ use crate::nat::{self, Monitor, Spec};
 use crate::settings::{OpenPort, UplinkKind};
 use crate::state::{DesiredNat, Kind, Link, Observed, ObservedLink, ObservedNat, Parent, Route};
 use crate::sysctl;
-use crate::watch::Event;
 
 /// The state of a NAT uplink.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,20 +126,9 @@ impl Network {
         (errors, self.nat) = nat::blocking(move || (host.reconcile(spec), host)).await;
         errors
     }
-
-    /// Checks whether another program has changed the host's side. Cancel-safe.
-    pub(super) async fn check_nat(&mut self, nft_changed: bool) {
-        if let Some(mut applied) = self.nat.applied.clone() {
-            let check = move || (applied.has_drifted(nft_changed), applied);
-            let (drifted, applied) = nat::blocking(check).await;
-            self.nat.applied = Some(applied);
-            self.events.extend(drifted.then_some(Event::HostFirewall));
-        }
-        self.nat_monitor.iter_mut().for_each(Monitor::checked);
-    }
 }
 
-/// Waits until [`Network::check_nat`] is due; forever in other modes.
+/// Waits until a check of the host's side is due; forever in other modes.
 pub(super) async fn check_due(monitor: &mut Option<Monitor>) -> io::Result<bool> {
     match monitor {
         Some(monitor) => monitor.due().await,

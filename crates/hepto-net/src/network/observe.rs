@@ -182,21 +182,19 @@ impl Network {
         })
     }
 
-    pub(super) async fn read_sysctls_and_firewall(
+    pub(super) fn read_sysctls_and_firewall(
         &self,
         sysctls: Vec<String>,
-    ) -> Result<(BTreeMap<String, String>, Option<Loaded>), Error> {
+    ) -> impl Future<Output = Result<(BTreeMap<String, String>, Option<Loaded>), Error>> + use<>
+    {
         let (tools, ruleset) = (self.tools.clone(), self.ruleset.clone());
-        let result = self
-            .netns
-            .spawn(move || (sysctl::read(&sysctls), tools.read(ruleset.as_ref())))
-            .await;
-        result.map_err(|error| {
-            Error::namespace(
-                format!("inspecting the namespace {}", self.settings.namespace),
-                error,
-            )
-        })
+        let read = move || (sysctl::read(&sysctls), tools.read(ruleset.as_ref()));
+        let netns = self.netns();
+        let action = format!("inspecting the namespace {}", self.settings.namespace);
+        async move {
+            let result = netns.spawn(read).await;
+            result.map_err(|error| Error::namespace(action, error))
+        }
     }
 
     fn desired_host_link(&self) -> DesiredHostLink {

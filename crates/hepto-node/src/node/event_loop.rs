@@ -30,7 +30,7 @@ use hepto_mesh::core::Update;
 use hepto_mesh::record::Datastore;
 use hepto_mesh_io::driver::{Event as MeshEvent, Mesh, Report};
 use hepto_net::arp::Conflicts;
-use hepto_net::{Event as NetworkEvent, Network, UplinkState};
+use hepto_net::{Network, UplinkState};
 use hepto_sandbox::{self as sandbox, async_fd};
 use hepto_tunnel::Tunnel;
 use hepto_volume::Volumes;
@@ -72,7 +72,7 @@ type RequestWithReport = (PendingRequest, Box<Report>);
 
 /// An input of the event loop.
 enum Event {
-    Network(Result<NetworkEvent, hepto_net::Error>),
+    Network(Result<(), hepto_net::Error>),
     Mesh(MeshEvent),
     /// A tunnel session has started or ended.
     SessionsChanged,
@@ -250,7 +250,7 @@ impl<'a> EventLoop<'a> {
         );
         loop {
             match self.next().await {
-                Event::Network(Ok(event)) => self.on_network(event).await,
+                Event::Network(Ok(())) => self.check_network().await,
                 Event::Network(Err(error)) => exit_without_teardown(&error.into()),
                 Event::Mesh(event) => self.on_mesh(event).await?,
                 Event::SessionsChanged => self.sync_sessions().await,
@@ -312,6 +312,7 @@ impl<'a> EventLoop<'a> {
         }
     }
 
+    /// Waits for the next input. Any branch cancels all others, so each must keep its progress.
     async fn next(&mut self) -> Event {
         let Parts {
             network,
@@ -323,7 +324,7 @@ impl<'a> EventLoop<'a> {
         } = &mut self.parts;
         let signals = &mut self.process.signals;
         tokio::select! {
-            event = network.event() => Event::Network(event),
+            result = network.changed() => Event::Network(result),
             event = mesh.next_event() => match event {
                 Some(event) => Event::Mesh(event),
                 None => Event::MeshEnded,

@@ -11,6 +11,7 @@ use hepto_net::{Event as NetworkEvent, ParentChange, ParentStatus, UplinkState};
 use hepto_tunnel::Socket;
 
 use super::EventLoop;
+use crate::node::exit_without_teardown;
 
 impl EventLoop<'_> {
     /// Reconciles the namespace with the desired state. A failure is logged and retried later.
@@ -81,8 +82,16 @@ impl EventLoop<'_> {
         self.parts.mesh.update(Update::Port(tunnel.port()));
     }
 
-    /// Handles a change in the node's network.
-    pub(super) async fn on_network(&mut self, event: NetworkEvent) {
+    /// Finds out what has changed in the node's network, and handles it.
+    pub(super) async fn check_network(&mut self) {
+        match self.parts.network.take_event().await {
+            Ok(Some(event)) => self.on_network(event).await,
+            Ok(None) => {}
+            Err(error) => exit_without_teardown(&error.into()),
+        }
+    }
+
+    async fn on_network(&mut self, event: NetworkEvent) {
         log_event(&event, self.parent());
         let renamed = matches!(event, NetworkEvent::Parent(ParentChange::Renamed));
         // The router may have been restarted or replaced.
