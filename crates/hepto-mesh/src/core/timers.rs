@@ -313,16 +313,7 @@ impl Core {
             self.schedule.tick_budget = MAX_PEERS_PER_TICK;
         }
         let anchors: Vec<SocketAddr> = self.anchors.addresses().collect();
-        let is_anchor = |state: &PeerState| {
-            let endpoints = self
-                .store
-                .get(&state.peer.name)
-                .map(|entry| &entry.record.content().endpoints);
-            endpoints.is_some_and(|list| {
-                list.iter()
-                    .any(|endpoint| anchors.contains(&endpoint.address))
-            })
-        };
+        let is_anchor = |state| anchors.iter().any(|it| self.publishes(state, *it));
         let lost = self
             .membership
             .peers
@@ -424,14 +415,18 @@ impl Core {
         }
         for address in self.anchors.due(isolated || has_lost_peer, now) {
             if self.endpoints.is_reachable(address) {
-                let is_connected = self.membership.live(now).any(|state| {
-                    let entry = self.store.get(&state.peer.name);
-                    entry.is_some_and(|entry| entry.record.content().has_endpoint(address))
-                });
+                let is_connected =
+                    (self.membership.live(now)).any(|it| self.publishes(it, address));
                 self.anchors.on_request(address, is_connected, now);
                 self.send_hello(address, false, now);
             }
         }
+    }
+
+    /// Whether a peer's record has this endpoint.
+    fn publishes(&self, state: &PeerState, address: SocketAddr) -> bool {
+        let entry = self.store.get(&state.peer.name);
+        entry.is_some_and(|entry| entry.record.content().has_endpoint(address))
     }
 
     /// Syncs with live members, and drops expired observations from our record.
