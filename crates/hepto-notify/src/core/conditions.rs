@@ -191,6 +191,16 @@ fn dependents(status: &ClusterStatus, node: &str) -> Vec<String> {
     dependents.map(|(name, _)| name.clone()).collect()
 }
 
+/// Whether a node is the primary of backed-up volumes, and all of them fail over automatically.
+fn fails_over_automatically(status: &ClusterStatus, node: &str) -> bool {
+    let applications = status.inventory.iter().flat_map(|it| &it.applications);
+    let mut volumes = applications
+        .flat_map(|application| &application.volumes)
+        .filter(|volume| volume.primary == node && !volume.excluded)
+        .peekable();
+    volumes.peek().is_some() && volumes.all(|volume| volume.automatic)
+}
+
 fn offline(status: &ClusterStatus, node: &Node) -> Problem {
     let is_only_master = status
         .nodes
@@ -206,6 +216,8 @@ fn offline(status: &ClusterStatus, node: &Node) -> Problem {
         diagnostic!(W_NOTIFY_OFFLINE::only_master, node, impact)
     } else if names.is_empty() {
         diagnostic!(W_NOTIFY_OFFLINE::node, node, impact)
+    } else if fails_over_automatically(status, node) {
+        diagnostic!(W_NOTIFY_OFFLINE::automatic, node, impact)
     } else {
         diagnostic!(W_NOTIFY_OFFLINE::applications, node, impact)
     })
@@ -213,7 +225,49 @@ fn offline(status: &ClusterStatus, node: &Node) -> Problem {
 
 #[cfg(test)]
 mod tests {
+    use hepto_cluster_status::{Application, Inventory, Volume};
+
     use super::*;
+
+    #[test]
+    fn outage_announces_a_failover_only_if_all_volumes_of_the_node_have_one() {
+        let volume = |primary: &str, automatic, excluded| Volume {
+            primary: primary.into(),
+            automatic,
+            excluded,
+            ..Volume::default()
+        };
+        let is_announced = |volumes: &[Volume]| {
+            let node = |name: &str| Node {
+                name: name.into(),
+                master: true,
+                ..Node::default()
+            };
+            let application = Application {
+                namespace: "blog".into(),
+                nodes: ["mars".into()].into(),
+                volumes: volumes.to_vec(),
+                ..Application::default()
+            };
+            let status = ClusterStatus {
+                nodes: ["mars", "venus", "pluto"].map(node).into(),
+                inventory: Some(Inventory {
+                    applications: vec![application],
+                    ..Inventory::default()
+                }),
+                ..ClusterStatus::default()
+            };
+            let fix = offline(&status, &status.nodes[0]).fix.expect("a fix");
+            assert!(fix.contains("volume failover APPLICATION"), "{fix}");
+            fix.contains("automatically")
+        };
+        let automatic = || volume("mars", true, false);
+        assert!(is_announced(&[automatic()]));
+        assert!(is_announced(&[automatic(), volume("mars", false, true)]));
+        assert!(is_announced(&[automatic(), volume("venus", false, false)]));
+        assert!(!is_announced(&[automatic(), volume("mars", false, false)]));
+        assert!(!is_announced(&[volume("venus", true, false)]));
+    }
 
     #[test]
     fn nouns_are_not_names() {

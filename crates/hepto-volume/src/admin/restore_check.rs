@@ -58,6 +58,7 @@ pub async fn run(
                 E_VOLUME_REFUSED::unchecked,
                 node,
                 volume,
+                backup_node = point.node,
                 error
             ));
         }
