@@ -56,6 +56,12 @@ refused() {
 # changed NODE COUNT: what the play's last lines say of a node.
 changed() { grep -Eq "^$1 .*changed=$2 .*failed=0" /tmp/played || fail "$1 has not changed=$2"; }
 
+# The supervisors and their workload. During the probation after a reload, a unit's MainPID is the guard.
+processes() { echo "$(status mars .pid) $(status venus .pid) $(workload)"; }
+
+# Matches the inventory's keys, also after the test has changed one.
+has_key() { grep -i defghijklmnopqrstuvwxyz012345; }
+
 # Nothing of a play on this machine, but an empty storage.
 untouched() {
     for path in /etc/hepto $program /etc/systemd/system/hepto-node@.service /etc/systemd/system/hepto-node@mars.service.d; do
@@ -84,21 +90,22 @@ is_ready venus
 [ "$(stat -c %a /etc/hepto)" = 700 ]
 grep -q RequiresMountsFor=/srv /etc/systemd/system/hepto-node@venus.service.d/storage.conf
 [ "$(systemctl is-enabled hepto-node@mars hepto-node@venus | sort -u)" = enabled ]
-if grep -rE 'abcdefghijklmnopqrstuvwxyz012345|ABCDEFGHIJKLMNOPQRSTUVWXYZ012345' /tmp/played /tmp/hepto.*; then fail "a key was shown"; fi
+if has_key </tmp/played; then fail "a key was shown"; fi
+[ -z "$(find /tmp -maxdepth 1 -name 'hepto.*')" ] || fail "a temporary directory with keys is left"
 
 step "a second run changes nothing"
-before="$(property mars MainPID) $(property venus MainPID) $(workload)"
+before="$(processes)"
 played site.yaml
 changed mars 0
 changed venus 0
-[ "$(property mars MainPID) $(property venus MainPID) $(workload)" = "$before" ] || fail "something was started again"
+[ "$(processes)" = "$before" ] || fail "something was started again"
 
 step "a changed setting of one node: a reload, k3s runs on, and the owner's word stays"
 sed -i '/^venus /s/$/ mesh_port=51999/' /root/inventory.ini
 sed -i 's/^\[snapshot\]$/&\nkeep = 3/' /etc/hepto/venus.toml
 played site.yaml -l venus
 [ "$(property venus NRestarts)" = 0 ]
-[ "$(property mars MainPID) $(property venus MainPID) $(workload)" = "$before" ] || fail "something was started again"
+[ "$(processes)" = "$before" ] || fail "something was started again"
 within 30 "venus has the new port" status venus '.mesh.port == 51999'
 
 grep -qx 'keep = 3' /etc/hepto/venus.toml
@@ -106,14 +113,14 @@ grep -qx 'keep = 3' /etc/hepto/venus.toml
 step "another overlay key: reloads, none of which waits for the other nodes, and k3s runs on"
 sed -i "s/^overlay_key=abc/overlay_key=xyz/; s/^master=/cluster_name=$(status mars .cluster | tr -d '\"')\n&/" /root/inventory.ini
 played site.yaml
-[ "$(property mars MainPID) $(property venus MainPID) $(workload)" = "$before" ] || fail "something was started again"
-hepto-node peers --json --config /etc/hepto/mars.toml | jq -e 'all(.session)'
+[ "$(processes)" = "$before" ] || fail "something was started again"
+within 30 "the nodes are connected again" status mars '.mesh.reachable == 2'
 
 step "what no reload takes up: that node alone is started again"
 sed -i '/^venus /s/$/ k3s_enabled=false/' /root/inventory.ini
 played site.yaml
 status venus '.k3s == null'
-[ "$(property mars MainPID)" = "${before%% *}" ] || fail "mars was started again"
+[ "$(status mars .pid)" = "${before%% *}" ] || fail "mars was started again"
 
 step "a whole cluster is not deleted by accident"
 refused hepto_whole_cluster=true uninstall.yaml -e hepto_purge=true
@@ -123,9 +130,10 @@ step "uninstall in check mode says what would go, and removes nothing"
 played uninstall.yaml --check -e hepto_purge=true -e hepto_whole_cluster=true
 grep -q /srv/mars /tmp/played || fail "it does not name the data"
 is_ready mars
-[ -e /srv/mars ] && [ -e /etc/hepto/mars.toml ] && [ -e $program ]
+ls -d /srv/mars /etc/hepto/mars.toml $program
 
 step "uninstall leaves nothing"
 played uninstall.yaml -e hepto_purge=true -e hepto_whole_cluster=true
 untouched
 [ -z "$(systemctl list-unit-files --no-legend 'hepto-node@*')" ] || fail "systemd knows the unit still"
+if journalctl -b --no-pager | has_key; then fail "a key is in the journal"; fi
