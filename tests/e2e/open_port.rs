@@ -75,6 +75,14 @@ fn mapping_rules(router: &Namespaces) -> String {
     ["prerouting_miniupnpd", "miniupnpd"].map(list).concat()
 }
 
+/// Waits until the mesh's port is closed. A slow router deletes a mapping after its node has exited.
+fn wait_until_unmapped(router: &Namespaces) {
+    within(TIMEOUT, "the port is closed", || {
+        let left = mapping_rules(router);
+        ensure(!left.contains("51820"), left)
+    });
+}
+
 /// Returns the node's port mapping status for one address family.
 fn mapping(node: &Node, v6: bool) -> Result<Value, String> {
     let status = node.status()?;
@@ -139,8 +147,7 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
         let preflight = mars.cli(&["preflight"]);
         let preflight = String::from_utf8_lossy(&preflight.stdout);
         assert_contains(&preflight, &["forwards 11.0.0.1:51820 to this node (PCP)"]);
-        let left = mapping_rules(router);
-        assert!(!left.contains("51820"), "leftover mapping: {left}");
+        wait_until_unmapped(router);
         mars.start();
         let port = wait_for_mapping(&mars, "open", Some("PCP"));
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
@@ -160,8 +167,7 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
         let start = Instant::now();
         mars.shut_down();
         record_time("shutdown with a mapping", start.elapsed(), seconds(5));
-        let left = mapping_rules(router);
-        assert!(!left.contains("51820"), "leftover mapping: {left}");
+        wait_until_unmapped(router);
     });
 }
 
@@ -197,10 +203,7 @@ fn new_router_is_discovered_and_mapping_survives_reload_until_disabled() {
         let off = mars.spec.clone().with("mesh", "open_port = false");
         drop(here.node_at(&home, off, mars.config.clone()));
         mars.reload();
-        within(TIMEOUT, "the port is closed", || {
-            let left = mapping_rules(router);
-            ensure(!left.contains("51820"), left)
-        });
+        wait_until_unmapped(router);
         assert!(mapping(&mars, false).is_err(), "port mapping is disabled");
         drop(daemon);
     });

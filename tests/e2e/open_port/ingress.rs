@@ -103,7 +103,9 @@ fn second_node_in_a_home_reports_the_first_and_stop_closes_the_ports() {
         venus.shut_down();
         assert_visits(there.internet.space(), WAN[1], public_address(), &mars);
         mars.shut_down();
-        assert_eq!(web_forwards(router), [""; 0]);
+        until(TIMEOUT, "both ports are closed", || {
+            web_forwards(router).is_empty()
+        });
     });
 }
 
