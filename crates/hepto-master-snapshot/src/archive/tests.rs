@@ -348,8 +348,7 @@ fn forged_archives_are_rejected() {
 
 #[test]
 fn snapshots_of_all_releases_pass_inspection() {
-    for release in ["e9b63ff", "3661291", "d45c194"] {
-        let directory = Path::new("../../tests/released").join(release);
+    for directory in hepto_tests::releases() {
         let keys = fs::read_to_string(directory.join("operator.key")).unwrap();
         let keys = hepto_age::Identity::in_file(&keys).unwrap();
         let bytes = fs::read(directory.join("master.age")).unwrap();
@@ -360,6 +359,21 @@ fn snapshots_of_all_releases_pass_inspection() {
             matches!(error, Error::Age(hepto_age::Error::Corrupted)),
             "{error:?}"
         );
+    }
+}
+
+#[test]
+fn snapshots_in_pulled_copies_of_releases_pass_inspection() {
+    for release in hepto_tests::releases_with("volumes/pulled.tar.gz") {
+        let copies = tempfile::tempdir().unwrap();
+        hepto_tests::unpack(&release.join("volumes/pulled.tar.gz"), copies.path());
+        let mut files = hepto_tests::files_under(copies.path()).into_iter();
+        let snapshot = files.find(|path| path.parent().unwrap().ends_with("master/snapshots"));
+        let bytes = fs::read(snapshot.unwrap()).unwrap();
+        let keys = fs::read_to_string(release.join("volumes/operator.key")).unwrap();
+        let keys = hepto_age::Identity::in_file(&keys).unwrap();
+        let contents = inspect(&bytes[..], &keys, &|key| key == KEY).unwrap();
+        assert!(contents.config.contains(r#"name = "mars""#));
     }
 }
 

@@ -5,6 +5,7 @@ mod consistency;
 mod failures;
 mod format;
 mod increments;
+mod released;
 mod rounds;
 mod watched;
 

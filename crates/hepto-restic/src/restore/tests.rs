@@ -6,6 +6,7 @@ mod increments;
 mod obstacles;
 mod paths;
 mod prefetch;
+mod released;
 mod sizes;
 mod updates;
 

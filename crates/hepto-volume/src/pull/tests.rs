@@ -1,5 +1,7 @@
 //! Pulls from a stand-in for the master that serves real repositories, and rebuilds from the copies.
 
+mod released;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::net::UnixStream;

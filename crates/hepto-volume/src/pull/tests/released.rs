@@ -1,0 +1,72 @@
+//! The pulled copies of earlier releases (`tests/released`) can be continued and restored.
+
+use hepto_restic::SnapshotPath;
+use hepto_tests::{releases_with, unpack};
+use tempfile::TempDir;
+
+use super::*;
+
+const ARCHIVE: &str = "volumes/pulled.tar.gz";
+const CLUSTER_KEY: &str = "ClusterKeyClusterKeyClusterKey02";
+
+fn archives() -> impl Iterator<Item = TempDir> {
+    releases_with(ARCHIVE).into_iter().map(|release| {
+        let root = tempfile::tempdir().unwrap();
+        unpack(&release.join(ARCHIVE), root.path());
+        root
+    })
+}
+
+/// Returns a file of the newest snapshot in a repository.
+fn read_newest(repository: &Path, volume: VolumeId, path: &str) -> String {
+    let catalog = hepto_restic::decode_catalog(&fs::read(repository.join(CATALOG)).unwrap());
+    let source = SnapshotPath {
+        storage: &Directory::new(repository),
+        password: &Keys::new(CLUSTER_KEY.to_owned().into()).password(volume),
+        snapshot: catalog.last().unwrap().snapshot,
+        path: Path::new(path),
+    };
+    let mut exported = Vec::new();
+    source.export(&mut exported, &mut |_| ()).unwrap();
+    let mut archive = tar::Archive::new(&exported[..]);
+    let mut entries = archive.entries().unwrap().map(Result::unwrap);
+    let file = entries.find(|entry| entry.header().entry_type().is_file());
+    std::io::read_to_string(file.unwrap()).unwrap()
+}
+
+#[test]
+fn copy_of_a_release_is_verified_and_imported() {
+    for root in archives() {
+        let copies = Copies::find(root.path()).unwrap();
+        assert_eq!(copies.snapshots().count(), 1);
+        let rebuild = copies.select(CLUSTER_KEY.to_owned().into(), &mut |_| ());
+        let rebuild = rebuild.unwrap();
+        assert_eq!(rebuild.warnings, []);
+        assert_eq!(rebuild.volumes.len(), 1);
+        let assignment = &rebuild.volumes[0].assignment;
+        assert_eq!(assignment.volume.name(), "blog/data");
+        assert_eq!(assignment.primary, "pluto");
+
+        let storage = tempfile::tempdir().unwrap();
+        let backups = storage.path().join("backups");
+        assert!(rebuild.import("mars", &backups).unwrap());
+        let id = assignment.id();
+        let repository = backups.join(id.to_string());
+        assert_eq!(read_newest(&repository, id, "note"), "regular");
+        assert_eq!(read_newest(&repository, id, "files/post"), "first\n");
+    }
+}
+
+#[test]
+fn directory_of_a_release_accepts_the_next_pull() {
+    for root in archives() {
+        let before = read_all(root.path());
+        let pulled_at = times(root.path()).unwrap()[0];
+        let archive = Archive::open(root.path(), Timestamp(pulled_at.0 + DAY)).unwrap();
+        archive.prepare(&"labo".parse().unwrap()).unwrap();
+        let error = archive.prepare(&"acides".parse().unwrap()).unwrap_err();
+        assert_eq!(error.code(), Code::E_PULL_DIRECTORY);
+        archive.clean_up(Some(1), true).unwrap();
+        assert!(read_all(root.path()) == before);
+    }
+}
