@@ -227,6 +227,42 @@ mod tests {
         }
     }
 
+    /// An entry that cannot be authenticated or decoded is dropped, which locks out its owner.
+    #[tokio::test]
+    async fn list_of_a_release_is_read_without_loss() {
+        for release in hepto_tests::releases_with("stored/administrators.json") {
+            let directory = release.join("stored");
+            let released = hepto_tests::read_json(&directory, FILE);
+            let settings = Settings {
+                node: name("mars"),
+                instance: String::new(),
+                masters: vec![name("mars")],
+                authority: Some(Authority::new("labo", "ClusterKeyClusterKeyClusterKey02")),
+                directory,
+                is_restored: false,
+                enter: Arc::new(|| Ok(())),
+            };
+            let shared = Shared::load(settings, Members::default());
+            let replica = lock(&shared.replica);
+            let entries = replica.list.entries();
+            assert_eq!(entries.len(), 3, "two grants and a removal");
+            hepto_tests::assert_preserved(&released["entries"], &entries);
+            assert_eq!(replica.list.grants().count(), 2);
+            for (owner, scope, validity) in [
+                ("alice", Scope::Cluster, 315_576_000),
+                ("vault", Scope::Backups, 2_592_000),
+            ] {
+                let mut grants = replica.list.grants();
+                let grant = grants.find(|grant| grant.name == owner).unwrap();
+                assert_eq!(grant.scope, scope);
+                assert_eq!(grant.gateways, [name("mars")]);
+                assert_eq!(grant.added_by, "root@mars");
+                assert_eq!(grant.expires_at - grant.added_at, validity);
+                assert!(replica.admit(grant.id, grant.added_at).is_some());
+            }
+        }
+    }
+
     #[test]
     fn each_grant_has_its_own_limit() {
         let (mut limits, mut permits) = (ConnectionLimits::default(), Vec::new());

@@ -10,6 +10,8 @@ mod commands;
 pub mod core;
 mod endpoint;
 mod message;
+#[cfg(test)]
+mod released;
 mod service;
 mod settings;
 #[cfg(test)]

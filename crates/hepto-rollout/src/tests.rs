@@ -1,5 +1,6 @@
 //! Scenarios on the simulated cluster, and the parts that it does not cover.
 
+mod released;
 mod simulation;
 
 use hepto_diagnostic::{Code, diagnostic};

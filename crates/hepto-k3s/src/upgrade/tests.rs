@@ -323,3 +323,15 @@ fn downgrade_that_etcd_rejects_is_rolled_back_at_the_first_exit() {
     assert!(upgrade.data_too_new().is_some());
     assert_eq!(run_plans(&mut upgrade, now), (1, vec!["return"]));
 }
+
+#[test]
+fn attempt_of_a_release_is_read_without_loss() {
+    const FILE: &str = "stored/upgrade/state.json";
+    for release in hepto_tests::releases_with(FILE) {
+        let attempt = progress_file::read(&release.join("stored")).unwrap();
+        hepto_tests::assert_preserved(&hepto_tests::read_json(&release, FILE), &attempt);
+        assert_eq!(attempt.stage, Stage::Probation);
+        assert_eq!(attempt.from.unwrap().name, "v1.36.2+k3s1");
+        assert_eq!(attempt.to.name, "v1.37.0+k3s1");
+    }
+}
