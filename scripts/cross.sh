@@ -9,6 +9,7 @@ case "$target:$(uname -m)" in
         # This C compiler has glibc's headers, by which SQLite would call open64 and the like, which musl does not have: file
         # offsets have 64 bits there in either case.
         export CC_aarch64_unknown_linux_musl=aarch64-linux-gnu-gcc
-        export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_MUSL_LINKER=rust-lld LIBSQLITE3_FLAGS=-DSQLITE_DISABLE_LFS
+        export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_MUSL_LINKER=rust-lld
+        export CFLAGS_aarch64_unknown_linux_musl=-DSQLITE_DISABLE_LFS
         ;;
 esac

@@ -35,7 +35,7 @@ tool() {
 # Everything that goes into the packages, where Cargo.toml of hepto-node looks for it.
 lay_out() {
     mkdir -p $root/completions $root/man1 $root/doc $root/deb
-    install -m 0755 "${PROGRAM:-target/$target/release/hepto-node}" $root/hepto-node
+    install -m 0755 "${PROGRAM:-target/$target/release-lto/hepto-node}" $root/hepto-node
     local program=("$root/hepto-node")
     [ "$arch" = "$own" ] || program=("qemu-$arch-static" "${program[@]}")
     [ "$("${program[@]}" --version)" = "hepto-node $version" ] || fail "the program is not hepto-node $version"
@@ -152,7 +152,7 @@ Releases come from rustup's toolchain (docs/decisions/003-toolchain.md)"
         say "$warning"
         target=$built_for
     fi
-    [ -n "${PROGRAM:-}" ] || TARGET=$target scripts/static.sh
+    [ -n "${PROGRAM:-}" ] || PROFILE=release-lto TARGET=$target scripts/static.sh
     rm -rf "$package"
     mkdir -p "$package"
     lay_out

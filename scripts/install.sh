@@ -57,7 +57,7 @@ check_no_package() {
 
 # Compares timestamps instead of running cargo, which root may not have, and which would drop the EMBED_K3S of `make static`.
 is_up_to_date() {
-    [ -x "$program" ] && [ -z "$(find crates Cargo.toml Cargo.lock rust-toolchain.toml versions.env -type f -newer "$program" -print -quit)" ]
+    [ -x "$program" ] && [ -z "$(find crates .cargo Cargo.toml Cargo.lock rust-toolchain.toml versions.env -type f -newer "$program" -print -quit)" ]
 }
 
 # Root builds as the owner of the source tree: that user has the Rust toolchain, and target/ must stay writable for them.

@@ -33,7 +33,7 @@ class InstallTest(unittest.TestCase):
         self.destdir = directory / "dest dir"
         for name in ["scripts/install.sh", "dist/package.sh", "dist/hepto-node@.service"]:
             self.write(self.source / name, (ROOT / name).read_text())
-        for name in ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "versions.env"]:
+        for name in [".cargo/config.toml", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "versions.env"]:
             self.write(self.source / name, "")
         self.write(self.source / "Makefile", STUB_MAKEFILE)
         self.write(self.source / "scripts/toolchain.sh", '#!/bin/sh\necho "$(id -u) $BUILD_USER" >packages-installed\n')

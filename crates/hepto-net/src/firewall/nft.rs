@@ -1,17 +1,9 @@
-//! Renders the rules as nftables JSON and loads them with the host's `nft`.
+//! Renders the rules as nftables JSON (libnftables-json(5)) and loads them with the host's `nft`.
 
-use std::borrow::Cow;
 use std::path::Path;
 
 use ipnet::IpNet;
-use nftables::batch::Batch;
-use nftables::expr::{
-    CT, Expression, Meta, MetaKey, NamedExpression, Payload, PayloadField, Prefix, SetItem,
-};
-use nftables::schema::{Chain as NfChain, NfListObject, Nftables, Rule as NfRule, Table};
-use nftables::stmt::{Match as NfMatch, Operator, Statement};
-use nftables::types::{NfChainPolicy, NfChainType, NfFamily, NfHook};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{CHAINS, Chain, EXTERNAL_LINKS, Loaded, Match, Rule, Ruleset, TABLE, Verdict, run};
 use crate::error::Error;
@@ -22,36 +14,13 @@ pub(super) fn load(nft: &Path, ruleset: &Ruleset) -> Result<(), Error> {
 }
 
 pub(super) fn unload(nft: &Path) -> Result<(), Error> {
-    let mut batch = Batch::new();
-    batch.add(NfListObject::Table(table()));
-    batch.delete(NfListObject::Table(table()));
-    apply(nft, &batch.to_nftables())
+    apply(nft, &json!({ "nftables": delete_table() }))
 }
 
-fn apply(nft: &Path, document: &Nftables) -> Result<(), Error> {
-    run(nft, &["-j", "-f", "-"], &json(document).to_string())
+fn apply(nft: &Path, document: &Value) -> Result<(), Error> {
+    run(nft, &["-j", "-f", "-"], &document.to_string())
         .map(drop)
         .map_err(|why| Error::Firewall { tool: "nft", why })
-}
-
-/// Serializes the document for nft. The library writes `notrack` as a string, but nft expects an
-/// object.
-pub(super) fn json(document: &Nftables) -> Value {
-    let mut json = serde_json::to_value(document).expect("nftables' own types are always JSON");
-    let commands = json.pointer_mut("/nftables").and_then(Value::as_array_mut);
-    for command in commands.into_iter().flatten() {
-        let statements = command
-            .pointer_mut("/add/rule/expr")
-            .and_then(Value::as_array_mut);
-        for statement in statements
-            .into_iter()
-            .flatten()
-            .filter(|statement| *statement == "notrack")
-        {
-            *statement = serde_json::json!({ "notrack": null });
-        }
-    }
-    json
 }
 
 /// Identifies the loaded ruleset. It matches `wanted` only if the marker chain and all rules exist.
@@ -93,47 +62,26 @@ fn in_order(ruleset: &Ruleset) -> impl Iterator<Item = &Rule> {
 }
 
 /// Builds one transaction that replaces any existing table.
-pub(super) fn document(ruleset: &Ruleset) -> Nftables<'static> {
-    let mut batch = Batch::new();
-    batch.add(NfListObject::Table(table()));
-    batch.delete(NfListObject::Table(table()));
-    batch.add(NfListObject::Table(table()));
-    batch.add(NfListObject::Chain(NfChain {
-        family: NfFamily::INet,
-        table: TABLE.into(),
-        name: marker_chain(ruleset).into(),
-        ..NfChain::default()
-    }));
-    for chain in CHAINS {
-        batch.add(NfListObject::Chain(base_chain(chain)));
-    }
-    for rule in in_order(ruleset) {
-        batch.add(NfListObject::Rule(NfRule {
-            family: NfFamily::INet,
-            table: TABLE.into(),
-            chain: name(rule.chain).into(),
-            expr: rule
-                .matches
-                .iter()
-                .flat_map(matching)
-                .chain([verdict(rule.verdict)])
-                .collect::<Vec<_>>()
-                .into(),
-            comment: Some(rule.why.into()),
-            ..NfRule::default()
-        }));
-    }
-    batch.to_nftables()
+pub(super) fn document(ruleset: &Ruleset) -> Value {
+    let marker = json!({ "family": "inet", "table": TABLE, "name": marker_chain(ruleset) });
+    let mut commands = delete_table();
+    commands.push(json!({ "add": table() }));
+    commands.push(json!({ "add": { "chain": marker } }));
+    commands.extend(CHAINS.map(add_base_chain));
+    commands.extend(in_order(ruleset).map(add_rule));
+    json!({ "nftables": commands })
 }
 
-fn table() -> Table<'static> {
-    Table {
-        family: NfFamily::INet,
-        name: TABLE.into(),
-        handle: None,
-    }
+/// Adds the table first, because deleting one that does not exist is an error.
+fn delete_table() -> Vec<Value> {
+    vec![json!({ "add": table() }), json!({ "delete": table() })]
 }
 
+fn table() -> Value {
+    json!({ "table": { "family": "inet", "name": TABLE } })
+}
+
+/// Returns the name of a chain, which is also that of its hook.
 fn name(chain: Chain) -> &'static str {
     match chain {
         Chain::Prerouting => "prerouting",
@@ -146,141 +94,87 @@ fn name(chain: Chain) -> &'static str {
 
 /// Priorities (linux/netfilter_ipv4.h): -300 raw, before tracking (-200) and destination
 /// translation (-100); 90 just before source translation (100).
-fn base_chain(chain: Chain) -> NfChain<'static> {
-    let (hook, priority) = match chain {
-        Chain::Prerouting => (NfHook::Prerouting, -300),
-        Chain::Output => (NfHook::Output, -300),
-        Chain::Input => (NfHook::Input, 0),
-        Chain::Forward => (NfHook::Forward, -10),
-        Chain::Postrouting => (NfHook::Postrouting, 90),
+fn add_base_chain(chain: Chain) -> Value {
+    let priority = match chain {
+        Chain::Prerouting | Chain::Output => -300,
+        Chain::Input => 0,
+        Chain::Forward => -10,
+        Chain::Postrouting => 90,
     };
-    NfChain {
-        family: NfFamily::INet,
-        table: TABLE.into(),
-        name: name(chain).into(),
-        _type: Some(NfChainType::Filter),
-        hook: Some(hook),
-        prio: Some(priority),
-        policy: Some(NfChainPolicy::Accept),
-        ..NfChain::default()
-    }
+    json!({ "add": { "chain": {
+        "family": "inet",
+        "table": TABLE,
+        "name": name(chain),
+        "type": "filter",
+        "hook": name(chain),
+        "prio": priority,
+        "policy": "accept",
+    } } })
 }
 
-fn verdict(verdict: Verdict) -> Statement<'static> {
-    match verdict {
-        Verdict::Accept => Statement::Accept(None),
-        Verdict::Drop => Statement::Drop(None),
-        Verdict::Untracked => Statement::Notrack,
-    }
+fn add_rule(rule: &Rule) -> Value {
+    let mut statements: Vec<Value> = rule.matches.iter().flat_map(matching).collect();
+    statements.push(match rule.verdict {
+        Verdict::Accept => json!({ "accept": null }),
+        Verdict::Drop => json!({ "drop": null }),
+        Verdict::Untracked => json!({ "notrack": null }),
+    });
+    json!({ "add": { "rule": {
+        "family": "inet",
+        "table": TABLE,
+        "chain": name(rule.chain),
+        "expr": statements,
+        "comment": rule.why,
+    } } })
 }
 
-fn matching(matching: &Match) -> Vec<Statement<'static>> {
-    use Operator::{EQ, IN};
-    match matching {
-        Match::From(link) => vec![compare(meta(MetaKey::Iifname), EQ, text(link.clone()))],
-        Match::FromOutside => vec![compare(
-            meta(MetaKey::Iifname),
-            EQ,
-            set(EXTERNAL_LINKS.map(text)),
-        )],
-        Match::ToOutside => vec![compare(
-            meta(MetaKey::Oifname),
-            EQ,
-            set(EXTERNAL_LINKS.map(text)),
-        )],
-        Match::Source(nets) => vec![compare(
-            payload(protocol(nets), "saddr"),
-            EQ,
-            prefixes(nets),
-        )],
-        Match::Destination(nets) => vec![compare(
-            payload(protocol(nets), "daddr"),
-            EQ,
-            prefixes(nets),
-        )],
-        Match::SourcePort(proto, port) => vec![compare(
-            payload(transport(*proto), "sport"),
-            EQ,
-            number(*port),
-        )],
-        Match::DestinationPort(proto, port) => vec![compare(
-            payload(transport(*proto), "dport"),
-            EQ,
-            number(*port),
-        )],
-        Match::AnyDestinationPort(port) => vec![
-            compare(meta(MetaKey::L4proto), EQ, set(["tcp", "udp"].map(text))),
-            compare(payload("th", "dport"), EQ, number(*port)),
-        ],
-        Match::Known => vec![compare(
-            conntrack("state"),
-            IN,
-            Expression::List(["established", "related"].map(text).into()),
-        )],
-        Match::Translated => vec![compare(conntrack("status"), IN, text("dnat"))],
-        Match::Icmp(types) => vec![compare(
-            payload("icmp", "type"),
-            EQ,
-            set(types.iter().map(|kind| number(*kind))),
-        )],
-        Match::Icmpv6(types) => vec![compare(
-            payload("icmpv6", "type"),
-            EQ,
-            set(types.iter().map(|kind| number(*kind))),
-        )],
-        Match::HopLimit(limit) => vec![compare(payload("ip6", "hoplimit"), EQ, number(*limit))],
-    }
-}
-
-fn compare(
-    left: Expression<'static>,
-    op: Operator,
-    right: Expression<'static>,
-) -> Statement<'static> {
-    Statement::Match(NfMatch { left, right, op })
-}
-
-fn text(text: impl Into<Cow<'static, str>>) -> Expression<'static> {
-    Expression::String(text.into())
-}
-
-fn number(number: impl Into<u32>) -> Expression<'static> {
-    Expression::Number(number.into())
-}
-
-fn set(items: impl IntoIterator<Item = Expression<'static>>) -> Expression<'static> {
-    Expression::Named(NamedExpression::Set(
-        items.into_iter().map(SetItem::Element).collect(),
-    ))
-}
-
-fn meta(key: MetaKey) -> Expression<'static> {
-    Expression::Named(NamedExpression::Meta(Meta { key }))
-}
-
-fn conntrack(key: &'static str) -> Expression<'static> {
-    Expression::Named(NamedExpression::CT(CT {
-        key: key.into(),
-        family: None,
-        dir: None,
-    }))
-}
-
-fn payload(protocol: &'static str, field: &'static str) -> Expression<'static> {
-    let field = PayloadField {
-        protocol: protocol.into(),
-        field: field.into(),
+fn matching(matching: &Match) -> Vec<Value> {
+    let statement = match matching {
+        Match::From(link) => equals(meta("iifname"), json!(link)),
+        Match::FromOutside => equals(meta("iifname"), json!({ "set": EXTERNAL_LINKS })),
+        Match::ToOutside => equals(meta("oifname"), json!({ "set": EXTERNAL_LINKS })),
+        Match::Source(nets) => equals(payload(protocol(nets), "saddr"), prefixes(nets)),
+        Match::Destination(nets) => equals(payload(protocol(nets), "daddr"), prefixes(nets)),
+        Match::SourcePort(proto, port) => equals(payload(transport(*proto), "sport"), json!(port)),
+        Match::DestinationPort(proto, port) => {
+            equals(payload(transport(*proto), "dport"), json!(port))
+        }
+        Match::AnyDestinationPort(port) => {
+            return vec![
+                equals(meta("l4proto"), json!({ "set": ["tcp", "udp"] })),
+                equals(payload("th", "dport"), json!(port)),
+            ];
+        }
+        Match::Known => conntrack("state", json!(["established", "related"])),
+        Match::Translated => conntrack("status", json!("dnat")),
+        Match::Icmp(types) => equals(payload("icmp", "type"), json!({ "set": types })),
+        Match::Icmpv6(types) => equals(payload("icmpv6", "type"), json!({ "set": types })),
+        Match::HopLimit(limit) => equals(payload("ip6", "hoplimit"), json!(limit)),
     };
-    Expression::Named(NamedExpression::Payload(Payload::PayloadField(field)))
+    vec![statement]
 }
 
-fn prefixes(nets: &[IpNet]) -> Expression<'static> {
-    set(nets.iter().map(|net| {
-        Expression::Named(NamedExpression::Prefix(Prefix {
-            addr: Box::new(text(net.network().to_string())),
-            len: net.prefix_len().into(),
-        }))
-    }))
+fn equals(left: Value, right: Value) -> Value {
+    json!({ "match": { "left": left, "op": "==", "right": right } })
+}
+
+/// Matches a connection that has one of `flags` in the conntrack field `key`.
+fn conntrack(key: &str, flags: Value) -> Value {
+    json!({ "match": { "left": { "ct": { "key": key } }, "op": "in", "right": flags } })
+}
+
+fn meta(key: &str) -> Value {
+    json!({ "meta": { "key": key } })
+}
+
+fn payload(protocol: &str, field: &str) -> Value {
+    json!({ "payload": { "protocol": protocol, "field": field } })
+}
+
+fn prefixes(nets: &[IpNet]) -> Value {
+    let prefix =
+        |net: &IpNet| json!({ "prefix": { "addr": net.network(), "len": net.prefix_len() } });
+    json!({ "set": nets.iter().map(prefix).collect::<Value>() })
 }
 
 /// An address match contains only one family.

@@ -40,7 +40,7 @@ const HTTPS: OpenPort = OpenPort {
 
 #[test]
 fn nftables_json() {
-    let document = nft::json(&nft::document(&wanted(&[HTTPS])));
+    let document = nft::document(&wanted(&[HTTPS]));
     let lines: Vec<String> = document["nftables"]
         .as_array()
         .unwrap()

@@ -6,6 +6,8 @@
 
 #![allow(clippy::disallowed_methods)]
 
+extern crate hepto_mesh_sim as hepto_mesh;
+
 use std::panic::{AssertUnwindSafe, RefUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant, SystemTime};
