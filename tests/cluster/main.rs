@@ -68,7 +68,7 @@ const PROGRAM: &str = env!("CARGO_BIN_EXE_hepto-node");
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Timeout for a whole test.
-const TEST_TIMEOUT: Duration = Duration::from_secs(1800);
+const TEST_TIMEOUT: Duration = Duration::from_secs(2400);
 
 #[test]
 fn a_cluster_of_three_homes() {

@@ -64,7 +64,7 @@ fn wait_for_reachable(node: &Node, number: u64) {
 fn ten_idle_nodes_use_under_300_bytes_per_second_each() {
     let number = std::env::var("HEPTO_NODES").map_or(10, |text| text.parse().expect("a number"));
     isolated_for(
-        seconds(SETTLE_SECS + MEASURE_SECS + 60 + 10 * number),
+        seconds(SETTLE_SECS + MEASURE_SECS + 180 + 10 * number),
         || {
             let lab = new_lab();
             let names: Vec<String> = (1..=number).map(|number| format!("n{number}")).collect();

@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
-    Filter, NodeSpec, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh,
+    Filter, NodeSpec, TIMEOUT, isolated, isolated_for, minutes, start_mesh, until, wait_for_mesh,
 };
 
 use crate::probes::can_ping;
@@ -14,7 +14,7 @@ use crate::{new_lab, seconds, start_cluster};
 #[test]
 #[ignore = "waits for minutes: make test-slow"]
 fn mesh_recovers_after_a_90s_outage() {
-    isolated(|| {
+    isolated_for(minutes(6), || {
         let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         lab.internet
             .cut(nodes[2].home())
@@ -87,11 +87,11 @@ fn partition_of_two_nodes_does_not_affect_the_third() {
 #[test]
 #[ignore = "waits for minutes: make test-slow"]
 fn no_peer_is_lost_at_5_percent_packet_loss() {
-    let minutes = std::env::var("HEPTO_MINUTES").map_or(2, |text| text.parse().expect("a number"));
-    isolated_for(seconds(60 * (minutes + 1)), || {
+    let length = std::env::var("HEPTO_MINUTES").map_or(2, |text| text.parse().expect("a number"));
+    isolated_for(minutes(length + 3), || {
         let (lab, nodes) = start_cluster(&["mars", "venus", "pluto"]);
         let _loss = Filter::loss(&lab.internet, nodes[1].home(), 5);
-        let deadline = Instant::now() + seconds(60 * minutes);
+        let deadline = Instant::now() + minutes(length);
         while Instant::now() < deadline {
             for node in &nodes {
                 let mesh = node.field("/mesh");

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use hepto_tests::{
     Filter, Lab, Node, NodeSpec, Router, TIMEOUT, assert_contains, ensure, find_by, isolated,
-    isolated_for, wait_for_mesh, within,
+    isolated_for, minutes, wait_for_mesh, within,
 };
 use serde_json::Value;
 
@@ -60,7 +60,7 @@ fn check_exit_code(node: &Node) -> Option<i32> {
 
 #[test]
 fn unreachable_peer_has_a_reason_and_downtime_survives_restart() {
-    isolated_for(seconds(200), || {
+    isolated_for(minutes(4), || {
         let start = Instant::now();
         let lab = new_lab();
         let mut nodes = [

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use hepto_lab::Home;
 use hepto_tests::{
-    LAN, Lab, Outcome, TIMEOUT, advertise_prefix, assert_contains, isolated, net, serve_dns, shell,
-    stand_in, until,
+    LAN, Lab, Outcome, TIMEOUT, advertise_prefix, assert_contains, isolated, isolated_for, minutes,
+    net, serve_dns, shell, stand_in, until,
 };
 use ipnet::IpNet;
 
@@ -292,7 +292,7 @@ fn full_disk_and_link_down_are_reported_and_leave_no_files() {
 
 #[test]
 fn join_on_the_masters_machine_succeeds_after_a_timeout() {
-    isolated(|| {
+    isolated_for(minutes(5), || {
         let machine = Machine::new(&["192.168.77.1/24", "2001:db8:77::1/64"]);
         let k3s = format!("--k3s={}", stand_in(PROGRAM).display());
         let create = || machine.setup(&["create", &machine.lab.cluster, "--name=mars", &k3s]);
@@ -336,7 +336,7 @@ fn join_on_the_masters_machine_succeeds_after_a_timeout() {
 
 #[test]
 fn create_and_join_complete_a_prepared_config() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let machine = Machine::new(&["192.168.77.1/24"]);
         let cluster = &machine.lab.cluster;
         fs::create_dir(machine.file("")).expect("create a directory");

@@ -6,7 +6,9 @@ use std::net::Ipv4Addr;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Lab, Node, NodeSpec, Router, ensure, isolated_for, until, within};
+use hepto_tests::{
+    Lab, Node, NodeSpec, Router, ensure, isolated, isolated_for, minutes, until, within,
+};
 
 use crate::dns::bind_mount_file;
 use crate::{new_lab, seconds};
@@ -76,7 +78,7 @@ fn wait_for_address(node: &Node, provider: &Provider, address: Ipv4Addr) {
 /// The peer's router drops packets from the anchor's new address, so only DNS can reconnect them.
 #[test]
 fn peer_finds_the_anchor_after_its_address_changes() {
-    isolated_for(seconds(600), || {
+    isolated_for(minutes(6), || {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         let token = format!("\u{feff}{TOKEN}\r\n");
@@ -105,7 +107,7 @@ fn peer_finds_the_anchor_after_its_address_changes() {
 
 #[test]
 fn wrong_token_is_not_retried_until_it_is_replaced() {
-    isolated_for(seconds(600), || {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         let wrong = "a-token-with-a-typing-error";
@@ -129,7 +131,7 @@ fn wrong_token_is_not_retried_until_it_is_replaced() {
 
 #[test]
 fn hanging_provider_does_not_block_the_node() {
-    isolated_for(seconds(600), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         provider.state().hangs = true;
@@ -146,7 +148,7 @@ fn hanging_provider_does_not_block_the_node() {
 
 #[test]
 fn error_text_with_http_200_is_not_up_to_date() {
-    isolated_for(seconds(600), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         provider.state().records.insert(NAME.into(), public(99));
@@ -165,7 +167,7 @@ fn error_text_with_http_200_is_not_up_to_date() {
 
 #[test]
 fn ipv6_only_node_reports_a_provider_without_ipv6() {
-    isolated_for(seconds(600), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         let (_router, mut mars) = anchor(&lab, &provider, TOKEN, false);

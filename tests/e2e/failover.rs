@@ -7,7 +7,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
-    Lab, Node, Router, TIMEOUT, assert_contains, ensure, isolated, wait_for_mesh, within,
+    Lab, Node, Router, TIMEOUT, assert_contains, ensure, isolated, isolated_for, minutes,
+    wait_for_mesh, within,
 };
 use nix::sys::signal::Signal;
 
@@ -43,9 +44,11 @@ fn assert_reconnects(nodes: &[Node], target: Duration) {
     record_time("reconnection", elapsed, target);
 }
 
+/// Simulated by `a_home_with_a_new_public_address_is_back_within_20_seconds_with_one_anchor`.
 #[test]
+#[ignore = "a measurement: see timing.rs"]
 fn new_public_address_recovers() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let (mut nodes, routers) = behind_routers(&lab);
         routers.iter().for_each(|router| router.drop_family("ip6"));
@@ -59,7 +62,7 @@ fn new_public_address_recovers() {
 
 #[test]
 fn stale_nat_mapping_recovers() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let (mut nodes, routers) = behind_routers(&lab);
         for router in &routers {
@@ -86,9 +89,11 @@ fn stale_nat_mapping_recovers() {
     });
 }
 
+/// Simulated by `fails_over_to_the_other_family_within_20_seconds`.
 #[test]
+#[ignore = "a measurement: see timing.rs"]
 fn ipv6_failure_falls_back_to_ipv4() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let (mut nodes, routers) = behind_routers(&lab);
         nodes.extend(lab.nodes(&["mars"]));
@@ -104,9 +109,11 @@ fn ipv6_failure_falls_back_to_ipv4() {
     });
 }
 
+/// Simulated by `moved_anchors_are_found_by_dynamic_dns_within_30_seconds`.
 #[test]
+#[ignore = "a measurement: see timing.rs"]
 fn moved_anchor_is_found_by_dns() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let (mut nodes, routers) = behind_routers(&lab);
         routers.iter().for_each(|router| router.drop_family("ip6"));

@@ -6,7 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hepto_tests::{
-    Capture, Node, NodeSpec, SlowLink, TIMEOUT, enter, isolated, wait_for_mesh, within,
+    Capture, Node, NodeSpec, SlowLink, TIMEOUT, enter, isolated, isolated_for, minutes,
+    wait_for_mesh, within,
 };
 
 use crate::timing::record_time;
@@ -19,7 +20,7 @@ const DEAD: &str = "192.168.77.250:51820";
 #[test]
 #[ignore = "a measurement: see timing.rs"]
 fn round_trips_to_the_first_packet() {
-    isolated(|| {
+    isolated_for(minutes(5), || {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto", "earth"]);
         let delay = Duration::from_millis(150);
@@ -43,7 +44,7 @@ fn round_trips_to_the_first_packet() {
 #[test]
 #[ignore = "a measurement: see timing.rs"]
 fn time_from_start_to_the_first_packet() {
-    isolated(|| {
+    isolated_for(minutes(5), || {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto", "earth"]);
         let (first, rest) = nodes.split_at_mut(1);

@@ -3,7 +3,9 @@
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
-use hepto_tests::{Capture, Datagram, Echo, TIMEOUT, enter, isolated, start_mesh, wait_for_mesh};
+use hepto_tests::{
+    Capture, Datagram, Echo, TIMEOUT, enter, isolated_for, minutes, start_mesh, wait_for_mesh,
+};
 
 use crate::new_lab;
 use crate::probes::pod;
@@ -15,7 +17,7 @@ const BATCH_SIZE: usize = 50;
 
 #[test]
 fn mesh_survives_a_flood_of_garbage_replays_and_fragments() {
-    isolated(|| {
+    isolated_for(minutes(5), || {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars", "venus", "pluto"]);
         let capture = Capture::start(nodes[0].home());

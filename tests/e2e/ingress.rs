@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use hepto_tests::{
-    Lab, Node, NodeSpec, Router, ensure, enter, isolated_for, self_signed_tls, serve_http, shell,
-    until, within, write_response,
+    Lab, Node, NodeSpec, Router, ensure, enter, isolated, isolated_for, self_signed_tls,
+    serve_http, shell, until, within, write_response,
 };
 use serde_json::{Value, json};
 
@@ -177,7 +177,7 @@ fn takeover_stays_within_the_rate_limit_of_a_desec_zone() {
 
 #[test]
 fn ipv6_only_node_reports_a_provider_without_ipv6() {
-    isolated_for(seconds(600), || {
+    isolated(|| {
         let lab = new_lab();
         let provider = Provider::start(&lab);
         let (_router, mut mars) = node_behind_nat(&lab, 1, "mars", |spec| spec);

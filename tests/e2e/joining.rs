@@ -6,16 +6,12 @@ mod reach;
 mod refusals;
 mod rerun;
 
-use std::time::Duration;
-
 use hepto_tests::{Families, Lab, Lan, Machine, Node};
 
 use crate::new_lab;
 
 /// The IPv4 address of the first node in a home, to which its router forwards the mesh port.
 const FORWARDED: &str = "192.168.1.100";
-
-const TEST_TIMEOUT: Duration = Duration::from_secs(240);
 
 fn lab_with_internet() -> Lab {
     let lab = new_lab();

@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{
-    Echo, Lab, Node, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh,
-};
+use hepto_tests::{Echo, Lab, Node, TIMEOUT, isolated, start_mesh, until, wait_for_mesh};
 use serde_json::{Value, json};
 
 use crate::membership::{
@@ -64,7 +62,7 @@ fn ping_during(from: &Node, to: &Node, work: impl FnOnce()) -> (usize, usize) {
 
 #[test]
 fn rotation_excludes_the_revoked_node_and_loses_no_packets() {
-    isolated_for(seconds(240), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = nodes(&lab, &["mars", "venus", "pluto", "ceres"], None);
         start_mesh(&mut nodes);

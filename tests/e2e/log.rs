@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
-use hepto_tests::{TIMEOUT, assert_lacks, enter, isolated, until};
+use hepto_tests::{TIMEOUT, assert_lacks, enter, isolated, isolated_for, minutes, until};
 
 use crate::new_lab;
 
@@ -110,7 +110,7 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
 
 #[test]
 fn link_flapping_is_rate_limited() {
-    isolated(|| {
+    isolated_for(minutes(5), || {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars"]);
         let mars = &mut nodes[0];

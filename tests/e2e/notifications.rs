@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::thread::sleep;
 
-use hepto_tests::{Lab, Node, Outcome, Router, TIMEOUT, Webhook};
-use hepto_tests::{assert_contains, assert_lacks, isolated, isolated_for, start_mesh, until};
+use hepto_tests::{Lab, Node, Outcome, Router, TIMEOUT, Webhook, isolated, isolated_for, minutes};
+use hepto_tests::{assert_contains, assert_lacks, start_mesh, until};
 use serde_json::json;
 
 use crate::{new_lab, seconds};
@@ -84,7 +84,7 @@ fn commands_manage_targets_and_keep_secrets_on_senders() {
 #[test]
 #[ignore = "waits for a request to time out"]
 fn message_survives_a_hang_a_rate_limit_and_a_crash() {
-    isolated(|| {
+    isolated_for(minutes(10), || {
         let lab = new_lab();
         let data = tempfile::Builder::new()
             .prefix("<!channel> @channel ```\r\n\x1b[2J")
@@ -171,7 +171,7 @@ fn reboot_is_quiet_and_outage_of_the_master_is_reported_once() {
 #[test]
 #[ignore = "watches for messages that must not come"]
 fn revoked_sender_is_silent() {
-    isolated(|| {
+    isolated_for(minutes(10), || {
         let lab = new_lab();
         let (mut nodes, _routers) = homes(&lab, &["pluto"]);
         nodes[1].set_env(SPEED_ENV, 10);

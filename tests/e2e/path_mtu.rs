@@ -5,7 +5,10 @@ use std::net::{IpAddr, TcpStream};
 use std::thread;
 use std::time::Instant;
 
-use hepto_tests::{Namespaces, Node, PODS, Pod, TIMEOUT, assert_contains, isolated, start_mesh};
+use hepto_tests::{
+    Namespaces, Node, PODS, Pod, TIMEOUT, assert_contains, isolated, isolated_for, minutes,
+    start_mesh,
+};
 
 use crate::new_lab;
 use crate::probes::connect;
@@ -98,5 +101,5 @@ fn transfers_survive_a_low_path_mtu_with_icmp() {
 /// The MTU is so low that the tunnel cannot fit the IPv6 minimum.
 #[test]
 fn transfers_survive_an_mtu_black_hole() {
-    isolated(|| transfer_with_path_mtu(1290, false));
+    isolated_for(minutes(4), || transfer_with_path_mtu(1290, false));
 }

@@ -2,14 +2,14 @@
 
 use hepto_tests::{
     Filter, Node, Outcome, SlowLink, TIMEOUT, assert_contains, assert_lacks, ensure, isolated_for,
-    shell, start_mesh, until, wait_for_mesh, within,
+    minutes, shell, start_mesh, until, wait_for_mesh, within,
 };
 
 use crate::{new_lab, seconds};
 
 #[test]
 fn peer_paths_are_measured_and_mtu_mismatch_is_reported() {
-    isolated_for(seconds(360), || {
+    isolated_for(minutes(5), || {
         let lab = new_lab();
         let homes = [lab.home(1), lab.home(2), lab.home(3)];
         let pluto = lab.spec(3, "pluto").with("network", "mtu = 1380");

@@ -6,7 +6,10 @@ use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Namespaces, Node, NodeSpec, TIMEOUT, enter, isolated, net, start_mesh, until};
+use hepto_tests::{
+    Namespaces, Node, NodeSpec, TIMEOUT, enter, isolated, isolated_for, minutes, net, start_mesh,
+    until,
+};
 
 use crate::probes::{can_ping, pod, wait_for_addresses};
 use crate::{new_lab, start_cluster};
@@ -68,7 +71,7 @@ fn open_port_responds() {
 
 #[test]
 fn neighbor_cannot_route_into_the_cluster() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let with_ula = |spec: NodeSpec| spec.with("cluster", "ula = \"fd77:77:77::/48\"");
         let mut nodes = lab.nodes_with(&["mars", "venus"], with_ula);

@@ -9,7 +9,7 @@ use std::thread;
 use hepto_lab::{Home, LAN};
 use hepto_tests::{
     Lab, Node, NodeSpec, Outcome, TIMEOUT, assert_contains, ensure, enter, find_by, isolated,
-    replace_file, serve_dns, shell, within,
+    isolated_for, minutes, replace_file, serve_dns, shell, within,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -368,7 +368,7 @@ fn storage_faults_are_detected() {
 
 #[test]
 fn unreachable_internet_and_gateway_are_detected() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let fixture = Fixture::new();
         let baseline = baseline_warnings(&fixture);
         let unresponsive = [

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, TIMEOUT, ensure, isolated, start_mesh, wait_for_mesh, within};
+use hepto_tests::{
+    Node, TIMEOUT, ensure, isolated, isolated_for, minutes, start_mesh, wait_for_mesh, within,
+};
 
 use crate::failover::behind_routers;
 use crate::mesh::stream;
@@ -19,7 +21,7 @@ fn relay(node: &Node, name: &str) -> Result<Option<String>, String> {
 
 #[test]
 fn homes_behind_symmetric_nat_connect_through_the_anchor() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let (mut nodes, routers) = behind_routers(&lab);
         for router in &routers {

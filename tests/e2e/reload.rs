@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use hepto_lab::LAN;
 use hepto_tests::{
-    Echo, Lab, Node, Outcome, TIMEOUT, assert_contains, assert_lacks, isolated, replace_file,
-    shell, start_mesh, until, wait_for_mesh,
+    Echo, Lab, Node, Outcome, TIMEOUT, assert_contains, assert_lacks, isolated, isolated_for,
+    minutes, replace_file, shell, start_mesh, until, wait_for_mesh,
 };
 use nix::sys::signal::Signal;
 use serde_json::json;
@@ -109,7 +109,7 @@ fn reload_runs_the_new_binary_in_the_same_process_namespace_and_tunnel() {
 
 #[test]
 fn repeated_reloads_leak_nothing() {
-    isolated(|| {
+    isolated_for(minutes(4), || {
         let (_lab, nodes, _) = pair();
         nodes[1].reload();
         let count = |what: &str| {

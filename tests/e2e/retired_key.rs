@@ -3,11 +3,11 @@
 use std::fs;
 
 use hepto_mesh::core::Saved;
-use hepto_tests::{Lab, Node, TIMEOUT, isolated, isolated_for, start_mesh, until, wait_for_mesh};
+use hepto_tests::{Lab, Node, TIMEOUT, isolated, start_mesh, until, wait_for_mesh};
 
 use crate::key_rotation::{INITIAL_KEY, key, nodes};
 use crate::membership::{admin_ok, wait_for_applicant};
-use crate::{new_lab, seconds};
+use crate::new_lab;
 
 fn start(lab: &Lab, names: &[&str]) -> Vec<Node> {
     let mut nodes = nodes(lab, names, None);
@@ -71,7 +71,7 @@ fn node_accepted_after_a_rotation_gets_the_key_and_keeps_it() {
 
 #[test]
 fn first_key_is_ignored_after_two_rotations_but_a_new_manual_key_is_used() {
-    isolated_for(seconds(240), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = start(&lab, &["grumpy", "sleepy"]);
         for _ in 0..2 {

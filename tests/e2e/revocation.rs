@@ -4,15 +4,15 @@ use std::fs;
 use std::process::Command;
 use std::time::Instant;
 
-use hepto_tests::{Filter, Lab, Node, NodeSpec, TIMEOUT, isolated, isolated_for, until};
+use hepto_tests::{Filter, Lab, Node, NodeSpec, TIMEOUT, isolated, until};
 
 use crate::membership::{
     admin_ok, has_peer, lists, node_list, operator_key, printed_command, sign, wait_for_applicant,
     wipe,
 };
 use crate::migration::{copy, restore_from};
+use crate::new_lab;
 use crate::page::browse;
-use crate::{new_lab, seconds};
 
 const THREE: [&str; 3] = ["grumpy", "sleepy", "happy"];
 
@@ -98,7 +98,7 @@ fn concurrent_revocations_both_apply_and_a_replay_is_rejected() {
 
 #[test]
 fn revocations_and_lock_from_both_sides_of_a_partition_apply() {
-    isolated_for(seconds(240), || {
+    isolated(|| {
         let lab = new_lab();
         let nodes = start(
             &lab,
@@ -122,7 +122,7 @@ fn revocations_and_lock_from_both_sides_of_a_partition_apply() {
 
 #[test]
 fn late_joiner_enforces_decisions_of_a_revoked_first_master() {
-    isolated_for(seconds(240), || {
+    isolated(|| {
         let lab = new_lab();
         let mut nodes = start(
             &lab,
@@ -156,7 +156,7 @@ fn late_joiner_enforces_decisions_of_a_revoked_first_master() {
 
 #[test]
 fn mutual_revocation_excludes_both_masters_until_the_third_resolves_it() {
-    isolated_for(seconds(300), || {
+    isolated(|| {
         let lab = new_lab();
         let nodes = start(&lab, &["grumpy", "sleepy", "happy", "doc"], &THREE, "");
         let cut = partition(&lab, &nodes, &[1, 3]);

@@ -6,10 +6,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::thread;
 use std::time::Duration;
 
-use hepto_tests::{Node, Router, ensure, enter, isolated_for, start_mesh, within};
+use hepto_tests::{Node, Router, ensure, enter, isolated, start_mesh, within};
 use nix::sys::socket::{setsockopt, sockopt};
 
-use crate::{new_lab, seconds};
+use crate::new_lab;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 const MBITS: u32 = 4;
@@ -67,7 +67,7 @@ fn wait_until_unshaped(node: &Node) {
 
 #[test]
 fn congested_upload_is_limited_and_prioritized_until_a_restart() {
-    isolated_for(seconds(400), || {
+    isolated(|| {
         let lab = new_lab();
         let (router, home) = Router::create(&lab, 2);
         // The lab's public IPv4 addresses are in a private range, which the node never limits.

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, TIMEOUT, isolated, until};
+use hepto_tests::{Node, TIMEOUT, isolated_for, minutes, until};
 use nix::sys::ptrace;
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
@@ -17,7 +17,7 @@ const PERIOD: Duration = Duration::from_secs(4);
 
 #[test]
 fn hung_thread_stops_watchdog_notifications() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let mut node = lab.nodes(&["mars"]).remove(0);
         let manager = notify_socket(&mut node);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::net::UdpSocket;
 
-use hepto_tests::{Inventory, Node, enter, isolated, isolated_for, shell};
+use hepto_tests::{Inventory, Node, enter, isolated, shell};
 
 use crate::{
     TIMEOUT, inject_faults, node_path, server, stand_in_pids, start_count, start_pod, start_ready,
@@ -71,7 +71,7 @@ fn set_network_owner(node: &Node, owner: &str) {
 
 #[test]
 fn failed_start_after_a_crash_leaves_k3s_running() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         let survivors = start_and_crash(&mut node);
         assert_eq!(survivors.len(), 3, "k3s, shim and pod keep running");

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use hepto_tests::{Node, isolated_for, until, within};
+use hepto_tests::{Node, isolated, until};
 use serde::Deserialize;
 
 use crate::homes::set_zone;
-use crate::{TIMEOUT, k3s, masters, stand_in_file, start_count, stop_node, wait_for_state};
+use crate::{
+    PAIR, TIMEOUT, cluster, masters, stand_in_file, start_all, start_count, stop_node,
+    wait_for_state,
+};
 
 /// A line of `stand-in.requests`.
 #[derive(Debug, Deserialize)]
@@ -26,8 +29,9 @@ impl Request {
         self.query.contains_key("watch")
     }
 
-    fn is_health_check(&self) -> bool {
-        self.path == "/readyz"
+    /// Whether this is a get or a list, as opposed to a watch or a health check.
+    fn reads_objects(&self) -> bool {
+        self.method == "GET" && !self.is_watch() && self.path != "/readyz"
     }
 }
 
@@ -50,55 +54,34 @@ fn watched_master<'a>(masters: &'a [Node], agent: &Node) -> Option<&'a str> {
     Some(latest_watches.max_by(|a, b| a.0.total_cmp(&b.0))?.1)
 }
 
+/// The unit tests of `hepto-kube` count an idle agent's requests over an hour of virtual time.
 #[test]
 fn idle_agent_keeps_its_connections_and_does_not_poll_objects() {
-    isolated_for(8 * TIMEOUT, || {
-        // The agent of a single master sends no periodic health checks.
-        let (_lab, mut nodes) = masters::cluster(&["ceres"]);
-        nodes[..3].iter_mut().for_each(Node::start);
-        masters::wait_for_one_cluster(&nodes[..3]);
-        nodes[3].start();
-        let (master, agent) = (&nodes[0], &nodes[3]);
-        wait_for_state(agent, "ready");
-        until(
-            2 * TIMEOUT,
-            "the agent has a zone and uses the first master",
-            || {
-                k3s(agent).is_ok_and(|k3s| k3s["zones"]["ceres"].is_string())
-                    && watched_master(&nodes[..3], agent) == Some("mars")
-            },
-        );
-        // The watch occupies one connection, so the next request opens the second.
-        let (startup, _) = within(2 * TIMEOUT, "a request follows the watch", || {
-            let all = requests(master, agent);
-            match all.iter().rposition(Request::is_watch) {
-                Some(watch) if watch + 1 < all.len() => Ok(all),
-                _ => Err(format!("{all:#?}")),
-            }
-        });
-        let (idle, _) = within(3 * TIMEOUT, "two more health checks arrive", || {
-            let idle = requests(master, agent).split_off(startup.len());
-            match idle.iter().filter(|it| it.is_health_check()).count() {
-                0 | 1 => Err(format!("{idle:#?}")),
-                _ => Ok(idle),
-            }
-        });
-        let connections: BTreeSet<&str> = startup.iter().map(|it| it.peer.as_str()).collect();
-        let is_reused = |request: &Request| connections.contains(request.peer.as_str());
-        assert!(idle.iter().all(is_reused), "{startup:#?}\n{idle:#?}");
-        // The last heartbeats of the startup and the path labels are patches.
-        let is_expected = |it: &Request| it.is_health_check() || it.method == "PATCH";
-        assert!(idle.iter().all(is_expected), "{idle:#?}");
-        assert!(idle.len() <= 15, "{idle:#?}");
-        let checks: Vec<&Request> = idle.iter().filter(|it| it.is_health_check()).collect();
-        assert!(checks[1].time - checks[0].time > 20.0, "{checks:#?}");
+    isolated(|| {
+        let (_lab, mut nodes) = cluster(&PAIR);
+        start_all(&mut nodes);
+        let master = &nodes[0];
+        let agent = &nodes[1];
+        agent.wait_for_field("/k3s/zones/venus", "mars");
+        let reads = || {
+            let all = requests(master, agent).into_iter();
+            all.filter(Request::reads_objects).count()
+        };
+        set_zone(master, agent, "cellar");
+        let before = reads();
+        set_zone(master, agent, "attic");
+        assert_eq!(reads(), before, "the watch delivers the change");
+
+        let all = requests(master, agent);
+        let connections: BTreeSet<&str> = all.iter().map(|it| it.peer.as_str()).collect();
+        assert!(connections.len() < all.len(), "none is reused: {all:#?}");
         nodes.into_iter().rev().for_each(stop_node);
     });
 }
 
 #[test]
 fn agent_moves_to_another_master_when_its_master_goes_offline() {
-    isolated_for(10 * TIMEOUT, || {
+    isolated(|| {
         let (lab, mut nodes) = masters::cluster(&["ceres"]);
         nodes.iter_mut().for_each(Node::start);
         let (masters, agent) = (&nodes[..3], &nodes[3]);

@@ -31,5 +31,5 @@ use std::time::Duration;
 
 /// Timeout for a backup or an operation, including the controller's reaction to a change.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(240);
-/// Timeout for a whole test. It only guards against a hang.
+/// Timeout for a test of `make test-slow`.
 const TEST_TIMEOUT: Duration = Duration::from_secs(1200);

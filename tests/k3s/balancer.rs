@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hepto_tests::{isolated_for, until};
+use hepto_tests::{isolated, until};
 use serde_json::{Value, json};
 
 use crate::{
@@ -27,7 +27,7 @@ fn service(name: &str, manager: &str) -> Value {
 
 #[test]
 fn disabling_the_load_balancer_releases_its_services() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         let before = fs::read_to_string(&node.config).expect("the config file");
         add_setting(&node, "k3s", "args = [\"--disable=\"]");

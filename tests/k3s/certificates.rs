@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use hepto_tests::{Node, isolated_for, until, write_certificate};
+use hepto_tests::{Node, isolated, until, write_certificate};
 
 use crate::{
     PAIR, TIMEOUT, cluster, got_sigterm, k3s, node_path, request_reload, server, start_count,
@@ -29,7 +29,7 @@ fn wait_for_renewal(node: &Node, total_starts: u64) {
 
 #[test]
 fn master_renews_ahead_of_expiry_and_reports_the_ca() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         node.start();
         wait_for_renewal(&node, 1);
@@ -66,7 +66,7 @@ fn master_renews_ahead_of_expiry_and_reports_the_ca() {
 
 #[test]
 fn nodes_recover_from_expired_certificates() {
-    isolated_for(5 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         nodes.iter().for_each(|node| wait_for_renewal(node, 1));

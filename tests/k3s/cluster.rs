@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Instant;
 
-use hepto_tests::{Lab, Node, NodeSpec, Outcome, isolated_for, until};
+use hepto_tests::{Lab, Node, NodeSpec, Outcome, isolated, until};
 
 use crate::k3s_node::ready_nodes;
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 
 #[test]
 fn three_nodes_are_ready() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&TRIO);
         let start = Instant::now();
         start_all(&mut nodes);
@@ -33,7 +33,7 @@ fn three_nodes_are_ready() {
 
 #[test]
 fn deleted_node_registers_again() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         wait_for_ready_nodes(&nodes[0], &["mars", "venus"]);
@@ -47,7 +47,7 @@ fn deleted_node_registers_again() {
 
 #[test]
 fn agent_reports_that_it_waits_for_its_master() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes[1].start();
         wait_for_detail(&nodes[1], &["master mars"]);
@@ -61,7 +61,7 @@ fn agent_reports_that_it_waits_for_its_master() {
 
 #[test]
 fn agents_keep_running_while_the_server_restarts() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         let before = [
@@ -89,7 +89,7 @@ fn set_agent_key(lab: &Lab, agent: &Node, key: &Path) {
 
 #[test]
 fn agent_key_is_sufficient_to_join() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (lab, mut nodes) = cluster(&PAIR);
         let [from, key] = ["cluster.key", "agent.key"].map(|name| lab.directory.join(name));
         let mut derive = nodes[1].command(&["keys", "derive-agent", "--cluster", &lab.cluster]);
@@ -102,7 +102,7 @@ fn agent_key_is_sufficient_to_join() {
 
 #[test]
 fn agent_with_a_wrong_key_is_rejected() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (lab, mut nodes) = cluster(&PAIR);
         let key = lab.secret("agent.key", "An0therKeyAn0therKeyAn0therKey04");
         set_agent_key(&lab, &nodes[1], &key);
@@ -121,7 +121,7 @@ fn agent_with_a_wrong_key_is_rejected() {
 /// Two unrelated clusters may each have a node with the same name on one host.
 #[test]
 fn same_node_name_in_two_clusters_is_isolated_on_one_host() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (lab, mut nodes) = cluster(&["mars"]);
         let home = nodes[0].home().clone();
         let other = NodeSpec {

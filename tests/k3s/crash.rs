@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::SystemTime;
 
-use hepto_tests::{isolated, isolated_for};
+use hepto_tests::isolated;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -31,7 +31,7 @@ fn k3s_is_restarted_after_a_crash_and_pods_survive() {
 
 #[test]
 fn crash_loop_backs_off() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         inject_faults(&node, "crash-loop\n");
         node.start();
@@ -77,7 +77,7 @@ fn crash_loop_backs_off() {
 
 #[test]
 fn sandbox_is_recreated_after_its_init_dies() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         let before = start_ready(&mut node);
         start_pod(&node);

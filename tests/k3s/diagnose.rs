@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use hepto_tests::{Node, assert_contains, files_under, isolated_for};
+use hepto_tests::{Node, assert_contains, files_under, isolated};
 
-use crate::{PAIR, TIMEOUT, cluster, node_path, stop_node, wait_for_state};
+use crate::{PAIR, cluster, node_path, stop_node, wait_for_state};
 
 /// Secrets that the real k3s stores on a server but the stand-in does not: path in the node's
 /// directory, file contents, and the secret.
@@ -64,7 +64,7 @@ fn stand_in_secrets(node: &Node) -> Vec<String> {
 
 #[test]
 fn report_contains_no_k3s_secret() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         for (index, node) in nodes.iter().enumerate() {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Inventory, Node, isolated, isolated_for, within};
+use hepto_tests::{Inventory, Node, isolated, isolated_for, minutes, within};
 
 use crate::{PROGRAM, TIMEOUT, node_path, server, start_ready, stop_node};
 
@@ -51,7 +51,7 @@ fn wait_for_disk_diagnostic(node: &Node, code: Option<&str>) -> String {
 
 #[test]
 fn disk_limit_is_applied_and_removed_at_the_next_start() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
         start_ready(&mut node);

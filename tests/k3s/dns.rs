@@ -1,6 +1,6 @@
 //! Cluster DNS runs in each home.
 
-use hepto_tests::{Node, isolated_for, until};
+use hepto_tests::{Node, isolated, until};
 use serde_json::json;
 
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 
 #[test]
 fn each_node_resolves_names_for_its_own_pods() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&TRIO);
         start_ready(&mut nodes[0]);
         // The objects as k3s creates them.

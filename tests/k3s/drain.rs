@@ -2,11 +2,9 @@
 
 use std::fs;
 
-use hepto_tests::{Lab, Node, isolated, isolated_for};
+use hepto_tests::{Lab, Node, isolated};
 
-use crate::{
-    PAIR, PROGRAM, TIMEOUT, server, stand_in_file, start_all, start_ready, stop_node, with_k3s,
-};
+use crate::{PAIR, PROGRAM, server, stand_in_file, start_all, start_ready, stop_node, with_k3s};
 
 /// Starts a server and an agent with these pods, one `NODE NAME OWNER [blocked]` per line.
 fn pair(pods: &str) -> (Lab, Vec<Node>) {
@@ -34,7 +32,7 @@ fn is_cordoned(server: &Node, name: &str) -> bool {
 
 #[test]
 fn owner_drains_and_uncordons_a_node() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let pod_list =
             "mars web-0 ReplicaSet\nvenus web-1 ReplicaSet\nvenus log DaemonSet\nvenus lonely -\n";
         let (_lab, mut nodes) = pair(pod_list);
@@ -66,7 +64,7 @@ fn owner_drains_and_uncordons_a_node() {
 
 #[test]
 fn stop_drains_within_the_timeout_and_start_uncordons() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let pod_list =
             "venus web ReplicaSet\nvenus stubborn ReplicaSet blocked\nmars db StatefulSet\n";
         let (_lab, mut nodes) = pair(pod_list);
@@ -85,7 +83,7 @@ fn stop_drains_within_the_timeout_and_start_uncordons() {
 
 #[test]
 fn failed_eviction_does_not_abort_the_drain() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, nodes) = pair("venus guarded ReplicaSet two-budgets\nvenus web ReplicaSet\n");
         // The test's time limit is shorter than this timeout: the drain must give up by itself.
         let drain = nodes[1].run(&["drain", "--timeout", "1h"]);
@@ -99,7 +97,7 @@ fn failed_eviction_does_not_abort_the_drain() {
 
 #[test]
 fn cordon_by_an_administrator_is_kept() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = pair("");
         nodes[0]
             .kubectl(&["cordon", "venus"])

@@ -1,6 +1,6 @@
 //! k3s is running but unhealthy.
 
-use hepto_tests::{assert_contains, isolated_for, until};
+use hepto_tests::{assert_contains, isolated, isolated_for, minutes, until};
 
 use crate::{
     TIMEOUT, inject_faults, k3s_log, server, start_count, start_ready, stop_node, wait_for_state,
@@ -8,7 +8,7 @@ use crate::{
 
 #[test]
 fn every_k3s_start_gets_the_heartbeat_that_network_policies_need() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         node.start();
         for start in 1..=2 {
@@ -25,7 +25,7 @@ fn every_k3s_start_gets_the_heartbeat_that_network_policies_need() {
 
 #[test]
 fn hung_k3s_is_degraded_until_it_responds() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut node) = server();
         let before = start_ready(&mut node);
         inject_faults(&node, "hang\n");
@@ -52,7 +52,7 @@ fn hung_k3s_is_degraded_until_it_responds() {
 
 #[test]
 fn k3s_that_hangs_at_startup_is_not_ready() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         inject_faults(&node, "hang\n");
         node.start();

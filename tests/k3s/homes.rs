@@ -1,6 +1,6 @@
 //! Node labels for homes (zones) and round-trip times.
 
-use hepto_tests::{Lab, Node, Router, ensure, isolated_for, until, within};
+use hepto_tests::{Lab, Node, Router, ensure, isolated, isolated_for, minutes, until, within};
 use serde_json::Value;
 
 use crate::k3s_node::ZONE;
@@ -32,7 +32,7 @@ fn labels(master: &Node, name: &str) -> Result<Value, String> {
 
 #[test]
 fn zone_appears_in_status_and_on_the_page() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let lab = Lab::new(PROGRAM);
         let listen = format!("listen = {METRICS:?}");
         let mut nodes = lab.nodes_with(&PAIR, |spec| with_k3s(spec).with("metrics", &listen));
@@ -60,7 +60,7 @@ fn zone_appears_in_status_and_on_the_page() {
 
 #[test]
 fn nodes_of_a_home_share_a_zone_and_a_disconnected_master_is_excluded() {
-    isolated_for(10 * TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let lab = Lab::new(PROGRAM);
         let (near, near_home) = Router::create(&lab, 2);
         let (far, far_home) = Router::create(&lab, 3);

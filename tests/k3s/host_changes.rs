@@ -5,7 +5,7 @@ use std::fs;
 use std::net::IpAddr;
 
 use hepto_tests::{
-    Echo, LAN, Lab, Node, assert_contains, echo, enter, isolated_for, shell, until, within,
+    Echo, LAN, Lab, Node, assert_contains, echo, enter, isolated, shell, until, within,
 };
 use serde_json::Value;
 
@@ -67,7 +67,7 @@ fn assert_tolerates(node: &mut Node, code: &str) {
 
 #[test]
 fn node_follows_the_host_resolvers_and_keeps_the_last_ones() {
-    isolated_for(5 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server_with_private_etc();
         node.edit_config("\ndns = ", "\n# dns = ");
         let resolvers = |node: &Node, server: &str| {
@@ -108,7 +108,7 @@ fn node_follows_the_host_resolvers_and_keeps_the_last_ones() {
 
 #[test]
 fn node_names_survive_a_replaced_hosts_file() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
         let own = node.exec(&["cat", "/etc/hosts"]).expect("file access");
@@ -125,7 +125,7 @@ fn node_names_survive_a_replaced_hosts_file() {
 
 #[test]
 fn node_survives_a_lowered_host_mtu() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
         host(&node, &format!("ip link set {LAN} mtu 1350"));
@@ -142,7 +142,7 @@ fn node_survives_a_lowered_host_mtu() {
 
 #[test]
 fn node_survives_the_host_taking_its_address() {
-    isolated_for(5 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server_with_private_etc();
         start_with_pod(&mut node);
         let [ipv4, ipv6] = node.spec.uplink;
@@ -172,7 +172,7 @@ fn node_survives_the_host_taking_its_address() {
 
 #[test]
 fn flushed_host_link_routes_are_restored() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server_with_private_etc();
         add_setting(&node, "network", "host_link = true");
         start_with_pod(&mut node);

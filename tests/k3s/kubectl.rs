@@ -5,11 +5,10 @@ use std::fs;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_tests::{Lab, Node, Outcome, isolated_for};
+use hepto_tests::{Lab, Node, Outcome, isolated};
 
 use crate::{
-    PROGRAM, TIMEOUT, inject_faults, node_path, server, start_ready, stop_node, wait_for_state,
-    with_k3s,
+    PROGRAM, inject_faults, node_path, server, start_ready, stop_node, wait_for_state, with_k3s,
 };
 
 const NOT_UP: [&str; 2] = ["E-KUBECTL-NO-K3S", "hepto-node wait --for k3s"];
@@ -21,7 +20,7 @@ fn assert_kubectl_fails(node: &Node, parts: &[&str]) {
 
 #[test]
 fn kubectl_reports_that_the_cluster_is_not_up() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         inject_faults(&node, "hang\n");
         node.start();
@@ -49,7 +48,7 @@ fn kubectl_reports_that_the_cluster_is_not_up() {
 
 #[test]
 fn kubectl_on_a_waiting_agent_names_the_master() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let lab = Lab::new(PROGRAM);
         let spec = lab.spec(2, "venus").with_master("mars");
         let mut node = lab.node(&lab.home(2), with_k3s(spec));
@@ -62,7 +61,7 @@ fn kubectl_on_a_waiting_agent_names_the_master() {
 
 #[test]
 fn master_exports_a_kubeconfig_for_remote_use() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         start_ready(&mut node);
         let export = ["kubeconfig", "mars.example.org", "192.0.2.7:16443"];

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 
-use hepto_tests::{Node, assert_contains, isolated_for, until};
+use hepto_tests::{Node, assert_contains, isolated, until};
 
 use crate::{PAIR, TIMEOUT, cluster, node_path, stop_node, wait_for_state};
 
@@ -16,7 +16,7 @@ fn count_readers() -> usize {
 
 #[test]
 fn only_a_master_reads_and_follows_the_logs_of_others() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         nodes.iter_mut().for_each(Node::start);
         let (mars, venus) = (&nodes[0], &nodes[1]);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hepto_tests::{Lab, Node, Outcome, assert_lacks, isolated, isolated_for, until};
+use hepto_tests::{Lab, Node, Outcome, assert_lacks, isolated, isolated_for, minutes, until};
 
 use crate::k3s_node::generate_operator_key;
 use crate::{
@@ -140,7 +140,7 @@ fn start_cluster(lab: &Lab, recipient: &str) -> Vec<Node> {
 
 #[test]
 fn lost_master_is_restored_in_another_home_from_an_agents_copy() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let lab = Lab::new(PROGRAM);
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         let mut nodes = start_cluster(&lab, &recipient);
@@ -272,7 +272,7 @@ fn check_restore_on_an_agent_host(
 /// Stop, snapshot, restore, start. Here the restore replaces the data in the same home.
 #[test]
 fn planned_move_archives_the_existing_data() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let (lab, mut node) = server();
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         add_setting(&node, "snapshot", &format!("{recipient}\nagents = 0"));
@@ -317,7 +317,7 @@ fn no_snapshot_without_an_operator_key_and_status_gives_the_fix() {
 
 #[test]
 fn agent_that_rejoins_without_its_copy_gets_the_snapshot_again() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let lab = Lab::new(PROGRAM);
         let (_, recipient) = generate_operator_key(&lab, "operator.key");
         let mut nodes = start_cluster(&lab, &recipient);

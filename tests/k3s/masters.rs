@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use hepto_tests::{Lab, Node, NodeSpec, isolated_for, until, within};
+use hepto_tests::{Lab, Node, NodeSpec, ensure, isolated, isolated_for, minutes, until, within};
 use serde_json::Value;
 
 use crate::k3s_node::ready_nodes;
@@ -55,7 +55,7 @@ pub(crate) fn wait_for_one_cluster(masters: &[Node]) -> String {
 
 #[test]
 fn first_master_creates_the_cluster_once_all_three_are_online() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         // A master that cannot know whether a cluster exists does not create one.
         nodes[0].start();
@@ -83,7 +83,7 @@ fn first_master_creates_the_cluster_once_all_three_are_online() {
 
 #[test]
 fn single_master_grows_to_three_while_pods_keep_running() {
-    isolated_for(8 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         set_masters(&nodes, &["mars"]);
         start_all(&mut nodes);
@@ -108,7 +108,7 @@ fn single_master_grows_to_three_while_pods_keep_running() {
 
 #[test]
 fn any_master_can_go_offline_and_return() {
-    isolated_for(8 * TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes[..3]);
@@ -137,7 +137,7 @@ fn any_master_can_go_offline_and_return() {
 
 #[test]
 fn all_masters_restart_at_once() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&[]);
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
@@ -153,7 +153,7 @@ fn all_masters_restart_at_once() {
 
 #[test]
 fn first_master_rejoins_after_losing_its_disk() {
-    isolated_for(8 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = cluster(&[]);
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
@@ -210,7 +210,7 @@ fn server_data_is_archived(node: &Node) -> bool {
 
 #[test]
 fn master_role_moves_to_another_home() {
-    isolated_for(10 * TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes[..3]);
@@ -240,7 +240,7 @@ fn master_role_moves_to_another_home() {
 
 #[test]
 fn three_masters_become_one_and_three_again() {
-    isolated_for(12 * TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let (_lab, mut nodes) = cluster(&[]);
         nodes.iter_mut().for_each(Node::start);
         let id = wait_for_one_cluster(&nodes);
@@ -267,7 +267,7 @@ fn three_masters_become_one_and_three_again() {
 
 #[test]
 fn masters_restart_k3s_one_at_a_time() {
-    isolated_for(8 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = cluster(&[]);
         inject_faults(&nodes[0], "ignore-term\n");
         nodes.iter_mut().for_each(Node::start);
@@ -285,9 +285,14 @@ fn masters_restart_k3s_one_at_a_time() {
         });
         inject_faults(mars, "crash\nhang\n");
         others.iter().for_each(request_reload);
-        for node in others {
-            wait_for_detail(node, &["its turn", "until mars"]);
-        }
+        // The one that gets the lock waits for mars, and the other one for the lock.
+        within(TIMEOUT, "both wait for their turn", || {
+            let detail = |node| k3s(node).map(|k3s| k3s["detail"].to_string());
+            let details: Vec<String> = others.iter().map(detail).collect::<Result<_, _>>()?;
+            let both_wait = details.iter().all(|text| text.contains("its turn"));
+            let mars_is_named = details.iter().any(|text| text.contains("until mars"));
+            ensure(both_wait && mars_is_named, details.join(", "))
+        });
         let starts: Vec<u64> = others.iter().map(start_count).collect();
         assert_eq!(starts, before[1..]);
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hepto_tests::{Node, isolated_for, until};
+use hepto_tests::{Node, isolated_for, minutes, until};
 
 use crate::k3s_node::generate_operator_key;
 use crate::master_snapshot::{create_master_snapshot, restore, wait_for_copies};
@@ -27,7 +27,7 @@ fn has_archived_datastore(master: &Node) -> bool {
 
 #[test]
 fn three_masters_restore_one_snapshot_and_archive_their_datastores() {
-    isolated_for(12 * TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let (lab, mut nodes) = cluster(&["ceres"]);
         let (key, recipient) = generate_operator_key(&lab, "operator.key");
         for master in &nodes[..3] {
@@ -89,7 +89,7 @@ fn three_masters_restore_one_snapshot_and_archive_their_datastores() {
 
 #[test]
 fn one_master_recovers_alone_and_the_others_rejoin() {
-    isolated_for(12 * TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let (_lab, mut nodes) = cluster(&["ceres"]);
         nodes.iter_mut().for_each(Node::start);
         wait_for_one_cluster(&nodes[..3]);

@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hepto_tests::{Lab, Node, Outcome, enter, isolated, isolated_for, replace_file, until, within};
+use hepto_tests::{
+    Lab, Node, Outcome, enter, isolated, isolated_for, minutes, replace_file, until, within,
+};
 use nix::mount::{MsFlags, mount};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -62,7 +64,7 @@ fn install(program: &Path, command_line: &str) {
 
 #[test]
 fn crashing_binary_is_rolled_back_without_affecting_k3s() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node, program, intact) = server_with_program();
         let good = fs::read(&program).expect("the program");
         let before = (node.field("/k3s/pid"), wait_for_pid(&node, "pod"));
@@ -93,7 +95,7 @@ fn crashing_binary_is_rolled_back_without_affecting_k3s() {
 
 #[test]
 fn stop_during_a_reload_trial_shuts_down_cleanly() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node, program, _whole) = server_with_program();
         let good = fs::read(&program).expect("the program");
         install(&program, "exec sleep 1000");
@@ -127,7 +129,7 @@ fn guard() -> Option<i32> {
 /// Each reload happens while the other node is still reconnecting.
 #[test]
 fn server_and_agent_are_reloaded_in_quick_succession() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = cluster(&PAIR);
         start_all(&mut nodes);
         let pids =
@@ -145,7 +147,7 @@ fn server_and_agent_are_reloaded_in_quick_succession() {
 /// Pending DNS queries and readiness probes delay neither the exec nor the startup after it.
 #[test]
 fn reload_succeeds_with_an_unresponsive_master_and_resolver() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let lab = Lab::new(PROGRAM);
         let node = |number, name: &str| {
             let mut spec = lab.spec(number, name).with_master("mars");
@@ -210,7 +212,7 @@ fn changed_k3s_settings_restart_only_k3s() {
 
 #[test]
 fn hung_k3s_is_restarted_and_its_pods_survive() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut node) = server();
         // The default is five minutes.
         node.set_env("HEPTO_DEBUG_HANG_SECONDS", 2);

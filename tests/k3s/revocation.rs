@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hepto_tests::{Node, isolated_for, until};
+use hepto_tests::{Node, isolated, isolated_for, minutes, until};
 
 use crate::{
     PAIR, TIMEOUT, TRIO, cluster, inject_faults, masters, node_path, start_all, start_count,
@@ -25,7 +25,7 @@ fn agent_token(server: &Node) -> Option<String> {
 
 #[test]
 fn overlay_key_rotation_changes_the_agent_token() {
-    isolated_for(8 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&TRIO);
         nodes[..2].iter_mut().for_each(Node::start);
         let [_, agent] = [0, 1].map(|index| wait_for_state(&nodes[index], "ready"));
@@ -54,7 +54,7 @@ fn overlay_key_rotation_changes_the_agent_token() {
 /// The other two keep working: the revoked etcd member no longer counts towards the quorum.
 #[test]
 fn one_of_three_masters_is_revoked_by_another() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = masters::cluster(&[]);
         nodes.iter_mut().for_each(Node::start);
         masters::wait_for_one_cluster(&nodes);
@@ -74,7 +74,7 @@ fn one_of_three_masters_is_revoked_by_another() {
 
 #[test]
 fn revoked_node_is_deleted_and_a_node_with_a_new_disk_rejoins() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&TRIO);
         start_all(&mut nodes);
         wait_for_ready_nodes(&nodes[0], &["mars", "pluto", "venus"]);

@@ -3,7 +3,8 @@
 use std::fs;
 
 use hepto_tests::{
-    Lab, Mirror, Node, Outcome, assert_contains, ensure, isolated_for, stand_in, until, within,
+    Lab, Mirror, Node, Outcome, assert_contains, ensure, isolated_for, minutes, stand_in, until,
+    within,
 };
 
 use crate::k3s_node::generate_operator_key;
@@ -63,7 +64,7 @@ fn upgrade(node: &Node, version: &str) -> Outcome {
 
 #[test]
 fn upgrade_follows_the_owners_decisions() {
-    isolated_for(6 * TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let (_lab, nodes) = start(&PAIR, 1);
         let (mars, venus) = (&nodes[0], &nodes[1]);
         let (pod, starts) = (start_pod(venus), || [mars, venus].map(start_count));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hepto_tests::{Node, Outcome, isolated_for, until};
+use hepto_tests::{Node, Outcome, isolated, isolated_for, minutes, until};
 
 use crate::masters::{cluster, wait_for_one_cluster};
 use crate::{
@@ -28,7 +28,7 @@ fn disables_traefik(node: &Node) -> bool {
 
 #[test]
 fn agent_with_other_server_settings_is_not_promoted() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&[]);
         nodes.truncate(2);
         nodes[0].edit_config(DEFAULTS, TRAEFIK);
@@ -66,7 +66,7 @@ fn agent_with_other_server_settings_is_not_promoted() {
 
 #[test]
 fn server_settings_take_effect_when_all_masters_have_them() {
-    isolated_for(10 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let (_lab, mut nodes) = cluster(&[]);
         nodes[2].edit_config(DEFAULTS, TRAEFIK);
         nodes.iter_mut().for_each(Node::start);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Inventory, assert_contains, isolated, isolated_for, until};
+use hepto_tests::{Inventory, assert_contains, isolated, until};
 use nix::sys::signal::Signal;
 
 use crate::{
@@ -31,7 +31,7 @@ fn sigterm_stops_k3s_and_pods_and_cleans_up() {
 
 #[test]
 fn process_that_ignores_sigterm_is_killed_after_the_grace_period() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut node) = server();
         let before = Inventory::of(node.home());
         add_setting(&node, "k3s", "drain = \"12s\"");

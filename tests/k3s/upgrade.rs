@@ -4,8 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use hepto_tests::{
-    Lab, Node, find_by, isolated, isolated_for, replace_file, sha256, stand_in, stored_path, until,
-    write_etcd_database,
+    Lab, Node, find_by, isolated, isolated_for, minutes, replace_file, sha256, stand_in,
+    stored_path, until, write_etcd_database,
 };
 use rusqlite::Connection;
 use serde_json::Value;
@@ -103,7 +103,7 @@ impl Server {
 /// needs.
 #[test]
 fn each_k3s_version_gets_the_settings_it_needs() {
-    isolated_for(3 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         server.replace("\nk3s=v1.33.4+k3s1");
         server.node.reload();
@@ -131,7 +131,7 @@ fn each_k3s_version_gets_the_settings_it_needs() {
 /// A kubelet must not be newer than its API server.
 #[test]
 fn agent_upgrades_after_its_master() {
-    isolated_for(5 * TIMEOUT, || {
+    isolated(|| {
         let lab = Lab::new(PROGRAM);
         let node = |(number, name): (u8, &str)| {
             let program = lab.directory.join(format!("k3s-{name}"));
@@ -170,7 +170,7 @@ fn agent_upgrades_after_its_master() {
 
 #[test]
 fn upgrade_keeps_pods_running() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         let before = wait_for_state(&server.node, "ready");
         assert_eq!(server.running_binary(&before), server.stored());
@@ -196,7 +196,7 @@ fn upgrade_keeps_pods_running() {
 
 #[test]
 fn upgrade_timeout_rolls_back_binary_and_datastore() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let server = Server::new();
         let data = Data::new(&server.node);
         data.write("before");
@@ -235,7 +235,7 @@ fn upgrade_timeout_rolls_back_binary_and_datastore() {
 
 #[test]
 fn crash_loop_rolls_back_before_the_timeout() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let mut server = Server::new();
         // The default timeout is longer than the crash loop takes.
         let first = server.stored();
@@ -261,7 +261,7 @@ fn crash_loop_rolls_back_before_the_timeout() {
 
 #[test]
 fn binary_replaced_while_stopped_is_also_rolled_back() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let mut server = Server::new();
         server.node.shut_down();
         let first = server.stored();
@@ -275,7 +275,7 @@ fn binary_replaced_while_stopped_is_also_rolled_back() {
 
 #[test]
 fn replaced_binary_is_not_used_before_a_reload_even_after_a_crash() {
-    isolated_for(2 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         let first = server.stored();
         server.replace("second");
@@ -329,7 +329,7 @@ fn recovers_with_the_new_k3s(server: Server, total_starts: u64) {
 
 #[test]
 fn no_rollback_after_etcd_has_upgraded_its_data() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         let database = node_path(&server.node, "rancher/server/db/etcd/member/snap/db");
         write_etcd_database(&database, "3.6.0");
@@ -345,7 +345,7 @@ fn no_rollback_after_etcd_has_upgraded_its_data() {
 
 #[test]
 fn rollback_that_etcd_rejects_does_not_crash_loop() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         failed_upgrade(&server, "old-etcd", || ());
         recovers_with_the_new_k3s(server, 4);
@@ -354,7 +354,7 @@ fn rollback_that_etcd_rejects_does_not_crash_loop() {
 
 #[test]
 fn rollback_that_etcd_rejects_is_abandoned_when_k3s_hangs() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let server = Server::new();
         failed_upgrade(&server, "old-etcd-hangs", || ());
         recovers_with_the_new_k3s(server, 4);

@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Node, Outcome, assert_lacks, isolated, isolated_for};
+use hepto_tests::{Node, Outcome, assert_lacks, isolated};
 use serde_json::json;
 
 use crate::{
@@ -103,7 +103,7 @@ fn purge_names_volumes_in_the_image_of_a_stopped_node() {
 
 #[test]
 fn master_knows_the_volumes_and_the_pause_of_an_agent() {
-    isolated_for(4 * TIMEOUT, || {
+    isolated(|| {
         let (_lab, mut nodes) = cluster(&PAIR);
         start_all(&mut nodes);
         bind_volume(&nodes[0], "venus");

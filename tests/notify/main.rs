@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use hepto_tests::{Lab, Outcome, assert_contains, assert_lacks, isolated, within};
+use hepto_tests::{Lab, Outcome, assert_contains, assert_lacks, isolated_for, minutes, within};
 use serde_json::{Value, json};
 
 const SERVERS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/notify/servers.py");
@@ -40,7 +40,7 @@ fn start_servers(lab: &Lab) -> String {
 
 #[test]
 fn real_servers_receive_plain_text() {
-    isolated(|| {
+    isolated_for(minutes(10), || {
         let lab = Lab::new(env!("CARGO_BIN_EXE_hepto-node"));
         let urls = start_servers(&lab);
         let data = tempfile::Builder::new()

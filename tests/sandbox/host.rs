@@ -7,16 +7,12 @@ use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use hepto_tests::scale_timeout;
+use hepto_tests::{TIMEOUT, cgroups, cluster_name, isolated, scale_timeout};
 
 use nix::unistd::Pid;
 
 use hepto_sandbox::{Event, Program, Sandbox, Settings, Status};
 
-/// Environment variable with the cluster's name, which identifies the test's cgroups.
-pub const CLUSTER_ENV: &str = "HEPTO_TEST_CLUSTER";
-/// Generous, to allow for a machine under load.
-pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// Time between SIGTERM and SIGKILL, for tests that do not depend on a graceful exit.
 pub const GRACE: Duration = Duration::from_secs(1);
 /// The binary under test.
@@ -32,10 +28,25 @@ const MOUNT_POINTS: [&str; 6] = [
     "/var/lib/cni",
 ];
 
+/// Runs a test on a host of its own.
+pub fn on_host(test: impl Future<Output = Result<()>>) {
+    isolated(|| {
+        mount_private_directories().expect("a private host");
+        block_on(test).unwrap_or_else(|error| panic!("{error:#}"));
+    });
+}
+
+/// Builds a command that runs an ignored test of this program, as a process that can be killed.
+pub fn helper_process(name: &str) -> Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["--exact", name, "--ignored", "--nocapture", "--quiet"]);
+    Ok(command)
+}
+
 /// Mounts private file systems over everything that the tests write to.
-pub fn isolate() -> Result<()> {
+fn mount_private_directories() -> Result<()> {
     // The default size, half of the memory, may be less than a disk limit and the host's reserve.
-    for dir in ["/run", "/srv", "/mnt"] {
+    for dir in ["/srv", "/mnt"] {
         run("mount", &["-t", "tmpfs", "-o", "size=8G", "tmpfs", dir])?;
     }
     // Mount points are created in /etc, /opt and /var/lib, and concurrent tests use the same paths.
@@ -80,7 +91,7 @@ pub struct Node {
 impl Node {
     /// Creates only the node's network namespace.
     pub fn new(node: &str) -> Result<Node> {
-        let cluster = std::env::var(CLUSTER_ENV)?;
+        let cluster = cluster_name();
         let netns = PathBuf::from(format!("/run/netns/hepto-{cluster}.{node}"));
         if !netns.exists() {
             fs::write(&netns, "")?;
@@ -247,43 +258,4 @@ pub async fn stop(sandbox: Sandbox, grace: Duration) -> Result<()> {
     let errors = sandbox.stop(grace).await;
     ensure!(errors.is_empty(), "stop: {errors:?}");
     Ok(())
-}
-
-/// Returns the machine's cgroups whose names start with `prefix`, without their descendants.
-pub fn cgroups(prefix: &str) -> Vec<PathBuf> {
-    let mut found = Vec::new();
-    find(Path::new("/sys/fs/cgroup"), prefix, &mut found);
-    found
-}
-
-fn find(dir: &Path, prefix: &str, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with(prefix) {
-            found.push(path);
-        } else if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            find(&path, prefix, found);
-        }
-    }
-}
-
-/// Removes and returns the leftover cgroups of a test, whose processes died with its PID namespace.
-pub fn sweep_cgroups(cluster: &str) -> Result<Vec<PathBuf>> {
-    fn remove(dir: &Path) {
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                remove(&entry.path());
-            }
-        }
-        let _ = fs::remove_dir(dir);
-    }
-    let left = cgroups(&format!("{cluster}."));
-    for dir in &left {
-        remove(dir);
-        if let Some(parent) = dir.parent() {
-            // Shared with other nodes, so only the last removal succeeds.
-            let _ = fs::remove_dir(parent);
-        }
-    }
-    Ok(left)
 }

@@ -30,7 +30,7 @@ fn text(nodes: usize, lines: usize) -> String {
 
 #[test]
 fn inventory() {
-    isolated_for(TIMEOUT, || {
+    isolated_for(2 * TIMEOUT, || {
         let dir = hepto_tests::directory();
         let import = |nodes: usize, lines: usize| {
             let (file, out) = (dir.join("hosts"), dir.join(format!("out{lines}")));

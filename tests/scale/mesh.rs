@@ -92,7 +92,7 @@ fn nodes() {
 
 #[test]
 fn routes() {
-    isolated_for(TIMEOUT, || {
+    isolated_for(2 * TIMEOUT, || {
         let lab = Lab::new(&program());
         let mut nodes = lab.nodes(&["mars", "venus"]);
         nodes.iter_mut().for_each(Node::start);

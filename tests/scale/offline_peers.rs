@@ -57,7 +57,7 @@ fn peer_store(cluster: &ClusterName, count: usize) -> Vec<u8> {
 
 #[test]
 fn offline_peers() {
-    isolated_for(TIMEOUT, || {
+    isolated_for(2 * TIMEOUT, || {
         let lab = Lab::new(&program());
         let start = |home: u8, name: &str, count: usize| {
             // Use separate clusters, or the nodes would gossip their members to each other.

@@ -40,7 +40,7 @@ impl Inventory {
             items.insert(format!("nft {table}"));
         }
         processes(&mut items);
-        for cgroup in cgroups(&isolate::cluster()) {
+        for cgroup in cgroups(&isolate::cluster_name()) {
             items.insert(format!("cgroup {}", cgroup.display()));
         }
         Inventory { items }
@@ -137,7 +137,8 @@ fn processes(items: &mut BTreeSet<String>) {
 }
 
 /// Finds the cgroups of clusters whose name starts with `cluster`, in all hierarchies.
-pub(crate) fn cgroups(cluster: &str) -> Vec<PathBuf> {
+#[must_use]
+pub fn cgroups(cluster: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut pending = vec![PathBuf::from("/sys/fs/cgroup")];
     while let Some(directory) = pending.pop() {
@@ -175,6 +176,10 @@ pub(crate) fn remove_cgroups(cluster: &str) -> Vec<PathBuf> {
     let found = cgroups(cluster);
     for directory in &found {
         remove_tree(directory);
+        if let Some(parent) = directory.parent().filter(|path| path.ends_with("hepto")) {
+            // All nodes share it, so only the last removal succeeds.
+            fs::remove_dir(parent).ok();
+        }
     }
     found
 }

@@ -1,50 +1,53 @@
 //! Runs each test in its own process, with private mount, network and PID namespaces.
 
-use std::any::type_name;
 use std::env;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::mount::{MsFlags, mount};
 use nix::unistd::geteuid;
 
-use crate::{inventory, scale_timeout};
+use crate::{interrupt, inventory, scale_timeout, wait};
 
 /// Environment variable that holds the test directory. Set only in the isolated process.
 const DIRECTORY_VAR: &str = "HEPTO_LAB";
 /// Time for SIGKILL to take effect on the processes of a test that has timed out.
 const KILL_DELAY: Duration = Duration::from_secs(1);
+/// Time for a test that has timed out to name its pending step and print its logs.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Added to every test's timeout, so that a slow step reaches its own deadline first. A busy machine
-/// can take several times as long as an idle one.
-const TIMEOUT_MARGIN: Duration = Duration::from_secs(420);
-
-/// Calls [`isolated_for`] with a timeout of three minutes, which only guards against a hang: a test
-/// that takes 40 s alone can take twice that beside the others.
+/// Calls [`isolated_for`] with a timeout of two minutes, for a test that takes up to 40 s.
 ///
 /// # Panics
 /// If the test fails or times out, or if not run as root.
-pub fn isolated<F: FnOnce()>(body: F) {
-    isolated_for(Duration::from_secs(180), body);
+pub fn isolated(body: impl FnOnce()) {
+    isolated_for(Duration::from_secs(120), body);
 }
 
 /// Runs `body` in a new process with private mount, network and PID namespaces and an empty `/run`.
-/// The closure must be written directly in the test function. The process is killed after
-/// `timeout` plus a margin, scaled by [`scale_timeout`]. Its output is shown on failure or with
-/// `--show-output`.
+/// Its output is shown on failure or with `--show-output`.
+///
+/// The test fails if it takes longer than `timeout`, scaled by [`scale_timeout`]. Choose about
+/// three times its usual duration.
 ///
 /// # Panics
 /// If the test fails or times out, or if not run as root.
-pub fn isolated_for<F: FnOnce()>(timeout: Duration, body: F) {
-    match env::var_os(DIRECTORY_VAR) {
-        Some(directory) => {
-            set_up_mounts(Path::new(&directory));
-            body();
-        }
-        None => run_in_child(test_name::<F>(), scale_timeout(timeout + TIMEOUT_MARGIN)),
-    }
+pub fn isolated_for(timeout: Duration, body: impl FnOnce()) {
+    let timeout = scale_timeout(timeout);
+    let Some(directory) = env::var_os(DIRECTORY_VAR) else {
+        let thread = thread::current();
+        let name = thread
+            .name()
+            .expect("libtest names a thread after its test");
+        return run_in_child(name, timeout + REPORT_TIMEOUT);
+    };
+    wait::set_test_timeout(timeout);
+    set_up_mounts(Path::new(&directory));
+    body();
+    wait::check_test_timeout().unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Returns this test's directory, a tmpfs that is removed when the test ends.
@@ -60,21 +63,20 @@ pub fn directory() -> PathBuf {
 
 /// Returns a unique cluster name for this test. All tests share the host's cgroup hierarchies, and
 /// the name distinguishes their cgroups.
-pub(crate) fn cluster() -> String {
+///
+/// # Panics
+/// If called outside of [`isolated`].
+#[must_use]
+pub fn cluster_name() -> String {
     cluster_of(&directory())
-}
-
-/// Returns the libtest name of the test function that defines the closure `F`.
-fn test_name<F>() -> &'static str {
-    let path = type_name::<F>().trim_end_matches("::{{closure}}");
-    path.split_once("::").map_or(path, |(_crate, name)| name)
 }
 
 fn run_in_child(name: &str, timeout: Duration) {
     assert!(
         geteuid().is_root(),
-        "this test builds network namespaces and needs root: sudo -E cargo test"
+        "this test builds network namespaces and needs root; try: make test-all ONLY={name}"
     );
+    interrupt::catch();
     let directory = tempfile::Builder::new()
         .prefix("hepto-lab.")
         .rand_bytes(8)
@@ -90,11 +92,12 @@ fn run_in_child(name: &str, timeout: Duration) {
     let failure = match status {
         // libtest succeeds if the filter matches no test.
         Some(_) if !output.contains("running 1 test") => {
-            format!("no test is named {name}: call `isolated` directly in the test function")
+            format!("no test is named {name}: call `isolated` on the test's own thread")
         }
         Some(status) if status.success() && cgroups.is_empty() => return print!("{output}"),
         Some(status) if status.success() => format!("{name} left cgroups behind: {cgroups:?}"),
         Some(status) => format!("{name} failed ({status})"),
+        None if interrupt::is_pending() => format!("{name} was interrupted"),
         None => format!("{name} timed out after {} s", timeout.as_secs()),
     };
     panic!("{failure}\n{output}");
@@ -138,7 +141,7 @@ fn spawn(name: &str, directory: &Path, log: &Path) -> Child {
         .expect("spawn unshare (util-linux)")
 }
 
-/// Waits for the test process. After `timeout`, kills it and all of its descendants.
+/// Waits for the test process. After `timeout` or an interrupt, kills it and its descendants.
 fn wait(child: &mut Child, timeout: Duration, cluster: &str) -> Option<ExitStatus> {
     let deadline = Instant::now() + timeout;
     loop {
@@ -148,16 +151,16 @@ fn wait(child: &mut Child, timeout: Duration, cluster: &str) -> Option<ExitStatu
         if let Some(status) = child.try_wait().expect("wait for the child") {
             return Some(status);
         }
-        if Instant::now() > deadline {
+        if Instant::now() > deadline || interrupt::is_pending() {
             // It may have exited already.
             child.kill().ok();
             child.wait().expect("wait for the child");
-            std::thread::sleep(KILL_DELAY);
+            thread::sleep(KILL_DELAY);
             inventory::thaw_cgroups(cluster);
-            std::thread::sleep(KILL_DELAY);
+            thread::sleep(KILL_DELAY);
             return None;
         }
-        std::thread::sleep(Duration::from_millis(20));
+        thread::sleep(Duration::from_millis(20));
     }
 }
 

@@ -42,7 +42,7 @@ impl Lab {
         let lab = Lab {
             internet: Internet::open(&router).expect("a network"),
             directory: isolate::directory(),
-            cluster: isolate::cluster(),
+            cluster: isolate::cluster_name(),
             program: program.into(),
         };
         lab.secret("overlay.key", "0verlayKey0verlayKey0verlayKey01");

@@ -3,6 +3,7 @@
 use std::env;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,31 @@ use std::time::{Duration, Instant};
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Bounds of the polling interval.
-const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(200);
+const INTERVAL: RangeInclusive<Duration> = Duration::from_millis(20)..=Duration::from_millis(500);
+
+/// The start and the timeout of the test that this process runs.
+static TEST_TIMEOUT: OnceLock<(Instant, Duration)> = OnceLock::new();
+
+/// Starts the timeout of this process's test, which ends every wait.
+pub(crate) fn set_test_timeout(timeout: Duration) {
+    TEST_TIMEOUT.get_or_init(|| (Instant::now(), timeout));
+}
+
+/// Fails once the test has taken longer than its timeout.
+pub(crate) fn check_test_timeout() -> Result<(), String> {
+    match TEST_TIMEOUT.get() {
+        Some((start, timeout)) if start.elapsed() > *timeout => {
+            Err(format!("the test timed out after {} s", timeout.as_secs()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns a number of minutes, the unit of a test's timeout.
+#[must_use]
+pub const fn minutes(number: u64) -> Duration {
+    Duration::from_mins(number)
+}
 
 /// Multiplies a timeout by `HEPTO_PATIENCE`, for virtual machines without hardware acceleration.
 ///
@@ -28,7 +53,7 @@ pub fn scale_timeout(timeout: Duration) -> Duration {
 /// Retries `attempt` until it returns `Ok`. Returns the value and the elapsed time.
 ///
 /// # Errors
-/// After `timeout`, scaled by [`scale_timeout`], with the last error.
+/// After `timeout`, scaled by [`scale_timeout`], or the test's own timeout, with the last error.
 pub fn poll<T, E: Display>(
     timeout: Duration,
     interval: RangeInclusive<Duration>,
@@ -38,15 +63,17 @@ pub fn poll<T, E: Display>(
     let start = Instant::now();
     loop {
         let attempt_start = Instant::now();
-        match attempt() {
+        let error = match attempt() {
             Ok(value) => return Ok((value, start.elapsed())),
-            // An attempt that began in time may have been stalled, so another one follows.
-            Err(error) if attempt_start - start > timeout => {
-                return Err(format!("not within {} s: {error}", timeout.as_secs_f32()));
-            }
-            // Poll expensive checks less often: they take CPU time from the process under test.
-            Err(_) => thread::sleep((4 * attempt_start.elapsed()).clamp(min, max)),
+            Err(error) => error,
+        };
+        // An attempt that began in time may have been stalled, so another one follows.
+        if attempt_start - start > timeout {
+            return Err(format!("not within {} s: {error}", timeout.as_secs_f32()));
         }
+        check_test_timeout().map_err(|expired| format!("{expired}: {error}"))?;
+        // Poll expensive checks less often: they take CPU time from the process under test.
+        thread::sleep((4 * attempt_start.elapsed()).clamp(min, max));
     }
 }
 

@@ -1,12 +1,11 @@
 //! Runs every code block of the first-cluster tutorial in order, then the guides to revoking a
 //! stolen node and to uninstalling.
 
-use hepto_tests::{Inventory, TIMEOUT, directory, isolated_for, until};
+use hepto_tests::{Inventory, TIMEOUT, directory, isolated_for, minutes, until};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
 use super::page::{FIRST_CLUSTER, STOLEN, UNINSTALL, blocks};
-use crate::seconds;
 
 /// Splits a table row at whitespace.
 fn words(line: &str) -> Vec<&str> {
@@ -15,7 +14,7 @@ fn words(line: &str) -> Vec<&str> {
 
 #[test]
 fn first_cluster_stolen_node_and_uninstall_guides_work() {
-    isolated_for(seconds(300), || {
+    isolated_for(minutes(5), || {
         // `how_to` covers the manual setup.
         let [
             dist,

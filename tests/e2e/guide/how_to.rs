@@ -1,7 +1,9 @@
 //! The how-to guides: adding a node, replacing a router, running two nodes on one host, and
 //! migrating from hepto on Podman.
 
-use hepto_tests::{TIMEOUT, assert_contains, ensure, isolated, until, within};
+use hepto_tests::{
+    TIMEOUT, assert_contains, ensure, isolated, isolated_for, minutes, until, within,
+};
 
 use super::host::{Host, internet};
 use super::page::{
@@ -67,7 +69,7 @@ fn stop(hosts: &[&Host]) {
 
 #[test]
 fn add_node_and_replace_router_guides_work() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let internet = internet();
         let [mut grumpy, sleepy, bashful] = [("grumpy", 1), ("sleepy", 2), ("bashful", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));

@@ -1,12 +1,12 @@
 //! Creating a three-home cluster with join tokens, including truncated, reused and wrapped ones.
 
-use hepto_tests::{assert_contains, isolated};
+use hepto_tests::{assert_contains, isolated_for, minutes};
 
 use super::host::{Host, internet};
 
 #[test]
 fn three_homes_form_a_cluster_with_join_tokens() {
-    isolated(|| {
+    isolated_for(minutes(4), || {
         let internet = internet();
         let hosts = [("grumpy", 1), ("sleepy", 2), ("happy", 3)]
             .map(|(name, number)| Host::new(name, number, &internet));

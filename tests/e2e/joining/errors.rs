@@ -1,12 +1,12 @@
 //! `invite` warns about a token that will not work, and `join` reports the true cause.
 
-use hepto_tests::{Families, Lan, TIMEOUT, isolated_for};
+use hepto_tests::{Families, Lan, TIMEOUT, isolated, isolated_for, minutes};
 
-use super::{FORWARDED, Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use super::{FORWARDED, Master, lab_with_internet, wait_for_peer};
 
 #[test]
 fn each_obstacle_to_an_ipv4_only_home_is_named_until_it_joins() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let lab = &lab_with_internet();
         let lan = Lan::new(lab, 1, "192.168.1");
         let mars = Master::create(lab, lan, Families::Both, &["--address", FORWARDED]);
@@ -41,7 +41,7 @@ fn each_obstacle_to_an_ipv4_only_home_is_named_until_it_joins() {
 
 #[test]
 fn ipv6_only_machine_is_told_that_the_cluster_has_only_ipv4() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.1");
@@ -55,7 +55,7 @@ fn ipv6_only_machine_is_told_that_the_cluster_has_only_ipv4() {
 
 #[test]
 fn anchor_error_about_the_masters_own_address_ends_once_a_peer_observes_it() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let lan = Lan::new(lab, 1, "192.168.1");
         lan.forward_port(FORWARDED);
@@ -79,7 +79,7 @@ fn anchor_error_about_the_masters_own_address_ends_once_a_peer_observes_it() {
 
 #[test]
 fn master_known_only_by_a_dns_name_or_not_at_all_is_created() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let lan = Lan::new(lab, 1, "192.168.1");
         let mut mars = Master::create(lab, lan, Families::Ipv4, &[]);

@@ -1,14 +1,15 @@
 //! Machines that are not in a private LAN with SLAAC.
 
 use hepto_tests::{
-    Addressing, Families, LAN, Lan, Machine, Provider, assert_contains, assert_lacks, isolated_for,
+    Addressing, Families, LAN, Lan, Machine, Provider, assert_contains, assert_lacks, isolated,
+    isolated_for, minutes,
 };
 
-use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use super::{Master, lab_with_internet, wait_for_peer};
 
 #[test]
 fn one_address_server_creates_a_cluster_for_homes_behind_cgnat() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let lab = &lab_with_internet();
         let provider = Provider::new(lab);
         let server = provider.rent(10, Addressing::OnLinkGateway);
@@ -35,7 +36,7 @@ fn one_address_server_creates_a_cluster_for_homes_behind_cgnat() {
 
 #[test]
 fn server_in_a_shared_subnet_takes_no_other_customers_address() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let provider = Provider::new(lab);
@@ -50,7 +51,7 @@ fn server_in_a_shared_subnet_takes_no_other_customers_address() {
 
 #[test]
 fn server_with_an_additional_address_uses_the_on_link_gateway() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let provider = Provider::new(lab);
         let server = provider.rent(10, Addressing::OnLinkGateway);
@@ -69,7 +70,7 @@ fn server_with_an_additional_address_uses_the_on_link_gateway() {
 
 #[test]
 fn guest_network_that_blocks_a_second_address_gets_nat() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.1");
@@ -82,7 +83,7 @@ fn guest_network_that_blocks_a_second_address_gets_nat() {
 
 #[test]
 fn dhcpv6_without_slaac_gives_an_anchor_that_the_node_has() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         // Most DHCPv6 clients configure a /128; some add the prefix length of the link.
         for (number, length) in [(1, 128), (2, 64)] {
@@ -104,7 +105,7 @@ fn dhcpv6_without_slaac_gives_an_anchor_that_the_node_has() {
 
 #[test]
 fn vpn_that_blocks_the_machines_ipv6_does_not_stop_join() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_ipv6(lab, &[]);
         let lan = Lan::new(lab, 2, "192.168.1");

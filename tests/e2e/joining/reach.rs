@@ -2,15 +2,17 @@
 
 use std::fs;
 
-use hepto_tests::{Families, Lan, TIMEOUT, assert_contains, isolated_for, stand_in, until};
+use hepto_tests::{
+    Families, Lan, TIMEOUT, assert_contains, isolated, isolated_for, minutes, stand_in, until,
+};
 use serde_json::json;
 
-use super::{FORWARDED, Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use super::{FORWARDED, Master, lab_with_internet, wait_for_peer};
 use crate::PROGRAM;
 
 #[test]
 fn joins_from_the_masters_lan_and_machine_without_hairpinning() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         // It recognizes its public address before any peer could report it.
@@ -29,7 +31,7 @@ fn joins_from_the_masters_lan_and_machine_without_hairpinning() {
 
 #[test]
 fn member_that_responds_replaces_an_offline_anchor() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let lab = &lab_with_internet();
         let mut mars = Master::with_port_forward(lab);
         let lans = [2, 3].map(|number| Lan::new(lab, number, "192.168.1"));
@@ -50,7 +52,7 @@ fn member_that_responds_replaces_an_offline_anchor() {
 
 #[test]
 fn joins_a_master_whose_prefix_has_changed_with_a_legacy_token() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_ipv6(lab, &["--address", "2001:db8:1::10"]);
         // The anchor of an earlier prefix is still in its config.
@@ -69,7 +71,7 @@ fn joins_a_master_whose_prefix_has_changed_with_a_legacy_token() {
 
 #[test]
 fn ipv4_only_home_joins_a_dual_stack_master_through_its_port_mapping() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mut lan = Lan::new(lab, 1, "192.168.1");
         lan.enable_upnp(lab);
@@ -83,7 +85,7 @@ fn ipv4_only_home_joins_a_dual_stack_master_through_its_port_mapping() {
 
 #[test]
 fn rejoin_sends_the_agent_key_to_a_running_node_that_lacks_it() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let lab = &lab_with_internet();
         let mut mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.1");

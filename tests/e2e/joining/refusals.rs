@@ -2,13 +2,13 @@
 
 use std::fs;
 
-use hepto_tests::{Families, Lan, TIMEOUT, ensure, isolated_for, within};
+use hepto_tests::{Families, Lan, TIMEOUT, ensure, isolated_for, minutes, within};
 
-use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use super::{Master, lab_with_internet, wait_for_peer};
 
 #[test]
 fn keys_are_withheld_until_the_member_can_save_the_claim() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.2");
@@ -32,7 +32,7 @@ fn keys_are_withheld_until_the_member_can_save_the_claim() {
 
 #[test]
 fn revocation_cancels_the_invitation_of_a_replacement() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.2");

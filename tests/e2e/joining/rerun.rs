@@ -3,17 +3,17 @@
 use std::fs;
 
 use hepto_tests::{
-    Addressing, DNS_ROOTS, Families, Inventory, Lan, Machine, Provider, TIMEOUT, isolated_for,
-    until, within,
+    Addressing, DNS_ROOTS, Families, Inventory, Lan, Machine, Provider, TIMEOUT, isolated,
+    isolated_for, minutes, until, within,
 };
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::{Master, TEST_TIMEOUT, lab_with_internet, wait_for_peer};
+use super::{Master, lab_with_internet, wait_for_peer};
 
 #[test]
 fn failed_check_spends_no_invitation_and_a_rerun_keeps_the_edits() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let lab = &lab_with_internet();
         let mut mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "192.168.1");
@@ -47,7 +47,7 @@ fn failed_check_spends_no_invitation_and_a_rerun_keeps_the_edits() {
 
 #[test]
 fn home_inside_the_pod_network_is_refused_first_and_the_advised_edit_is_kept() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mut mars = Master::with_port_forward(lab);
         let lan = Lan::new(lab, 2, "10.42.0");
@@ -70,7 +70,7 @@ fn home_inside_the_pod_network_is_refused_first_and_the_advised_edit_is_kept() {
 
 #[test]
 fn create_moves_the_pod_network_out_of_its_home_and_follows_a_new_lan() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let lan = Lan::new(lab, 1, "10.42.0");
         let machine = lan.machine(lab, 2, Families::Ipv4);
@@ -91,7 +91,7 @@ fn create_moves_the_pod_network_out_of_its_home_and_follows_a_new_lan() {
 
 #[test]
 fn new_token_gives_a_running_node_the_masters_new_address() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mut mars = Master::with_ipv6(lab, &["--address", "2001:db8:1::10"]);
         let lan = Lan::new(lab, 2, "192.168.1");
@@ -115,7 +115,7 @@ fn new_token_gives_a_running_node_the_masters_new_address() {
 
 #[test]
 fn corrected_interface_keeps_the_other_options() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let lan = Lan::new(lab, 1, "192.168.1");
         let machine = lan.machine(lab, 2, Families::Ipv4);
@@ -128,7 +128,7 @@ fn corrected_interface_keeps_the_other_options() {
 
 #[test]
 fn interrupted_join_leaves_nothing_on_a_server() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let lab = &lab_with_internet();
         let mars = Master::with_port_forward(lab);
         let provider = Provider::new(lab);

@@ -7,13 +7,13 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use hepto_config::STREAM_PORT;
-use hepto_tests::{Namespaces, files_under, isolated_for, shell, within};
+use hepto_tests::{Namespaces, files_under, isolated_for, minutes, shell, within};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, assert_consistent};
 use super::fixture::{Cluster, NODES, random_bytes, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const OFFERED_BYTES: u64 = 64 << 20;
 const GARBAGE_BYTES: usize = 4 << 20;
@@ -29,7 +29,7 @@ const KEEPALIVE: u8 = 5;
 
 #[test]
 fn only_the_primary_appends_and_its_garbage_harms_nothing() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let offer = format!("space = \"{}M\"", OFFERED_BYTES >> 20);
         let cluster = Cluster::start_with(&NODES, |spec| spec.with("backup", &offer));
         cluster.deploy(&json!({}), &["data"]);

@@ -7,10 +7,9 @@ use std::os::unix::fs::{FileExt, MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use hepto_tests::{Outcome, files_under, isolated_for, stdout};
+use hepto_tests::{Outcome, files_under, isolated_for, minutes, stdout};
 use serde_json::{Value, json};
 
-use super::TEST_TIMEOUT;
 use super::fixture::{Cluster, NODES, OFFER, random_bytes, text};
 
 const FILES: &str = "shop/files";
@@ -21,7 +20,7 @@ const OWNER: u32 = 1_000_680_000;
 
 #[test]
 fn master_without_a_copy_reads_every_backup() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let mut cluster = Cluster::start_with(&NODES, |spec| match &*spec.name {
             "pluto" => spec.with("backup", OFFER),
             _ => spec,

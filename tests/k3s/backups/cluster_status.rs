@@ -2,12 +2,12 @@
 
 use std::fs;
 
-use hepto_tests::{Node, assert_contains, ensure, isolated_for, until, within};
+use hepto_tests::{Node, assert_contains, ensure, isolated_for, minutes, until, within};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::DATA;
 use super::fixture::Cluster;
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 use crate::k3s_node::node_path;
 
 fn wait_for(node: &Node, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
@@ -26,7 +26,7 @@ fn has_backup(status: &Value) -> bool {
 
 #[test]
 fn last_known_state_outlives_the_master_and_a_crash() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let mut cluster = Cluster::start();
         cluster.deploy_on("mars", &json!({}), &["data"]);
         let (master, agent) = (cluster.master(), cluster.node("venus"));

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use hepto_lab::LAN;
-use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for, shell};
+use hepto_tests::{Machine, Node, NodeSpec, Outcome, isolated_for, minutes, shell};
 use serde_json::json;
 
 use super::TEST_TIMEOUT;
@@ -17,7 +17,7 @@ const GUIDE: &str = include_str!("../../../docs/guide/volumes.md");
 
 #[test]
 fn restored_master_and_stock_restic_find_the_backups() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(13), || {
         let names = [&NODES[..], &["ceres"]].concat();
         let mut cluster = Cluster::start_with(&names, |spec| match spec.name.as_str() {
             "pluto" | "ceres" => spec.with("backup", OFFER),

@@ -4,7 +4,8 @@ use std::fs;
 use std::time::SystemTime;
 
 use hepto_tests::{
-    Filter, PodFreezer, Transactions, ensure, is_guard_running, isolated_for, until, within,
+    Filter, PodFreezer, Transactions, ensure, is_guard_running, isolated_for, minutes, until,
+    within,
 };
 use serde_json::json;
 
@@ -14,7 +15,7 @@ use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 #[test]
 fn manual_failover_after_a_power_cut_and_after_the_loss_of_the_directory() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(7), || {
         let mut cluster = Cluster::start();
         cluster.deploy(&json!({}), &["media", "data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
@@ -60,7 +61,7 @@ fn manual_failover_after_a_power_cut_and_after_the_loss_of_the_directory() {
 
 #[test]
 fn automatic_failover_never_has_two_writers() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let mut cluster = start_with_automatic_failover();
         // The primary has to stop its pod without the supervisor.
         cluster.node_mut("venus").crash_with_workers();

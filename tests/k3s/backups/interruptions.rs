@@ -5,13 +5,13 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hepto_tests::{PodFreezer, files_under, isolated_for, poll_fast, until, within};
+use hepto_tests::{PodFreezer, files_under, isolated_for, minutes, poll_fast, until, within};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, assert_consistent};
 use super::faults::{Fault, MATRIX_TIMEOUT, OUTAGE_DURATION};
 use super::fixture::{Cluster, NODES, random_bytes, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 /// These never change, so later snapshots take them from the file cache, which a fault may damage.
 const FILES: usize = 1000;
@@ -27,7 +27,7 @@ enum Step {
 
 #[test]
 fn pods_thaw_when_the_supervisor_and_the_worker_are_killed() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         // A freeze can pass between two polls. With this interval, there are many to observe.
         let mut cluster = start(&json!({ "hepto-node/backup-interval": "2s" }));
         let first = first_snapshots(&cluster);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hepto_tests::{Node, ensure, files_under, isolated_for, until, within};
+use hepto_tests::{Node, ensure, files_under, isolated, isolated_for, minutes, until, within};
 use serde_json::{Value, json};
 
 use super::application::{DATA, assert_consistent};
@@ -16,7 +16,7 @@ const ONLY_COPY: &str = "has the only copy of these volumes";
 
 #[test]
 fn volumes_are_backed_up_to_two_other_homes_that_offer_space() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let listen = format!("listen = {METRICS:?}");
         let names = ["mars", "venus", "pluto", "ceres"];
         let cluster = Cluster::start_with(&names, |spec| spec.with("metrics", &listen));
@@ -78,7 +78,7 @@ fn lost_backup_node_is_replaced() {
 
 #[test]
 fn included_directory_is_backed_up_and_restored() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         // The test's own directory has keys, so `node.data` must not be inside it.
         let data = tempfile::tempdir().unwrap();
         let [included, other] = ["photos", "scratch"].map(|it| data.path().join(it));

@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::PathBuf;
 
-use hepto_tests::{isolated_for, until};
+use hepto_tests::{isolated_for, minutes, until};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, POD, claim_path, selected_node};
 use super::fixture::{Cluster, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const NAMESPACE: &str = "/api/v1/namespaces/blog";
 const SECRETS: &str = "/api/v1/namespaces/blog/secrets";
@@ -98,7 +98,7 @@ fn exports(cluster: &Cluster, node: &str) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn deleted_namespace_comes_back_unless_its_export_is_unusable() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let cluster = start();
         let first = newest_snapshot(&cluster, "regular");
         let hold = |finalizers: Value| {
@@ -155,7 +155,7 @@ fn deleted_namespace_comes_back_unless_its_export_is_unusable() {
 
 #[test]
 fn upgrade_is_undone_and_redone_with_its_objects() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(5), || {
         let mut cluster = start();
         let added = format!("{SECRETS}/added");
         set_version(&cluster, "2");

@@ -2,16 +2,16 @@
 
 use std::fs;
 
-use hepto_tests::{files_under, isolated_for, until};
+use hepto_tests::{files_under, isolated, until};
 use serde_json::json;
 
+use super::OPERATION_TIMEOUT;
 use super::application::DATA;
 use super::fixture::Cluster;
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 #[test]
 fn two_backup_nodes_get_the_same_instant_from_one_freeze() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let cluster = Cluster::start();
         cluster.deploy(&json!({}), &["data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);

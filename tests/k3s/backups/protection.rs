@@ -3,12 +3,12 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Node, ensure, enter, isolated_for, local_path_volume, stdout, within};
+use hepto_tests::{Node, ensure, enter, isolated, local_path_volume, stdout, within};
 use serde_json::json;
 
+use super::OPERATION_TIMEOUT;
 use super::application::{BLOG, DATA};
 use super::fixture::{Cluster, NODES, OFFER};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 /// Runs a script on a node's host.
 fn shell(node: &Node, script: &str) -> String {
@@ -48,7 +48,7 @@ fn assert_only_strict_check_fails(node: &Node, code: &str) {
 
 #[test]
 fn strict_check_reports_claims_without_backups_and_a_stopped_node() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let mut cluster = Cluster::start_with(&NODES, |spec| spec);
         for node in &cluster.nodes {
             wait_for_check(node, None);
@@ -83,7 +83,7 @@ fn strict_check_reports_claims_without_backups_and_a_stopped_node() {
 
 #[test]
 fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let [disk, point] = ["disk", "usb"].map(|name| hepto_tests::directory().join(name));
         let mount = format!("mkdir -p {disk:?} {point:?} && mount --bind {disk:?} {point:?}");
         stdout(Command::new("sh").args(["-c", &mount])).unwrap();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use hepto_tests::{
-    Laptop, Node, Outcome, assert_contains, assert_lacks, isolated_for, shell, until,
+    Laptop, Node, Outcome, assert_contains, assert_lacks, isolated_for, minutes, shell, until,
 };
 use serde_json::json;
 
@@ -15,7 +15,7 @@ const GATEWAY: &str = "--gateway=venus=192.168.77.102:51820";
 
 #[test]
 fn laptop_runs_commands_until_it_is_removed() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let cluster = Cluster::start_with(&PAIR, |spec| spec.with("backup", OFFER));
         let [alice, vault] = [8, 9].map(|number| Laptop::new(&cluster.lab, number));
         let master = cluster.master();

@@ -7,12 +7,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 
-use hepto_tests::{isolated_for, stdout, until};
+use hepto_tests::{isolated_for, minutes, stdout, until};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, assert_consistent, claim_path, journal};
 use super::fixture::{Cluster, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 /// Creates every kind of entry in the current directory.
 const CREATE_FILES: &str = r#"mkdir -p files/empty && cd files
@@ -28,7 +28,7 @@ const ATTRIBUTE: &str = "user.comment";
 
 #[test]
 fn restore_into_a_new_claim_of_one_path_and_in_place() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let cluster = Cluster::start();
         cluster.deploy(&json!({}), &["data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);

@@ -3,12 +3,12 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{isolated_for, stdout, until};
+use hepto_tests::{isolated, isolated_for, minutes, stdout, until};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, POD};
 use super::fixture::{Cluster, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const DB: &str = "blog/db";
 
@@ -22,7 +22,7 @@ fn read(cluster: &Cluster, volume: &str) -> String {
 
 #[test]
 fn application_in_two_homes_is_restored_together_or_warned_about() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let mut cluster = Cluster::start();
         cluster.deploy(&json!({}), &["data"]);
         // No pod uses this claim.
@@ -65,7 +65,7 @@ fn application_in_two_homes_is_restored_together_or_warned_about() {
 
 #[test]
 fn backups_follow_a_repointed_persistent_volume() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let cluster = Cluster::start();
         cluster.create_namespace("blog", &json!({}));
         let old = cluster.create_volume(DATA, &json!({}));

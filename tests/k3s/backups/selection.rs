@@ -4,12 +4,12 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use hepto_tests::{isolated_for, stdout, until};
+use hepto_tests::{isolated_for, minutes, stdout, until};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::DATA;
 use super::fixture::{Cluster, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const MEDIA: &str = "blog/media";
 const BACKUP_NODES: [&str; 2] = ["mars", "pluto"];
@@ -17,7 +17,7 @@ const FIVE_YEARS: u64 = 5 * 365 * 24 * 3600;
 
 #[test]
 fn consecutive_restores_use_the_same_backup() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let cluster = start(&["media", "data"]);
         let files = [(DATA, "one"), (DATA, "two"), (MEDIA, "three")];
         let write_all = |contents| {
@@ -51,7 +51,7 @@ fn consecutive_restores_use_the_same_backup() {
 
 #[test]
 fn backup_dated_five_years_ahead_is_not_the_newest() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let mut cluster = start(&["data"]);
         write(&cluster, DATA, "day", "Monday");
         cluster.run("backup blog");
@@ -83,7 +83,7 @@ fn backup_dated_five_years_ahead_is_not_the_newest() {
 
 #[test]
 fn node_with_a_wrong_clock_uses_the_cluster_time() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(6), || {
         let mut cluster = start(&["data"]);
         for (name, offset) in [("pluto", "+5y"), ("venus", "-3d"), ("mars", "+40d")] {
             restart_with_clock(&mut cluster, name, offset);

@@ -12,9 +12,9 @@ use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, POD, claim_path, selected_node};
 use super::fixture::{Cluster, NODES, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const VOLUMES: [&str; 2] = ["blog/media", DATA];
 /// The directory of the modelled files. The pod writes its own files beside it.
@@ -76,7 +76,7 @@ struct Sequence {
 fn random_commands_match_the_model() {
     let seed = env_number("HEPTO_SEQUENCE_SEED", 0);
     let rounds = env_number("HEPTO_SEQUENCE_ROUNDS", 1);
-    isolated_for(3 * rounds * TEST_TIMEOUT, || {
+    isolated_for(rounds * hepto_tests::minutes(16), || {
         println!("HEPTO_SEQUENCE_SEED={seed} HEPTO_SEQUENCE_ROUNDS={rounds}");
         let mut sequence = Sequence::start(seed);
         for _ in 0..rounds {

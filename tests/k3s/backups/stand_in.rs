@@ -1,17 +1,17 @@
 //! The stand-in treats volumes as Kubernetes does. The other tests rely on this.
 
-use hepto_tests::{NodeSpec, isolated_for, until};
+use hepto_tests::{NodeSpec, isolated, until};
 use serde_json::{Value, json};
 
+use super::OPERATION_TIMEOUT;
 use super::application::{DATA, POD, claim_path};
 use super::fixture::{Cluster, NODES, text};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 
 #[test]
 fn pod_follows_a_replaced_volume_and_a_released_volume_is_deleted() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let mut cluster = Cluster::start_with(&NODES, |spec| spec);
         cluster.deploy(&json!({ "hepto-node/backup": "false" }), &["data"]);
         cluster.node_mut("venus").power_off();
@@ -56,7 +56,7 @@ fn pod_follows_a_replaced_volume_and_a_released_volume_is_deleted() {
 
 #[test]
 fn masters_share_objects_and_reject_a_stale_write() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let mut cluster = Cluster::start_with(&NODES, |spec| NodeSpec {
             masters: NODES.map(str::to_owned).to_vec(),
             ..spec

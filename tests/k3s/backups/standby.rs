@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use hepto_tests::{NodeSpec, isolated_for, stdout, until};
+use hepto_tests::{NodeSpec, isolated_for, minutes, stdout, until};
 use serde_json::json;
 
 use super::application::{DATA, journal};
@@ -40,7 +40,7 @@ fn inode(path: &Path) -> u64 {
 
 #[test]
 fn standby_copy_follows_the_backups_and_serves_a_failover() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let mut cluster = Cluster::start();
         cluster.deploy(&json!({ ANNOTATION: "pluto" }), &["data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);

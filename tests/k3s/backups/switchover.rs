@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hepto_tests::{Filter, NodeSpec, assert_contains, isolated_for, until, within};
+use hepto_tests::{Filter, NodeSpec, assert_contains, isolated_for, minutes, until, within};
 use serde_json::json;
 
 use super::application::{DATA, journal, selected_node};
@@ -11,7 +11,7 @@ use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 #[test]
 fn move_loses_nothing() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(4), || {
         let names = ["mars", "venus", "pluto", "ceres"];
         let cluster = Cluster::start_with(&names, |spec| match spec.name.as_str() {
             "ceres" => spec,

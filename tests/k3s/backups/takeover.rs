@@ -8,8 +8,8 @@ use std::process::Command;
 
 use hepto_lab::{Home, LAN};
 use hepto_tests::{
-    Filter, Machine, Node, Outcome, Transactions, assert_contains, isolated_for, serve_dns, shell,
-    until, wait_for_mesh, within,
+    Filter, Machine, Node, Outcome, Transactions, assert_contains, isolated_for, minutes,
+    serve_dns, shell, until, wait_for_mesh, within,
 };
 use serde_json::json;
 
@@ -95,7 +95,7 @@ impl Site {
 
 #[test]
 fn agent_takes_over_despite_kills_and_the_old_master_stops() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(11), || {
         let mut cluster = Cluster::start_with(&NODES, |spec| {
             spec.with("backup", OFFER).with("limits", "pids = 3000")
         });
@@ -206,7 +206,7 @@ fn check_diverged_upload(cluster: &mut Cluster, old: &Node, writes: &Transaction
 
 #[test]
 fn refusals_change_nothing_and_a_new_machine_takes_over() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(11), || {
         let mut cluster = Cluster::start();
         cluster.lab.serve_dns_roots();
         let key = &cluster.key.clone();

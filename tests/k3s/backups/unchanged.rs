@@ -2,14 +2,14 @@
 
 use std::fs;
 
-use hepto_tests::{isolated_for, until};
+use hepto_tests::{isolated, until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::json;
 
+use super::OPERATION_TIMEOUT;
 use super::application::DATA;
 use super::fixture::{Cluster, NODES, OFFER};
-use super::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 
 const FULL_LISTING: &str = "listing all files of a volume";
 
@@ -26,7 +26,7 @@ fn container() -> Pid {
 
 #[test]
 fn unchanged_volume_is_neither_listed_nor_frozen() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated(|| {
         let cluster = Cluster::start_with(&NODES[..2], |spec| spec.with("backup", OFFER));
         cluster.deploy(&json!({}), &["data"]);
         let note = cluster.directory(DATA).join("note");

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use hepto_tests::{Node, isolated_for, read_json, releases_with, unpack_storage, within};
+use hepto_tests::{Node, isolated_for, minutes, read_json, releases_with, unpack_storage, within};
 use serde_json::{Value, json};
 
 use super::assert_files;
+use crate::backups::OPERATION_TIMEOUT;
 use crate::backups::application::DATA;
 use crate::backups::fixture::{Cluster, text};
-use crate::backups::{OPERATION_TIMEOUT, TEST_TIMEOUT};
 use crate::k3s_node::node_path;
 
 const BACKUP_NODES: [&str; 2] = ["mars", "venus"];
@@ -98,7 +98,7 @@ fn check_snapshots(cluster: &Cluster, fixture: &Path) {
 
 #[test]
 fn backups_of_a_release_are_restored_and_continued() {
-    isolated_for(TEST_TIMEOUT, || {
+    isolated_for(minutes(3), || {
         let mut cluster = Cluster::start();
         for release in releases_with("volumes") {
             let fixture = release.join("volumes");

@@ -21,6 +21,8 @@ pub struct Cache {
     base: u64,
     /// The type and the object of each event. Each increments the resource version.
     events: Vec<(&'static str, Value)>,
+    /// What `objects` was made from: the registry's revision, and the objects outside the registry.
+    source: (u128, Vec<Value>),
 }
 
 impl Cache {
@@ -29,6 +31,7 @@ impl Cache {
             objects: BTreeMap::new(),
             base: next_version(0),
             events: Vec::new(),
+            source: (0, Vec::new()),
         }
     }
 
@@ -94,11 +97,19 @@ pub struct Objects<'a> {
 impl Objects<'_> {
     /// Updates the cache of a kind, and returns it.
     pub fn current(&mut self, kind: Kind) -> &Cache {
-        let mut objects = match kind {
+        let unregistered = match kind {
             Kind::Node => self.api.node_objects(),
             Kind::Pod => files::pods(&self.api.data),
             _ => files::objects(&self.api.data, kind),
         };
+        let registry = lock(&self.api.registry);
+        let source = (registry.revision(kind), unregistered);
+        let cache = self.caches.entry(kind).or_insert_with(Cache::new);
+        // Every watch polls ten times per second.
+        if cache.source == source {
+            return cache;
+        }
+        let mut objects = source.1.clone();
         for object in &mut objects {
             object["kind"] = kind.name().into();
             object["apiVersion"] = kind.api_version().into();
@@ -106,9 +117,9 @@ impl Objects<'_> {
                 metadata.remove("resourceVersion");
             }
         }
-        objects.extend(lock(&self.api.registry).list(kind));
-        let cache = self.caches.entry(kind).or_insert_with(Cache::new);
+        objects.extend(registry.list(kind));
         cache.replace(objects);
+        cache.source = source;
         cache
     }
 

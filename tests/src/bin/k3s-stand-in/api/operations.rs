@@ -62,10 +62,10 @@ impl Api {
     /// Performs an operation only if it changes this server's copy, so that an idle cluster sends
     /// nothing.
     pub(super) fn perform_if_needed(&self, operation: &Operation) {
-        let before = lock(&self.registry).clone();
-        let mut after = before.clone();
-        operation.apply(&mut after);
-        if after != before {
+        let mut copy = lock(&self.registry).clone();
+        let before = copy.total_revision();
+        operation.apply(&mut copy);
+        if copy.total_revision() != before {
             self.perform(operation);
         }
     }

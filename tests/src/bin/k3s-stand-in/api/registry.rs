@@ -45,9 +45,28 @@ impl Registry {
     }
 
     pub fn list(&self, kind: Kind) -> Vec<Value> {
-        let name = kind.name();
-        let objects = self.0.values().map(|(_, object)| object);
-        objects.filter(|it| it["kind"] == name).cloned().collect()
+        let objects = self.entries(kind).map(|(_, object)| object);
+        objects.filter(|it| !it.is_null()).cloned().collect()
+    }
+
+    /// Returns a number that increases with every change to the objects of a kind.
+    pub fn revision(&self, kind: Kind) -> u128 {
+        let versions = self.entries(kind).map(|(version, _)| u128::from(*version));
+        versions.sum()
+    }
+
+    /// Like [`Registry::revision`], for all kinds.
+    pub fn total_revision(&self) -> u128 {
+        self.0
+            .values()
+            .map(|(version, _)| u128::from(*version))
+            .sum()
+    }
+
+    fn entries(&self, kind: Kind) -> impl Iterator<Item = &(u64, Value)> {
+        // `0` is the character after `/`.
+        let keys = format!("{}/", kind.name())..format!("{}0", kind.name());
+        self.0.range(keys).map(|(_, entry)| entry)
     }
 
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Option<&Value> {
