@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn mode_is_0600_regardless_of_umask() {
+    fn as_root_mode_is_0600_regardless_of_umask() {
         // Use a thread with its own umask, so that other tests are unaffected.
         let mode = std::thread::spawn(|| {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_FS).expect("unshare succeeds");

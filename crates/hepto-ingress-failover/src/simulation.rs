@@ -19,10 +19,17 @@ use hepto_ddns::Provider;
 
 use world::World;
 
-const SEEDS: Range<u64> = 0..12;
 const HOUR: u64 = 3600;
 /// The time within which visitors must be back.
 const MAX_OUTAGE: u64 = 150;
+
+/// Returns twelve seeds, or only `HEPTO_SIM_SEED`.
+fn seeds() -> Range<u64> {
+    match std::env::var("HEPTO_SIM_SEED").map(|text| text.parse().unwrap()) {
+        Ok(seed) => seed..seed + 1,
+        Err(_) => 0..12,
+    }
+}
 
 /// Runs a scenario for each seed. In `layout`, each word is a home, and each letter a node:
 /// upper case for an ingress node. The scenario starts once `A` serves the names.
@@ -41,7 +48,7 @@ fn simulate_with(
     configure: impl Fn(&mut World),
     scenario: impl Fn(&mut World),
 ) {
-    for seed in SEEDS {
+    for seed in seeds() {
         println!("{provider:?}, homes {layout}, seed {seed}");
         let mut world = World::new(provider, layout, seed);
         configure(&mut world);

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn wrapper_runs_the_next_shim_without_groups() {
+    fn as_root_wrapper_runs_the_next_shim_without_groups() {
         let root = tempfile::tempdir().unwrap();
         let (overrides, bundled) = (root.path().join("cni"), root.path().join("bin"));
         fs::create_dir(&bundled).unwrap();

@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn last_node_removes_mount_points() {
+    fn as_root_last_node_removes_mount_points() {
         let host = tempfile::tempdir().unwrap();
         let mount_points = mount_points(host.path());
         let first = claim(&mount_points).unwrap();
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn preexisting_and_filled_paths_are_kept() {
+    fn as_root_preexisting_and_filled_paths_are_kept() {
         let host = tempfile::tempdir().unwrap();
         let mount_points = mount_points(host.path());
         fs::create_dir(host.path().join("etc")).unwrap();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn recreated_mount_point_is_not_removed() {
+    fn as_root_recreated_mount_point_is_not_removed() {
         let host = tempfile::tempdir().unwrap();
         let mount_points = mount_points(host.path());
         drop(claim(&mount_points).unwrap());
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_nodes_keep_their_mount_points() {
+    fn as_root_concurrent_nodes_keep_their_mount_points() {
         let host = tempfile::tempdir().unwrap();
         let mount_points = mount_points(host.path());
         std::thread::scope(|scope| {

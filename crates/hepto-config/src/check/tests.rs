@@ -220,7 +220,7 @@ fn reserved_values_are_rejected() {
 }
 
 #[test]
-fn everything_missing() {
+fn as_root_everything_missing() {
     let mut fixture = Fixture::new();
     fixture.text = "[node]\n".to_owned();
     insta::assert_snapshot!("only_a_header", fixture.output());

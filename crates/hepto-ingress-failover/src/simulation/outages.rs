@@ -3,7 +3,7 @@
 use hepto_ddns::Provider;
 
 use super::network::Forward;
-use super::{HOUR, MAX_OUTAGE, SEEDS, World, simulate, simulate_with};
+use super::{HOUR, MAX_OUTAGE, World, seeds, simulate, simulate_with};
 
 #[test]
 fn healthy_cluster_sends_no_update_and_has_no_problem() {
@@ -72,7 +72,7 @@ fn third_node_takes_over_if_the_second_fails_right_after_its_takeover() {
 
 #[test]
 fn only_one_of_two_controllers_that_start_together_publishes_the_name() {
-    for seed in SEEDS {
+    for seed in seeds() {
         let mut world = World::new(Provider::Desec, "A B c", seed);
         for node in 0..3 {
             world.start(node);

@@ -15,7 +15,7 @@ use crate::testing::with_timeout;
 use hepto_mesh::core::AnchorState;
 
 #[tokio::test]
-async fn two_nodes_connect_and_gossip() {
+async fn as_root_two_nodes_connect_and_gossip() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
@@ -36,7 +36,7 @@ async fn two_nodes_connect_and_gossip() {
 }
 
 #[tokio::test]
-async fn three_nodes_connect_through_one_anchor() {
+async fn as_root_three_nodes_connect_through_one_anchor() {
     let network = Network::new();
     let homes = [
         network.home("mars", 1, &[]),
@@ -54,7 +54,7 @@ async fn three_nodes_connect_through_one_anchor() {
 }
 
 #[tokio::test]
-async fn new_address_propagates_to_peer() {
+async fn as_root_new_address_propagates_to_peer() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
@@ -79,7 +79,7 @@ async fn new_address_propagates_to_peer() {
 }
 
 #[tokio::test]
-async fn save_command_persists_new_peer() {
+async fn as_root_save_command_persists_new_peer() {
     let network = Network::new();
     let _mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
@@ -93,7 +93,7 @@ async fn save_command_persists_new_peer() {
 }
 
 #[tokio::test]
-async fn restart_reconnects_from_peer_store_without_anchor() {
+async fn as_root_restart_reconnects_from_peer_store_without_anchor() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let venus = network.home("venus", 2, &[1]);
@@ -112,7 +112,7 @@ async fn restart_reconnects_from_peer_store_without_anchor() {
 }
 
 #[tokio::test]
-async fn foreign_overlay_key_is_counted_and_rejected() {
+async fn as_root_foreign_overlay_key_is_counted_and_rejected() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let foreign = network.home_with_foreign_key("venus", 2, &[1]);
@@ -129,7 +129,7 @@ async fn foreign_overlay_key_is_counted_and_rejected() {
 }
 
 #[tokio::test]
-async fn corrupt_peer_store_is_quarantined_and_rebuilt() {
+async fn as_root_corrupt_peer_store_is_quarantined_and_rebuilt() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let directory = tempfile::tempdir().unwrap();
@@ -147,7 +147,7 @@ async fn corrupt_peer_store_is_quarantined_and_rebuilt() {
 }
 
 #[tokio::test]
-async fn read_only_disk_is_reported_and_tolerated() {
+async fn as_root_read_only_disk_is_reported_and_tolerated() {
     let network = Network::new();
     let mars = network.home("mars", 1, &[]);
     let directory = tempfile::tempdir().unwrap();

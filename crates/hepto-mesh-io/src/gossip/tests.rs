@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
-use std::sync::atomic::{AtomicBool, AtomicU8};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use hepto_base::Backoff;
@@ -11,12 +11,10 @@ use hepto_base::Backoff;
 use super::*;
 use crate::testing::with_timeout;
 
-/// Each test gets its own 127.`net`.0.0/16, so that tests can run in parallel.
-static NEXT_NET: AtomicU8 = AtomicU8::new(40);
-
 #[derive(Clone)]
 struct Fixture {
-    net: u8,
+    /// The middle of `127.x.y.0/24`, which separates tests that run at the same time.
+    net: [u8; 2],
     key: [u8; 32],
     timing: Timing,
     /// While set, the verifier panics on the record of n9, inside memberlist's task.
@@ -32,9 +30,8 @@ impl Fixture {
             max_lost_rounds: 2,
             backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(3)),
         };
-        let net = NEXT_NET.fetch_add(1, Ordering::Relaxed);
         Fixture {
-            net,
+            net: hepto_tests::loopback_subnet(),
             key: [7; 32],
             timing,
             inject_panic: Arc::default(),
@@ -47,7 +44,11 @@ impl Fixture {
             .strip_prefix('n')
             .and_then(|n| n.parse().ok())
             .unwrap_or(250);
-        (Ipv4Addr::new(127, self.net, 0, host), PORT).into()
+        (self.host(host), PORT).into()
+    }
+
+    fn host(&self, number: u8) -> Ipv4Addr {
+        Ipv4Addr::new(127, self.net[0], self.net[1], number)
     }
 
     fn verifier(&self) -> RecordVerifier {
@@ -370,7 +371,7 @@ async fn garbage_flood_and_idle_connections_do_not_disrupt_gossip() {
     let one = fixture.start(1, fixture.view(1, &[]));
     wait_until("it is up", || one.stats().starts == 1).await;
     let target = fixture.address(&name(1));
-    let socket = std::net::UdpSocket::bind((Ipv4Addr::new(127, fixture.net, 9, 1), 0)).unwrap();
+    let socket = std::net::UdpSocket::bind((fixture.host(101), 0)).unwrap();
     let (count, sent) = watch::channel(0);
     // The flood shares the receiver's thread, so it pauses whenever the receiver is stalled.
     tokio::spawn(async move {
@@ -388,7 +389,7 @@ async fn garbage_flood_and_idle_connections_do_not_disrupt_gossip() {
     let mut idle = Vec::new();
     for host in 1..=20 {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        let from = Ipv4Addr::new(127, fixture.net, 9, host);
+        let from = fixture.host(100 + host);
         socket.bind((from, 0).into()).unwrap();
         idle.push(
             with_timeout("a connection", socket.connect(target))

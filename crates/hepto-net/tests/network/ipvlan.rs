@@ -1,5 +1,5 @@
-//! The ipvlan uplink. `make test` runs the ignored tests if the kernel has ipvlan; `make vm` always
-//! does.
+//! The ipvlan uplink. `make test-all` runs the ignored tests if the kernel has ipvlan; `make vm`
+//! always does.
 
 use hepto_diagnostic::Code;
 use hepto_net::{Network, Settings, UplinkKind};

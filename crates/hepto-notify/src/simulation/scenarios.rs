@@ -6,10 +6,14 @@ use super::*;
 
 const DAY: u64 = 24 * 60;
 
-/// Returns one cluster per seed. `HEPTO_SIM_SEEDS` sets their number.
+/// Returns one cluster per seed. `HEPTO_SIM_SEEDS` sets their number, and `HEPTO_SIM_SEED` selects one.
 fn clusters(sizes: &[usize]) -> impl Iterator<Item = Simulation> {
-    let seeds = std::env::var("HEPTO_SIM_SEEDS").map_or(2, |count| count.parse().unwrap());
-    (0..seeds).map(|seed| Simulation::new(seed as u64, sizes[seed % sizes.len()]))
+    let number = |name| Some(std::env::var(name).ok()?.parse::<usize>().unwrap());
+    let seeds = match number("HEPTO_SIM_SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..number("HEPTO_SIM_SEEDS").unwrap_or(2),
+    };
+    seeds.map(|seed| Simulation::new(seed as u64, sizes[seed % sizes.len()]))
 }
 
 fn problem(code: Code, what: &str) -> Problem {

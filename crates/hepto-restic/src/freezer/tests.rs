@@ -108,7 +108,7 @@ impl Pod {
 const ECHO: &str = "echo ready; exec cat";
 
 #[test]
-fn thawing_a_pod_leaves_its_frozen_container_frozen() {
+fn as_root_thawing_a_pod_leaves_its_frozen_container_frozen() {
     for node in Node::in_every_hierarchy() {
         let mut pod = node.start_pod("pod1", ECHO, &[]);
         let (pods, containers) = ([pod.cgroup.clone()], pod.cgroup.children().unwrap());
@@ -126,7 +126,7 @@ fn thawing_a_pod_leaves_its_frozen_container_frozen() {
 }
 
 #[test]
-fn killed_processes_do_not_run_again() {
+fn as_root_killed_processes_do_not_run_again() {
     for node in Node::in_every_hierarchy() {
         let mut pod = node.start_pod("pod1", &format!("sleep 1000 & {ECHO}"), &[]);
         freeze_all(&pod.cgroup.children().unwrap(), TIMEOUT).unwrap();
@@ -138,7 +138,7 @@ fn killed_processes_do_not_run_again() {
 }
 
 #[test]
-fn mappings_of_frozen_processes_are_found() {
+fn as_root_mappings_of_frozen_processes_are_found() {
     for node in Node::in_every_hierarchy() {
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(4096).unwrap();

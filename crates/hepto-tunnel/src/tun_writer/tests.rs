@@ -84,7 +84,7 @@ const EXPECTED: WriteStats = WriteStats {
 };
 
 #[test]
-fn coalesced_packet_arrives_as_original_packets() {
+fn as_root_coalesced_packet_arrives_as_original_packets() {
     in_namespace(
         || Tun::open("hepto0").expect("a TUN"),
         |tun| {
@@ -95,7 +95,7 @@ fn coalesced_packet_arrives_as_original_packets() {
 }
 
 #[test]
-fn rejected_coalesced_packet_falls_back_and_disables_offload() {
+fn as_root_rejected_coalesced_packet_falls_back_and_disables_offload() {
     // Without IFF_VNET_HDR, the kernel parses our header as an IP version 0 packet and rejects it.
     in_namespace(
         || Tun::open_without_header("hepto0").expect("a TUN"),
@@ -115,7 +115,7 @@ fn rejected_coalesced_packet_falls_back_and_disables_offload() {
 }
 
 #[test]
-fn link_down_does_not_disable_offload() {
+fn as_root_link_down_does_not_disable_offload() {
     in_namespace(
         || Tun::open("hepto0").expect("a TUN"),
         |tun| {

@@ -1,6 +1,6 @@
 //! Traffic must arrive unchanged with every combination of offloads.
 
-use std::io::{ErrorKind, Read, Write};
+use std::io::{Read, Write};
 use std::net::{TcpStream, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -26,30 +26,28 @@ fn byte(number: usize, salt: usize) -> u8 {
     (number.wrapping_mul(2_654_435_761) >> 7) as u8 ^ salt as u8
 }
 
+/// Returns the first [`STREAM_BYTES`] values of [`byte`], which repeat after 32,768.
+fn stream_content(salt: usize) -> Vec<u8> {
+    let period: Vec<u8> = (0..1 << 15).map(|number| byte(number, salt)).collect();
+    let mut bytes = period.repeat(STREAM_BYTES.div_ceil(period.len()));
+    bytes.truncate(STREAM_BYTES);
+    bytes
+}
+
 /// Writes one stream while reading and verifying the opposite one.
-fn exchange(stream: &TcpStream, send_salt: usize, read_salt: usize) {
+fn exchange(mut stream: &TcpStream, send_salt: usize, read_salt: usize) {
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            let bytes: Vec<u8> = (0..STREAM_BYTES)
-                .map(|number| byte(number, send_salt))
-                .collect();
-            let mut stream = stream;
+        scope.spawn(move || {
             // Odd write sizes produce odd burst sizes.
-            for chunk in bytes.chunks(77_777) {
+            for chunk in stream_content(send_salt).chunks(77_777) {
                 stream.write_all(chunk).expect("the stream is open");
             }
         });
-        let (mut stream, mut buffer, mut at) = (stream, vec![0; 1 << 16], 0);
-        while at < STREAM_BYTES {
-            let length = match stream.read(&mut buffer) {
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                other => other.expect("data arrives"),
-            };
-            assert!(length > 0, "closed after {at} bytes");
-            for (offset, found) in buffer[..length].iter().enumerate() {
-                assert_eq!(*found, byte(at + offset, read_salt), "byte {}", at + offset);
-            }
-            at += length;
+        let mut buffer = vec![0; 1 << 16];
+        for (index, expected) in stream_content(read_salt).chunks(buffer.len()).enumerate() {
+            let found = &mut buffer[..expected.len()];
+            stream.read_exact(found).expect("data arrives");
+            assert!(found == expected, "block {index} of 64 KiB differs");
         }
     });
 }

@@ -87,10 +87,9 @@ impl Cluster {
     fn new() -> Cluster {
         let mut assignment = Assignment::new(fixtures::claim("data"), "sleepy");
         assignment.backup_nodes = vec!["happy".into()];
-        let [a, b, ..] = crate::system::random().to_be_bytes();
         let cluster = Cluster {
             directory: tempfile::tempdir().unwrap(),
-            subnet: [a.max(1), b],
+            subnet: hepto_tests::loopback_subnet(),
             store: "backups",
             slice: Slice::DEFAULT,
             password: Password::generate(),

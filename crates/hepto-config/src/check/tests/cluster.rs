@@ -94,7 +94,7 @@ fn masters() {
 const BASE64: &str = "/qL3/J0VdZq1mF5yX0bN7cT2wR9sK4hG6pE8uA1iO3M=";
 
 #[test]
-fn key_files() {
+fn as_root_key_files() {
     let mode = Fixture::new();
     set_mode(&mode.path("keys/overlay"), 0o640);
     set_mode(&mode.path("keys/cluster"), 0o400);

@@ -38,7 +38,7 @@ fn storage_with_foreign_content() {
 }
 
 #[test]
-fn storage_on_a_read_only_disk() {
+fn as_root_storage_on_a_read_only_disk() {
     // Use a dedicated thread, so that its mount namespace and mounts disappear with it.
     let output = std::thread::spawn(|| {
         use nix::mount::{MsFlags, mount};

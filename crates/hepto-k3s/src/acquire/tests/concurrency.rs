@@ -108,7 +108,7 @@ async fn acquisition_retries_and_reports_fallback() {
 
 /// Puts the store on a 1 MiB tmpfs, which requires root.
 #[test]
-fn full_disk_is_reported_and_cleaned_up() {
+fn as_root_full_disk_is_reported_and_cleaned_up() {
     use nix::mount::{MsFlags, mount};
     use nix::sched::{CloneFlags, unshare};
     assert!(

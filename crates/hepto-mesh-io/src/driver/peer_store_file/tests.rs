@@ -94,7 +94,7 @@ fn on_tmpfs(size: u32, test: impl FnOnce(&Path) + Send) {
 }
 
 #[test]
-fn full_disk_is_reported_and_keeps_previous_version() {
+fn as_root_full_disk_is_reported_and_keeps_previous_version() {
     on_tmpfs(64 * 1024, |path| {
         let mut store = PeerStoreFile::open(path).unwrap();
         store.write(b"older".into()).unwrap();
@@ -112,7 +112,7 @@ fn full_disk_is_reported_and_keeps_previous_version() {
 }
 
 #[test]
-fn read_only_disk_fails_writes_but_not_reads() {
+fn as_root_read_only_disk_fails_writes_but_not_reads() {
     on_tmpfs(64 * 1024, |path| {
         let mut store = PeerStoreFile::open(path).unwrap();
         store.write(b"older".into()).unwrap();

@@ -167,7 +167,7 @@ fn interrupted_first_copy_resumes_from_its_last_index() {
 
 /// Needs root to mount a tmpfs, which exists only in a child's mount namespace.
 #[test]
-fn full_disk_is_reported_as_the_reason_for_a_live_copy() {
+fn as_root_full_disk_is_reported_as_the_reason_for_a_live_copy() {
     let fixture = Fixture::new();
     let mount_point = fixture.root.path().join("small");
     fs::create_dir(&mount_point).unwrap();
