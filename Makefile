@@ -5,11 +5,6 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 export CARGO_TERM_COLOR ?= auto
 
-# Cargo's incremental builds make a first one a third longer. They are used only after a direct cargo build.
-ifeq ($(wildcard target/debug/incremental/*),)
-export CARGO_INCREMENTAL ?= 0
-endif
-
 # Debian installs nft and ip outside a normal user's PATH.
 export PATH := $(PATH):/usr/sbin:/sbin
 
@@ -17,6 +12,7 @@ CARGO := cargo
 DEMO_ARGS ?=
 VM ?=
 TEST ?=
+ONLY ?=
 
 # A command prefix with which root builds as the user who runs make: that user has the Rust toolchain, and owns target/.
 ifneq ($(shell id -u),0)
@@ -30,34 +26,42 @@ DENY_WARNINGS = $(shell grep -qF "\"$$(rustc --version | cut -d ' ' -f 2)\"" rus
 TOOLS := target/tools
 ACTIONLINT_VERSION := 1.7.12
 CARGO_DENY_VERSION := 0.19.0
+NEXTEST_VERSION := 0.9.132
 ACTIONLINT := $(TOOLS)/actionlint-$(ACTIONLINT_VERSION)/actionlint
 CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
+NEXTEST := $(TOOLS)/nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 LINT_VENV := $(TOOLS)/lint-venv
 
 .PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup processors scale rules picture page
-.PHONY: soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
+.PHONY: test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
-demo: build ## Three homes on this machine, joined by real nodes (uses sudo); DEMO_ARGS="--break --nodes 5"
+demo: build-node ## Three homes on this machine, joined by real nodes (uses sudo); DEMO_ARGS="--break --nodes 5"
 	@scripts/as-root.sh target/debug/hepto-node demo $(DEMO_ARGS)
 
 # The build comes after sudo, so that no password prompt follows it.
-test: lint-format lint-scripts test-scripts ## Format, lints, unit, simulation and end-to-end tests (uses sudo)
-	@scripts/as-root.sh scripts/test.py $(AS_CALLER)
+run-tests = scripts/as-root.sh scripts/test.sh $(NEXTEST) $(1) "$(ONLY)" $(AS_CALLER)
 
-# Unit tests that create namespaces, mounts or TUN devices, or need files that root owns.
-ROOT_UNIT_TESTS := driver::tests:: peer_store_file::tests:: tun_writer::tests:: mountpoint::tests:: freezer::tests:: \
-	full_disk_is_reported wrapper_runs_the_next_shim read_only_disk umask cluster::key_files everything_missing history_of_a_release ::as_root_
+test: toolchain $(NEXTEST) ## Crate tests, simulations, and whole nodes for the main job (uses sudo); ONLY=name selects tests
+	@$(call run-tests,quick)
 
-check: lint ## Format, lints and the unit tests that need no root
-	$(CARGO) test --workspace --locked --lib --bins --quiet -- $(addprefix --skip ,$(ROOT_UNIT_TESTS))
+test-all: toolchain $(NEXTEST) $(if $(ONLY),,test-scripts lint) ## The lints, and make test with all whole nodes and seeds (uses sudo); ONLY=name selects tests
+	@$(call run-tests,all)
 
-test-slow: toolchain ## The tests that wait for real timers, and faults at every step of the volume operations (root)
+test-rest: toolchain $(NEXTEST) $(if $(ONLY),,test-scripts lint) ## What make test-all adds to make test (uses sudo)
+	@$(call run-tests,rest)
+
+check: toolchain $(NEXTEST) $(if $(ONLY),,lint) ## The lints, and the unit tests and simulations that need no root
+	@scripts/test.sh $(NEXTEST) unprivileged "$(ONLY)"
+
+test-slow: toolchain $(NEXTEST) ## The tests that wait for real timers, and faults at every step of the volume operations (uses sudo)
 	@scripts/toolchain.sh journalctl:systemd >/dev/null
-	$(CARGO) build --workspace --bins --tests --locked
-	$(CARGO) test --workspace --locked --test tunnel --test e2e --test k3s -- --ignored --test-threads=4
+	@$(call run-tests,slow)
+
+$(NEXTEST): | toolchain
+	@scripts/install-nextest.sh $(NEXTEST_VERSION) $(TOOLS)/nextest-$(NEXTEST_VERSION)
 
 test-scripts: toolchain ## Test the setup, install and download scripts, with stubs (uses sudo; seconds)
 	scripts/as-root.sh python3 -B -m unittest discover --start-directory tests/scripts
@@ -100,10 +104,13 @@ test-released: toolchain ## Test an earlier release and this build in one mesh: 
 	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture \
 		$$("$$(realpath "$(HEPTO_RELEASED)")" volume --help >/dev/null 2>&1 || echo --skip volumes::)
 
-# --examples builds nothing more, but enables the features of the dev-dependencies, so that make test reuses this build.
-build: ## The debug build
-	@BUILD_ONLY=1 scripts/toolchain.sh nft:nftables >/dev/null
+build: build-node ## The debug build of all binaries
 	$(CARGO) build --workspace --locked --bins --examples
+
+# --examples builds nothing more, but enables the features of the dev-dependencies, so that make test reuses this build.
+build-node:
+	@BUILD_ONLY=1 scripts/toolchain.sh nft:nftables >/dev/null
+	$(CARGO) build --workspace --locked --bin hepto-node --examples
 
 # One static binary for any Linux of this architecture.
 static: ## The release binary, statically linked, in target/hepto-node; EMBED_K3S=PATH puts a k3s inside

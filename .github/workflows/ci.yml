@@ -16,12 +16,12 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@de0fac2e4500dabe0009e67214ff5f5447ce83dd # v6.0.2
         with:
           persist-credentials: false
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" make test
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" .ci/run
 
   dependencies:
     runs-on: ubuntu-24.04
@@ -32,7 +32,7 @@ jobs:
           persist-credentials: false
       - run: sudo env "PATH=$PATH" "HOME=$HOME" make --keep-going advisories deny
 
-  # The checks that make test leaves out.
+  # The checks that make test-all leaves out.
   lint:
     runs-on: ubuntu-24.04
     timeout-minutes: 20

@@ -8,6 +8,7 @@ mod layers;
 mod recipes;
 mod released;
 mod schema;
+mod tiers;
 mod volume;
 
 use std::fs;

@@ -4,6 +4,9 @@
 //! subcommands, options and values before it reaches `-h`. It does not get as far as required
 //! arguments, so those are taken from the usage line.
 
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+
 use super::markdown::Page;
 use super::{check_files, files, read, root};
 use crate::{decode, hepto};
@@ -110,7 +113,17 @@ fn own_arguments(call: &[String]) -> Vec<String> {
 
 /// Parses a call without running it, and returns the command's help.
 fn parse(call: &[String]) -> Result<String, String> {
-    let arguments = own_arguments(call);
+    /// The manual repeats most calls many times.
+    static RESULTS: Mutex<BTreeMap<Vec<String>, Result<String, String>>> =
+        Mutex::new(BTreeMap::new());
+    let mut results = hepto_base::sync::lock(&RESULTS);
+    let entry = results.entry(own_arguments(call));
+    entry
+        .or_insert_with_key(|arguments| run_with_help(arguments))
+        .clone()
+}
+
+fn run_with_help(arguments: &[String]) -> Result<String, String> {
     let mut arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     if arguments.first() != Some(&"help") {
         arguments.push("-h");
