@@ -51,6 +51,8 @@ run_tier() {
     esac
 }
 
+# The tests run binaries of other packages, such as the k3s stand-in, which cargo-nextest does not build.
+"${as_builder[@]}" cargo build --workspace --locked --bins --tests
 build=$(mktemp -d)
 trap 'rm -rf "$build"' EXIT
 "${as_builder[@]}" "$nextest" nextest list --workspace --locked --list-type binaries-only --message-format json >"$build/binaries.json"
