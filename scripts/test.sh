@@ -22,10 +22,18 @@ has_ipvlan() {
     unshare --net sh -c 'ip link add a type veth peer b && ip link add link a name c type ipvlan' 2>/dev/null
 }
 
+is_in_program_name() {
+    jq --exit-status --arg word "$1" '."rust-binaries" | keys | any(contains($word))' "$build/binaries.json" >/dev/null
+}
+
 # Runs the tests that match both a filterset and ONLY. The other arguments are for cargo-nextest.
 run() {
     local word selection=
-    for word in "${only[@]}"; do selection+="${selection:+ | }test(~$word) | binary_id(~$word)"; done
+    for word in "${only[@]}"; do
+        selection+="${selection:+ | }test(~$word)"
+        # A filter that matches no program is an error.
+        if is_in_program_name "$word"; then selection+=" | binary_id(~$word)"; fi
+    done
     # Most tests wait, so several for each core keep it busy.
     "$nextest" nextest run --cargo-metadata "$build/metadata.json" --binaries-metadata "$build/binaries.json" \
         --test-threads "${NEXTEST_TEST_THREADS:-$((5 * $(nproc)))}" --filterset "($1) & (${selection:-all()})" "${@:2}"
@@ -66,6 +74,6 @@ export INSTA_WORKSPACE_ROOT=$PWD
 status=0
 run_tier || status=$?
 if [ $status = $NO_TESTS_RUN ]; then
-    echo "test: ONLY='${only[*]}' matches no test of this tier; check the name, or try: make test-all ONLY='${only[*]}'" >&2
+    echo "test: ONLY='${only[*]}' matches no test of this tier; check the name, and the tiers in CONTRIBUTING.md" >&2
 fi
 exit $status
