@@ -25,7 +25,8 @@ install_from_conda() {
 # Unoptimized, which is much faster to build, and fast enough to start processes.
 install_from_source() {
     echo "nextest: building cargo-nextest $version, once; to avoid that, put it or micromamba on the PATH" >&2
-    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --no-default-features --root "$directory" "cargo-nextest@$version"
+    CARGO_PROFILE_DEV_DEBUG=false cargo install --locked --debug --no-default-features --features default-no-update \
+        --root "$directory" "cargo-nextest@$version"
 }
 
 rm -rf "$directory"
