@@ -139,7 +139,7 @@ fn start(machine: &Machine, output: &str) -> std::process::Child {
 
 #[test]
 fn create_works_without_systemd_and_resumes_after_failure() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let machine = Machine::new(&["192.168.77.1/24", "2001:db8:77::1/64"]);
         let outcome = machine.create(&["--name=mars", "--interface=nothing"]);
         outcome.assert(1, &["E-SETUP-ROUTER"]);

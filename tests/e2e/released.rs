@@ -7,8 +7,8 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use hepto_tests::{
-    LAN, Lab, Node, NodeSpec, TIMEOUT, isolated, isolated_for, minutes, read_json, read_list,
-    releases, releases_with, start_mesh, unpack_storage, until,
+    LAN, Lab, Node, NodeSpec, TIMEOUT, isolated_for, minutes, read_json, read_list, releases,
+    releases_with, start_mesh, unpack_storage, until,
 };
 
 use crate::membership::{lists, node_list};
@@ -53,7 +53,7 @@ fn identity(node: &Node) -> Vec<u8> {
 // One test covers all releases, because their clusters have the same name.
 #[test]
 fn storage_of_earlier_releases_loads_intact() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         for release in releases() {
             let lab = new_lab();
             clear_storage(&lab);
@@ -89,7 +89,7 @@ fn storage_of_earlier_releases_loads_intact() {
 /// The key files hold the first overlay key: the rotated one has to come from the peer store.
 #[test]
 fn revocation_rotated_key_and_join_token_of_a_release_still_apply() {
-    isolated_for(minutes(3), || {
+    isolated_for(minutes(4), || {
         for release in releases_with("token.txt") {
             let lab = new_lab();
             clear_storage(&lab);

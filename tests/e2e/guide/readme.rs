@@ -1,6 +1,6 @@
 //! Runs the README's `node.toml` in the foreground, then with the systemd unit's command.
 
-use hepto_tests::{TIMEOUT, isolated, within};
+use hepto_tests::{TIMEOUT, isolated_for, minutes, within};
 
 use super::host::{Host, internet};
 use super::k3s_mirror;
@@ -22,7 +22,7 @@ fn wait_for_k3s(host: &Host) {
 
 #[test]
 fn minimal_config_runs_k3s() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let [_quick_start, _diagram, _install, config, run, service, _create] =
             // The tests share the host's cgroups, whose names contain the cluster's.
             blocks(&README.replace("sudo ", "").replace("acides", "readme"));

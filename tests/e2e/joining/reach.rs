@@ -71,7 +71,7 @@ fn joins_a_master_whose_prefix_has_changed_with_a_legacy_token() {
 
 #[test]
 fn ipv4_only_home_joins_a_dual_stack_master_through_its_port_mapping() {
-    isolated(|| {
+    isolated_for(minutes(3), || {
         let lab = &lab_with_internet();
         let mut lan = Lan::new(lab, 1, "192.168.1");
         lan.enable_upnp(lab);

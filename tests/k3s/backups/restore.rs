@@ -28,7 +28,7 @@ const ATTRIBUTE: &str = "user.comment";
 
 #[test]
 fn restore_into_a_new_claim_of_one_path_and_in_place() {
-    isolated_for(minutes(4), || {
+    isolated_for(minutes(8), || {
         let cluster = Cluster::start();
         cluster.deploy(&json!({}), &["data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);

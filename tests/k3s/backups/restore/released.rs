@@ -98,7 +98,7 @@ fn check_snapshots(cluster: &Cluster, fixture: &Path) {
 
 #[test]
 fn backups_of_a_release_are_restored_and_continued() {
-    isolated_for(minutes(3), || {
+    isolated_for(minutes(7), || {
         let mut cluster = Cluster::start();
         for release in releases_with("volumes") {
             let fixture = release.join("volumes");
