@@ -164,10 +164,23 @@ async fn enable_outlasts_an_unready_webhook_and_an_api_restart_but_not_a_rejecti
 
 /// The second administrator starts at every point of the first one's run.
 #[tokio::test(start_paused = true)]
-async fn concurrent_commands_leave_the_objects_matching_the_last_write() {
-    for (offset, second) in
-        (0..50).flat_map(|step| [(step, Some("a")), (step, Some("bb")), (step, None)])
-    {
+async fn equal_concurrent_enables_both_succeed() {
+    check_that_the_last_write_wins(Some("a")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn different_concurrent_enables_leave_the_objects_matching_the_last_write() {
+    check_that_the_last_write_wins(Some("bb")).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_enable_and_disable_leave_the_objects_matching_the_last_write() {
+    check_that_the_last_write_wins(None).await;
+}
+
+/// At each moment of an `enable`, starts another with the token `second`, or else a `disable`.
+async fn check_that_the_last_write_wins(second: Option<&str>) {
+    for offset in 0..50 {
         let cluster = start();
         cluster.inject(api("mars"), Fault::Delay(Duration::from_millis(10)));
         cluster.inject(api("venus"), Fault::Delay(Duration::from_millis(1)));
