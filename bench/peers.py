@@ -56,7 +56,7 @@ def build(wanted) -> list[Peer]:
     for name in wanted.peers or []:
         if name not in makers:
             raise Refused(f"PEERS: there is no peer {name!r}; there are {', '.join(makers)}")
-    chosen = [make() for name, make in makers.items() if not wanted.peers or name in wanted.peers]
+    chosen = [make() for name, make in makers.items() if not wanted.peers or name in [*wanted.peers, "baseline"]]
     for peer in chosen:
         print(f"{peer.name}: {'MISSING, ' + peer.missing if peer.missing else peer.version}")
     return chosen
