@@ -20,6 +20,9 @@ use crate::{new_lab, seconds};
 /// The routers' WAN addresses. miniupnpd requires public ones.
 const WAN: [&str; 2] = ["11.0.0.1", "11.0.0.2"];
 
+/// The IPv6 address of the node in home 1. nft prints it in hex when it cannot infer the type.
+const PINHOLE_ADDRESS: &str = "20010db8007700000000000000010001";
+
 /// The router's firewall: allows replies, and the rules that miniupnpd adds to its chains.
 const RULES: &str = "
 table inet filter {
@@ -76,10 +79,13 @@ fn mapping_rules(router: &Namespaces) -> String {
 }
 
 /// Waits until the mesh's port is closed. A slow router deletes a mapping after its node has exited.
-fn wait_until_unmapped(router: &Namespaces) {
+fn wait_until_unmapped(router: &Namespaces, daemon: &Miniupnpd) {
     within(TIMEOUT, "the port is closed", || {
-        let left = mapping_rules(router);
-        ensure(!left.contains("51820"), left)
+        let rules = mapping_rules(router);
+        let is_pinhole_stuck = daemon.refused_to_delete_renewed_pinhole();
+        let mut left = rules.lines().filter(|rule| rule.contains("51820"));
+        let is_closed = left.all(|rule| is_pinhole_stuck && rule.contains(PINHOLE_ADDRESS));
+        ensure(is_closed, &rules)
     });
 }
 
@@ -112,15 +118,14 @@ fn wait_for_pinhole(node: &Node, router: &Namespaces, protocol: &str) {
         let is_open = port["state"] == "open" && port["protocol"] == protocol;
         ensure(is_open, port)
     });
-    // nft prints the address in hex when it cannot infer the type.
-    assert_contains(mapping_rules(router), &["20010db8007700000000000000010001"]);
+    assert_contains(mapping_rules(router), &[PINHOLE_ADDRESS]);
 }
 
 #[test]
 fn nat_mode_maps_the_port_for_the_hosts_address() {
     isolated(|| {
         let [here, _there] = homes();
-        let _daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
+        let daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
         let (home, mut spec) = (here.home(1), here.spec(1, "mars"));
         spec.nat = true;
         let default = "0.0.0.0/0".parse().expect("a network");
@@ -132,8 +137,7 @@ fn nat_mode_maps_the_port_for_the_hosts_address() {
         assert_eq!(port["address"], "192.168.77.1");
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
         mars.shut_down();
-        let left = mapping_rules(here.internet.space());
-        assert!(!left.contains("51820"), "{left}");
+        wait_until_unmapped(here.internet.space(), &daemon);
     });
 }
 
@@ -142,12 +146,12 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
     isolated(|| {
         let [here, there] = homes();
         let router = here.internet.space();
-        let _daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
+        let daemon = start_miniupnpd(&here, "enable_upnp=yes\nenable_natpmp=yes");
         let mut mars = here.node(&here.home(1), here.spec(1, "mars"));
         let preflight = mars.cli(&["preflight"]);
         let preflight = String::from_utf8_lossy(&preflight.stdout);
         assert_contains(&preflight, &["forwards 11.0.0.1:51820 to this node (PCP)"]);
-        wait_until_unmapped(router);
+        wait_until_unmapped(router, &daemon);
         mars.start();
         let port = wait_for_mapping(&mars, "open", Some("PCP"));
         assert_eq!(port["endpoint"], "11.0.0.1:51820");
@@ -167,7 +171,7 @@ fn home_without_manual_forwarding_can_be_an_anchor() {
         let start = Instant::now();
         mars.shut_down();
         record_time("shutdown with a mapping", start.elapsed(), seconds(5));
-        wait_until_unmapped(router);
+        wait_until_unmapped(router, &daemon);
     });
 }
 
@@ -203,7 +207,7 @@ fn new_router_is_discovered_and_mapping_survives_reload_until_disabled() {
         let off = mars.spec.clone().with("mesh", "open_port = false");
         drop(here.node_at(&home, off, mars.config.clone()));
         mars.reload();
-        wait_until_unmapped(router);
+        wait_until_unmapped(router, &daemon);
         assert!(mapping(&mars, false).is_err(), "port mapping is disabled");
         drop(daemon);
     });

@@ -1,7 +1,7 @@
 //! Debian's miniupnpd, the port mapping daemon of many real routers.
 
 use std::fs::{self, File};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use hepto_lab::Namespaces;
@@ -10,7 +10,10 @@ use crate::{TIMEOUT, until};
 
 /// A miniupnpd process, killed on drop.
 #[derive(Debug)]
-pub struct Miniupnpd(Child);
+pub struct Miniupnpd {
+    child: Child,
+    log: PathBuf,
+}
 
 impl Miniupnpd {
     /// Starts the daemon between the router's links `lab0` and `wan0`, and waits until it listens.
@@ -36,22 +39,36 @@ impl Miniupnpd {
             .stdout(Stdio::null())
             .stderr(File::create(&log).expect("the log file"));
         let child = router.spawn(&mut command);
-        let daemon = Miniupnpd(child.expect("Debian's package miniupnpd-nftables is installed"));
+        let child = child.expect("Debian's package miniupnpd-nftables is installed");
+        let daemon = Miniupnpd { child, log };
         // The PCP port is opened last, and only with this option.
         let last = match options.contains("enable_natpmp=yes") {
             true => "Listening for NAT-PMP/PCP",
             false => "HTTP listening",
         };
-        until(TIMEOUT, "miniupnpd listens", || {
-            fs::read_to_string(&log).is_ok_and(|log| log.contains(last))
-        });
+        until(TIMEOUT, "miniupnpd listens", || daemon.log().contains(last));
         daemon
+    }
+
+    /// Whether the last request about a renewed IPv6 pinhole was to delete it, and was refused.
+    ///
+    /// miniupnpd 2.3.1 loses the PCP nonce of a pinhole when it renews it, and takes a
+    /// retransmitted request for a renewal. The pinhole then stays until its lease expires.
+    #[must_use]
+    pub fn refused_to_delete_renewed_pinhole(&self) -> bool {
+        let log = self.log();
+        let after_renewal = log.rsplit_once("updating pinhole");
+        after_renewal.is_some_and(|(_, rest)| rest.contains("Unauthorized to remove PCP mapping"))
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap_or_default()
     }
 }
 
 impl Drop for Miniupnpd {
     fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
