@@ -4,7 +4,7 @@
 set -euo pipefail
 
 # The peak of rustc on the largest crates.
-JOB_BYTES=$((1500 * 1024 * 1024))
+JOB_BYTES=$((1700 * 1000 * 1000))
 
 root=${1:-}
 
