@@ -52,7 +52,7 @@ run_tier() {
     case $tier in
     quick) HEPTO_SIM_SEED=${HEPTO_SIM_SEED:-0} run 'all()' --profile quick ;;
     unprivileged) HEPTO_SIM_SEED=${HEPTO_SIM_SEED:-0} run 'all()' --profile unprivileged ;;
-    rest) run_ipvlan_tests && run 'not default() | binary(sim) | test(/^(sim|simulation)::/)' --profile quick --ignore-default-filter ;;
+    rest) run_ipvlan_tests && run 'not default() | binary(sim) | test(/(^|::)(sim|simulation)::/)' --profile quick --ignore-default-filter ;;
     all) run_ipvlan_tests && run 'all()' ;;
     slow) run 'binary(tunnel) | binary(e2e) | binary(k3s)' --profile slow --run-ignored only ;;
     *) echo "test: there is no tier $tier" >&2 && return 2 ;;

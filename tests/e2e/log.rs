@@ -108,15 +108,17 @@ fn journal_entries_have_code_fix_cluster_and_node_fields() {
     });
 }
 
+/// The unit tests of `log::rate_limit` cover the quotas and their timers.
 #[test]
 fn link_flapping_is_rate_limited() {
-    isolated_for(minutes(5), || {
+    isolated_for(minutes(3), || {
         let lab = new_lab();
         let mut nodes = lab.nodes(&["mars"]);
         let mars = &mut nodes[0];
         mars.start();
         mars.wait_until_running();
-        for _ in 0..100 {
+        // Twice the quota of each of the two messages.
+        for _ in 0..20 {
             for on in [false, true] {
                 lab.internet
                     .carrier(mars.home(), on)
@@ -127,7 +129,7 @@ fn link_flapping_is_rate_limited() {
             }
         }
         let logged = mars.log().matches("the host's interface changed").count();
-        assert!((2..=40).contains(&logged), "{logged}");
+        assert!((2..=30).contains(&logged), "{logged}");
         // On a busy machine, the changes span several reports.
         until(2 * TIMEOUT, "suppressed messages are counted", || {
             let log = mars.log();
@@ -136,7 +138,7 @@ fn link_flapping_is_rate_limited() {
                 let (before, _) = line.split_once(report)?;
                 before.rsplit(' ').next()?.parse::<u32>().ok()
             });
-            counts.sum::<u32>() > 100
+            counts.sum::<u32>() >= 10
         });
         let log = mars.log();
         assert!(log.contains("W-LOG-LIMITED"), "{log}");

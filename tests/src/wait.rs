@@ -37,15 +37,15 @@ pub const fn minutes(number: u64) -> Duration {
     Duration::from_mins(number)
 }
 
-/// Multiplies a timeout by `HEPTO_PATIENCE`, for virtual machines without hardware acceleration.
+/// Multiplies a timeout by `HEPTO_TIMEOUT_FACTOR`, for virtual machines without hardware acceleration.
 ///
 /// # Panics
-/// If `HEPTO_PATIENCE` is set but is not a number.
+/// If `HEPTO_TIMEOUT_FACTOR` is set but is not a number.
 #[must_use]
 pub fn scale_timeout(timeout: Duration) -> Duration {
-    let factor = env::var("HEPTO_PATIENCE").map_or(1, |text| {
+    let factor = env::var("HEPTO_TIMEOUT_FACTOR").map_or(1, |text| {
         text.parse()
-            .unwrap_or_else(|error| panic!("HEPTO_PATIENCE={text}: {error}"))
+            .unwrap_or_else(|error| panic!("HEPTO_TIMEOUT_FACTOR={text}: {error}"))
     });
     timeout * factor
 }
@@ -72,8 +72,10 @@ pub fn poll<T, E: Display>(
             return Err(format!("not within {} s: {error}", timeout.as_secs_f32()));
         }
         check_test_timeout().map_err(|expired| format!("{expired}: {error}"))?;
-        // Poll expensive checks less often: they take CPU time from the process under test.
-        thread::sleep((4 * attempt_start.elapsed()).clamp(min, max));
+        // Polling takes CPU time from the process under test, so expensive checks and long waits
+        // back off.
+        let backoff = Duration::max(4 * attempt_start.elapsed(), start.elapsed() / 8);
+        thread::sleep(backoff.clamp(min, max));
     }
 }
 

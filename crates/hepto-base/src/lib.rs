@@ -16,6 +16,8 @@ mod spelling;
 pub mod state_file;
 pub mod sync;
 mod table;
+#[cfg(feature = "testing")]
+pub mod testing;
 mod timestamp;
 mod token_bucket;
 pub mod units;

@@ -24,7 +24,7 @@ pub enum Piece<'a> {
 pub fn parse(template: &str) -> Option<Vec<Piece<'_>>> {
     let mut pieces = Vec::new();
     let mut rest = template;
-    while let Some(start) = rest.find(['{', '}']) {
+    while let Some(start) = find_brace(rest) {
         pieces.push(Piece::Literal(&rest[..start]));
         rest = &rest[start..];
         if rest.starts_with("{{") || rest.starts_with("}}") {
@@ -39,4 +39,9 @@ pub fn parse(template: &str) -> Option<Vec<Piece<'_>>> {
     }
     pieces.push(Piece::Literal(rest));
     Some(pieces)
+}
+
+/// A search for one character uses `memchr`, which is fast in debug builds too.
+fn find_brace(text: &str) -> Option<usize> {
+    [text.find('{'), text.find('}')].into_iter().flatten().min()
 }

@@ -1,9 +1,10 @@
 //! A service on a loopback address, for the tests of handlers.
 
-use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use hepto_base::testing::loopback_subnet;
 
 use crate::{Route, Service};
 
@@ -14,7 +15,7 @@ pub struct Loopback {
     /// It stops when this is dropped.
     pub server: Arc<Service>,
     /// Separates the addresses of tests that run at the same time.
-    subnet: [u8; 8],
+    subnet: [u8; 2],
 }
 
 impl Loopback {
@@ -23,7 +24,7 @@ impl Loopback {
         let name = |name: &str| name.parse().expect("a valid name");
         let network = Loopback {
             server: Service::start(vec![name("master")], "lo", || Ok(())).expect("a thread"),
-            subnet: RandomState::new().hash_one(0).to_be_bytes(),
+            subnet: loopback_subnet(),
         };
         let members = NODES.map(|node| (name(node), vec![network.route(node).source]));
         network.server.set_members(&members);

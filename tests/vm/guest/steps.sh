@@ -46,5 +46,5 @@ run_tests() {
     shift
     step "$program $*"
     [ $# = 0 ] || "$folder/tests/$program" "$@" --list | grep ': test$' >/dev/null || fail "no such test"
-    HEPTO_PATIENCE=10 "$folder/tests/$program" "$@"
+    HEPTO_TIMEOUT_FACTOR=10 "$folder/tests/$program" "$@"
 }

@@ -76,9 +76,7 @@ mod tests {
 
     /// Sends the datagrams to a node on loopback, which returns the first one that it accepts.
     fn echo(texts: &[&str]) -> String {
-        // The port is fixed, so an ephemeral port's number makes the addresses unique.
-        let reserved = UdpSocket::bind("127.0.0.1:0").unwrap();
-        let [high, low] = reserved.local_addr().unwrap().port().to_be_bytes();
+        let [high, low] = hepto_base::testing::loopback_subnet();
         let [own, peer] = [1, 2].map(|host| IpAddr::from([127, high, low, host]));
         let socket = UdpSocket::bind((peer, DATAGRAM_PORT)).unwrap();
         socket.set_nonblocking(true).unwrap();

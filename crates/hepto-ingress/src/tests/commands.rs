@@ -1,5 +1,7 @@
 //! `ingress enable`, `disable` and `status`.
 
+mod simulation;
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -160,63 +162,6 @@ async fn enable_outlasts_an_unready_webhook_and_an_api_restart_but_not_a_rejecti
     cluster.inject(issuer_request, reject(422));
     let error = enable(&cluster, "").await.unwrap_err();
     assert!(error.message().contains("422"), "{error}");
-}
-
-/// The second administrator starts at every point of the first one's run.
-#[tokio::test(start_paused = true)]
-async fn equal_concurrent_enables_both_succeed() {
-    check_that_the_last_write_wins(Some("a")).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn different_concurrent_enables_leave_the_objects_matching_the_last_write() {
-    check_that_the_last_write_wins(Some("bb")).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn concurrent_enable_and_disable_leave_the_objects_matching_the_last_write() {
-    check_that_the_last_write_wins(None).await;
-}
-
-/// At each moment of an `enable`, starts another with the token `second`, or else a `disable`.
-async fn check_that_the_last_write_wins(second: Option<&str>) {
-    for offset in 0..50 {
-        let cluster = start();
-        cluster.inject(api("mars"), Fault::Delay(Duration::from_millis(10)));
-        cluster.inject(api("venus"), Fault::Delay(Duration::from_millis(1)));
-        let other = async {
-            tokio::time::sleep(Duration::from_millis(offset * 10 + 5)).await;
-            match second {
-                Some(token) => enable_on(&cluster, "venus", token).await,
-                None => admin(&cluster, "venus").disable(TIMEOUT, &mut |_| {}).await,
-            }
-        };
-        let results = tokio::join!(enable(&cluster, "a"), other);
-        let context = format!("{offset} {second:?} {results:?}");
-        let errors: Vec<_> = [results.0, results.1]
-            .into_iter()
-            .filter_map(Result::err)
-            .collect();
-        let concurrent = diagnostic!(E_INGRESS_COMMAND::concurrent);
-        assert!(errors.iter().all(|error| *error == concurrent), "{context}");
-        assert!(
-            errors.len() <= usize::from(second != Some("a")),
-            "{context}"
-        );
-        let overview = overview(&cluster).await;
-        let route = cluster.get("ingresses/hepto-ingress-check");
-        let path = &route["spec"]["rules"][0]["http"]["paths"][0]["path"];
-        let expected = overview
-            .settings
-            .map(|stored| (stored.check_path(), stored.chart_repo.unwrap()));
-        let (expected_path, repo) = expected.unzip();
-        assert_eq!(*path, json!(expected_path), "{context}");
-        assert_eq!(
-            cluster.get(TRAEFIK)["spec"]["repo"],
-            json!(repo),
-            "{context}"
-        );
-    }
 }
 
 #[tokio::test(start_paused = true)]

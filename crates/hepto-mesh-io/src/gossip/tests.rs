@@ -31,7 +31,7 @@ impl Fixture {
             backoff: Backoff::new(Duration::from_millis(50), Duration::from_secs(3)),
         };
         Fixture {
-            net: hepto_tests::loopback_subnet(),
+            net: hepto_base::testing::loopback_subnet(),
             key: [7; 32],
             timing,
             inject_panic: Arc::default(),

@@ -89,7 +89,7 @@ impl Cluster {
         assignment.backup_nodes = vec!["happy".into()];
         let cluster = Cluster {
             directory: tempfile::tempdir().unwrap(),
-            subnet: hepto_tests::loopback_subnet(),
+            subnet: hepto_base::testing::loopback_subnet(),
             store: "backups",
             slice: Slice::DEFAULT,
             password: Password::generate(),
