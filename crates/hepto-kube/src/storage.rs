@@ -24,6 +24,7 @@ pub use self::json::ObjectVersion;
 pub use self::objects::{
     Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, StoredRecord,
 };
+pub use self::persistent_volume::retained_volume;
 pub use self::pods::{Pod, Readiness, Workloads};
 pub use self::scheduling::{Obstacle, Scheduler};
 pub use crate::backup_offer::Offer;

@@ -285,7 +285,7 @@ impl Driver<'_> {
         if task.is_namespace_only {
             restore.create_namespace().await
         } else {
-            restore.apply().await
+            restore.apply(&task.restore.skipped_kinds).await
         }
     }
 

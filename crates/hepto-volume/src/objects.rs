@@ -8,14 +8,17 @@ pub(crate) mod apply;
 mod changes;
 mod churn;
 mod clean;
+mod cluster_scoped;
 mod discovery;
 mod export;
 pub(crate) mod exporter;
 pub(crate) mod file;
+mod live;
 pub(crate) mod object;
+mod preview;
 pub(crate) mod remote;
 #[cfg(test)]
 mod tests;
 
-pub use self::apply::Preview;
 pub use self::export::Export;
+pub use self::preview::Preview;

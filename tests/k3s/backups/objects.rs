@@ -15,6 +15,7 @@ const SECRETS: &str = "/api/v1/namespaces/blog/secrets";
 const SECRET: &str = "/api/v1/namespaces/blog/secrets/login";
 const SET: &str = "/apis/apps/v1/namespaces/blog/statefulsets/writer";
 const VOLUMES: [&str; 2] = ["blog/db", DATA];
+const RECLAIM_POLICY: &str = "persistentVolumeReclaimPolicy";
 
 /// Starts the application in version 1, and backs it up.
 fn start() -> Cluster {
@@ -73,6 +74,22 @@ fn delete(cluster: &Cluster, path: &str) {
         .api("DELETE", path, &Value::Null)
         .expect("an API response");
     wait_until_gone(cluster, path);
+}
+
+/// Makes the PersistentVolume of [`DATA`] outlive its claim, and returns its name.
+fn retain_volume(cluster: &Cluster) -> String {
+    let name = text(&cluster.persistent_volume(DATA)["metadata"], "name").to_owned();
+    let path = format!("/api/v1/persistentvolumes/{name}");
+    let patch = json!({ "spec": { RECLAIM_POLICY: "Retain" } });
+    cluster
+        .api("PATCH", &path, &patch)
+        .expect("an API response");
+    until(OPERATION_TIMEOUT, "the record has the policy", || {
+        cluster
+            .record()
+            .is_ok_and(|record| record.to_string().contains("Retain"))
+    });
+    name
 }
 
 fn newest_snapshot(cluster: &Cluster, kind: &str) -> String {
@@ -142,8 +159,12 @@ fn deleted_namespace_comes_back_unless_its_export_is_unusable() {
         cluster.run("backup blog");
         let earlier = format!("restore blog --snapshot {first} --yes");
         cluster.assert_refused(&earlier, "E-OBJECTS-REFUSED");
+        let retained = retain_volume(&cluster);
         delete(&cluster, NAMESPACE);
-        cluster.run("restore blog --to pluto --yes");
+        let warnings = cluster.run("restore blog --to pluto --yes")["warnings"].to_string();
+        assert!(warnings.contains(&retained), "{warnings}");
+        let policy = |claim| cluster.persistent_volume(claim)["spec"][RECLAIM_POLICY].clone();
+        assert_eq!(VOLUMES.map(policy), ["Delete", "Retain"]);
         assert_eq!(versions(&cluster), "2222");
         assert_eq!(selected_node(&cluster.persistent_volume(DATA)), "pluto");
         delete(&cluster, NAMESPACE);

@@ -72,6 +72,8 @@ pub struct Claim {
     pub annotations: Annotations,
     /// A custom resource owns it, such as a database cluster.
     pub has_operator: bool,
+    /// It is a generic ephemeral volume: a pod owns it, and it is deleted with that pod.
+    pub is_ephemeral: bool,
     /// For its restore.
     pub template: ClaimTemplate,
 }
@@ -129,6 +131,8 @@ pub struct NewClaim {
     pub capacity: String,
     /// The storage class.
     pub class: String,
+    /// The reclaim policy is `Retain` instead of `Delete`.
+    pub is_retained: bool,
     /// Its metadata and access modes.
     pub template: ClaimTemplate,
 }
@@ -158,6 +162,10 @@ impl Claim {
                 .owner_references()
                 .iter()
                 .any(|owner| owner.api_version.contains('.')),
+            is_ephemeral: claim
+                .owner_references()
+                .iter()
+                .any(|owner| owner.api_version == "v1" && owner.kind == "Pod"),
             template: ClaimTemplate::of(claim),
         }
     }

@@ -85,6 +85,13 @@ fn manifest(object: &PersistentVolume) -> Option<String> {
     serde_json::to_string(&manifest).ok()
 }
 
+/// Returns the name of the PersistentVolume of a manifest, if its reclaim policy is `Retain`.
+pub fn retained_volume(manifest: &str) -> Option<String> {
+    let volume: PersistentVolume = serde_json::from_str(manifest).ok()?;
+    let policy = volume.spec?.persistent_volume_reclaim_policy?;
+    volume.metadata.name.filter(|_| policy == "Retain")
+}
+
 fn malformed(error: serde_json::Error) -> Error {
     Error::Protocol(format!("a saved PersistentVolume is malformed: {error}"))
 }
@@ -172,7 +179,9 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
 }
 
 /// Kubernetes releases a PersistentVolume whose `claimRef` has the UID of no claim.
-pub async fn release(client: Client, new: NewClaim) -> Result<(), Error> {
+pub async fn release(client: Client, mut new: NewClaim) -> Result<(), Error> {
+    // The directory is only a copy of a backup.
+    new.is_retained = false;
     let claims = Api::<PersistentVolumeClaim>::namespaced(client.clone(), &new.namespace);
     let claim = tolerate(&[NOT_FOUND], claims.get(&new.name).await)?;
     if claim.and_then(|claim| claim.spec?.volume_name).as_ref() == Some(&new.volume_name) {
@@ -191,7 +200,9 @@ pub async fn release(client: Client, new: NewClaim) -> Result<(), Error> {
     )?
     .is_none()
     {
-        let patch = json!({ "spec": { "claimRef": { "uid": NO_CLAIM } } });
+        let patch = json!({
+            "spec": { "claimRef": { "uid": NO_CLAIM }, "persistentVolumeReclaimPolicy": "Delete" },
+        });
         tolerate(
             &[NOT_FOUND],
             client::patch(&api, &new.volume_name, &patch).await,
@@ -213,7 +224,7 @@ fn new_objects(new: &NewClaim) -> Result<(PersistentVolume, PersistentVolumeClai
             "capacity": storage,
             "claimRef": { "namespace": new.namespace, "name": new.name },
             "local": { "path": new.path.to_string_lossy() },
-            "persistentVolumeReclaimPolicy": "Delete",
+            "persistentVolumeReclaimPolicy": if new.is_retained { "Retain" } else { "Delete" },
             "storageClassName": new.class,
         },
     });

@@ -153,9 +153,12 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
         pairs.find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     };
     let segments: Vec<&str> = request.uri().path().split('/').skip(1).collect();
-    let path = match &segments[..] {
+    let path: &[&str] = match &segments[..] {
         ["readyz"] => return response(200, &json!("ok")),
         ["version"] => return response(200, &json!({ "gitVersion": "v1.36.3+k3s1" })),
+        // A test supplies the discovery documents.
+        ["api"] => &["discovery", "api"],
+        ["apis"] => &["discovery", "apis"],
         ["api", _, "namespaces", _, path @ ..] | ["apis", _, _, "namespaces", _, path @ ..]
             if !path.is_empty() =>
         {
@@ -201,6 +204,7 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
             store.delete(&key, preconditions).map(|_| json!({}))
         }
         ("POST", _) if store.objects.contains_key(&key) => Err(409),
+        ("POST" | "PUT", _) if parameter("dryRun").is_some() => Ok(body),
         ("POST", _) => Ok(store.put(&key, body)),
         ("PATCH", _) if is_apply && !store.objects.contains_key(&key) => Ok(store.put(&key, body)),
         // Our updates remove no field, so a patch has the same result.

@@ -138,6 +138,39 @@ async fn new_claim_names_its_volume_and_leaves_an_existing_claim_alone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retained_volume_is_deleted_only_if_its_restore_fails() {
+    let cluster = cluster("mars");
+    let master = start(&cluster).await;
+    let storage = master.kube.storage();
+    let claim = NewClaim {
+        namespace: "blog".into(),
+        name: "back".into(),
+        volume_name: "pvc-1".into(),
+        is_retained: true,
+        ..NewClaim::default()
+    };
+    let policy = || cluster.get(VOLUME)["spec"]["persistentVolumeReclaimPolicy"].clone();
+    storage.create_claim(claim.clone()).await.unwrap();
+    assert_eq!(policy(), "Retain");
+    cluster.delete("persistentvolumeclaims/back");
+    storage.release_directory(claim).await.unwrap();
+    assert_eq!(policy(), "Delete");
+}
+
+#[tokio::test(start_paused = true)]
+async fn claim_that_a_pod_owns_is_ephemeral() {
+    let cluster = cluster("mars");
+    for (api_version, kind) in [("v1", "Pod"), ("apps/v1", "StatefulSet")] {
+        let owner = json!({ "apiVersion": api_version, "kind": kind, "name": "web", "uid": "1" });
+        let claim = json!({ "metadata": { "uid": kind, "ownerReferences": [owner] } });
+        cluster.put(&format!("persistentvolumeclaims/{kind}"), claim);
+    }
+    let master = start(&cluster).await;
+    let claims = master.kube.storage().cluster().await.unwrap().claims;
+    assert!(claims["Pod"].is_ephemeral && !claims["StatefulSet"].is_ephemeral);
+}
+
+#[tokio::test(start_paused = true)]
 async fn restored_claim_keeps_what_helm_needs_to_adopt_it() {
     let cluster = cluster("mars");
     let labels = json!({ "app.kubernetes.io/managed-by": "Helm" });

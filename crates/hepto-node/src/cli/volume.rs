@@ -281,8 +281,13 @@ fn start(
                 warnings.extend(cause.map(|cause| format!("As before the {operation}, {cause}.")));
             });
     }
-    // A failover is not undone, and a mismatch of the volumes may be why its pods fail.
-    if result.is_ok() || plan.backup_times.is_some() {
+    // A failover is not undone, and a mismatch of the volumes may be why its pods fail. So may an
+    // object that a restore has left out.
+    let is_restore = matches!(
+        plan.kind,
+        OperationKind::Restore { .. } | OperationKind::RestoreClaims { .. }
+    );
+    if result.is_ok() || plan.backup_times.is_some() || is_restore {
         warnings
             .iter()
             .for_each(|warning| eprintln!("warning: {warning}"));

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::retained_volume;
 
 use super::command::check_masters;
 use super::{Admin, Command, History, Plan, all_nodes, fast_target};
 use crate::core::objects::{destinations, holders};
 use crate::core::placement::World;
+use crate::core::view::View;
 use crate::history::{Selection, Selector, select};
 use crate::model::{
     Assignment, ExportId, ObjectRestore, RestorePoint, RestorePoints, Snapshot, SnapshotKind,
@@ -15,7 +17,7 @@ use crate::model::{
 };
 use crate::objects::apply::Restore;
 use crate::objects::exporter::{Outcome, export_now};
-use crate::objects::remote::{Remote, all_ids};
+use crate::objects::remote::{Remote, all_ids, nodes_with};
 use crate::objects::{Export, Preview};
 use crate::system::now;
 
@@ -138,6 +140,17 @@ fn home<'a>(
         .chain([&*volume.primary])
         .find(is_usable)
         .unwrap_or(&point.node)
+}
+
+/// Describes the PersistentVolumes that have outlived these deleted claims.
+fn released_volumes(view: &View, deleted: &[&Assignment]) -> Vec<String> {
+    let descriptions = view.cluster.volumes.iter().filter_map(|(uid, local)| {
+        let id = VolumeId::of_claim(uid);
+        let claim = deleted.iter().find(|it| it.id() == id)?.volume.name();
+        let name = retained_volume(&local.manifest)?;
+        Some(format!("{name} ({claim}, on {})", local.node.as_ref()?))
+    });
+    descriptions.collect()
 }
 
 impl Admin {
@@ -281,10 +294,7 @@ impl Admin {
         let Some(id) = ExportId::at(&all_ids(&lists), time) else {
             return Ok(());
         };
-        let lists = lists
-            .into_iter()
-            .filter(|(_, list)| list.as_ref().is_ok_and(|list| list.exports.contains(&id)));
-        let nodes = lists.map(|(node, _)| node).collect();
+        let nodes = nodes_with(&lists, id);
         let stored = StoredExport { id, nodes, volumes };
         backup.export = Some(remote.read(&stored).await?);
         (backup.stored, backup.is_export_later) = (Some(stored), id.since > time);
@@ -319,7 +329,7 @@ impl Admin {
             .export
             .as_ref()
             .filter(|_| !backup.is_export_later || (!reverts && existing.is_empty()));
-        let preview = match export {
+        let mut preview = match export {
             Some(export) => {
                 let claims = Vec::from_iter(
                     deleted
@@ -338,6 +348,7 @@ impl Admin {
             }
             None => Preview::default(),
         };
+        preview.released_volumes = released_volumes(view, &deleted);
         let overwrites = !preview.reverted.is_empty() || !preview.deleted.is_empty();
         if reverts && overwrites && !deleted.is_empty() {
             return Err(diagnostic!(E_OBJECTS_REFUSED::partly_deleted, application));
@@ -364,6 +375,7 @@ impl Admin {
                 reverts,
                 safety: None,
                 expected,
+                skipped_kinds: preview.skipped_kinds.clone(),
             });
             plan.is_unchanged = false;
         }

@@ -351,5 +351,11 @@ async fn plan_restore(admin: &Admin, application: &str) -> Result<Plan, Diagnost
     let backup = &admin.application_backup(application, newest).await?;
     let to = backup.points.values().next().map(|point| &*point.node);
     let prepared = admin.prepare_restore(application, backup, ObjectMode::Missing, to);
-    Ok(prepared.await?.0)
+    let (plan, preview) = prepared.await?;
+    // Nobody has confirmed that objects are left out.
+    if !preview.skipped_kinds.is_empty() {
+        let kinds = Vec::from_iter(preview.skipped_kinds).join(", ");
+        return Err(diagnostic!(E_OBJECTS_REFUSED::missing_kind, kinds));
+    }
+    Ok(plan)
 }

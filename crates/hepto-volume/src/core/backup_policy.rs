@@ -71,6 +71,16 @@ impl Parser<'_> {
 }
 
 impl Policy {
+    /// Returns the policy without backups, and without what depends on them.
+    pub fn excluded(self) -> Policy {
+        Policy {
+            interval: None,
+            failover_delay: None,
+            standby: None,
+            ..self
+        }
+    }
+
     /// The first of `sources` that has an annotation decides.
     pub fn parse(volume: &str, sources: &[&Annotations]) -> Policy {
         let mut parser = Parser {

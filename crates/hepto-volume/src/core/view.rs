@@ -26,7 +26,7 @@ pub struct View {
     pub unreadable: BTreeSet<String>,
     /// All claims, including those without a local volume.
     pub claims: BTreeMap<VolumeId, Claim>,
-    /// The bound local volumes and the included directories.
+    /// The bound local volumes, except ephemeral ones, and the included directories.
     pub found: BTreeMap<VolumeId, Found>,
     /// By application. One without an entry may use any node.
     pub allowed: BTreeMap<String, AllowedNodes>,
@@ -56,6 +56,7 @@ impl View {
             view.claims.insert(id, claim.clone());
             if let Some(local) = cluster.volumes.get(uid)
                 && !is_rehearsal(&cluster, claim)
+                && !claim.is_ephemeral
             {
                 view.found.insert(id, bound(&cluster, id, claim, local));
             }
@@ -217,5 +218,10 @@ fn bound(cluster: &Cluster, id: VolumeId, claim: &Claim, local: &LocalVolume) ->
 fn claim_policy(cluster: &Cluster, claim: &Claim, name: &str) -> Policy {
     let mut sources = vec![&claim.annotations];
     sources.extend(cluster.namespaces.get(&claim.namespace));
-    Policy::parse(name, &sources)
+    let policy = Policy::parse(name, &sources);
+    if claim.is_ephemeral {
+        policy.excluded()
+    } else {
+        policy
+    }
 }

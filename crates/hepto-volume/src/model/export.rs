@@ -67,6 +67,9 @@ pub struct ObjectRestore {
     pub safety: Option<StoredExport>,
     /// The Ready pods that the restored workloads must have.
     pub expected: BTreeMap<String, usize>,
+    /// The kinds that the cluster does not serve, and that the command has named as left out.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub skipped_kinds: BTreeSet<String>,
 }
 
 impl ObjectRestore {
@@ -77,6 +80,7 @@ impl ObjectRestore {
             reverts: true,
             safety: Some(self.export.clone()),
             expected: BTreeMap::new(),
+            skipped_kinds: self.skipped_kinds.clone(),
         })
     }
 }

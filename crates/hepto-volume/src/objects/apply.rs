@@ -1,6 +1,6 @@
 //! Restores an export's objects. Every function can be repeated after an interruption.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -10,89 +10,61 @@ use serde_json::{Value, json};
 
 use super::changes::{Action, is_equal, may_delete, outdated_replica_sets, plan};
 use super::clean::content;
-use super::discovery::{Resources, unreadable};
-use super::export::{Export, Live};
+use super::discovery::Resources;
+use super::export::Export;
+use super::live::{Live, Purpose, is_of_kind};
 use super::object::{CLAIM, Object, items_mut};
 
 const INVALID: Option<u16> = Some(422);
 /// How long controllers usually take to see a change.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
-/// The fields that name cluster-scoped objects, and the collections of those.
-const REFERENCES: [(&str, &str); 6] = [
-    (
-        "/spec/template/spec/priorityClassName",
-        "/apis/scheduling.k8s.io/v1/priorityclasses",
-    ),
-    (
-        "/spec/template/spec/runtimeClassName",
-        "/apis/node.k8s.io/v1/runtimeclasses",
-    ),
-    (
-        "/spec/ingressClassName",
-        "/apis/networking.k8s.io/v1/ingressclasses",
-    ),
-    (
-        "/spec/storageClassName",
-        "/apis/storage.k8s.io/v1/storageclasses",
-    ),
-    ("/spec/volumeName", "/api/v1/persistentvolumes"),
-    (
-        "/roleRef/name",
-        "/apis/rbac.authorization.k8s.io/v1/clusterroles",
-    ),
-];
 
-/// What a restore would do to the objects, each as `KIND/NAME`.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Preview {
-    /// They are missing.
-    pub created: Vec<String>,
-    /// They return to their state in the backup.
-    pub reverted: Vec<String>,
-    /// They are newer than the backup.
-    pub deleted: Vec<String>,
-    /// They differ from the backup or are newer, and stay as they are.
-    pub kept: Vec<String>,
-    /// The claims that are created without data.
-    pub empty_claims: Vec<String>,
-    /// The cluster-scoped objects that the restored ones name, and that do not exist.
-    pub unresolved: BTreeSet<String>,
-    pub(crate) expected: BTreeMap<String, usize>,
+fn excerpt(error: &Error) -> String {
+    error.to_string().chars().take(500).collect()
 }
 
-impl Preview {
-    pub(crate) fn has_changes(&self) -> bool {
-        [&self.created, &self.reverted, &self.deleted]
-            .iter()
-            .any(|list| !list.is_empty())
-    }
-}
-
-fn rejected(object: &Value) -> impl FnOnce(Error) -> Diagnostic {
+pub(super) fn rejected(object: &Value) -> impl FnOnce(Error) -> Diagnostic {
     move |error| {
-        let error: String = error.to_string().chars().take(500).collect();
+        let error = excerpt(&error);
         diagnostic!(E_OBJECTS_REFUSED::rejected, object = object.title(), error)
     }
 }
 
+/// Returns `KIND (API_VERSION)`.
+pub(super) fn versioned_kind(object: &Value) -> String {
+    format!("{} ({})", object.text("/kind"), object.text("/apiVersion"))
+}
+
+/// Fails if there are any.
+fn refuse_kinds<'a>(objects: impl Iterator<Item = &'a Value>) -> Result<(), Diagnostic> {
+    let kinds = BTreeSet::from_iter(objects.map(versioned_kind));
+    if kinds.is_empty() {
+        return Ok(());
+    }
+    let kinds = Vec::from_iter(kinds).join(", ");
+    Err(diagnostic!(E_OBJECTS_REFUSED::missing_kind, kinds))
+}
+
 /// An export, and the objects that exist.
 pub struct Restore<'a> {
-    storage: &'a Storage,
-    export: &'a Export,
-    reverts: bool,
+    pub(super) storage: &'a Storage,
+    pub(super) export: &'a Export,
+    pub(super) reverts: bool,
     resources: Resources,
-    live: Live,
+    pub(super) live: Live,
 }
 
 impl<'a> Restore<'a> {
-    /// Fails if a kind is not served, or if something to restore is still being deleted.
+    /// Fails if something to restore is still being deleted, or if the owner of a claim is of a
+    /// kind that is not served: no pod would use the restored data.
     pub async fn new(
         storage: &'a Storage,
         export: &'a Export,
         reverts: bool,
     ) -> Result<Restore<'a>, Diagnostic> {
         let resources = Resources::discover(storage).await?;
-        let live = Live::read(storage, &resources, export.namespace.name(), false).await?;
+        let purpose = Purpose::Restore(&export.objects);
+        let live = Live::read(storage, &resources, export.namespace.name(), purpose).await?;
         let existing = export.objects.iter().filter_map(|saved| live.find(saved));
         if let Some(object) = [&live.namespace]
             .into_iter()
@@ -104,103 +76,63 @@ impl<'a> Restore<'a> {
                 object = object.title()
             ));
         }
-        let mut kinds = Vec::new();
-        for (action, object) in plan(export, &live, reverts) {
-            if action != Action::Keep && resources.collection(object).is_none() {
-                kinds.push(format!(
-                    "{} ({})",
-                    object.text("/kind"),
-                    object.text("/apiVersion")
+        // A revert that leaves an object as it is would not match the data.
+        for (kind, error) in live.unreadable.iter().filter(|_| reverts) {
+            if export.objects.iter().any(|saved| is_of_kind(saved, kind)) {
+                return Err(diagnostic!(
+                    E_OBJECTS_EXPORT::unreadable,
+                    path = kind,
+                    error
                 ));
             }
         }
-        if !kinds.is_empty() {
-            kinds.dedup();
-            return Err(diagnostic!(
-                E_OBJECTS_REFUSED::missing_kind,
-                kinds = kinds.join(", ")
-            ));
-        }
-        Ok(Restore {
+        let restore = Restore {
             storage,
             export,
             reverts,
             resources,
             live,
-        })
+        };
+        let unserved = restore.unserved().into_iter();
+        refuse_kinds(unserved.filter(|object| restore.owns_claim(object)))?;
+        Ok(restore)
     }
 
-    /// Changes nothing. If the namespace exists, the API server validates each change.
-    /// `restored_claims` are the names of the claims that get their data back.
-    pub async fn preview(&self, restored_claims: &[&str]) -> Result<Preview, Diagnostic> {
-        let mut preview = Preview::default();
-        preview
-            .created
-            .extend((!self.live.exists()).then(|| self.export.namespace.title()));
-        for (action, object) in plan(self.export, &self.live, self.reverts) {
-            let list = match action {
-                Action::Create => &mut preview.created,
-                Action::Revert => &mut preview.reverted,
-                Action::Delete => &mut preview.deleted,
-                Action::Keep => &mut preview.kept,
-            };
-            list.push(object.title());
-            let kind = object.built_in_kind();
-            let has_data = kind == CLAIM && restored_claims.contains(&object.name());
-            if has_data || matches!(action, Action::Keep | Action::Delete) {
-                continue;
-            }
-            preview
-                .empty_claims
-                .extend((kind == CLAIM).then(|| object.name().into()));
-            preview.unresolved.extend(self.unresolved(object).await?);
-            // A pod is admitted only once its ServiceAccount exists, and a renamed object may
-            // conflict with its successor until that is deleted.
-            let has_successor = preview
-                .deleted
-                .iter()
-                .any(|title| title.split('/').next() == Some(kind));
-            if self.live.exists() && kind != "Pod" && !has_successor {
-                self.change(action, object, true)
-                    .await
-                    .map_err(rejected(object))?;
-            }
-        }
-        for object in &self.export.objects {
-            let is_restarted = self.reverts || preview.created.contains(&object.title());
-            if is_restarted && matches!(object.built_in_kind(), "Deployment" | "StatefulSet") {
-                let replicas = object["spec"]["replicas"].as_u64().unwrap_or(1);
-                preview.expected.insert(object.title(), replicas as usize);
-            }
-        }
-        Ok(preview)
+    fn owns_claim(&self, object: &Value) -> bool {
+        let claims = self.export.objects.iter();
+        let claims = claims.filter(|saved| saved.built_in_kind() == CLAIM);
+        let mut owners = claims.flat_map(Object::owners);
+        owners.any(|reference| object.is_named_by(reference))
     }
 
-    async fn unresolved(&self, object: &Value) -> Result<Vec<String>, Diagnostic> {
-        let mut missing = Vec::new();
-        for (field, collection) in REFERENCES {
-            let name = object.text(field);
-            if name.is_empty()
-                || object.built_in_kind().is_empty()
-                || object["roleRef"]["kind"] == "Role"
-            {
-                continue;
-            }
-            let path = format!("{collection}/{name}");
-            if self
-                .storage
-                .get(&path)
-                .await
-                .map_err(unreadable(&path))?
-                .is_none()
-            {
-                missing.push(format!(
-                    "{}/{name}",
-                    collection.rsplit('/').next().unwrap_or_default()
-                ));
-            }
-        }
-        Ok(missing)
+    fn is_served(&self, object: &Value) -> bool {
+        self.resources.collection(object).is_some() && self.live.is_readable(object)
+    }
+
+    /// Returns the changes that are possible, in their order.
+    pub(super) fn changes(&self) -> Vec<(Action, &Value)> {
+        let mut changes = plan(self.export, &self.live, self.reverts);
+        changes.retain(|(action, object)| *action == Action::Keep || self.is_served(object));
+        changes
+    }
+
+    /// Returns the objects that cannot be restored, because the cluster does not serve their kind.
+    pub(super) fn unserved(&self) -> Vec<&Value> {
+        let mut changes = plan(self.export, &self.live, self.reverts);
+        changes.retain(|(action, object)| *action != Action::Keep && !self.is_served(object));
+        changes.into_iter().map(|(_, object)| object).collect()
+    }
+
+    fn check_served(&self, skipped_kinds: &BTreeSet<String>) -> Result<(), Diagnostic> {
+        let unserved = self.unserved().into_iter();
+        refuse_kinds(unserved.filter(|object| !skipped_kinds.contains(&versioned_kind(object))))
+    }
+
+    /// Returns whether the API server cannot reach an admission webhook of this namespace.
+    pub(super) fn is_own_webhook_down(&self, error: &Error) -> bool {
+        let text = error.to_string();
+        let host_suffix = format!(".{}.svc:", self.export.namespace.name());
+        text.contains("failed calling webhook") && text.contains(&host_suffix)
     }
 
     /// Creates the Namespace, or adds the labels and annotations that it lacks.
@@ -223,28 +155,35 @@ impl<'a> Restore<'a> {
         result.map(drop).map_err(rejected(saved))
     }
 
-    /// Makes every change that Kubernetes accepts, and returns the first error.
-    pub async fn apply(mut self) -> Result<(), Diagnostic> {
-        let mut result = Ok(());
-        for (action, object) in plan(self.export, &self.live, self.reverts) {
-            let changed = self.change(action, object, false).await;
+    /// Makes every change that Kubernetes accepts, and returns the first error. Only the objects of
+    /// `skipped_kinds` may be left out, since the preview has named those.
+    pub async fn apply(mut self, skipped_kinds: &BTreeSet<String>) -> Result<(), Diagnostic> {
+        let mut result = self.check_served(skipped_kinds);
+        for (action, object) in self.changes() {
+            let Err(error) = self.change(action, object, false).await else {
+                continue;
+            };
+            // The webhook's own workload comes later, and the next attempt repeats this change.
+            let is_restriction = object["kind"] == "NetworkPolicy";
+            let is_deferred = self.is_own_webhook_down(&error) && !is_restriction;
+            let is_server_error = error.status().is_none_or(|code| code >= 500);
+            result = result.and(Err(if is_deferred {
+                let error = excerpt(&error);
+                diagnostic!(E_OBJECTS_WEBHOOK, object = object.title(), error)
+            } else {
+                rejected(object)(error)
+            }));
             // Pods must not start without their restrictions, nor wait for one timeout per object.
-            let is_fatal = changed.as_ref().is_err_and(|error| {
-                error.status().is_none_or(|code| code >= 500) || object["kind"] == "NetworkPolicy"
-            });
-            result = result.and(changed.map_err(rejected(object)));
-            if is_fatal {
+            if (is_server_error && !is_deferred) || is_restriction {
                 return result;
             }
         }
         tokio::time::sleep(SETTLE_TIME).await;
-        self.live = Live::read(
-            self.storage,
-            &self.resources,
-            self.export.namespace.name(),
-            false,
-        )
-        .await?;
+        let application = self.export.namespace.name();
+        let purpose = Purpose::Restore(&self.export.objects);
+        self.live = Live::read(self.storage, &self.resources, application, purpose).await?;
+        // An owner that is not listed would be removed from its dependents.
+        self.check_served(skipped_kinds)?;
         for saved in &self.export.objects {
             result = result.and(self.hand_back(saved).await.map_err(rejected(saved)));
         }
@@ -282,7 +221,12 @@ impl<'a> Restore<'a> {
         format!("{}/{}", self.collection(object), object.name())
     }
 
-    async fn change(&self, action: Action, object: &Value, is_dry_run: bool) -> Result<(), Error> {
+    pub(super) async fn change(
+        &self,
+        action: Action,
+        object: &Value,
+        is_dry_run: bool,
+    ) -> Result<(), Error> {
         let (storage, path) = (self.storage, self.path(object));
         let query = if is_dry_run { "?dryRun=All" } else { "" };
         match (action, self.live.find(object)) {
@@ -348,11 +292,7 @@ impl<'a> Restore<'a> {
         }
         let (path, mut metadata) = (self.path(current), saved["metadata"].clone());
         let owners = saved.owners().iter().filter_map(|reference| {
-            let mut objects = self.live.objects.iter();
-            let owner = objects.find(|object| {
-                (object.group(), &object["kind"]) == (reference.group(), &reference["kind"])
-                    && reference["name"] == object.name()
-            });
+            let owner = self.live.all().find(|it| it.is_named_by(reference));
             let mut reference = reference.clone();
             reference["uid"] = owner?["metadata"]["uid"].clone();
             Some(reference)

@@ -3,7 +3,8 @@
 use serde_json::Value;
 
 use super::clean::{clean, content, is_excluded};
-use super::export::{Export, Live};
+use super::export::Export;
+use super::live::Live;
 use super::object::{CLAIM, Object};
 
 /// What a restore does with one object.
@@ -21,11 +22,18 @@ fn release(object: &Value) -> Option<&str> {
     (object["type"] == "helm.sh/release.v1").then(|| object.text("/metadata/labels/name"))
 }
 
+/// Returns the name of the Helm release if the object records an unfinished revision. Such a record
+/// is Helm's lock, and would block every later upgrade.
+pub fn pending_release(object: &Value) -> Option<&str> {
+    let status = object.text("/metadata/labels/status");
+    release(object).filter(|_| status.starts_with("pending-") || status == "uninstalling")
+}
+
 pub fn is_equal(saved: &Value, current: &Value) -> bool {
     content(saved) == content(&clean(current))
 }
 
-/// Deleting a claim, a CSI snapshot, a custom resource or the owner of a claim could delete data.
+/// Deleting a claim, a custom resource or the owner of a claim could delete data.
 pub fn may_delete(object: &Value, live: &Live) -> bool {
     let claims = live
         .objects
@@ -33,7 +41,6 @@ pub fn may_delete(object: &Value, live: &Live) -> bool {
         .filter(|other| other.built_in_kind() == CLAIM);
     let mut owners = claims.flat_map(Object::owners);
     !matches!(object.built_in_kind(), "" | CLAIM)
-        && !object.group().ends_with("snapshot.storage.k8s.io")
         && object.owners().is_empty()
         && !owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
 }
@@ -46,7 +53,9 @@ fn is_untouched_account(object: &Value) -> bool {
 /// Returns the changes in the order in which to make them. Deletions come first, since they free
 /// ports and quota.
 pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Action, &'a Value)> {
-    let keys = Vec::from_iter(export.objects.iter().map(Object::key));
+    let objects = export.objects.iter();
+    let objects = objects.filter(|saved| pending_release(saved).is_none());
+    let keys = Vec::from_iter(objects.clone().map(Object::key));
     let mut changes = Vec::new();
     for newer in live
         .exported()
@@ -62,7 +71,7 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Actio
             newer,
         ));
     }
-    for saved in &export.objects {
+    for saved in objects {
         let is_installed = |name| {
             live.objects
                 .iter()

@@ -40,7 +40,8 @@ impl Churn {
     pub fn is_due(&mut self, export: &Export, now: Duration) -> bool {
         let mut previous = std::mem::take(&mut self.objects);
         let (mut is_urgent, mut size) = (false, OVERHEAD_BYTES);
-        for object in export.objects.iter().chain([&export.namespace]) {
+        let omitted = serde_json::json!(export.omitted);
+        for object in export.objects.iter().chain([&export.namespace, &omitted]) {
             let (key, json) = (hash(&object.key()), object.to_string());
             let hash = hash(&json);
             size += json.len();

@@ -31,13 +31,17 @@ pub fn is_excluded(object: &Value) -> bool {
     object["metadata"]["labels"]["hepto-node/backup"] == "false" && object.built_in_kind() != CLAIM
 }
 
+pub fn is_finished_job(object: &Value) -> bool {
+    let is_final = |condition: &Value| {
+        matches!(condition.text("/type"), "Complete" | "Failed") && condition["status"] == "True"
+    };
+    object.built_in_kind() == "Job" && object.items("/status/conditions").iter().any(is_final)
+}
+
 /// Returns whether only a backup can bring the object back. `all` are the objects of its namespace.
 pub fn is_exported(object: &Value, all: &[Value]) -> bool {
     let (name, kind) = (object.name(), object.built_in_kind());
     let is_api_server = (object.text("/metadata/namespace"), name) == ("default", "kubernetes");
-    let has_finished = |condition: &Value| {
-        matches!(condition.text("/type"), "Complete" | "Failed") && condition["status"] == "True"
-    };
     match kind {
         _ if is_excluded(object) => false,
         // A claim stays in use, and is backed up, until its pods are gone.
@@ -53,7 +57,7 @@ pub fn is_exported(object: &Value, all: &[Value]) -> bool {
                 && other.name() == name
                 && !other["spec"]["selector"].is_null()
         }),
-        "Job" => !object.items("/status/conditions").iter().any(has_finished),
+        "Job" => !is_finished_job(object),
         "Pod" => !matches!(object.text("/status/phase"), "Succeeded" | "Failed"),
         _ => true,
     }

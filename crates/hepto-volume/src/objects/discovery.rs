@@ -42,7 +42,11 @@ impl Resource {
 }
 
 #[derive(Default)]
-pub struct Resources(Vec<Resource>);
+pub struct Resources {
+    all: Vec<Resource>,
+    /// The groups whose extension API server does not respond, so that their kinds are unknown.
+    pub unavailable_groups: Vec<String>,
+}
 
 pub fn unreadable(path: &str) -> impl FnOnce(hepto_kube::Error) -> Diagnostic {
     move |error| diagnostic!(E_OBJECTS_EXPORT::unreadable, path, error)
@@ -63,7 +67,15 @@ impl Resources {
     /// A group lists its versions in the order of preference.
     fn add_group(&mut self, document: &Value) {
         let group = document.name();
-        for version in document.items("/versions") {
+        let versions = document.items("/versions");
+        let is_stale = versions.iter().any(|it| it["freshness"] == "Stale");
+        if is_stale && versions.iter().all(|it| it.items("/resources").is_empty()) {
+            // The metrics APIs store nothing, and are often unavailable.
+            let may_store = !group.ends_with("metrics.k8s.io");
+            self.unavailable_groups
+                .extend(may_store.then(|| group.into()));
+        }
+        for version in versions {
             let api_version = format!("{group}/{}", version.text("/version"));
             for resource in version.items("/resources") {
                 let kind = resource.text("/responseKind/kind");
@@ -74,12 +86,12 @@ impl Resources {
                     && !TRANSIENT.contains(&(group, kind))
                 {
                     let is_known = |other: &Resource| other.group == group && other.kind == kind;
-                    self.0.push(Resource {
+                    self.all.push(Resource {
                         api_version: api_version.trim_start_matches('/').into(),
                         kind: kind.into(),
                         group: group.into(),
                         plural: resource.text("/resource").into(),
-                        is_preferred: !self.0.iter().any(is_known),
+                        is_preferred: !self.all.iter().any(is_known),
                     });
                 }
             }
@@ -88,12 +100,12 @@ impl Resources {
 
     /// Returns each kind once.
     pub fn preferred(&self) -> impl Iterator<Item = &Resource> {
-        self.0.iter().filter(|resource| resource.is_preferred)
+        self.all.iter().filter(|resource| resource.is_preferred)
     }
 
     /// Returns the path of an object's collection, if the cluster serves its kind and version.
     pub fn collection(&self, object: &Value) -> Option<String> {
-        let resource = self.0.iter().find(|resource| {
+        let resource = self.all.iter().find(|resource| {
             object["apiVersion"] == resource.api_version && object["kind"] == resource.kind
         });
         Some(resource?.path(Some(object.text("/metadata/namespace"))))

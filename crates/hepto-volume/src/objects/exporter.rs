@@ -1,6 +1,6 @@
 //! Exports the objects of each application when they change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,9 @@ use tokio::time::sleep;
 
 use super::churn::{Churn, hash};
 use super::discovery::{Resources, unreadable};
-use super::export::{CHART_NAMESPACE, Live};
-use super::remote::{Remote, StoreExport, all_ids};
+use super::export::Export;
+use super::live::{CHART_NAMESPACE, Live, Purpose};
+use super::remote::{Remote, StoreExport, all_ids, nodes_with};
 use crate::clock;
 use crate::core::objects::{Holders, destinations};
 use crate::leader::Leader;
@@ -31,7 +32,7 @@ const REPORTED_FAILURES: u32 = 2;
 /// An export that is on some or all of its backup nodes.
 pub struct Outcome {
     pub stored: StoredExport,
-    /// Why a node does not have it.
+    /// Why a node does not have it, or why it is incomplete.
     pub error: Option<Diagnostic>,
 }
 
@@ -44,7 +45,7 @@ pub async fn export_now(
     let (resources, application) = (Resources::discover(storage).await?, remote.application);
     loop {
         let read_at = clock::now();
-        let live = Live::read(storage, &resources, application, false).await?;
+        let live = Live::read(storage, &resources, application, Purpose::Export).await?;
         if !live.exists() {
             let object = format!("Namespace/{application}");
             return Err(diagnostic!(E_OBJECTS_REFUSED::terminating, object));
@@ -90,13 +91,33 @@ async fn store(
     live: &Live,
     read_at: Timestamp,
 ) -> Option<Outcome> {
-    let json: Arc<[u8]> = serde_json::to_vec(&live.export())
-        .expect("JSON is serializable")
-        .into();
     let lists = remote.list(holders, None).await;
     let (local, cluster) = (Timestamp::now(), clock::now());
     // A time in the future is from a wrong clock.
     let current = all_ids(&lists).into_iter().rfind(|id| id.since <= cluster);
+    let mut export = Export::of(live);
+    let volumes: BTreeSet<_> = holders.values().flatten().copied().collect();
+    let mut previous = None;
+    if let Some(id) = current.filter(|_| !live.unreadable.is_empty()) {
+        let mut stored = StoredExport {
+            id,
+            nodes: nodes_with(&lists, id),
+            volumes: volumes.clone(),
+        };
+        match remote.read(&stored).await {
+            Ok(export) => previous = Some(export),
+            // A new export would lose the objects that only this one has.
+            Err(error) => {
+                stored.nodes.clear();
+                let error = Some(error);
+                return Some(Outcome { stored, error });
+            }
+        }
+    }
+    let mut failure = export.carry_over(live, previous);
+    let json = serde_json::to_vec(&export).expect("JSON is serializable");
+    let json: Arc<[u8]> = json.into();
+    drop(export);
     let changed_at = live
         .changed_at()
         .map(|time| Timestamp(cluster.0.saturating_sub(time.until(local))));
@@ -106,7 +127,8 @@ async fn store(
         changed_at,
         read_at,
     )?;
-    let (application, mut nodes, mut failure) = (remote.application, Vec::new(), None);
+    let application = remote.application;
+    let mut nodes = Vec::new();
     for (node, list) in lists {
         let request = StoreExport(id, holders[&node].clone());
         let result = match list {
@@ -127,7 +149,6 @@ async fn store(
             }
         }
     }
-    let volumes = holders.values().flatten().copied().collect();
     Some(Outcome {
         stored: StoredExport { id, nodes, volumes },
         error: failure,
@@ -221,7 +242,7 @@ async fn scan(storage: &Storage) -> Result<(Resources, BTreeMap<String, u64>), D
         sums.insert(namespace.name.clone(), hash(&namespace));
     }
     for resource in resources.preferred() {
-        // A broken webhook affects only the namespaces that have that kind. Reading them reports it.
+        // Reading a namespace reports a kind that cannot be listed.
         for object in storage
             .versions(&resource.path(None))
             .await
@@ -249,11 +270,11 @@ async fn update(
     if !is_verifying && !is_changed && !progress.churn.has_unsent_change() {
         return Ok(false);
     }
-    let live = Live::read(leader.storage, resources, application, true).await?;
+    let live = Live::read(leader.storage, resources, application, Purpose::Poll).await?;
     if !live.exists() || is_being_restored(leader, application) {
         return Ok(false);
     }
-    if !progress.churn.is_due(&live.export(), time.boot) && !is_verifying {
+    if !progress.churn.is_due(&Export::of(&live), time.boot) && !is_verifying {
         return Ok(false);
     }
     progress.churn.sent(time.boot);

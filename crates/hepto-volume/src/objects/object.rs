@@ -4,6 +4,21 @@ use serde_json::Value;
 
 pub const CLAIM: &str = "PersistentVolumeClaim";
 
+/// The API groups of Kubernetes that have namespaced kinds. Custom resources may end in `k8s.io` too.
+pub const BUILT_IN_GROUPS: [&str; 11] = [
+    "",
+    "apps",
+    "autoscaling",
+    "batch",
+    "certificates.k8s.io",
+    "discovery.k8s.io",
+    "networking.k8s.io",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "resource.k8s.io",
+    "scheduling.k8s.io",
+];
+
 pub trait Object {
     /// Returns the string at a JSON pointer, which is empty if it is missing.
     fn text(&self, pointer: &str) -> &str;
@@ -24,8 +39,7 @@ pub trait Object {
 
     /// Returns its kind if Kubernetes defines that. A custom resource may be called `Service` too.
     fn built_in_kind(&self) -> &str {
-        let group = self.group();
-        if !group.contains('.') || group.ends_with(".k8s.io") {
+        if BUILT_IN_GROUPS.contains(&self.group()) {
             self.text("/kind")
         } else {
             ""
@@ -49,6 +63,13 @@ pub trait Object {
 
     fn owners(&self) -> &[Value] {
         self.items("/metadata/ownerReferences")
+    }
+
+    /// Returns whether an owner reference names this object, whatever its UID.
+    fn is_named_by(&self, reference: &Value) -> bool {
+        self.group() == reference.group()
+            && reference["kind"] == self.text("/kind")
+            && reference["name"] == self.name()
     }
 
     fn is_terminating(&self) -> bool {

@@ -78,6 +78,13 @@ pub fn all_ids(lists: &Lists) -> BTreeSet<ExportId> {
         .collect()
 }
 
+pub fn nodes_with(lists: &Lists, id: ExportId) -> Vec<String> {
+    let holders = lists
+        .iter()
+        .filter(|(_, list)| list.as_ref().is_ok_and(|list| list.exports.contains(&id)));
+    holders.map(|(node, _)| node.clone()).collect()
+}
+
 /// A master's access to the exports of one application.
 #[derive(Clone, Copy)]
 pub struct Remote<'a> {

@@ -1,3 +1,5 @@
+mod restore;
+
 use std::time::Duration;
 
 use hepto_base::Timestamp;
@@ -6,9 +8,10 @@ use sha2::{Digest, Sha256};
 
 use super::changes::{outdated_replica_sets, plan};
 use super::churn::Churn;
-use super::export::{Export, Live};
+use super::export::Export;
 use super::exporter::next_id;
 use super::file::{Invalid, open, seal};
+use super::live::Live;
 use super::object::Object;
 use crate::keys::Keys;
 use crate::model::ExportId;
@@ -34,7 +37,12 @@ fn live(objects: &[(&str, Value)]) -> Live {
             .iter()
             .map(|(identity, fields)| object(identity, fields.clone()))
             .collect(),
+        ..Live::default()
     }
+}
+
+fn export_of(objects: &[(&str, Value)]) -> Export {
+    Export::of(&live(objects))
 }
 
 fn id(since: u64, digest: u64) -> ExportId {
@@ -50,7 +58,7 @@ fn keys(cluster_key: &str) -> Keys {
 fn export_has_what_no_controller_recreates_in_order_of_creation() {
     let finished =
         json!({ "status": { "conditions": [{ "type": "Complete", "status": "True" }] } });
-    let export = live(&[
+    let export = export_of(&[
         (
             "apps/v1 Deployment web",
             json!({ "status": { "replicas": 1 } }),
@@ -74,8 +82,7 @@ fn export_has_what_no_controller_recreates_in_order_of_creation() {
             "v1 Service web",
             json!({ "spec": { "clusterIP": "10.43.0.9", "selector": {} } }),
         ),
-    ])
-    .export();
+    ]);
     let titles = Vec::from_iter(export.objects.iter().map(Object::title)).join(" ");
     assert_eq!(
         titles,
@@ -92,18 +99,19 @@ fn export_has_what_no_controller_recreates_in_order_of_creation() {
 fn revert_deletes_newer_objects_except_those_that_hold_data() {
     let release =
         || json!({ "type": "helm.sh/release.v1", "metadata": { "labels": { "name": "web" } } });
-    let export = live(&[
+    let export = export_of(&[
         ("apps/v1 Deployment web", json!({ "spec": 1 })),
         ("v1 ConfigMap lost", json!({})),
         ("v1 ConfigMap same", json!({})),
         ("v1 Secret v1", release()),
-    ])
-    .export();
+    ]);
     let now = live(&[
         ("apps/v1 Deployment web", json!({ "spec": 2 })),
         ("apps/v1 StatefulSet set", json!({})),
         ("db.example.org/v1 Cluster db", json!({})),
         ("snapshot.storage.k8s.io/v1 VolumeSnapshot csi", json!({})),
+        ("objectstorage.k8s.io/v1 BucketClaim bucket", json!({})),
+        ("networking.k8s.io/v1 Ingress site", json!({})),
         (
             "v1 ConfigMap same",
             json!({ "metadata": { "resourceVersion": "9" } }),
@@ -118,11 +126,11 @@ fn revert_deletes_newer_objects_except_those_that_hold_data() {
     };
     assert_eq!(
         summary(false),
-        "Keep set, Keep db, Keep csi, Keep claim, Keep v2, Create lost, Keep web"
+        "Keep set, Keep db, Keep csi, Keep bucket, Keep site, Keep claim, Keep v2, Create lost, Keep web"
     );
     assert_eq!(
         summary(true),
-        "Keep set, Keep db, Keep csi, Keep claim, Delete v2, Create lost, Create v1, Revert web"
+        "Keep set, Keep db, Keep csi, Keep bucket, Delete site, Keep claim, Delete v2, Create lost, Create v1, Revert web"
     );
 }
 
@@ -153,10 +161,7 @@ fn only_replica_sets_that_run_another_template_are_outdated() {
 
 #[test]
 fn file_opens_only_unchanged_for_its_cluster_namespace_and_time() {
-    let (own, export) = (
-        keys("key"),
-        live(&[("v1 Secret login", json!({}))]).export(),
-    );
+    let (own, export) = (keys("key"), export_of(&[("v1 Secret login", json!({}))]));
     let file = seal(&own, "blog", id(1, 2), json!(export).to_string().as_bytes()).unwrap();
     assert_eq!(open(&own, "blog", id(1, 2), &file), Ok(export));
     assert_eq!(
@@ -223,11 +228,10 @@ fn status_updates_and_annotations_of_the_namespace_do_not_date_an_export() {
 fn lock_that_changes_for_a_month_stays_within_the_traffic_limit() {
     let export = |lock: u64, config: &str| {
         let config = json!({ "data": config.repeat(2000) });
-        live(&[
+        export_of(&[
             ("v1 ConfigMap lock", json!({ "data": lock })),
             ("v1 ConfigMap config", config),
         ])
-        .export()
     };
     let (mut churn, mut count, month) = (Churn::default(), 0, 30 * 24 * 3600);
     for time in (0..month).step_by(300) {

@@ -134,6 +134,7 @@ impl Api {
                     volume_name: Some(new.volume_name),
                     template: new.template,
                     has_operator: false,
+                    is_ephemeral: false,
                     // The model has no volume for it.
                     annotations: [("hepto-node/backup".into(), "false".into())].into(),
                 };

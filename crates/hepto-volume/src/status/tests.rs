@@ -196,6 +196,23 @@ fn uncovered_claim_is_reported_unless_it_is_pending_or_excluded() {
 }
 
 #[test]
+fn ephemeral_volume_is_neither_backed_up_nor_reported() {
+    let mut fixture = Fixture::new();
+    let scratch = Claim {
+        is_ephemeral: true,
+        annotations: [("hepto-node/backup".into(), "true".into())].into(),
+        ..bound_claim("web-0-scratch")
+    };
+    let local = fixture.objects.volumes["uid"].clone();
+    fixture.objects.claims.insert("scratch".into(), scratch);
+    fixture.objects.volumes.insert("scratch".into(), local);
+    assert_eq!(fixture.assert(Protected, &[]).volumes.len(), 1);
+    let view = View::new(fixture.objects.into());
+    let id = VolumeId::of_claim("scratch");
+    assert!(view.is_excluded(id) && !view.found.contains_key(&id));
+}
+
+#[test]
 fn newest_backup_is_the_last_capture_and_not_the_last_arrival() {
     let mut fixture = Fixture::new();
     fixture.newest("happy").captured = Some(Timestamp(990));

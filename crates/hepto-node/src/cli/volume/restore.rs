@@ -129,7 +129,6 @@ pub fn warnings(objects: &Preview, reverts: bool) -> Vec<String> {
     } else {
         "These objects differ from the backup and stay as they are (--objects reverts them)"
     };
-    let unresolved = Vec::from_iter(objects.unresolved.iter().cloned());
     super::confirm::lists(&[
         (kept, &objects.kept),
         (
@@ -137,8 +136,28 @@ pub fn warnings(objects: &Preview, reverts: bool) -> Vec<String> {
             &objects.empty_claims,
         ),
         (
-            "The application needs these cluster-wide objects, which do not exist",
-            &unresolved,
+            "These objects are NOT restored, because the cluster does not serve their kinds now. Install or repair their operator before you restore, or apply their manifests afterwards",
+            &objects.skipped,
+        ),
+        (
+            "These cluster-wide objects do not exist, so pods may not start or may lack permissions. To create them, apply the application's manifests or run `helm upgrade`",
+            &objects.unresolved,
+        ),
+        (
+            "These Jobs had finished and are not run again. If a pod waits for one, apply the application's manifests or run `helm upgrade`",
+            &objects.finished_jobs,
+        ),
+        (
+            "Helm was changing these releases during the backup. Their unfinished revision is dropped, but some objects may be from it; run `helm upgrade --install`",
+            &objects.pending_releases,
+        ),
+        (
+            "These kinds could not be listed during the backup, so their objects may be outdated or missing",
+            &objects.unreadable_kinds,
+        ),
+        (
+            "These released PersistentVolumes still have the data of the deleted claims, which may be NEWER than the backup. They stay as they are",
+            &objects.released_volumes,
         ),
     ])
 }

@@ -1,7 +1,7 @@
 //! The steps of a restore that create claims.
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::NewClaim;
+use hepto_kube::storage::{NewClaim, retained_volume};
 
 use super::Run;
 use crate::core::controller::context::Effect;
@@ -35,7 +35,13 @@ impl Run<'_, '_> {
             }
             _ => return None,
         };
-        let mut template = self.context.old.volumes[&id].template.clone();
+        let entry = &self.context.old.volumes[&id];
+        let was_retained = entry
+            .manifest
+            .as_deref()
+            .and_then(retained_volume)
+            .is_some();
+        let mut template = entry.template.clone();
         if namespace != original {
             template.labels.clear();
             template.annotations = [("hepto-node/backup".into(), "false".into())].into();
@@ -52,6 +58,7 @@ impl Run<'_, '_> {
             path: volume.path.with_file_name(directory),
             capacity: capacity.clone(),
             class: class.clone(),
+            is_retained: was_retained && namespace == original,
             volume_name,
             template,
         })

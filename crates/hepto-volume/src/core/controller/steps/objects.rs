@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_kube::storage::Pod;
 
 use super::Run;
@@ -14,18 +14,26 @@ use crate::model::{OperationKind, Step};
 const RETRY_TIME: Duration = Duration::from_secs(60);
 /// If a rollback fails, the application starts with objects that do not match its data.
 const ROLLBACK_RETRY_TIME: Duration = Duration::from_secs(600);
+/// The application's own webhook may have to pull its image first.
+const WEBHOOK_RETRY_TIME: Duration = Duration::from_secs(600);
 
 impl Run<'_, '_> {
-    /// Returns whether the driver has completed the step's task. Otherwise it requests that.
-    fn await_task(&mut self) -> Result<bool, Diagnostic> {
-        let timeout = if self.is_rollback() {
+    fn retry_time(&self, error: &Diagnostic) -> Duration {
+        if self.is_rollback() {
             ROLLBACK_RETRY_TIME
+        } else if error.code() == Code::E_OBJECTS_WEBHOOK && self.is_restoring_claims() {
+            // Not in a restore in place, which keeps the application stopped meanwhile.
+            WEBHOOK_RETRY_TIME
         } else {
             RETRY_TIME
-        };
+        }
+    }
+
+    /// Returns whether the driver has completed the step's task. Otherwise it requests that.
+    fn await_task(&mut self) -> Result<bool, Diagnostic> {
         match (&self.context.timers.objects, &self.operation.objects) {
             (Some(Ok(())), _) | (_, None) => Ok(true),
-            (Some(Err(error)), _) if self.elapsed() > timeout => {
+            (Some(Err(error)), _) if self.elapsed() > self.retry_time(error) => {
                 let snapshot = match &self.operation.kind {
                     OperationKind::Restore { points, .. }
                     | OperationKind::RestoreClaims { points, .. } => points.values().next(),

@@ -26,6 +26,7 @@ fn revert(is_rollback: bool) -> Operation {
             reverts: true,
             safety: Some(export("2-2")),
             expected: BTreeMap::new(),
+            skipped_kinds: BTreeSet::new(),
         }),
         ..Operation::new(TaskId(1), kind, [id].into())
     }
@@ -87,9 +88,8 @@ fn rejected_rollback_retries_for_longer_and_then_reports_the_mismatch() {
     assert!(error.contains("only partly reverted"), "{error}");
 }
 
-#[test]
-fn recreated_claims_get_their_objects_despite_a_cancellation() {
-    let operation = Operation {
+fn undelete() -> Operation {
+    Operation {
         kind: OperationKind::RestoreClaims {
             points: BTreeMap::new(),
             namespace: "blog".into(),
@@ -97,8 +97,27 @@ fn recreated_claims_get_their_objects_despite_a_cancellation() {
             in_place: BTreeMap::new(),
         },
         safety_points: BTreeMap::new(),
-        cancel: Cancel::Requested,
         ..revert(false)
+    }
+}
+
+#[test]
+fn only_a_deleted_application_waits_long_for_its_own_webhook() {
+    let error = diagnostic!(E_OBJECTS_WEBHOOK, object = "Widget/one", error = "refused");
+    let is_retried = |operation, seconds| {
+        let plan = plan(operation, &Pods::default(), seconds, Err(error.clone()));
+        plan.objects.is_some()
+    };
+    assert!(is_retried(undelete(), 599));
+    assert!(!is_retried(undelete(), 601));
+    assert!(!is_retried(revert(false), 61));
+}
+
+#[test]
+fn recreated_claims_get_their_objects_despite_a_cancellation() {
+    let operation = Operation {
+        cancel: Cancel::Requested,
+        ..undelete()
     };
     assert!(rejected_for(59, operation.clone()).objects.is_some());
     let error = final_error(rejected_for(61, operation));
