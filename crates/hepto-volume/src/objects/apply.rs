@@ -159,6 +159,7 @@ impl<'a> Restore<'a> {
     /// `skipped_kinds` may be left out, since the preview has named those.
     pub async fn apply(mut self, skipped_kinds: &BTreeSet<String>) -> Result<(), Diagnostic> {
         let mut result = self.check_served(skipped_kinds);
+        let mut has_deferred = false;
         for (action, object) in self.changes() {
             let Err(error) = self.change(action, object, false).await else {
                 continue;
@@ -166,6 +167,7 @@ impl<'a> Restore<'a> {
             // The webhook's own workload comes later, and the next attempt repeats this change.
             let is_restriction = object["kind"] == "NetworkPolicy";
             let is_deferred = self.is_own_webhook_down(&error) && !is_restriction;
+            has_deferred |= is_deferred;
             let is_server_error = error.status().is_none_or(|code| code >= 500);
             result = result.and(Err(if is_deferred {
                 let error = excerpt(&error);
@@ -177,6 +179,10 @@ impl<'a> Restore<'a> {
             if (is_server_error && !is_deferred) || is_restriction {
                 return result;
             }
+        }
+        // A deferred object may be an owner, so ownership waits for the next attempt.
+        if has_deferred {
+            return result;
         }
         tokio::time::sleep(SETTLE_TIME).await;
         let application = self.export.namespace.name();

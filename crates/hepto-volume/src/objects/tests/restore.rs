@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Code, Diagnostic};
-use hepto_kube::storage::Storage;
+use hepto_kube::storage::{FIELD_MANAGER, Storage};
 use hepto_kube::testing::fixture::{TestNode, reject};
 use hepto_kube::testing::mock::{Cluster, Fault, status};
 
@@ -42,6 +42,11 @@ fn stale_group(name: &str) -> Value {
 
 fn titles(export: &Export) -> String {
     Vec::from_iter(export.objects.iter().map(Object::title)).join(" ")
+}
+
+fn owned_by_widget() -> Value {
+    let owner = json!({ "apiVersion": "example.org/v1", "kind": "Widget", "name": "one" });
+    json!({ "metadata": { "ownerReferences": [owner] } })
 }
 
 fn revision(state: &str) -> Value {
@@ -130,6 +135,7 @@ impl Fixture {
 #[tokio::test(start_paused = true)]
 async fn object_that_needs_the_applications_own_webhook_follows_the_workloads() {
     let fixture = Fixture::new();
+    fixture.put("secrets/login", owned_by_widget());
     let export = fixture.export().await;
     fixture.uninstall();
     fixture.stop_webhook_in("other");
@@ -138,12 +144,18 @@ async fn object_that_needs_the_applications_own_webhook_follows_the_workloads() 
     assert!(!fixture.exists("secrets/login"));
 
     fixture.stop_webhook_in("blog");
+    // The mock records no field managers, and only an object of ours gets its owners back.
+    let managers = json!([{ "manager": FIELD_MANAGER }]);
+    let secret = json!({ "apiVersion": "v1", "metadata": { "managedFields": managers } });
+    fixture.put("secrets/login", secret);
     let error = fixture.restore(&export, false).await.unwrap_err();
     assert_eq!(error.code(), Code::E_OBJECTS_WEBHOOK);
     assert!(fixture.exists("deployments/web"));
     fixture.cluster.clear(CREATE_WIDGET);
     fixture.restore(&export, false).await.unwrap();
-    assert!(fixture.exists("widgets/one"));
+    let widget = fixture.cluster.get("widgets/one");
+    let secret = fixture.cluster.get("secrets/login");
+    assert_eq!(secret.owners()[0]["uid"], widget.text("/metadata/uid"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -166,9 +178,7 @@ async fn object_of_a_removed_kind_is_skipped_only_if_the_preview_names_it() {
 #[tokio::test(start_paused = true)]
 async fn removed_kind_that_owns_a_claim_is_refused() {
     let fixture = Fixture::new();
-    let owner = json!({ "apiVersion": "example.org/v1", "kind": "Widget", "name": "one" });
-    let claim = json!({ "metadata": { "ownerReferences": [owner] } });
-    fixture.put("persistentvolumeclaims/data", claim);
+    fixture.put("persistentvolumeclaims/data", owned_by_widget());
     let export = fixture.export().await;
     fixture.uninstall();
     fixture.serve(group(CUSTOM_GROUP, &[]));
