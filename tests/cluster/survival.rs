@@ -99,7 +99,7 @@ const ROWS: [(&str, &str, Scenario); 17] = [
     ),
     (
         "missing-crd",
-        "a restore without a CRD is refused",
+        "a custom resource is restored, or named if its CRD is gone",
         Scenario::Each(refusals::missing_crd),
     ),
     (

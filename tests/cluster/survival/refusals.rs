@@ -1,4 +1,4 @@
-//! Restores that must be refused without any change, and succeed once the cause is removed.
+//! Restores that meet an obstacle. They are refused without any change, or name what they skip.
 
 use std::fs;
 
@@ -49,15 +49,17 @@ pub fn missing_crd(application: &Application<'_>) -> Result<String> {
     apply(&theme)?;
     let saved = application.save()?;
     application.delete_namespace()?;
-    application.kubectl("delete crd/themes.hepto.test")?;
-    let refusal = check_refused(application, &["E-OBJECTS-REFUSED", "Theme"]);
-    apply(&definition)?;
-    eventually(|| application.list("themes"))?;
     application.volume("restore", "--yes")?;
     application.check(&saved)?;
-    // This fails unless it was restored.
-    application.kubectl("delete theme/blue")?;
-    refusal
+    application.kubectl("get theme/blue")?;
+
+    let saved = application.save()?;
+    application.delete_namespace()?;
+    application.kubectl("delete crd/themes.hepto.test")?;
+    let outcome = application.try_volume("restore", "--yes")?;
+    let message = outcome.require(0, &["NOT restored", "Theme/blue"])?;
+    application.check(&saved)?;
+    Ok(message)
 }
 
 pub fn damaged_export(application: &Application<'_>) -> Result<String> {
