@@ -12,6 +12,7 @@
 #                                   HEPTO_APP_IMAGES is a directory with wordpress.tar and mariadb.tar for examples/wordpress.yaml,
 #                                   and gitea.tar and postgresql.tar for the upstream chart;
 #                                   HEPTO_RELEASED is the hepto-node of d45c194, which backs up only volumes;
+#                                   HEPTO_FLUX is a directory with the binary kustomize-controller and the YAML of its CRD;
 #                                   HEPTO_INCIDENTS and HEPTO_SURVIVAL_ROWS select scenarios (see replication/incidents.rs and
 #                                   survival.rs in tests/cluster)
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh apps
@@ -115,7 +116,7 @@ fi
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
-    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED
+    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX
     if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
         mkdir -p "$built/app-images"
         tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"

@@ -2,8 +2,10 @@
 //! Helm chart, and the tutorial's WordPress. No registry is reachable.
 
 mod application;
+mod controllers;
 mod idle;
 mod nodes;
+mod omissions;
 mod refusals;
 mod rehearsal;
 mod restore;
@@ -30,12 +32,14 @@ pub const TIMEOUT: Duration = Duration::from_secs(3 * 3600);
 enum Scenario {
     /// Runs once for each application.
     Each(fn(&Application<'_>) -> Result<String>),
+    /// Runs for the Helm release alone.
+    Gitea(fn(&Application<'_>) -> Result<String>),
     /// Runs once, for all applications.
     All(fn(&mut Cluster, &[Kind]) -> Result<String>),
 }
 
 /// The name, the expected result and the scenario of each row.
-const ROWS: [(&str, &str, Scenario); 17] = [
+const ROWS: [(&str, &str, Scenario); 21] = [
     (
         "install",
         "the application is installed and backed up",
@@ -81,6 +85,26 @@ const ROWS: [(&str, &str, Scenario); 17] = [
         "uninstall",
         "one command restores an uninstalled application",
         Scenario::Each(restore::uninstalled),
+    ),
+    (
+        "reinstall",
+        "one command puts the earlier data and password into a new installation",
+        Scenario::Gitea(controllers::reinstalled),
+    ),
+    (
+        "flux",
+        "Gitea from Git gets its data back while Flux runs, and a rollback stays",
+        Scenario::All(controllers::from_git),
+    ),
+    (
+        "pending-upgrade",
+        "a backup from during helm upgrade does not block Helm",
+        Scenario::Gitea(omissions::pending_upgrade),
+    ),
+    (
+        "omissions",
+        "a restore gets past its own webhook, and names what it leaves out",
+        Scenario::Gitea(omissions::named),
     ),
     (
         "rehearsal",
@@ -146,6 +170,11 @@ pub fn check(report: &mut Report) {
             {
                 report.skip(what, &format!("{} is not set", nodes::RELEASED_ENV));
             }
+            Some((_, what, _))
+                if name == "flux" && std::env::var_os(controllers::FLUX_ENV).is_none() =>
+            {
+                report.skip(what, &format!("{} is not set", controllers::FLUX_ENV));
+            }
             Some((_, what, scenario)) => run_row(&mut cluster, kinds, what, *scenario, report),
             None => record(report, &row, || {
                 bail!("{ROWS_ENV}: expected one of {names}, optionally with :gitea or :wordpress")
@@ -162,6 +191,9 @@ fn run_row(
     scenario: Scenario,
     report: &mut Report,
 ) {
+    if matches!(scenario, Scenario::Gitea(_)) {
+        kinds = vec![GITEA];
+    }
     for kind in kinds.extract_if(.., |kind| kind.archives().is_empty()) {
         report.skip(
             &format!("{}: {what}", kind.name),
@@ -169,7 +201,7 @@ fn run_row(
         );
     }
     match scenario {
-        Scenario::Each(run) => {
+        Scenario::Each(run) | Scenario::Gitea(run) => {
             for kind in kinds {
                 record(report, &format!("{}: {what}", kind.name), || {
                     run(&Application::installed(cluster, kind)?)

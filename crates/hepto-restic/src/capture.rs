@@ -12,6 +12,7 @@ mod audit;
 mod chunker;
 mod codec;
 mod entry;
+mod excluded;
 mod file_cache;
 mod index;
 mod index_cache;
@@ -46,7 +47,7 @@ pub use round::{Round, capture_shared};
 pub use seed::{Slice, seed};
 pub use spool::read_spool;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use entry::Time;
 use manifest::Manifest;
 use progress::Progress;
@@ -208,8 +209,20 @@ impl<'a> Group<'a> {
             backlog: Backlog::default(),
         };
         self.scan(&detection, &mut visitor)?;
+        self.check_growth()?;
         self.progress.set_remaining(visitor.backlog.allocated_bytes);
         Ok(visitor.backlog)
+    }
+
+    fn check_growth(&self) -> Result<()> {
+        for (index, volume) in self.volumes.iter().enumerate() {
+            let data_bytes = volume.data_bytes();
+            let limit = self.request.volumes[index].max_data_bytes;
+            if limit.is_some_and(|limit| data_bytes > limit) {
+                return Err(Error::Grown { index, data_bytes });
+            }
+        }
+        Ok(())
     }
 
     fn store_files(&mut self, only_settled: bool) -> Result<()> {

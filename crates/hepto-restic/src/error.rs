@@ -65,6 +65,14 @@ pub enum Error {
     /// Stops the walk of [`seed`](crate::seed), which does not return it.
     #[error("the slice of the first backup has ended")]
     SliceEnded,
+    /// A volume exceeds its [`Source::max_data_bytes`](crate::Source::max_data_bytes).
+    #[error("a volume has grown to {data_bytes} bytes")]
+    Grown {
+        /// Its position in the request.
+        index: usize,
+        /// Its size without holes.
+        data_bytes: u64,
+    },
     /// Some process of a cgroup did not stop or exit in time, usually because it waits for a disk.
     #[error("cannot {action} the cgroup {} within {timeout:?}", path.display())]
     CgroupTimeout {

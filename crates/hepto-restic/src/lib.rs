@@ -4,6 +4,7 @@ mod capture;
 mod cipher;
 mod depth;
 mod error;
+mod exclusions;
 pub mod format;
 mod freezer;
 mod id;
@@ -23,6 +24,7 @@ pub use capture::{
 };
 pub use depth::{MAX_DEPTH, with_depth_resources};
 pub use error::{Error, Result};
+pub use exclusions::Exclusions;
 pub use freezer::{Cgroup, freeze_all, mapped_inodes, thaw_all};
 pub use id::{FileType, Id};
 pub use password::Password;

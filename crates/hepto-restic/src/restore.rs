@@ -11,6 +11,7 @@ mod content;
 mod download;
 mod entry;
 mod error;
+mod excluded;
 mod extent;
 mod mounts;
 mod pax;
@@ -39,6 +40,7 @@ pub use self::content::{RestoreProgress, RestoreReport};
 use self::entry::Entry;
 pub use self::error::{Lock, RestoreError};
 use self::error::{Result, failed, needed_by};
+use self::excluded::Excluded;
 use self::plan::{Plan, Planner, Purpose};
 use self::prefetched::Prefetched;
 pub use self::prefetched::read_prefetched;
@@ -48,6 +50,7 @@ use self::space::Disk;
 use self::walk::Walk;
 use crate::cipher::Cipher;
 use crate::error::Error;
+use crate::exclusions::Exclusions;
 use crate::format::{MAX_TREE_DEPTH, Node, Reader};
 use crate::id::Id;
 use crate::password::Password;
@@ -75,6 +78,8 @@ pub struct RestoreRequest<'a> {
     pub baseline: Option<&'a Path>,
     /// The restore fails rather than leave fewer free bytes than this. With zero, only a full disk stops it.
     pub reserve: u64,
+    /// If it is set, the existing entries that it or the snapshot excludes stay as they are.
+    pub exclusions: Option<&'a Exclusions>,
 }
 
 /// Makes the target equal to the snapshot, deleting what the snapshot lacks, and syncs it to disk.
@@ -161,7 +166,7 @@ fn run(
 
     let root = existing.map_or_else(|| create_target(target, &chain), Ok)?;
     let purpose = baseline.map_or(Purpose::Restore(prefetched), |_| Purpose::CatchUp(scope));
-    let plan = plan(request, &mut reader, &chain, purpose)?;
+    let plan = plan(request, &cipher, &mut reader, &chain, purpose)?;
     let disk = Disk {
         directory: root.as_fd(),
         path: target,
@@ -238,7 +243,13 @@ pub fn check_restore(request: &RestoreRequest<'_>) -> Result<bool, RestoreError>
     let cipher = Cipher::new(&unlock(request.storage, request.password)?);
     let (mut reader, chain) = open_snapshot(request, &cipher)?;
     let mut probe = Probe::new(&reader)?;
-    let plan = plan(request, &mut reader, &chain, Purpose::Check(&mut probe))?;
+    let plan = plan(
+        request,
+        &cipher,
+        &mut reader,
+        &chain,
+        Purpose::Check(&mut probe),
+    )?;
     probe.verify(&reader)?;
     Ok(!plan.may_change)
 }
@@ -288,6 +299,7 @@ fn totals(reader: &mut Reader<'_>, chain: &[Node], path: &Path) -> Result<Restor
 
 fn plan(
     request: &RestoreRequest<'_>,
+    cipher: &Cipher,
     reader: &mut Reader<'_>,
     chain: &[Node],
     purpose: Purpose<'_>,
@@ -305,7 +317,8 @@ fn plan(
     };
     let root = (existing == target).then_some(disk.directory);
     let mount_points = root.map_or(Ok(HashSet::new()), |root| mounts::below(root, target))?;
-    let plan = Planner::new(reader, purpose, mount_points).run(
+    let excluded = Excluded::new(request, cipher)?;
+    let plan = Planner::new(reader, purpose, mount_points, excluded).run(
         root,
         target,
         chain,

@@ -4,9 +4,11 @@
 //! so it continues if the command is interrupted.
 
 mod application;
+mod claim_history;
 mod command;
 mod fast_target;
 mod restore_check;
+mod selection;
 pub(crate) mod takeover;
 
 use std::collections::BTreeSet;
@@ -18,10 +20,12 @@ use hepto_kube::storage::Storage;
 use hepto_rpc::Members;
 use zeroize::Zeroizing;
 
-pub use self::application::{ApplicationBackup, ObjectMode};
+pub use self::claim_history::History;
 pub use self::command::{Command, OtherVolume, Plan};
 pub(crate) use self::command::{cancel_in, plan, submit_to};
+pub use self::selection::{ApplicationBackup, BackupRequest, ObjectMode};
 pub use self::takeover::Takeover;
+use crate::client;
 use crate::core::checks::Pods;
 use crate::core::peers::Peers;
 use crate::core::placement::World;
@@ -29,26 +33,16 @@ use crate::core::readiness::{Shortfall, shortfalls};
 use crate::core::recovery;
 use crate::core::view::{View, parse_record};
 use crate::keys::Keys;
-use crate::model::{Assignment, Operation, Progress, Record, Snapshot, Step, TaskId};
-use crate::requests::{HistoryRequest, SyncRequest};
+use crate::model::{Operation, Progress, Record, Step, TaskId};
+use crate::requests::SyncRequest;
 use crate::status::{self, Status};
 use crate::system::{now, random};
-use crate::{client, history};
 
 /// A command's access to the cluster.
 pub struct Admin {
     pub(crate) storage: Storage,
     pub(crate) members: Members,
     keys: Result<Keys, Diagnostic>,
-}
-
-/// The snapshots of one volume.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct History {
-    /// Each with its backup node, newest first.
-    pub snapshots: Vec<(String, Snapshot)>,
-    /// The backup nodes whose snapshots are missing from the list.
-    pub unreachable: Vec<String>,
 }
 
 /// Identifies an operation to follow.
@@ -117,44 +111,6 @@ impl Admin {
         Ok(status::cluster(view, peers, now).with_applications(applications.map_err(api_error)?))
     }
 
-    /// Returns the snapshots of a volume on all nodes, including former backup nodes.
-    pub async fn history(&self, volume: &str) -> Result<History, Diagnostic> {
-        let view = self.view().await?;
-        let Some(assignment) = command::find_volume(&view, volume)? else {
-            return Ok(History::default());
-        };
-        Ok(self.history_of(&view, assignment, &|_| true).await)
-    }
-
-    async fn history_of(
-        &self,
-        view: &View,
-        assignment: &Assignment,
-        is_online: &dyn Fn(&str) -> bool,
-    ) -> History {
-        let (nodes, request) = (all_nodes(view), &HistoryRequest(assignment.id()));
-        let call = |node| async move {
-            is_online(node)
-                .then(|| client::call(&self.members, node, request))?
-                .await
-                .ok()
-        };
-        let responses = join_all(nodes.iter().copied().map(call)).await;
-        let (mut lists, mut unreachable) = (Vec::new(), Vec::new());
-        for (node, response) in nodes.into_iter().zip(responses) {
-            if let Some(snapshots) = response {
-                lists.push((node.to_owned(), snapshots));
-            } else if assignment.is_backup_node(node) {
-                unreachable.push(node.into());
-            }
-        }
-        let snapshots = history::merge(lists, now().wall);
-        History {
-            snapshots,
-            unreachable,
-        }
-    }
-
     /// Checks a command, and returns what it would do. Changes nothing.
     pub async fn prepare(&self, command: Command) -> Result<Plan, Diagnostic> {
         let view = self.view().await?;
@@ -175,7 +131,7 @@ impl Admin {
             now: now(),
         };
         let mut plan = plan(world, &command, &pods)?;
-        plan.is_unchanged = restore_check::run(&self.members, world, &command, false).await?;
+        plan.is_unchanged = restore_check::run(self, world, &command, false).await?;
         Ok(plan)
     }
 
@@ -191,7 +147,7 @@ impl Admin {
                 .await,
             now(),
         );
-        restore_check::run(&self.members, World { view, peers, now }, restore, true)
+        restore_check::run(self, World { view, peers, now }, restore, true)
             .await
             .map(drop)
     }

@@ -25,6 +25,7 @@ use crate::leader::Leader;
 use crate::objects::apply::Restore;
 use crate::objects::exporter;
 use crate::objects::remote::Remote;
+use crate::objects::rules::Rules;
 use crate::requests::SyncResponse;
 use crate::status::{self, Recovery, Status};
 use crate::system::{now, random};
@@ -281,7 +282,7 @@ impl Driver<'_> {
             application,
         };
         let export = remote.read(&task.restore.export).await?;
-        let restore = Restore::new(self.storage, &export, task.restore.reverts).await?;
+        let restore = Restore::new(self.storage, &export, Rules::of(&task.restore)).await?;
         if task.is_namespace_only {
             restore.create_namespace().await
         } else {

@@ -32,6 +32,8 @@ pub enum Selector {
     At(Timestamp),
     /// The one with a snapshot whose ID starts with this.
     Id(String),
+    /// The last regular one of a claim that was deleted, and perhaps recreated.
+    BeforeDeletion,
 }
 
 /// The result of [`select`]. Both lists are in the order of the volumes.
@@ -135,6 +137,7 @@ pub fn select(
     let points = match selector {
         Selector::Newest => newest(&histories),
         Selector::At(time) => newest_captures(&histories, |snapshot| snapshot.time <= *time),
+        Selector::BeforeDeletion => newest_captures(&histories, |_| true),
         Selector::Id(id) => around(&histories, find_id(volume, &histories, id)?),
     };
     if points.iter().all(Option::is_none) {

@@ -21,7 +21,7 @@ mod volume;
 pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };
-pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, StoredExport};
+pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, Scope, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::lineage::ForkPoint;
 pub use self::record::{

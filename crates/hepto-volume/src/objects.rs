@@ -9,16 +9,26 @@ mod changes;
 mod churn;
 mod clean;
 mod cluster_scoped;
-mod discovery;
+pub(crate) mod discovery;
 mod export;
 pub(crate) mod exporter;
 pub(crate) mod file;
-mod live;
+mod labels;
+pub(crate) mod live;
+pub(crate) mod managers;
+pub(crate) mod members;
 pub(crate) mod object;
 mod preview;
+mod references;
 pub(crate) mod remote;
+pub(crate) mod rules;
+pub(crate) mod secrets;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
 pub use self::export::Export;
+pub use self::labels::{LabelSelector, SelectorError};
+pub use self::managers::Manager;
+pub use self::members::Filter;
 pub use self::preview::Preview;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
-use hepto_restic::Password;
+use hepto_restic::{Exclusions, Password};
 use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,9 @@ pub struct RestoreCheck {
     pub from: String,
     /// The snapshot's id.
     pub snapshot: String,
+    /// The earlier claim whose repository has it, with its password.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<(VolumeId, Password)>,
     /// Restores only this path, relative to the volume's root.
     #[serde(with = "crate::model::any_path")]
     pub path: Option<PathBuf>,
@@ -113,6 +116,12 @@ pub struct Delivery {
     /// For a node that has missed a takeover: its backups after this one have diverged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fork: Option<ForkPoint>,
+    /// Only for a node that restores from the repository of an earlier claim.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_password: Option<Password>,
+    /// `None` leaves them as they are. Older nodes would drop a field of the signed assignment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exclusions: Option<Exclusions>,
 }
 
 /// An instant on a node's own clock. Others only echo it.

@@ -12,6 +12,7 @@ mod controller;
 mod error;
 mod exports;
 mod first_backups;
+mod first_data;
 mod handlers;
 mod images;
 mod inheritance;

@@ -89,7 +89,7 @@ pub struct BackupStatus {
     pub node: String,
     /// Its newest regular snapshot.
     pub newest: Option<Snapshot>,
-    /// Of the first backup, while it runs.
+    /// Of the first backup, or of the upload of a large import.
     pub progress: Option<FirstBackup>,
     /// Its standby copy.
     #[serde(default)]

@@ -91,17 +91,22 @@ impl<'a> Application<'a> {
     }
 
     fn install(&self) -> Result<()> {
+        self.on_first_primary(|| self.script("deploy"))?;
+        // A scheduled backup would save the damage that a row causes.
+        self.annotate("backup-interval=1d")
+    }
+
+    /// Runs `deploy` while [`FIRST_PRIMARY`] has the images, and is the only schedulable node.
+    pub fn on_first_primary(&self, deploy: impl FnOnce() -> Result<String>) -> Result<String> {
         for archive in self.kind.archives() {
             let import = format!("{CTR} images import - <{archive:?} >/dev/null");
             terminal::run(self.cluster.node(FIRST_PRIMARY), &import)?;
         }
         let others = format!("--selector=kubernetes.io/hostname!={FIRST_PRIMARY}");
         self.kubectl(&format!("cordon {others}"))?;
-        let deployed = self.script("deploy");
+        let deployed = deploy();
         self.kubectl(&format!("uncordon {others}"))?;
-        deployed?;
-        // A scheduled backup would save the damage that a row causes.
-        self.annotate("backup-interval=1d")
+        deployed
     }
 
     /// Runs an action of the application's script.
@@ -245,14 +250,21 @@ impl<'a> Application<'a> {
         })
     }
 
-    /// Checks, without waiting, that the application is on one node and has the saved state.
-    pub fn check(&self, saved: &State) -> Result<()> {
-        let (items, objects) = (self.items()?, self.objects()?);
+    /// Checks, without waiting, that the application has the saved items.
+    pub fn check_items(&self, saved: &State) -> Result<()> {
+        let items = self.items()?;
         ensure!(
             items == saved.items,
             "it has {items:?}, not {:?}",
             saved.items
         );
+        Ok(())
+    }
+
+    /// Checks, without waiting, that the application is on one node and has the saved state.
+    pub fn check(&self, saved: &State) -> Result<()> {
+        self.check_items(saved)?;
+        let objects = self.objects()?;
         for (name, expected) in &saved.objects {
             let actual = objects
                 .get(name)

@@ -77,6 +77,9 @@ bad_upgrade() {
     release upgrade --set "image.fullOverride=$1,gitea.config.APP_NAME=Next"
 }
 
+# Its hook holds Helm's lock for most of a minute.
+slow_upgrade() { release upgrade --set upgradeSeconds=45 --wait; }
+
 uninstall() { helm uninstall gitea --wait --cascade foreground; }
 
 site_path() { echo /explore/repos; }

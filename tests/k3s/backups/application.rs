@@ -17,7 +17,7 @@ pub const BLOG: &str = "blog";
 /// The volume that its pod writes last in each transaction.
 pub const DATA: &str = "blog/data";
 pub const POD: &str = "/api/v1/namespaces/blog/pods/writer-0";
-const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/blog/statefulsets";
+pub const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/blog/statefulsets";
 
 impl Cluster {
     /// Creates the namespace [`BLOG`], its claims on venus and its pod, and waits for a write. The
@@ -29,19 +29,14 @@ impl Cluster {
     pub fn deploy_on(&self, node: &str, annotations: &Value, claims: &[&str]) {
         self.create_namespace(BLOG, annotations);
         for claim in claims {
+            // No failover starts from an empty first backup, and the pod's first write races with it.
+            let [volume, _] = local_path_volume(BLOG, claim, node);
+            let directory = self.node(node).volume_directory(&volume);
+            fs::create_dir_all(&directory).expect("create the directory");
+            fs::write(directory.join("installed"), claim).expect("write a file");
             self.create_volume_on(node, &format!("{BLOG}/{claim}"), &json!({}));
         }
-        let source =
-            |it: &&str| json!({ "name": it, "persistentVolumeClaim": { "claimName": it } });
-        let mount = |it: &&str| json!({ "name": it, "mountPath": format!("/{it}") });
-        let (sources, mounts): (Value, Value) = (
-            claims.iter().map(source).collect(),
-            claims.iter().map(mount).collect(),
-        );
-        let containers = json!([{ "name": "writer", "volumeMounts": mounts }]);
-        let set = json!({ "metadata": { "name": "writer" }, "spec": {
-            "replicas": 1, "template": { "spec": { "containers": containers, "volumes": sources } },
-        } });
+        let set = stateful_set("writer", claims);
         self.api("POST", STATEFUL_SETS, &set).expect("create");
         self.wait_for_write(node);
     }
@@ -142,6 +137,18 @@ impl Cluster {
         let stored = journal(&self.directory(DATA));
         assert_eq!(stored.check_contains(&acknowledged), Ok(()));
     }
+}
+
+/// Returns a StatefulSet whose one pod writes to these claims.
+pub fn stateful_set(name: &str, claims: &[&str]) -> Value {
+    let source = |it: &&str| json!({ "name": it, "persistentVolumeClaim": { "claimName": it } });
+    let mount = |it: &&str| json!({ "name": it, "mountPath": format!("/{it}") });
+    let sources: Value = claims.iter().map(source).collect();
+    let mounts: Value = claims.iter().map(mount).collect();
+    let containers = json!([{ "name": "writer", "volumeMounts": mounts }]);
+    json!({ "metadata": { "name": name }, "spec": {
+        "replicas": 1, "template": { "spec": { "containers": containers, "volumes": sources } },
+    } })
 }
 
 /// Returns the API path of the claim `NAMESPACE/CLAIM`.

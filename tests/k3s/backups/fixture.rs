@@ -102,6 +102,18 @@ impl Cluster {
         self.api("GET", path, &Value::Null)
     }
 
+    /// Deletes an object, and waits until it is gone.
+    pub fn delete(&self, path: &str) {
+        self.api("DELETE", path, &Value::Null).expect(path);
+        self.wait_until_gone(path);
+    }
+
+    pub fn wait_until_gone(&self, path: &str) {
+        until(OPERATION_TIMEOUT, path, || {
+            self.get(path).is_err_and(|error| error.contains("404"))
+        });
+    }
+
     /// Returns the controller's record of the namespace `blog`.
     pub fn record(&self) -> Result<Value, String> {
         let config_map =

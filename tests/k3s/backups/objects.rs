@@ -63,19 +63,6 @@ fn versions(cluster: &Cluster) -> String {
     .concat()
 }
 
-fn wait_until_gone(cluster: &Cluster, path: &str) {
-    until(OPERATION_TIMEOUT, path, || {
-        cluster.get(path).is_err_and(|error| error.contains("404"))
-    });
-}
-
-fn delete(cluster: &Cluster, path: &str) {
-    cluster
-        .api("DELETE", path, &Value::Null)
-        .expect("an API response");
-    wait_until_gone(cluster, path);
-}
-
 /// Makes the PersistentVolume of [`DATA`] outlive its claim, and returns its name.
 fn retain_volume(cluster: &Cluster) -> String {
     let name = text(&cluster.persistent_volume(DATA)["metadata"], "name").to_owned();
@@ -131,7 +118,7 @@ fn deleted_namespace_comes_back_unless_its_export_is_unusable() {
         cluster.api("DELETE", NAMESPACE, &Value::Null).unwrap();
         cluster.assert_refused("restore blog --yes", "E-OBJECTS-REFUSED");
         hold(json!([]));
-        wait_until_gone(&cluster, NAMESPACE);
+        cluster.wait_until_gone(NAMESPACE);
 
         let [on_mars, on_pluto] = ["mars", "pluto"].map(|node| exports(&cluster, node));
         for (path, file) in on_mars.iter().chain(&on_pluto) {
@@ -158,16 +145,19 @@ fn deleted_namespace_comes_back_unless_its_export_is_unusable() {
         set_version(&cluster, "2");
         cluster.run("backup blog");
         let earlier = format!("restore blog --snapshot {first} --yes");
-        cluster.assert_refused(&earlier, "E-OBJECTS-REFUSED");
+        cluster.run(&earlier.replace("--yes", "--objects --yes"));
+        assert_eq!(versions(&cluster), "1111");
+        set_version(&cluster, "2");
+        cluster.run("backup blog");
         let retained = retain_volume(&cluster);
-        delete(&cluster, NAMESPACE);
+        cluster.delete(NAMESPACE);
         let warnings = cluster.run("restore blog --to pluto --yes")["warnings"].to_string();
         assert!(warnings.contains(&retained), "{warnings}");
         let policy = |claim| cluster.persistent_volume(claim)["spec"][RECLAIM_POLICY].clone();
         assert_eq!(VOLUMES.map(policy), ["Delete", "Retain"]);
         assert_eq!(versions(&cluster), "2222");
         assert_eq!(selected_node(&cluster.persistent_volume(DATA)), "pluto");
-        delete(&cluster, NAMESPACE);
+        cluster.delete(NAMESPACE);
         cluster.run(&earlier);
         assert_eq!(versions(&cluster), "1111");
         cluster.stop();
@@ -183,7 +173,7 @@ fn upgrade_is_undone_and_redone_with_its_objects() {
         cluster
             .api("POST", SECRETS, &json!({ "metadata": { "name": "added" } }))
             .unwrap();
-        cluster.assert_refused("restore blog/data --objects --yes", "E-OBJECTS-REFUSED");
+        cluster.assert_refused("restore blog/data --to pluto --yes", "E-OBJECTS-REFUSED");
         cluster.run("restore blog --objects --yes");
         assert_eq!(versions(&cluster), "1111");
         assert!(cluster.get(&added).is_err());
@@ -202,7 +192,7 @@ fn upgrade_is_undone_and_redone_with_its_objects() {
 
         // As `helm uninstall` does, this leaves one of the claims.
         for path in [SET, POD, &claim_path(DATA)] {
-            delete(&cluster, path);
+            cluster.delete(path);
         }
         let report = cluster.run("restore blog --yes");
         assert_eq!(versions(&cluster), "1211");

@@ -1,4 +1,5 @@
-//! Random sequences of writes and `volume` commands on two claims, compared with a model.
+//! Random sequences of writes and `volume` commands on two claims, compared with a model. A
+//! [`Reconciler`] runs meanwhile.
 //!
 //! A round runs [`ROUND`] in a random order, with random writes before each command.
 //! `HEPTO_SEQUENCE_SEED` (0) selects the sequence, and `HEPTO_SEQUENCE_ROUNDS` (1) its length.
@@ -6,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hepto_tests::{files_under, isolated_for, until};
 use rand_chacha::ChaCha20Rng;
@@ -13,15 +15,17 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde_json::{Value, json};
 
 use super::OPERATION_TIMEOUT;
-use super::application::{DATA, POD, claim_path, selected_node};
+use super::application::{DATA, POD, STATEFUL_SETS, claim_path, selected_node};
 use super::fixture::{Cluster, NODES, text};
+use super::reconciler::Reconciler;
 
+const CLAIMS: [&str; 2] = ["media", "data"];
 const VOLUMES: [&str; 2] = ["blog/media", DATA];
 /// The directory of the modelled files. The pod writes its own files beside it.
 const ROOT: &str = "files";
 /// One name is a prefix of another, which a restore of a path must not match.
 const PATHS: [&str; 6] = ["a", "ab", "d/a", "d/b", "d/e/a", "de/a"];
-const ROUND: [Step; 12] = [
+const ROUND: [Step; 14] = [
     Step::Backup,
     Step::RestorePath,
     Step::RestorePath,
@@ -31,6 +35,8 @@ const ROUND: [Step; 12] = [
     Step::RestoreIntoClaim,
     Step::RestoreLostDirectory,
     Step::RestoreAndUndo,
+    Step::RestoreRecreatedClaim,
+    Step::RestoreWhileRecreating,
     Step::MistypedPath,
     Step::Move,
     Step::Failover,
@@ -46,6 +52,8 @@ enum Step {
     RestoreIntoClaim,
     RestoreLostDirectory,
     RestoreAndUndo,
+    RestoreRecreatedClaim,
+    RestoreWhileRecreating,
     MistypedPath,
     Move,
     Failover,
@@ -64,8 +72,9 @@ struct Model {
     snapshots: Vec<(String, Files)>,
 }
 
-struct Sequence {
-    cluster: Cluster,
+struct Sequence<'a> {
+    cluster: &'a Cluster,
+    reconciler: &'a Reconciler<'a>,
     random: ChaCha20Rng,
     primary: &'static str,
     /// In the order of [`VOLUMES`].
@@ -76,32 +85,24 @@ struct Sequence {
 fn random_commands_match_the_model() {
     let seed = env_number("HEPTO_SEQUENCE_SEED", 0);
     let rounds = env_number("HEPTO_SEQUENCE_ROUNDS", 1);
-    isolated_for(rounds * hepto_tests::minutes(16), || {
+    isolated_for(rounds * hepto_tests::minutes(20), || {
         println!("HEPTO_SEQUENCE_SEED={seed} HEPTO_SEQUENCE_ROUNDS={rounds}");
-        let mut sequence = Sequence::start(seed);
-        for _ in 0..rounds {
-            let mut remaining = ROUND.to_vec();
-            while !remaining.is_empty() {
-                let step = remaining.swap_remove(sequence.below(remaining.len()));
-                sequence.write();
-                sequence.apply(step);
-                sequence.assert_matches_model();
-            }
-        }
-        sequence.cluster.stop();
+        let cluster = Cluster::start();
+        // The model cannot predict the contents of a scheduled backup.
+        cluster.deploy(&json!({ "hepto-node/backup-interval": "7d" }), &CLAIMS);
+        Reconciler::run(&cluster, &CLAIMS, |reconciler| {
+            let mut sequence = Sequence::start(&cluster, reconciler, seed);
+            (0..rounds).for_each(|_| sequence.run_round());
+        });
+        cluster.stop();
     });
 }
 
-impl Sequence {
-    fn start(seed: u32) -> Sequence {
-        let cluster = Cluster::start();
-        // The model cannot predict the contents of a scheduled backup.
-        cluster.deploy(
-            &json!({ "hepto-node/backup-interval": "7d" }),
-            &["media", "data"],
-        );
+impl<'a> Sequence<'a> {
+    fn start(cluster: &'a Cluster, reconciler: &'a Reconciler, seed: u32) -> Sequence<'a> {
         let mut sequence = Sequence {
             cluster,
+            reconciler,
             random: ChaCha20Rng::seed_from_u64(seed.into()),
             primary: "venus",
             models: Default::default(),
@@ -110,6 +111,16 @@ impl Sequence {
         sequence.write();
         sequence.back_up();
         sequence
+    }
+
+    fn run_round(&mut self) {
+        let mut remaining = ROUND.to_vec();
+        while !remaining.is_empty() {
+            let step = remaining.swap_remove(self.below(remaining.len()));
+            self.write();
+            self.apply(step);
+            self.assert_matches_model();
+        }
     }
 
     fn below(&mut self, bound: usize) -> usize {
@@ -169,6 +180,8 @@ impl Sequence {
                 let id = self.newest_snapshot(name, "safety");
                 self.run(&format!("restore {name} --snapshot {id}"));
             }
+            Step::RestoreRecreatedClaim => self.restore_recreated_claim(index),
+            Step::RestoreWhileRecreating => self.restore_while_recreating(name),
             Step::MistypedPath => {
                 let uid = self.pod()["metadata"]["uid"].take();
                 let command = format!("restore {name} --path {ROOT}/typo --yes");
@@ -255,6 +268,59 @@ impl Sequence {
         self.cluster.wait_for_state(&copy, "deleted");
     }
 
+    fn uninstall(&self, name: &str) {
+        for path in [&format!("{STATEFUL_SETS}/writer"), POD, &claim_path(name)] {
+            self.cluster.delete(path);
+        }
+    }
+
+    fn restore_recreated_claim(&mut self, index: usize) {
+        let name = VOLUMES[index];
+        self.back_up();
+        let other = 1 - index;
+        let file = self
+            .cluster
+            .directory(VOLUMES[other])
+            .join(ROOT)
+            .join("later");
+        fs::write(file, "kept").expect("write a file");
+        self.models[other]
+            .current
+            .insert(Path::new(ROOT).join("later"), "kept".into());
+        let mut node = self.reconciler.suspend();
+        *node = self.primary;
+        self.uninstall(name);
+        drop(node);
+        self.cluster
+            .wait_for_problem(&format!("{name} was deleted and recreated"), true);
+        self.cluster
+            .assert_refused("restore blog --yes", "E-VOLUME-AMBIGUOUS");
+        self.cluster.wait_for_write(self.primary);
+        self.run(&format!("restore {name} --before-deletion"));
+        self.wait_for_backups();
+        self.back_up();
+    }
+
+    /// The claim comes back before, during or after the restore.
+    fn restore_while_recreating(&mut self, name: &str) {
+        self.back_up();
+        let delay = Duration::from_millis(self.below(3000) as u64);
+        let id = self.newest_snapshot(name, "regular");
+        let cluster = self.cluster;
+        let mut node = self.reconciler.suspend();
+        *node = self.primary;
+        self.uninstall(name);
+        println!("    the reconciler resumes after {delay:?}");
+        std::thread::scope(|scope| {
+            scope.spawn(|| cluster.run(&format!("restore {name} --snapshot {id} --yes")));
+            std::thread::sleep(delay);
+            drop(node);
+        });
+        self.cluster.wait_for_write(self.primary);
+        self.wait_for_backups();
+        self.back_up();
+    }
+
     /// Runs a command whose last argument is the new primary.
     fn relocate(&mut self, command: &str) {
         self.primary = self.choose(self.other_nodes());
@@ -278,7 +344,9 @@ impl Sequence {
                 "both nodes have a backup of this epoch",
                 || {
                     let mut history = self.history(name, "regular");
-                    history.retain(|entry| entry["epoch"] == epoch);
+                    history.retain(|entry| {
+                        entry["epoch"] == epoch && entry["earlier_claim"].is_null()
+                    });
                     let has_backup =
                         |node: &&str| history.iter().any(|entry| entry["node"] == *node);
                     self.other_nodes().iter().all(has_backup)

@@ -23,6 +23,7 @@ use std::process::ExitCode;
 use hepto_diagnostic::Exit;
 use hepto_volume::admin::{Command, Plan};
 use hepto_volume::model::OperationKind;
+use hepto_volume::objects::Preview;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -31,7 +32,7 @@ use crate::status::VolumesStatus;
 pub use args::VolumeCommand;
 use args::{
     BackupArgs, CancelArgs, CommonArgs, DiscardArgs, FailoverArgs, HistoryArgs, ListArgs, MoveArgs,
-    OperationArgs, RestoreArgs,
+    OperationArgs,
 };
 #[cfg(test)]
 pub use browse::FileEntry;
@@ -64,7 +65,7 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Files(args) => browse::files(&args),
         VolumeCommand::Export(args) => export(&args, None),
         VolumeCommand::Backup(args) => backup(&args),
-        VolumeCommand::Restore(args) => restore(args),
+        VolumeCommand::Restore(args) => restore::run(&args),
         VolumeCommand::Rehearse(args) => rehearse::run(&args),
         VolumeCommand::Move(args) => switchover(&args),
         VolumeCommand::Failover(args) => failover(&args),
@@ -117,10 +118,15 @@ fn history(args: &HistoryArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.common)?;
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
-    let snapshots = session.history(volume)?.snapshots.into_iter();
-    let entries: Vec<_> = snapshots
-        .map(|(node, snapshot)| HistoryEntry::new(node, snapshot))
-        .collect();
+    let history = session.history(volume, &args.volume)?;
+    let entries = history
+        .snapshots
+        .iter()
+        .map(|(node, snapshot)| HistoryEntry {
+            earlier_claim: history.earlier_claim(snapshot).map(|id| id.to_string()),
+            ..HistoryEntry::new(node.clone(), snapshot.clone())
+        });
+    let entries = Vec::from_iter(entries);
     let text = if entries.is_empty() {
         format!("no snapshots of {}\n", volume.name)
     } else {
@@ -142,21 +148,6 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
             format!("The current contents of {volumes} become the newest backup, even if a directory was replaced or is empty.")
         })
     })
-}
-
-fn restore(args: RestoreArgs) -> anyhow::Result<ExitCode> {
-    let session = open(&args.operation.common)?;
-    let (plan, objects) = restore::prepare(&session, &args)?;
-    // A new claim replaces nothing and stops nothing.
-    let options = OperationArgs {
-        yes: args.operation.yes || args.into.is_some(),
-        ..args.operation
-    };
-    let (description, warnings) = (
-        confirm::restore(&plan, &objects),
-        restore::warnings(&objects, args.objects),
-    );
-    start(&session, plan, Some(description), warnings, &options)
 }
 
 fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
@@ -231,18 +222,19 @@ fn execute(
 ) -> anyhow::Result<ExitCode> {
     let plan = session.prepare(command)?;
     let description = describe(&plan);
-    start(session, plan, description, Vec::new(), args)
+    start(session, plan, description, &Preview::default(), args)
 }
 
 fn start(
     session: &Session,
     mut plan: Plan,
     description: Option<String>,
-    mut warnings: Vec<String>,
+    objects: &Preview,
     args: &OperationArgs,
 ) -> anyhow::Result<ExitCode> {
     let operation = plan.kind.name();
-    warnings.splice(..0, warnings::of(&plan));
+    let mut warnings = warnings::of(&plan);
+    warnings.extend(warnings::about_objects(objects));
     if let Some(description) = description {
         let lines = [description]
             .into_iter()
@@ -279,7 +271,8 @@ fn start(
             .and_then(|()| session.wait_for_recovery(&plan))
             .map(|cause| {
                 warnings.extend(cause.map(|cause| format!("As before the {operation}, {cause}.")));
-            });
+            })
+            .and_then(|()| session.run(session.admin.verify_rollback(&plan, objects)));
     }
     // A failover is not undone, and a mismatch of the volumes may be why its pods fail. So may an
     // object that a restore has left out.

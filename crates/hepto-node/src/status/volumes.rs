@@ -106,7 +106,7 @@ pub struct BackupStatus {
     pub age_s: Option<u64>,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: Option<bool>,
-    /// The progress of the first backup to this node; `null` unless that is running.
+    /// The progress of the first backup to this node, or of the upload of a large import; `null` unless that is running.
     pub progress: Option<BackupProgress>,
     /// The unencrypted standby copy, if this node keeps one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -196,26 +196,7 @@ impl VolumeStatus {
 
     /// `happy 4 min ago, grumpy none yet`.
     pub fn backups_text(&self) -> String {
-        let describe = |backup: &BackupStatus| match (backup.age_s, backup.consistent) {
-            (None, _) => match backup.progress {
-                Some(BackupProgress {
-                    done,
-                    total,
-                    remaining_s,
-                }) => {
-                    let (done, total) = (bytes(done), bytes(total));
-                    let left = remaining_s.map(|left| format!(", about {} left", duration(left)));
-                    let left = left.unwrap_or_default();
-                    format!("{} in progress ({done} of {total}{left})", backup.node)
-                }
-                None => format!("{} none yet", backup.node),
-            },
-            (Some(age), Some(false)) => {
-                format!("{} {} ago (live copy)", backup.node, duration(age))
-            }
-            (Some(age), _) => format!("{} {} ago", backup.node, duration(age)),
-        };
-        let mut backups: Vec<String> = self.backups.iter().map(describe).collect();
+        let mut backups: Vec<String> = self.backups.iter().map(BackupStatus::text).collect();
         backups.extend(self.backups.iter().filter_map(|backup| {
             let age = backup
                 .standby
@@ -249,6 +230,35 @@ impl VolumeStatus {
             text += &format!("; diverged copy from {}", self.diverged.join(", "));
         }
         text
+    }
+}
+
+impl BackupStatus {
+    fn text(&self) -> String {
+        let node = &self.node;
+        let progress = self.progress.map(BackupProgress::text);
+        let Some(age) = self.age_s.map(duration) else {
+            return format!("{node} {}", progress.as_deref().unwrap_or("none yet"));
+        };
+        match progress {
+            Some(progress) => format!("{node} {age} ago and import {progress}"),
+            None if self.consistent == Some(false) => format!("{node} {age} ago (live copy)"),
+            None => format!("{node} {age} ago"),
+        }
+    }
+}
+
+impl BackupProgress {
+    fn text(self) -> String {
+        let left = self
+            .remaining_s
+            .map(|left| format!(", about {} left", duration(left)));
+        let left = left.unwrap_or_default();
+        format!(
+            "in progress ({} of {}{left})",
+            bytes(self.done),
+            bytes(self.total)
+        )
     }
 }
 

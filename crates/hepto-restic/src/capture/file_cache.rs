@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::codec::{read_array, read_entry, read_list, read_numbers, write_entry, write_numbers};
 use super::entry::{BlobId, Content, Directory, Entry};
+use super::excluded::Excluded;
 use super::parents::Parents;
 use super::records::Records;
 use crate::error::Result;
@@ -18,7 +19,9 @@ use crate::format::BlobKind;
 use crate::id::Id;
 use crate::watch::Cursor;
 
-const MAGIC: &[u8] = b"hepto file cache 2\n";
+const MAGIC: &[u8] = b"hepto file cache 3\n";
+/// Far more than the patterns and the listed caches take.
+const MAX_EXCLUDED_BYTES: u64 = 1 << 20;
 /// The records are compacted once their file has doubled in size and grown by this much more.
 const MIN_GARBAGE_BYTES: u64 = 256 << 10;
 
@@ -35,6 +38,7 @@ pub(super) struct FileCache {
     pub scanned_at: u64,
     /// Identifies the capture that saved the cache.
     pub version: [u8; 32],
+    pub excluded: Excluded,
     /// Which of the two files holds the records.
     slot: u64,
     /// That file's size after the last compaction.
@@ -66,8 +70,14 @@ impl FileCache {
 
     fn decode(input: &mut impl Read, open: &dyn Fn(u64) -> Records) -> io::Result<Self> {
         let mut cache = Self::default();
-        match read_array::<{ MAGIC.len() }>(input)?.as_slice() {
-            MAGIC => {
+        let magic = read_array::<{ MAGIC.len() }>(input)?;
+        if magic == MAGIC {
+            let [length] = read_numbers(input)?;
+            let json = input.by_ref().take(length.min(MAX_EXCLUDED_BYTES));
+            cache.excluded = serde_json::from_slice(io::read_to_string(json)?.as_bytes())?;
+        }
+        match magic.as_slice() {
+            MAGIC | compat::MAGIC_2 => {
                 cache.version = read_array(input)?;
                 [cache.scanned_at, cache.slot, cache.compacted_bytes] = read_numbers(input)?;
                 let [has_cursor, count] = read_numbers(input)?;
@@ -76,7 +86,7 @@ impl FileCache {
                 cache.root = read_entry(input)?;
                 cache.records = open(cache.slot);
             }
-            compat::MAGIC => {
+            compat::MAGIC_1 => {
                 cache.records = open(0);
                 cache.root = compat::convert(input, &mut cache.records, 0)?;
             }
@@ -135,8 +145,13 @@ impl FileCache {
     }
 
     fn commit(&self, directory: &Path) -> io::Result<()> {
-        let (mut plain, parents) = ([MAGIC, &self.version].concat(), &self.parents.records);
+        let excluded = serde_json::to_vec(&self.excluded)?;
+        let parents = &self.parents.records;
+        let mut plain = MAGIC.to_vec();
         let output = &mut plain;
+        write_numbers(output, &[excluded.len() as u64]);
+        output.extend_from_slice(&excluded);
+        output.extend_from_slice(&self.version);
         write_numbers(output, &[self.scanned_at, self.slot, self.compacted_bytes]);
         let has_cursor = self.cursor.is_some().into();
         write_numbers(output, &[has_cursor, parents.len() as u64]);

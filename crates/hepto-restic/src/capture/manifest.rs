@@ -27,6 +27,7 @@ pub(super) struct Part {
     pub files: u64,
     pub bytes: u64,
     pub data_bytes: u64,
+    pub excluded: Vec<String>,
     pub spool_bytes: u64,
     /// The caches of the other repositories for which the spool is complete, each with the version that it was assumed to have.
     pub followers: Vec<(PathBuf, Option<Id>)>,
@@ -43,22 +44,28 @@ impl Manifest {
         tags.extend_from_slice(&request.tags);
         // The snapshot files come last, so that a failure rarely leaves only some of them.
         writers.iter_mut().try_for_each(Writer::flush)?;
-        for (part, mut writer) in self.parts.into_iter().zip(writers) {
+        let parts = self.parts.into_iter().zip(&request.volumes);
+        for ((part, source), mut writer) in parts.zip(writers) {
             writer.index.save_version(part.version);
-            let id = writer.upload_snapshot(&serde_json::json!({
+            let mut file = serde_json::json!({
                 "time": Time::from(self.capture.time),
                 "tree": part.tree,
                 "paths": [format!("/{SNAPSHOT_ROOT}")],
                 "hostname": request.hostname,
                 "tags": tags,
                 "program_version": concat!("hepto-node ", env!("CARGO_PKG_VERSION")),
-            }))?;
+            });
+            if !source.exclusions.patterns.is_empty() {
+                file["excludes"] = source.exclusions.patterns.clone().into();
+            }
+            let id = writer.upload_snapshot(&file)?;
             self.capture.snapshots.push(Snapshot {
                 id,
                 files: part.files,
                 bytes: part.bytes,
                 data_bytes: part.data_bytes,
                 uploaded_bytes: writer.uploaded_bytes,
+                excluded: part.excluded,
             });
         }
         Ok(self.capture)

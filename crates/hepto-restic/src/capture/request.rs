@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
+use crate::exclusions::Exclusions;
 use crate::freezer::{FREEZE_ATTEMPTS, FREEZE_TIMEOUT};
 use crate::id::Id;
 use crate::password::Password;
@@ -25,6 +26,10 @@ pub struct Source {
     pub password: Password,
     /// A directory for this volume and repository alone. Deleting it only makes the next capture read everything.
     pub cache: PathBuf,
+    /// What the snapshot leaves out.
+    pub exclusions: Exclusions,
+    /// A capture ends with [`Error::Grown`](crate::Error::Grown) once the volume is larger than this, not counting holes.
+    pub max_data_bytes: Option<u64>,
 }
 
 /// The volumes to capture at the same instant.
@@ -142,7 +147,7 @@ pub enum LiveReason {
 }
 
 /// One volume's snapshot.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// The name of the snapshot file.
     pub id: Id,
@@ -154,6 +159,8 @@ pub struct Snapshot {
     pub data_bytes: u64,
     /// The size of all files that this capture created in the repository.
     pub uploaded_bytes: u64,
+    /// The excluded patterns, and up to eight of the tagged caches.
+    pub excluded: Vec<String>,
 }
 
 /// The result of a capture.

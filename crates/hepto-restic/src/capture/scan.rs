@@ -6,7 +6,7 @@
 //! follows a symbolic link, and opens a file for reading only after checking that it is a regular file.
 
 use std::collections::HashSet;
-use std::ffi::{CStr, CString};
+use std::ffi::CStr;
 use std::fs::File;
 use std::iter::from_fn;
 use std::mem::{MaybeUninit, take};
@@ -19,11 +19,13 @@ use rustix::io::Errno;
 
 use super::audit::Audit;
 use super::entry::{Content, Directory, Entry, FileData, Stat, Time, Xattr};
+use super::excluded::{Excluded, Names};
 use super::file_cache::FileCache;
 use super::parents::Parents;
 use super::records::Records;
 use crate::depth::MAX_DEPTH;
 use crate::error::Error;
+use crate::exclusions::CACHE_TAG;
 use crate::watch::{Changes, Inodes};
 
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.
@@ -110,6 +112,7 @@ pub(super) fn scan<V: Visitor>(
     let is_full = take(&mut audit.is_due) || reported.is_none();
     if is_full {
         (cache.cursor, cache.parents) = Default::default();
+        cache.excluded.caches.clear();
     }
     let root = Stat::of(directory).map_err(Error::io("inspect", path))?;
     let ancestors = reported.map(|inodes| cache.parents.ancestors(inodes));
@@ -120,11 +123,13 @@ pub(super) fn scan<V: Visitor>(
         device: root.device,
         parents: changes.cursor.and(Some(&mut cache.parents)),
         records: &mut cache.records,
+        excluded: &mut cache.excluded,
         audit,
         loaded_entries: 0,
         reads: 0,
         detection,
         visitor,
+        root: path,
         path: path.to_owned(),
         dirents: vec![MaybeUninit::uninit(); 32 << 10],
         xattr_buffer: vec![0; MAX_XATTR_BYTES],
@@ -155,12 +160,14 @@ struct Scan<'a, V> {
     /// `None` if the next scan will be a full one.
     parents: Option<&'a mut Parents>,
     records: &'a mut Records,
+    excluded: &'a mut Excluded,
     audit: &'a mut Audit,
     /// The size of the directories that this scan has left loaded.
     loaded_entries: usize,
     /// The number of entries that this scan has read.
     reads: u64,
-    /// The current entry, for error messages only.
+    root: &'a Path,
+    /// The current entry. It is never passed to the kernel.
     path: PathBuf,
     dirents: Vec<MaybeUninit<u8>>,
     xattr_buffer: Vec<u8>,
@@ -315,8 +322,10 @@ impl<V: Visitor> Scan<'_, V> {
                 parents.insert(child.stat.inode, stat.inode);
             }
         }
-        if !entry.trusted || self.is_reported(stat.inode) {
-            let names = self.names(&directory);
+        // A change of the tag's content does not show in its directory.
+        let tag = (listed.children).binary_search_by(|child| child.name.as_c_str().cmp(CACHE_TAG));
+        if !entry.trusted || self.is_reported(stat.inode) || tag.is_ok() {
+            let names = self.included_names(&directory);
             let Some(names) = self.unless_vanished("list", names)? else {
                 return Ok(false);
             };
@@ -378,8 +387,19 @@ impl<V: Visitor> Scan<'_, V> {
         }
     }
 
-    /// Returns the sorted names with their inode numbers.
-    fn names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Vec<(CString, u64)>> {
+    fn included_names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Names> {
+        let path = self.path.strip_prefix(self.root).unwrap_or(&self.path);
+        let path = path.to_owned();
+        if let Some(names) = self.excluded.remains(directory.as_fd(), &path) {
+            return Ok(names);
+        }
+        let mut names = self.names(directory)?;
+        self.excluded.filter(directory.as_fd(), &path, &mut names);
+        Ok(names)
+    }
+
+    /// Returns them sorted.
+    fn names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Names> {
         let mut names = Vec::new();
         let mut dirents = RawDir::new(directory, &mut self.dirents);
         while let Some(dirent) = dirents.next() {
@@ -447,7 +467,7 @@ impl<V: Visitor> Scan<'_, V> {
 /// Makes the children match the sorted `names`, in place, keeping what is known about the names that remain.
 ///
 /// With `compare_inodes`, a name that has another inode becomes pending: there are no events for the contents of a directory that was moved here.
-fn merge(listed: &mut Directory, names: Vec<(CString, u64)>, compare_inodes: bool) {
+fn merge(listed: &mut Directory, names: Names, compare_inodes: bool) {
     let (mut names, mut added) = (names.into_iter().peekable(), Vec::new());
     let (children, mut is_modified) = (&mut listed.children, false);
     children.retain_mut(|child| {

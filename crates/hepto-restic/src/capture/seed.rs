@@ -1,13 +1,14 @@
-//! Uploads a volume's data ahead of its first capture, without a freeze and without a snapshot.
+//! Uploads a volume's data ahead of its next capture, without a freeze and without a snapshot.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::request::{CaptureProgress, CaptureRequest, Freeze};
+use super::request::{CaptureProgress, CaptureRequest, Freeze, Source};
 use super::{Group, open_writers};
 use crate::error::{Error, Result};
+use crate::id::FileType;
 
 /// One call of [`seed`]. It ends at the first file after both limits are reached, so it advances even if the file cache cannot be saved.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -41,13 +42,26 @@ pub fn seed(
     freeze: &mut dyn Freeze,
     report: &mut dyn FnMut(CaptureProgress),
 ) -> Result<bool> {
+    let source = Source {
+        max_data_bytes: None,
+        ..request.volumes[index].clone()
+    };
+    let snapshots = source.storage.list(FileType::Snapshot);
+    let is_first = snapshots
+        .map_err(Error::storage("list", FileType::Snapshot))?
+        .is_empty();
     let request = &CaptureRequest {
-        volumes: vec![request.volumes[index].clone()],
+        volumes: vec![source],
         ..request.clone()
     };
     let writers = open_writers(request)?;
     // This includes what the file cache does not know of, such as a part of a large file.
-    let stored = writers[0].index.data_bytes;
+    // With snapshots, it would include their history too.
+    let stored = if is_first {
+        writers[0].index.data_bytes
+    } else {
+        0
+    };
     let size: Cell<Option<u64>> = Cell::new(None);
     let report_whole = &mut |progress: CaptureProgress| {
         if let Some(size) = size.get() {

@@ -2,6 +2,7 @@
 
 mod cache;
 mod consistency;
+mod exclusions;
 mod failures;
 mod format;
 mod increments;
@@ -105,6 +106,8 @@ impl Fixture {
             storage: storage.clone(),
             password: Password::generate(),
             cache: root.path().join("cache"),
+            exclusions: Default::default(),
+            max_data_bytes: None,
         };
         fs::create_dir(&source.directory).unwrap();
         create_repository(&*storage, &source.password, 0).unwrap();
@@ -148,7 +151,7 @@ impl Fixture {
         })
         .unwrap();
         assert_eq!(result.consistency, Consistency::Crash);
-        (result.snapshots[0], read_bytes)
+        (result.snapshots[0].clone(), read_bytes)
     }
 
     /// Returns each entry by its path in the volume.

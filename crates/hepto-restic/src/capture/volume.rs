@@ -53,6 +53,11 @@ impl Volume {
             tracing::info!(%error, "ignoring the file cache");
             (cache.root, cache.cursor) = Default::default();
         }
+        if cache.excluded.rules != source.exclusions {
+            cache.excluded.rules.clone_from(&source.exclusions);
+            // Every directory must be listed again.
+            cache.cursor = None;
+        }
         cache.root.name = CString::new(SNAPSHOT_ROOT).expect("the constant has no NUL");
         Ok(Self {
             path: source.directory.clone(),
@@ -161,6 +166,7 @@ impl Volume {
             files: totals.files,
             bytes: totals.bytes,
             data_bytes: totals.data_bytes + self.linked_bytes,
+            excluded: self.cache.excluded.paths(),
             spool_bytes: spool.map_or(0, |spool| spool.records.end),
             followers: spool.map(Spool::followers).unwrap_or_default(),
         })

@@ -5,10 +5,11 @@ use serde::Deserialize;
 use super::encoding::read_file;
 use crate::cipher::Cipher;
 use crate::error::{Error, Result};
+use crate::exclusions::Exclusions;
 use crate::id::{FileType, Id};
 use crate::storage::Storage;
 
-/// Only the tree is used. The other fields are decoded to reject a file in which restic would find a wrong type.
+/// Only the tree and the patterns are used. The other fields are decoded to reject a file in which restic would find a wrong type.
 #[derive(Deserialize)]
 #[expect(dead_code)]
 struct SnapshotFile {
@@ -28,14 +29,29 @@ struct SnapshotFile {
 
 /// Decodes the JSON text of a snapshot file and returns the ID of its root tree.
 pub fn decode_snapshot(json: &[u8]) -> Result<Id> {
+    Ok(decode(json)?.tree)
+}
+
+fn decode(json: &[u8]) -> Result<SnapshotFile> {
     let snapshot: SnapshotFile = serde_json::from_slice(json)
         .map_err(|error| Error::Damaged(format!("invalid snapshot: {error}")))?;
     (snapshot.time.parse::<jiff::Timestamp>())
         .map_err(|error| Error::Damaged(format!("invalid snapshot time: {error}")))?;
-    Ok(snapshot.tree)
+    Ok(snapshot)
 }
 
 /// Returns the ID of a snapshot's root tree.
 pub(crate) fn read_snapshot(storage: &dyn Storage, cipher: &Cipher, id: &Id) -> Result<Id> {
     decode_snapshot(&read_file(storage, cipher, FileType::Snapshot, id)?)
+}
+
+/// Returns the patterns that a snapshot has excluded. Invalid ones count as none.
+pub(crate) fn read_patterns(
+    storage: &dyn Storage,
+    cipher: &Cipher,
+    id: &Id,
+) -> Result<Vec<String>> {
+    let snapshot = decode(&read_file(storage, cipher, FileType::Snapshot, id)?)?;
+    let text = snapshot.excludes.unwrap_or_default().join(",");
+    Ok(Exclusions::parse_patterns(&text).unwrap_or_default())
 }

@@ -4,8 +4,10 @@
 //! alone. So it never fails a restore halfway, nor the rollback to a backup that was just taken.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, OFlags, Stat};
@@ -13,12 +15,14 @@ use rustix::fs::{FileType, OFlags, Stat};
 use super::attributes::{Attributes, mtime};
 use super::entry::{Entry, Inode, file_type, inode_of, is_device, names};
 use super::error::{Lock, RestoreError, Result, failed};
+use super::excluded::Excluded;
 use super::extent::{self, Extent, extents};
 use super::prefetched::Prefetched;
 use super::probe::Probe;
 use super::scope::Scope;
 use super::space::Space;
 use crate::error::Error;
+use crate::exclusions::CACHE_TAG;
 use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, Reader, find_node};
 
 /// How much a check reads only to find out whether the restore would change nothing.
@@ -30,6 +34,8 @@ const BLOCK_BYTES: u64 = 4096;
 pub(super) struct Plan {
     /// Entries that must not be touched.
     pub kept: HashSet<PathBuf>,
+    /// Excluded entries. Unlike those above, they may differ from the snapshot's.
+    pub excluded: HashSet<PathBuf>,
     /// Entries to delete (`None`), and files to truncate to a size.
     pub surplus: BTreeMap<PathBuf, Option<u64>>,
     /// The file system ignores case, and a surplus name is another spelling of one in the snapshot.
@@ -96,6 +102,7 @@ pub(super) struct Planner<'a, 'r> {
     reader: &'a mut Reader<'r>,
     purpose: Purpose<'a>,
     mount_points: HashSet<PathBuf>,
+    excluded: Excluded<'a>,
     plan: Plan,
     links: HashMap<LinkKey, FirstLink>,
     /// Existing inodes with several names, of which one is kept.
@@ -108,6 +115,7 @@ impl<'a, 'r> Planner<'a, 'r> {
         reader: &'a mut Reader<'r>,
         mut purpose: Purpose<'a>,
         mount_points: HashSet<PathBuf>,
+        excluded: Excluded<'a>,
     ) -> Self {
         let may_change = !matches!(purpose, Purpose::Check(_));
         let scope = match &mut purpose {
@@ -118,6 +126,7 @@ impl<'a, 'r> Planner<'a, 'r> {
             reader,
             purpose,
             mount_points,
+            excluded,
             plan: Plan {
                 may_change,
                 scope,
@@ -222,23 +231,12 @@ impl<'a, 'r> Planner<'a, 'r> {
                 listed += 1;
                 continue;
             }
-            let path = path.join(name);
             let entry = Entry {
                 directory,
                 name,
-                path: &path,
+                path: &path.join(name),
             };
-            // No snapshot has sockets.
-            if held.is_some()
-                && entry
-                    .stat()?
-                    .is_some_and(|stat| file_type(&stat).is_socket())
-            {
-                continue;
-            }
-            let result = self.remove(entry, held, depth + 1);
-            self.tolerate_race(result)?;
-            self.plan.surplus.insert(path, None);
+            self.surplus(entry, held, depth + 1)?;
         }
         for child in &nodes {
             let entry = Entry {
@@ -261,6 +259,44 @@ impl<'a, 'r> Planner<'a, 'r> {
         {
             self.plan.may_change = true;
             refuse(held)?;
+        }
+        Ok(())
+    }
+
+    /// Plans to delete an entry that the snapshot lacks, except what is excluded in it.
+    fn surplus(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
+        // No snapshot has sockets.
+        let is_socket = |stat: Stat| file_type(&stat).is_socket();
+        if (parent.is_some() && entry.stat()?.is_some_and(is_socket))
+            || self.excluded.matches(entry)
+        {
+            return Ok(());
+        }
+        let result = match self.excluded.has_descendant(entry, depth) {
+            Ok(true) => self.surplus_children(entry, parent, depth),
+            Ok(false) => {
+                self.plan.surplus.insert(entry.path.to_owned(), None);
+                self.remove(entry, parent, depth)
+            }
+            Err(error) => Err(error),
+        };
+        self.tolerate_race(result)
+    }
+
+    fn surplus_children(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
+        let Some(stat) = entry.stat()? else {
+            return Ok(());
+        };
+        let held = self.lock(entry, &stat, parent)?;
+        let directory = entry.open_directory()?;
+        for name in names(directory.as_fd(), entry.path)? {
+            let name = &name?;
+            let child = Entry {
+                directory: directory.as_fd(),
+                name,
+                path: &entry.path.join(name),
+            };
+            self.surplus(child, held, depth + 1)?;
         }
         Ok(())
     }
@@ -290,6 +326,10 @@ impl<'a, 'r> Planner<'a, 'r> {
             }
             return refuse(parent).and_then(|()| self.create(entry.path, node, depth));
         };
+        if self.is_excluded(entry, node, depth)? {
+            self.plan.excluded.insert(entry.path.to_owned());
+            return Ok(());
+        }
         let held = self.lock(entry, &stat, parent)?;
         if file_type(&stat).is_dir() && node.subtree().is_some() {
             if inherited(held).is_some() {
@@ -331,6 +371,16 @@ impl<'a, 'r> Planner<'a, 'r> {
             )
         }));
         Ok(())
+    }
+
+    /// A tag that is newer than the snapshot must not prevent the restore of a directory's data.
+    fn is_excluded(&mut self, entry: Entry<'_>, node: &Node, depth: usize) -> Result<bool> {
+        if node.subtree().is_none() || !self.excluded.is_cache(entry) {
+            return Ok(self.excluded.matches_pattern(entry));
+        }
+        let children = self.children(node, entry.path, depth)?;
+        let was_cache = find_node(&children, OsStr::from_bytes(CACHE_TAG.to_bytes())).is_some();
+        Ok(was_cache || self.excluded.matches_pattern(entry))
     }
 
     /// Unless `is_exact`, a file with the snapshot's size and time may count as unchanged without being read. Such a

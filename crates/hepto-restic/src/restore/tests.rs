@@ -2,6 +2,7 @@
 
 mod archives;
 mod confinement;
+mod exclusions;
 mod increments;
 mod obstacles;
 mod paths;
@@ -45,6 +46,7 @@ fn in_place<T>(
         path: path.map(Path::new),
         baseline: None,
         reserve: 1,
+        exclusions: None,
     })
 }
 
@@ -282,6 +284,7 @@ fn more_files_than_one_batch_are_restored_with_steady_progress() {
         path: None,
         baseline: None,
         reserve: 0,
+        exclusions: None,
     };
     let mut reports = Vec::new();
     restore(&request, &mut |progress| reports.push(progress)).unwrap();

@@ -135,6 +135,9 @@ impl<'a> Walk<'a> {
         old: Option<&Node>,
         depth: usize,
     ) -> Result<()> {
+        if self.plan.excluded.contains(entry.path) {
+            return self.content.count_present(node);
+        }
         let existing = entry.stat()?;
         let is_kept = self.plan.kept.contains(entry.path);
         if let Some(stat) = &existing

@@ -67,6 +67,9 @@ pub struct CatalogEntry {
     pub data_size: Option<u64>,
     /// The number of its files, according to the primary.
     pub files: u64,
+    /// The paths that it leaves out, according to the primary.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
     /// Verification found that some of its data is lost. The store sets this, and clears it after a repair.
     #[serde(default)]
     pub damaged: bool,

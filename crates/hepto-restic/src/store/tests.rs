@@ -97,6 +97,7 @@ pub(crate) fn entry(snapshot: Id, time: u64, kind: SnapshotKind) -> CatalogEntry
         data_size: None,
         files: 0,
         damaged: false,
+        excluded: Vec::new(),
     }
 }
 
@@ -166,6 +167,7 @@ pub(crate) struct Fixture {
     pub password: Password,
     /// The volume's directory.
     pub data: PathBuf,
+    pub exclusions: crate::Exclusions,
 }
 
 impl Fixture {
@@ -187,6 +189,7 @@ impl Fixture {
             store,
             password: Password::generate(),
             data,
+            exclusions: Default::default(),
         }
     }
 
@@ -196,6 +199,7 @@ impl Fixture {
         copy_files(&self.store.space.directory, &root.path().join("store"));
         let store = Store::new(root.path().join("store"), self.store.space.offered).with_reserve(0);
         Self {
+            exclusions: self.exclusions.clone(),
             store,
             password: self.password.clone(),
             data: root.path().join("data"),
@@ -257,6 +261,8 @@ impl Fixture {
             storage: Arc::new(storage),
             password: self.password.clone(),
             cache: cache.path().to_owned(),
+            exclusions: self.exclusions.clone(),
+            max_data_bytes: None,
         };
         let request = CaptureRequest {
             volumes: vec![source],
@@ -270,7 +276,9 @@ impl Fixture {
                 ..CaptureLimits::default()
             },
         };
-        let snapshot = capture(&request, &mut NoFreeze, &mut |_| {})?.snapshots[0];
+        let snapshot = capture(&request, &mut NoFreeze, &mut |_| {})?
+            .snapshots
+            .remove(0);
         Ok((snapshot.id, snapshot.uploaded_bytes))
     }
 
@@ -317,6 +325,7 @@ impl Fixture {
                 path: path.map(Path::new),
                 baseline,
                 reserve: 0,
+                exclusions: None,
             },
             &mut |_| {},
         )

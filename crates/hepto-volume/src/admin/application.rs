@@ -1,127 +1,27 @@
-//! Selects a backup of a whole application, and prepares its restore.
+//! Prepares the restore of an application's backup.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::retained_volume;
 
-use super::command::check_masters;
-use super::{Admin, Command, History, Plan, all_nodes, fast_target};
-use crate::core::objects::{destinations, holders};
+use super::command::{check_format_4, check_masters};
+use super::{Admin, ApplicationBackup, Command, ObjectMode, Plan, all_nodes, fast_target};
+use crate::core::objects::destinations;
 use crate::core::placement::World;
 use crate::core::view::View;
-use crate::history::{Selection, Selector, select};
-use crate::model::{
-    Assignment, ExportId, ObjectRestore, RestorePoint, RestorePoints, Snapshot, SnapshotKind,
-    StoredExport, VolumeId,
-};
+use crate::model::{Assignment, ObjectRestore, RestorePoint, RestorePoints, Scope, VolumeId};
 use crate::objects::apply::Restore;
+use crate::objects::discovery::Resources;
 use crate::objects::exporter::{Outcome, export_now};
-use crate::objects::remote::{Remote, all_ids, nodes_with};
-use crate::objects::{Export, Preview};
+use crate::objects::live::Live;
+use crate::objects::managers::Managers;
+use crate::objects::members::{Graph, claim_title};
+use crate::objects::object::Object;
+use crate::objects::remote::Remote;
+use crate::objects::rules::Rules;
+use crate::objects::{Preview, secrets};
 use crate::system::now;
-
-/// What a restore does with the objects.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ObjectMode {
-    /// Nothing.
-    Skip,
-    /// It creates those that are missing.
-    Missing,
-    /// It also reverts those that differ, and deletes newer ones.
-    Revert,
-}
-
-/// The volumes and the objects of one instant.
-#[derive(Debug)]
-pub struct ApplicationBackup {
-    /// Never empty.
-    pub points: RestorePoints,
-    /// The same, with the neighbouring backups.
-    pub selection: Selection,
-    /// `None` if no reachable node has one.
-    pub export: Option<Export>,
-    /// Where that is.
-    pub stored: Option<StoredExport>,
-    /// The backup precedes every export, so the first one stands in.
-    pub is_export_later: bool,
-    /// The deleted claims that are not in this backup, each with its newest snapshot.
-    pub left_out: BTreeMap<String, Snapshot>,
-    /// The backup nodes that have not responded.
-    pub unreachable: BTreeSet<String>,
-}
-
-/// A volume that a backup may contain.
-struct Candidate<'a> {
-    assignment: &'a Assignment,
-    exists: bool,
-    history: History,
-}
-
-impl Candidate<'_> {
-    /// Returns the newest snapshot that the selector allows.
-    fn newest(&self, selector: &Selector) -> Option<&Snapshot> {
-        let mut snapshots = self.history.snapshots.iter().map(|(_, snapshot)| snapshot);
-        snapshots.find(|snapshot| match selector {
-            Selector::Id(id) => snapshot.id.starts_with(&id.trim().to_lowercase()),
-            Selector::At(time) if snapshot.time > *time => false,
-            _ => snapshot.kind == SnapshotKind::Regular,
-        })
-    }
-}
-
-/// Returns the existing volumes. If none has a matching backup, it adds the deleted ones of the
-/// last capture that matches: several generations of claims may have had the same names.
-fn initial_volumes(candidates: &[Candidate], selector: &Selector) -> BTreeSet<VolumeId> {
-    let matches = candidates
-        .iter()
-        .filter_map(|volume| Some((volume.exists, volume.newest(selector)?)));
-    let anchor = matches.max_by_key(|(exists, snapshot)| (*exists, snapshot.time));
-    let is_selected = |volume: &&Candidate| {
-        let mut snapshots = volume.history.snapshots.iter();
-        volume.exists
-            || anchor.is_none_or(|(exists, anchor)| {
-                !exists && snapshots.any(|(_, other)| other.capture == anchor.capture)
-            })
-    };
-    candidates
-        .iter()
-        .filter(is_selected)
-        .map(|volume| volume.assignment.id())
-        .collect()
-}
-
-fn select_points(
-    candidates: &[Candidate],
-    ids: &BTreeSet<VolumeId>,
-    selector: &Selector,
-) -> Result<(RestorePoints, Selection), Diagnostic> {
-    let volumes = candidates
-        .iter()
-        .filter(|volume| ids.contains(&volume.assignment.id()));
-    let histories = volumes.clone().map(|volume| {
-        (
-            volume.assignment.volume.name(),
-            volume.history.snapshots.clone(),
-        )
-    });
-    let (selection, mut points) = (
-        select(&Vec::from_iter(histories), selector)?,
-        RestorePoints::new(),
-    );
-    for (volume, point) in volumes.zip(&selection.points) {
-        if let Some((node, snapshot)) = point {
-            points.insert(
-                volume.assignment.id(),
-                RestorePoint::new(node, &snapshot.id),
-            );
-        } else if let Some(node) = volume.history.unreachable.last() {
-            // It may have the backup without which this volume would be left out.
-            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node));
-        }
-    }
-    Ok((points, selection))
-}
 
 /// Returns the node for a deleted claim: that of the existing claims, its own, or its backup's.
 fn home<'a>(
@@ -154,153 +54,6 @@ fn released_volumes(view: &View, deleted: &[&Assignment]) -> Vec<String> {
 }
 
 impl Admin {
-    /// Selects the snapshots of a namespace's volumes, deleted ones too, and reads its objects.
-    pub async fn application_backup(
-        &self,
-        namespace: &str,
-        selector: &Selector,
-    ) -> Result<ApplicationBackup, Diagnostic> {
-        self.select_backup(namespace, selector, ObjectMode::Missing)
-            .await
-    }
-
-    /// Like [`Admin::application_backup`], but reads no objects if `mode` skips them.
-    pub async fn select_backup(
-        &self,
-        namespace: &str,
-        selector: &Selector,
-        mode: ObjectMode,
-    ) -> Result<ApplicationBackup, Diagnostic> {
-        let view = &self.view().await?;
-        let peers = &self.reports(all_nodes(view)).await;
-        let (world, mut candidates) = (
-            World {
-                view,
-                peers,
-                now: now(),
-            },
-            Vec::new(),
-        );
-        for assignment in view
-            .records
-            .get(namespace)
-            .into_iter()
-            .flat_map(|record| record.assignments())
-        {
-            let exists = view.exists(assignment.id());
-            if !assignment.is_purged() && assignment.interval.is_some() {
-                let history = self
-                    .history_of(view, assignment, &|node| peers.is_reachable(node))
-                    .await;
-                candidates.push(Candidate {
-                    assignment,
-                    exists,
-                    history,
-                });
-            }
-        }
-        if candidates.is_empty() {
-            return Err(diagnostic!(
-                E_VOLUME_REFUSED::no_backup_node,
-                volume = namespace
-            ));
-        }
-        candidates.sort_by_cached_key(|volume| volume.assignment.volume.name());
-        let mut ids = initial_volumes(&candidates, selector);
-        // The export names the other claims of that time, and they may change the selection.
-        let mut backup = loop {
-            let (points, selection) = select_points(&candidates, &ids, selector)?;
-            let mut backup = ApplicationBackup {
-                points,
-                selection,
-                export: None,
-                stored: None,
-                is_export_later: false,
-                left_out: BTreeMap::new(),
-                unreachable: candidates
-                    .iter()
-                    .flat_map(|volume| volume.history.unreachable.clone())
-                    .collect(),
-            };
-            if mode != ObjectMode::Skip {
-                self.add_export(world, namespace, &mut backup).await?;
-            }
-            let is_taken = |name: &str| {
-                let mut selected = candidates
-                    .iter()
-                    .filter(|volume| backup.points.contains_key(&volume.assignment.id()));
-                selected.any(|volume| volume.assignment.volume.claim() == Some(name))
-            };
-            let is_known =
-                |id: VolumeId| candidates.iter().any(|volume| volume.assignment.id() == id);
-            let claims = backup.export.iter().flat_map(|export| &export.claims);
-            let more = Vec::from_iter(
-                claims
-                    .filter(|(name, id)| is_known(**id) && !ids.contains(id) && !is_taken(name))
-                    .map(|(_, id)| *id),
-            );
-            if more.is_empty() {
-                break backup;
-            }
-            ids.extend(more);
-        };
-        let names = BTreeSet::from_iter(
-            backup
-                .selection
-                .alternatives
-                .iter()
-                .map(|volume| volume.volume.clone()),
-        );
-        for volume in &candidates {
-            let name = volume.assignment.volume.name();
-            if let Some(newest) = volume
-                .newest(&Selector::Newest)
-                .filter(|_| !names.contains(&name))
-                && backup
-                    .left_out
-                    .get(&name)
-                    .is_none_or(|other| other.time < newest.time)
-            {
-                backup.left_out.insert(name, newest.clone());
-            }
-        }
-        Ok(backup)
-    }
-
-    async fn add_export(
-        &self,
-        world: World<'_>,
-        application: &str,
-        backup: &mut ApplicationBackup,
-    ) -> Result<(), Diagnostic> {
-        let (remote, volumes) = (
-            self.remote(application)?,
-            backup.points.keys().copied().collect(),
-        );
-        let points = backup.selection.points.iter().flatten();
-        let Some((source, snapshot)) = points.max_by_key(|(_, snapshot)| snapshot.time) else {
-            return Ok(());
-        };
-        let lists = remote
-            .list(&holders(world, &volumes), Some(&snapshot.id))
-            .await;
-        if let Some(Err(_)) = lists.get(source) {
-            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node = source));
-        }
-        let captured = lists
-            .get(source)
-            .and_then(|list| list.as_ref().ok()?.captured);
-        let time = captured.unwrap_or(snapshot.time).min(snapshot.time);
-        let Some(id) = ExportId::at(&all_ids(&lists), time) else {
-            return Ok(());
-        };
-        let nodes = nodes_with(&lists, id);
-        let stored = StoredExport { id, nodes, volumes };
-        backup.export = Some(remote.read(&stored).await?);
-        (backup.stored, backup.is_export_later) = (Some(stored), id.since > time);
-        Ok(())
-    }
-
     /// Checks the restore of a backup, and returns what it would do. `to` gets the deleted claims.
     pub async fn prepare_restore(
         &self,
@@ -311,14 +64,12 @@ impl Admin {
     ) -> Result<(Plan, Preview), Diagnostic> {
         let view = &self.view().await?;
         let peers = &self.reports(all_nodes(view)).await;
-        let (world, reverts) = (
-            World {
-                view,
-                peers,
-                now: now(),
-            },
-            mode == ObjectMode::Revert,
-        );
+        let world = World {
+            view,
+            peers,
+            now: now(),
+        };
+        let reverts = mode == ObjectMode::Revert;
         let volumes = view
             .assignments()
             .filter(|volume| backup.points.contains_key(&volume.id()));
@@ -329,6 +80,24 @@ impl Admin {
             .export
             .as_ref()
             .filter(|_| !backup.is_export_later || (!reverts && existing.is_empty()));
+        let mut scope = backup.members.as_ref().map(|members| Scope {
+            objects: Some(&members.own | &members.shared),
+            reverted: members.own.clone(),
+            restarted: members.own.clone(),
+        });
+        let mut is_reverting = reverts;
+        // A restore that creates claims could not undo it.
+        if !reverts && export.is_some() && deleted.is_empty() {
+            let secrets = self
+                .regenerated_secrets(application, backup, &existing)
+                .await?;
+            is_reverting = secrets.is_some();
+            scope = secrets.or(scope);
+        }
+        let rules = Rules {
+            is_reverting,
+            scope: scope.as_ref(),
+        };
         let mut preview = match export {
             Some(export) => {
                 let claims = Vec::from_iter(
@@ -336,7 +105,7 @@ impl Admin {
                         .iter()
                         .filter_map(|assignment| assignment.volume.claim()),
                 );
-                Restore::new(&self.storage, export, reverts)
+                Restore::new(&self.storage, export, rules)
                     .await?
                     .preview(&claims)
                     .await?
@@ -351,7 +120,12 @@ impl Admin {
         preview.released_volumes = released_volumes(view, &deleted);
         let overwrites = !preview.reverted.is_empty() || !preview.deleted.is_empty();
         if reverts && overwrites && !deleted.is_empty() {
-            return Err(diagnostic!(E_OBJECTS_REFUSED::partly_deleted, application));
+            let snapshot = format!("{:.8}", backup.points[&deleted[0].id()].snapshot);
+            return Err(diagnostic!(
+                E_OBJECTS_REFUSED::partly_deleted,
+                application,
+                snapshot
+            ));
         }
         let to = match export.filter(|_| to.is_none() && existing.is_empty()) {
             Some(export) => {
@@ -367,12 +141,29 @@ impl Admin {
             plan = Some(next);
         }
         let mut plan = plan.ok_or_else(|| diagnostic!(E_VOLUME_FAILED::outdated))?;
+        if let Some(members) = &backup.members {
+            let title = |name: &str| claim_title(name.rsplit('/').next().unwrap_or_default());
+            let claims = plan.others.iter().map(|other| title(&other.name));
+            let claims = claims.filter(|title| members.shared.contains(title));
+            let kept = preview
+                .kept
+                .extract_if(.., |title| members.shared.contains(title));
+            preview.shared = kept.chain(claims).collect();
+            // The neighbours are meant to stay as they are.
+            plan.others
+                .retain(|other| members.own.contains(&title(&other.name)));
+        }
         if let Some(export) = backup.stored.clone().filter(|_| preview.has_changes()) {
             check_masters(world)?;
+            // A master of format 3 would also lift a suspension.
+            if scope.is_some() || !preview.managers.is_empty() {
+                check_format_4(world)?;
+            }
             let expected = preview.expected.clone();
             plan.objects = Some(ObjectRestore {
                 export,
-                reverts,
+                reverts: is_reverting,
+                scope,
                 safety: None,
                 expected,
                 skipped_kinds: preview.skipped_kinds.clone(),
@@ -380,6 +171,56 @@ impl Admin {
             plan.is_unchanged = false;
         }
         Ok((plan, preview))
+    }
+
+    /// Returns a scope that reverts the Secrets without which the data of earlier claims is unusable.
+    async fn regenerated_secrets(
+        &self,
+        application: &str,
+        backup: &ApplicationBackup,
+        volumes: &[&Assignment],
+    ) -> Result<Option<Scope>, Diagnostic> {
+        let recreated = volumes
+            .iter()
+            .filter(|it| backup.points[&it.id()].source.is_some());
+        let claims =
+            BTreeSet::from_iter(recreated.filter_map(|it| it.volume.claim().map(claim_title)));
+        let saved = backup.export.as_ref().zip(backup.stored.as_ref());
+        let Some((export, stored)) = saved.filter(|_| !claims.is_empty()) else {
+            return Ok(None);
+        };
+        let live = Live::current(&self.storage, application).await?;
+        let resources = Resources::discover(&self.storage).await?;
+        let managers = Managers::read(&self.storage, &resources, export).await?;
+        let graph = Graph::new(export.objects.iter().chain(&live.objects));
+        let mut secrets = secrets::regenerated(&graph, &claims, export, stored.id.since, &live);
+        // Such a Secret is from Git, so a person has chosen its value.
+        secrets.retain(|secret| !managers.corrects(secret));
+        let mut reverted = BTreeSet::from_iter(secrets.into_iter().map(Object::title));
+        let members = backup.members.as_ref();
+        reverted.retain(|title| members.is_none_or(|members| members.own.contains(title)));
+        Ok((!reverted.is_empty()).then(|| Scope {
+            objects: members.map(|members| &members.own | &members.shared),
+            restarted: graph.users(&reverted),
+            reverted,
+        }))
+    }
+
+    /// Fails if a controller has undone the rollback that the plan has made, or is about to.
+    pub async fn verify_rollback(&self, plan: &Plan, preview: &Preview) -> Result<(), Diagnostic> {
+        let Some(objects) = plan
+            .objects
+            .as_ref()
+            .filter(|it| Rules::of(it).is_rollback())
+        else {
+            return Ok(());
+        };
+        let export = self
+            .remote(&plan.application)?
+            .read(&objects.export)
+            .await?;
+        let restore = Restore::new(&self.storage, &export, Rules::of(objects)).await?;
+        restore.verify(preview).await
     }
 
     /// Exports the objects as they are now, for the backups that the operation takes. Returns why a
@@ -429,7 +270,7 @@ impl Admin {
         Ok(error)
     }
 
-    fn remote<'a>(&'a self, application: &'a str) -> Result<Remote<'a>, Diagnostic> {
+    pub(super) fn remote<'a>(&'a self, application: &'a str) -> Result<Remote<'a>, Diagnostic> {
         Ok(Remote {
             members: &self.members,
             keys: self.keys()?,
@@ -464,20 +305,8 @@ fn commands(
     let common = primaries.first().copied().filter(|_| primaries.len() == 1);
     let mut nodes = BTreeMap::new();
     for assignment in deleted {
-        let (id, volume) = (assignment.id(), assignment.volume.name());
+        let id = assignment.id();
         let point = &backup.points[&id];
-        if world.view.claims.values().any(|claim| {
-            claim.namespace == application && assignment.volume.claim() == Some(&claim.name)
-        }) {
-            let snapshot = format!("{:.8}", point.snapshot);
-            return Err(diagnostic!(
-                E_OBJECTS_REFUSED::claim_replaced,
-                volume,
-                application,
-                snapshot,
-                id
-            ));
-        }
         nodes.insert(
             id,
             to.unwrap_or_else(|| home(world, assignment, common, point))

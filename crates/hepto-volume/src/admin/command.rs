@@ -7,6 +7,7 @@ use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use crate::core::checks::{Group, Pods};
+use crate::core::exclusions;
 use crate::core::objects::old_master;
 use crate::core::placement::World;
 use crate::core::readiness;
@@ -79,6 +80,8 @@ pub struct Plan {
     pub others: Vec<OtherVolume>,
     /// The names of the volumes whose directories are missing.
     pub missing: Vec<String>,
+    /// The paths in the volumes that backups leave out, as text.
+    pub excluded: Option<String>,
     /// For a restore in place: the data already equals the backup.
     pub is_unchanged: bool,
     /// The pods that use the volumes and are not Ready. The operation does not wait for them.
@@ -241,6 +244,15 @@ pub(super) fn check_masters(world: World) -> Result<(), Diagnostic> {
     })
 }
 
+/// Like [`check_masters`], for what a master of format 3 would get wrong.
+pub(super) fn check_format_4(world: World) -> Result<(), Diagnostic> {
+    let mut nodes = world.view.cluster.nodes.iter();
+    match nodes.find(|(name, node)| node.is_master && world.peers.precedes_format_4(name)) {
+        Some((node, _)) => Err(diagnostic!(E_VOLUME_REFUSED::old_node, node)),
+        None => Ok(()),
+    }
+}
+
 fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
     match record.operation.as_ref().map(|it| it.kind.name()) {
         Some(operation) => Err(diagnostic!(E_VOLUME_BUSY, application, operation)),
@@ -266,6 +278,9 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
     group.check(&kind, pods)?;
     if kind.needs_format_2(volumes) {
         check_masters(world)?;
+    }
+    if kind.reads_earlier_claim() {
+        check_format_4(world)?;
     }
     let mut backup_times = None;
     if let OperationKind::Failover { force, .. } = kind {
@@ -306,6 +321,7 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
             .filter(|node| !world.view.may_hold(&volumes[0].volume.application(), node)),
         others: others.collect(),
         missing: missing.map(|assignment| assignment.volume.name()).collect(),
+        excluded: exclusions::describe(world, volumes.iter().copied()),
         is_unchanged: false,
         objects: None,
         unready: readiness::count(users.filter(|pod| !pod.is_ready() && !pod.is_terminating)),

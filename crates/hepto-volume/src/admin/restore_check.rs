@@ -1,8 +1,9 @@
 //! Has the primaries check a restore while the application still runs.
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_rpc::{Members, Reason};
+use hepto_rpc::Reason;
 
+use super::Admin;
 use super::command::Command;
 use crate::client;
 use crate::core::placement::World;
@@ -11,7 +12,7 @@ use crate::requests::RestoreCheck;
 /// Returns whether the command is a restore that would change nothing. See also
 /// [`RestoreCheck::is_prefetch`].
 pub async fn run(
-    members: &Members,
+    admin: &Admin,
     world: World<'_>,
     command: &Command,
     is_prefetch: bool,
@@ -31,7 +32,12 @@ pub async fn run(
         let Some(point) = point.filter(|_| world.peers.is_reachable(node)) else {
             continue;
         };
+        let source = match point.source {
+            Some(id) => Some((id, admin.keys()?.password(id))),
+            None => None,
+        };
         let request = RestoreCheck {
+            source,
             volume: assignment.id(),
             from: point.node.clone(),
             snapshot: point.snapshot.clone(),
@@ -39,7 +45,7 @@ pub async fn run(
             is_in_place,
             is_prefetch,
         };
-        let error = match client::call(members, node, &request).await {
+        let error = match client::call(&admin.members, node, &request).await {
             Ok(verdict) => {
                 is_unchanged &= verdict?.is_unchanged;
                 continue;
@@ -48,7 +54,12 @@ pub async fn run(
         };
         let is_check_required = if error.is(Reason::Failed) || error.is(Reason::Denied) {
             // A former backup node may admit the primary only once it has the operation.
-            assignment.is_backup_node(&point.node)
+            // So may one of an earlier claim.
+            let mut sources = world.view.assignments();
+            match sources.find(|source| Some(source.id()) == point.source) {
+                Some(source) => source.participants().any(|other| other == node),
+                None => assignment.is_backup_node(&point.node),
+            }
         } else {
             // An older release knows no check, and would overwrite a replaced directory.
             assignment.volume.claim().is_some() && world.peers.is_missing(assignment)

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Annotations;
+use hepto_restic::Exclusions;
 
 const BACKUP: &str = "hepto-node/backup";
+const CACHES: &str = "hepto-node/backup-caches";
+const EXCLUDE: &str = "hepto-node/backup-exclude";
 const COLOCATE: &str = "hepto-node/colocate";
 const INTERVAL: &str = "hepto-node/backup-interval";
 const FAILOVER: &str = "hepto-node/failover";
@@ -40,6 +43,8 @@ pub struct Policy {
     pub is_colocated: bool,
     /// Set if it needs a standby copy: `true`, or the node to keep it.
     pub standby: Option<String>,
+    /// What its backups leave out.
+    pub exclusions: Exclusions,
     /// One for each invalid annotation, which has its default instead.
     pub problems: Vec<Diagnostic>,
 }
@@ -100,7 +105,14 @@ impl Policy {
         let delay = parser.duration(DELAY, DELAYS).unwrap_or(DEFAULT_DELAY);
         let default_age = (interval * DEFAULT_AGE_INTERVALS).max(MIN_DEFAULT_AGE);
         let standby = parser.get(STANDBY, "true, false, NODE", |text| Some(text.to_owned()));
+        let valid_paths = "up to 32 paths in the volume, separated by commas, without `..` or `**`";
+        let patterns = parser.get(EXCLUDE, valid_paths, Exclusions::parse_patterns);
+        let includes_caches = parser.get(CACHES, "true, false", |text| text.parse().ok());
         Policy {
+            exclusions: Exclusions {
+                patterns: patterns.unwrap_or_default(),
+                excludes_caches: includes_caches != Some(true),
+            },
             interval: is_enabled.then_some(interval),
             failover_max_age: parser.duration(MAX_AGE, DELAYS).unwrap_or(default_age),
             ready_timeout: parser

@@ -116,6 +116,11 @@ impl<'a> Group<'a> {
                 if path.is_some() && self.volumes[0].volume.claim().is_some() {
                     self.check_intact()?;
                 }
+                let node = self.primary();
+                let is_old = self.world.peers.precedes_format_4(node);
+                require(!(is_old && kind.reads_earlier_claim()), || {
+                    diagnostic!(E_VOLUME_REFUSED::old_node, node)
+                })?;
                 self.safety_node(points)?;
                 self.check_restart(pods)
             }
@@ -259,14 +264,25 @@ impl<'a> Group<'a> {
             diagnostic!(E_VOLUME_REFUSED::no_namespace, namespace)
         })?;
         self.check_name_is_free(&namespace, claim)
+            .map_err(|_| diagnostic!(E_VOLUME_REFUSED::claim_exists, claim))
     }
 
     fn check_name_is_free(&self, namespace: &str, claim: &str) -> Result<(), Diagnostic> {
         let mut claims = self.world.view.claims.values();
         let is_free = !claims.any(|it| it.namespace == namespace && it.name == claim);
-        require(is_free, || {
+        require(is_free, || self.name_taken(namespace, claim))
+    }
+
+    /// Returns the error for a new claim whose name another claim has.
+    pub fn name_taken(&self, namespace: &str, claim: &str) -> Diagnostic {
+        let volume = format!("{namespace}/{claim}");
+        let is_original =
+            |it: &&Assignment| it.volume.name() == volume && !self.world.view.exists(it.id());
+        if self.volumes.iter().any(is_original) {
+            diagnostic!(E_VOLUME_RECREATED::meanwhile, volume)
+        } else {
             diagnostic!(E_VOLUME_REFUSED::claim_exists, claim)
-        })
+        }
     }
 
     /// Returns the backup node for the safety backup of a restore from `points`.

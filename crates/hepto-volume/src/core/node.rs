@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use hepto_restic::Password;
+use hepto_restic::{Exclusions, Password};
 
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
@@ -32,8 +32,8 @@ pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::model::{
-    Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress, Report,
-    Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
+    Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress,
+    RECORD_FORMAT, Report, Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
 };
 use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
 
@@ -48,6 +48,8 @@ pub struct Node {
     pub facts: Facts,
     /// For restores on a node that must not store the password.
     passwords: BTreeMap<VolumeId, Password>,
+    /// Of the earlier claims that restores read, by their IDs.
+    source_passwords: BTreeMap<VolumeId, Password>,
     /// When each volume's primary last requested a lease from this node.
     renewed_at: BTreeMap<VolumeId, Duration>,
     /// From [`SyncRequest::evictions`]. The master repeats them, so they are not stored.
@@ -88,6 +90,7 @@ impl Node {
             is_unsaved: false,
             facts: Facts::default(),
             passwords: BTreeMap::new(),
+            source_passwords: BTreeMap::new(),
             renewed_at: BTreeMap::new(),
             evictions: Vec::new(),
             next_renewal: Duration::ZERO,
@@ -124,6 +127,24 @@ impl Node {
     pub fn password(&self, volume: VolumeId) -> Option<&Password> {
         let stored = self.saved.volumes.get(&volume)?.password.as_ref();
         stored.or(self.passwords.get(&volume))
+    }
+
+    /// Returns the password of a [`crate::model::RestoreTask::source`].
+    pub fn source_password(&self, source: VolumeId) -> Option<&Password> {
+        self.source_passwords.get(&source)
+    }
+
+    fn lacks_source_password(&self, entry: &Entry) -> bool {
+        let source = entry.source(&self.name);
+        source.is_some_and(|source| self.source_password(source).is_none())
+    }
+
+    /// Returns what the volume's backups leave out.
+    pub fn exclusions(&self, volume: VolumeId) -> Exclusions {
+        let entry = self.saved.volumes.get(&volume);
+        entry
+            .map(|entry| entry.exclusions.clone())
+            .unwrap_or_default()
     }
 
     /// Whether this node has adopted or installed a directory for the volume.
@@ -254,6 +275,15 @@ impl Node {
         } else if entry.restores(&self.name) {
             self.passwords.extend(password.map(|it| (id, it)));
         }
+        if let Some(exclusions) = delivery.exclusions {
+            entry.exclusions = exclusions;
+        }
+        let source = entry.source(&self.name).zip(delivery.source_password);
+        self.source_passwords.extend(source);
+        self.source_passwords.retain(|source, _| {
+            let mut entries = self.saved.volumes.values();
+            entries.any(|entry| entry.source(&self.name) == Some(*source))
+        });
         self.is_unsaved = true;
         self.forget_obsolete_failures(now);
         self.forget_obsolete_transfers();
@@ -268,7 +298,9 @@ impl Node {
         let version = assignment.version;
         let require = |condition: bool, denied| condition.then_some(()).ok_or(denied);
         let Access::Append(kind, epoch) = access else {
-            let is_involved = assignment.participants().any(|it| it == peer);
+            let mut entries = self.saved.volumes.values();
+            let is_involved = assignment.participants().any(|it| it == peer)
+                || entries.any(|successor| successor.source(peer) == Some(volume));
             return require(is_involved, Denied::NotPrimary);
         };
         let is_assigned = assignment.is_backup_node(&self.name) && !assignment.is_purged();
@@ -328,6 +360,7 @@ impl Node {
         let volumes = self.saved.volumes.iter();
         let volumes = volumes.map(|(id, entry)| (*id, self.volume_report(entry, now)));
         Report {
+            record_format: RECORD_FORMAT,
             offered: self.facts.offered,
             used: self.facts.used,
             available: self.facts.available.map(round_down),
@@ -350,13 +383,15 @@ impl Node {
         VolumeReport {
             assignment: assignment.clone(),
             state: self.local_state(entry, now),
-            needs_password: uses_password && self.password(id).is_none(),
+            needs_password: (uses_password && self.password(id).is_none())
+                || self.lacks_source_password(entry),
             is_primary_alive: self.is_primary_alive(assignment, now),
             tasks: entry.tasks.clone(),
             failure: failure.map(|failure| (failure.count, failure.describe())),
             is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent()),
             diverged: diverged.map(|copy| copy.epoch).collect(),
             holds_data: entry.has_directories() || facts.repository.is_some(),
+            exclusions: entry.exclusions.clone(),
             facts,
         }
     }
@@ -410,7 +445,7 @@ fn advance(entry: &mut Entry, new: Assignment, node: &str, last_copy: &mut CopyI
     if let Some(task) = new.restore_on(node)
         // A restore in place uses staging if the claim has lost its directory.
         && !matches!(task.destination, Destination::NewDirectory(_))
- && new.volume.claim().is_some()
+        && new.volume.claim().is_some()
         && entry.staging != Staging::Complete(task.id)
     {
         entry.staging = Staging::Partial;

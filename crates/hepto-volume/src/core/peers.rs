@@ -171,6 +171,18 @@ impl Peers {
             && !self.is_missing(assignment)
     }
 
+    /// Returns whether the primary has reported data that an empty backup lacks.
+    pub fn has_unsaved_data(&self, assignment: &Assignment) -> bool {
+        let report = self.volume(&assignment.primary, assignment.id());
+        report.is_some_and(|report| report.facts.has_unsaved_data)
+    }
+
+    /// Returns whether the node has responded, and its release predates format 4 of the record.
+    pub fn precedes_format_4(&self, node: &str) -> bool {
+        self.report(node)
+            .is_some_and(|report| report.record_format < 4)
+    }
+
     /// Returns the state of the standby copy, if the node may keep one and its release can.
     pub fn standby(&self, node: &str, assignment: &Assignment) -> Option<&Standby> {
         let standby = self.volume(node, assignment.id())?.facts.standby.as_ref();

@@ -46,9 +46,7 @@ impl World<'_> {
     /// Returns the bytes in the newest backups of these volumes, without the holes of sparse files.
     pub fn size(&self, group: &[&Assignment]) -> u64 {
         let newest = group.iter().filter_map(|it| self.peers.newest(it.id()));
-        newest.fold(0, |sum, snapshot| {
-            sum.saturating_add(snapshot.data_size.unwrap_or(snapshot.size))
-        })
+        newest.fold(0, |sum, snapshot| sum.saturating_add(snapshot.data_bytes()))
     }
 
     /// Returns the backup nodes for the volumes of one application on `primary`. They share them,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checks::{Affinity, Candidates, Group, Pods, Points, by_primary};
 use super::placement::World;
-use super::{images, objects};
+use super::{exclusions, images, objects};
 use crate::model::rehearsal::LastRehearsal;
 use crate::model::{Assignment, Lifecycle, OperationKind};
 
@@ -131,6 +131,8 @@ fn caveats(group: Group) -> Vec<Diagnostic> {
     let caveats = [
         holds_quorum(group).then(|| diagnostic!(W_VOLUME_RECOVERY::control_plane, node)),
         excluded_volume(group).map(|volume| diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),
+        exclusions::describe(group.world, group.volumes.iter().copied())
+            .map(|paths| diagnostic!(W_VOLUME_RECOVERY::excluded_paths, paths)),
         offline.map(|node| diagnostic!(W_VOLUME_RECOVERY::backup_node, node)),
     ];
     caveats.into_iter().flatten().collect()
@@ -176,7 +178,7 @@ fn estimate(Group { world, volumes }: Group, points: &Points, node: &str) -> Dur
         } else {
             DOWNLOADED_BYTES_PER_SECOND
         };
-        let size = snapshot.data_size.unwrap_or(snapshot.size);
+        let size = snapshot.data_bytes();
         Duration::from_secs(size / rate + snapshot.files / RESTORED_FILES_PER_SECOND)
     });
     times.fold(STARTUP_TIME, Duration::saturating_add)

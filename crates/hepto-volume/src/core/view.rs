@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Claim, Cluster, LocalVolume};
+use hepto_restic::Exclusions;
 
 use super::allowed_nodes::{self, AllowedNodes};
 use super::backup_policy::Policy;
@@ -72,7 +73,11 @@ impl View {
                 let found = Found {
                     node: Some(name.clone()),
                     manifest: None,
-                    policy: Policy::parse(path, &[]),
+                    policy: Policy {
+                        // No annotation could include its caches.
+                        exclusions: Exclusions::default(),
+                        ..Policy::parse(path, &[])
+                    },
                     volume,
                 };
                 view.found.insert(found.volume.id, found);

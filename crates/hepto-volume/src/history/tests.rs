@@ -18,6 +18,7 @@ fn snapshot(volume: usize, text: &str) -> Snapshot {
         _ => (SnapshotKind::Regular, ""),
     };
     Snapshot {
+        excluded: Vec::new(),
         id: format!("{volume}{capture}"),
         capture: format!("{capture}{suffix}"),
         time: Timestamp(START.saturating_add_signed(seconds.parse().unwrap())),

@@ -102,6 +102,9 @@ pub struct RestoreTask {
     pub from: String,
     /// The snapshot's id.
     pub snapshot: String,
+    /// See [`super::RestorePoint::source`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<VolumeId>,
     /// Restores only this path, relative to the volume's root.
     #[serde(with = "super::any_path")]
     pub path: Option<PathBuf>,

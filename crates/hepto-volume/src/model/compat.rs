@@ -1,11 +1,18 @@
 //! Keeps records in format 1 where possible, so that masters of earlier releases can use them.
 
 use super::assignment::Assignment;
-use super::record::{OperationKind, Record, Step};
+use super::record::{Operation, OperationKind, Record, Step};
 
 impl Record {
     /// Returns 1, except during an operation that a controller of that format would get wrong.
     pub(crate) fn lowest_format(&self) -> u32 {
+        if self
+            .operation
+            .as_ref()
+            .is_some_and(Operation::needs_format_4)
+        {
+            return 4;
+        }
         if let Some(operation) = &self.operation
             && (operation.objects.is_some()
                 || operation.parent.is_some()
@@ -24,7 +31,31 @@ impl Record {
     }
 }
 
+impl Operation {
+    /// In format 3, a restore reads each volume's own repository, and changes the whole namespace.
+    fn needs_format_4(&self) -> bool {
+        let mut objects = self.objects.iter();
+        self.kind.reads_earlier_claim()
+            || objects.any(|objects| objects.scope.is_some())
+            || self
+                .parent
+                .as_deref()
+                .is_some_and(Operation::needs_format_4)
+    }
+}
+
 impl OperationKind {
+    /// Returns whether it restores a backup of an earlier claim in place.
+    pub fn reads_earlier_claim(&self) -> bool {
+        match self {
+            OperationKind::Restore { points, .. }
+            | OperationKind::RestoreClaims {
+                in_place: points, ..
+            } => points.values().any(|point| point.source.is_some()),
+            _ => false,
+        }
+    }
+
     /// In format 1, a restore has one volume, and every operation has one primary.
     pub(crate) fn needs_format_2(&self, volumes: &[&Assignment]) -> bool {
         match self {

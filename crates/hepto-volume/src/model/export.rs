@@ -70,6 +70,20 @@ pub struct ObjectRestore {
     /// The kinds that the cluster does not serve, and that the command has named as left out.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub skipped_kinds: BTreeSet<String>,
+    /// `None` for the whole namespace.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<Scope>,
+}
+
+/// The part of a namespace that a restore changes. Objects are named as `KIND/NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Scope {
+    /// It ignores all other objects. `None` stands for all.
+    pub objects: Option<BTreeSet<String>>,
+    /// If it reverts: only these are reverted or deleted.
+    pub reverted: BTreeSet<String>,
+    /// If it reverts: only the pods of these are replaced.
+    pub restarted: BTreeSet<String>,
 }
 
 impl ObjectRestore {
@@ -81,6 +95,7 @@ impl ObjectRestore {
             safety: Some(self.export.clone()),
             expected: BTreeMap::new(),
             skipped_kinds: self.skipped_kinds.clone(),
+            scope: self.scope.clone(),
         })
     }
 }

@@ -12,10 +12,10 @@ use super::assignment::Assignment;
 use super::export::ObjectRestore;
 use super::image::Images;
 use super::lineage::ForkPoint;
-use super::volume::{Branch, TaskId, VolumeId};
+use super::volume::{Branch, Epoch, TaskId, VolumeId};
 
 /// A controller leaves a record with a higher format alone. See [`Record::lowest_format`].
-pub const RECORD_FORMAT: u32 = 3;
+pub const RECORD_FORMAT: u32 = 4;
 
 /// How many Ready pods each workload must have.
 pub type ExpectedPods = BTreeMap<String, usize>;
@@ -139,6 +139,12 @@ pub struct Entry {
     /// When a restored master found the volume without its claim.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub orphaned_at: Option<Timestamp>,
+    /// The first epoch after an earlier claim's backup was restored into it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored_epoch: Option<Epoch>,
+    /// See [`super::VolumeFacts::has_unsaved_data`]. A failover needs it after the primary is lost.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsaved_data: bool,
 }
 
 impl Entry {
@@ -151,6 +157,8 @@ impl Entry {
             template,
             fork: None,
             orphaned_at: None,
+            restored_epoch: None,
+            has_unsaved_data: false,
         }
     }
 }
@@ -162,6 +170,9 @@ pub struct RestorePoint {
     pub node: String,
     /// The snapshot's id.
     pub snapshot: String,
+    /// The earlier claim whose repository has it, unless the volume's own has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<VolumeId>,
 }
 
 impl RestorePoint {
@@ -170,6 +181,7 @@ impl RestorePoint {
         RestorePoint {
             node: node.into(),
             snapshot: snapshot.into(),
+            source: None,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hepto_restic::Exclusions;
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
@@ -39,7 +40,10 @@ pub struct VolumeFacts {
     pub sent: BTreeMap<String, Snapshot>,
     /// On the primary: why the last backup to a node failed.
     pub errors: BTreeMap<String, String>,
-    /// On the primary: how far the first backup to a node is.
+    /// On the primary: the last backup to a node was empty, and the directory no longer is.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsaved_data: bool,
+    /// On the primary: how far the first backup to a node is, or the upload of a large import.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub first_backups: BTreeMap<String, FirstBackup>,
     /// On a backup node: it has refused data for lack of space, and has committed no backup since.
@@ -183,6 +187,9 @@ pub struct VolumeReport {
     pub diverged: BTreeSet<Epoch>,
     /// The node has a directory or a repository of the volume.
     pub holds_data: bool,
+    /// What the node leaves out of its backups.
+    #[serde(default, skip_serializing_if = "Exclusions::is_empty")]
+    pub exclusions: Exclusions,
     /// From the service.
     pub facts: VolumeFacts,
 }
@@ -204,6 +211,8 @@ impl VolumeReport {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
+    /// The [`super::RECORD_FORMAT`] of its release, or zero if that is below 4.
+    pub record_format: u32,
     /// Bytes offered for backups.
     pub offered: u64,
     /// Bytes that the repositories use.

@@ -189,6 +189,9 @@ pub struct Snapshot {
     pub data_size: Option<u64>,
     /// Entries other than directories.
     pub files: u64,
+    /// The paths that it leaves out. Older releases do not record them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
 }
 
 impl Snapshot {
@@ -203,6 +206,11 @@ impl Snapshot {
     pub fn data_time(&self) -> Timestamp {
         let is_credible = |time: &Timestamp| *time <= self.time && time.until(self.time) < 86_400;
         self.captured.filter(is_credible).unwrap_or(self.time)
+    }
+
+    /// Returns about the space that a restore needs.
+    pub fn data_bytes(&self) -> u64 {
+        self.data_size.unwrap_or(self.size)
     }
 
     /// Sort key: oldest first. The epoch comes first, because clocks differ.

@@ -14,6 +14,8 @@ use super::discovery::Resources;
 use super::export::Export;
 use super::live::{Live, Purpose, is_of_kind};
 use super::object::{CLAIM, Object, items_mut};
+use super::rules::Rules;
+use super::suspension;
 
 const INVALID: Option<u16> = Some(422);
 /// How long controllers usually take to see a change.
@@ -49,8 +51,8 @@ fn refuse_kinds<'a>(objects: impl Iterator<Item = &'a Value>) -> Result<(), Diag
 pub struct Restore<'a> {
     pub(super) storage: &'a Storage,
     pub(super) export: &'a Export,
-    pub(super) reverts: bool,
-    resources: Resources,
+    pub(super) rules: Rules<'a>,
+    pub(super) resources: Resources,
     pub(super) live: Live,
 }
 
@@ -60,12 +62,13 @@ impl<'a> Restore<'a> {
     pub async fn new(
         storage: &'a Storage,
         export: &'a Export,
-        reverts: bool,
+        rules: Rules<'a>,
     ) -> Result<Restore<'a>, Diagnostic> {
         let resources = Resources::discover(storage).await?;
         let purpose = Purpose::Restore(&export.objects);
         let live = Live::read(storage, &resources, export.namespace.name(), purpose).await?;
-        let existing = export.objects.iter().filter_map(|saved| live.find(saved));
+        let existing = export.objects.iter().filter(|saved| rules.includes(saved));
+        let existing = existing.filter_map(|saved| live.find(saved));
         if let Some(object) = [&live.namespace]
             .into_iter()
             .chain(existing)
@@ -77,8 +80,9 @@ impl<'a> Restore<'a> {
             ));
         }
         // A revert that leaves an object as it is would not match the data.
-        for (kind, error) in live.unreadable.iter().filter(|_| reverts) {
-            if export.objects.iter().any(|saved| is_of_kind(saved, kind)) {
+        for (kind, error) in &live.unreadable {
+            let mut saved = export.objects.iter();
+            if saved.any(|saved| rules.reverts(saved) && is_of_kind(saved, kind)) {
                 return Err(diagnostic!(
                     E_OBJECTS_EXPORT::unreadable,
                     path = kind,
@@ -89,7 +93,7 @@ impl<'a> Restore<'a> {
         let restore = Restore {
             storage,
             export,
-            reverts,
+            rules,
             resources,
             live,
         };
@@ -111,14 +115,14 @@ impl<'a> Restore<'a> {
 
     /// Returns the changes that are possible, in their order.
     pub(super) fn changes(&self) -> Vec<(Action, &Value)> {
-        let mut changes = plan(self.export, &self.live, self.reverts);
+        let mut changes = plan(self.export, &self.live, self.rules);
         changes.retain(|(action, object)| *action == Action::Keep || self.is_served(object));
         changes
     }
 
     /// Returns the objects that cannot be restored, because the cluster does not serve their kind.
     pub(super) fn unserved(&self) -> Vec<&Value> {
-        let mut changes = plan(self.export, &self.live, self.reverts);
+        let mut changes = plan(self.export, &self.live, self.rules);
         changes.retain(|(action, object)| *action != Action::Keep && !self.is_served(object));
         changes.into_iter().map(|(_, object)| object).collect()
     }
@@ -190,10 +194,15 @@ impl<'a> Restore<'a> {
         self.live = Live::read(self.storage, &self.resources, application, purpose).await?;
         // An owner that is not listed would be removed from its dependents.
         self.check_served(skipped_kinds)?;
-        for saved in &self.export.objects {
+        for saved in self
+            .export
+            .objects
+            .iter()
+            .filter(|it| self.rules.includes(it))
+        {
             result = result.and(self.hand_back(saved).await.map_err(rejected(saved)));
         }
-        if result.is_err() || !self.reverts {
+        if result.is_err() || !self.rules.is_reverting {
             return result;
         }
         // A controller that has not seen the change would replace a pod with another outdated one.
@@ -201,7 +210,7 @@ impl<'a> Restore<'a> {
             .live
             .objects
             .iter()
-            .filter(|object| object.is_workload());
+            .filter(|object| object.is_workload() && self.rules.reverts(object));
         if let Some(late) = workloads.find(|object| {
             object["status"]["observedGeneration"] != object["metadata"]["generation"]
         }) {
@@ -210,7 +219,7 @@ impl<'a> Restore<'a> {
                 object = late.title()
             ));
         }
-        for set in outdated_replica_sets(&self.live) {
+        for set in outdated_replica_sets(&self.live, self.rules) {
             self.storage
                 .delete(&self.path(set))
                 .await
@@ -227,6 +236,18 @@ impl<'a> Restore<'a> {
         format!("{}/{}", self.collection(object), object.name())
     }
 
+    /// A rollback lifts no suspension, and starts no controller that would undo it.
+    fn desired(&self, saved: &Value) -> Value {
+        if let Some(current) = self.live.find(saved) {
+            return suspension::keep(saved, current);
+        }
+        let mut object = saved.clone();
+        if self.rules.reverts(saved) {
+            suspension::suspend(&mut object);
+        }
+        object
+    }
+
     pub(super) async fn change(
         &self,
         action: Action,
@@ -235,6 +256,7 @@ impl<'a> Restore<'a> {
     ) -> Result<(), Error> {
         let (storage, path) = (self.storage, self.path(object));
         let query = if is_dry_run { "?dryRun=All" } else { "" };
+        let object = &self.desired(object);
         match (action, self.live.find(object)) {
             (Action::Keep, _) => return Ok(()),
             (Action::Delete, _) if is_dry_run => return Ok(()),
@@ -292,7 +314,7 @@ impl<'a> Restore<'a> {
         let is_claim = saved.built_in_kind() == CLAIM;
         if !is_ours(current)
             || is_ours(saved)
-            || !(is_claim || self.reverts || is_equal(saved, current))
+            || !(is_claim || self.rules.reverts(saved) || is_equal(saved, current))
         {
             return Ok(());
         }

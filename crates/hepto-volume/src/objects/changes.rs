@@ -6,6 +6,8 @@ use super::clean::{clean, content, is_excluded};
 use super::export::Export;
 use super::live::Live;
 use super::object::{CLAIM, Object};
+use super::rules::Rules;
+use super::suspension;
 
 /// What a restore does with one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub fn pending_release(object: &Value) -> Option<&str> {
 }
 
 pub fn is_equal(saved: &Value, current: &Value) -> bool {
-    content(saved) == content(&clean(current))
+    content(&clean(&suspension::keep(saved, current))) == content(&clean(current))
 }
 
 /// Deleting a claim, a custom resource or the owner of a claim could delete data.
@@ -52,16 +54,16 @@ fn is_untouched_account(object: &Value) -> bool {
 
 /// Returns the changes in the order in which to make them. Deletions come first, since they free
 /// ports and quota.
-pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Action, &'a Value)> {
+pub fn plan<'a>(export: &'a Export, live: &'a Live, rules: Rules) -> Vec<(Action, &'a Value)> {
     let objects = export.objects.iter();
     let objects = objects.filter(|saved| pending_release(saved).is_none());
     let keys = Vec::from_iter(objects.clone().map(Object::key));
     let mut changes = Vec::new();
     for newer in live
         .exported()
-        .filter(|object| !keys.contains(&object.key()))
+        .filter(|object| rules.includes(object) && !keys.contains(&object.key()))
     {
-        let is_deleted = reverts && may_delete(newer, live);
+        let is_deleted = rules.reverts(newer) && may_delete(newer, live);
         changes.push((
             if is_deleted {
                 Action::Delete
@@ -71,15 +73,18 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Actio
             newer,
         ));
     }
-    for saved in objects {
-        let is_installed = |name| {
-            live.objects
-                .iter()
-                .any(|other| release(other) == Some(name) && !keys.contains(&other.key()))
-        };
+    // Helm has later revisions than the export, or those of another installation.
+    let has_moved_on = |name| {
+        let mut records = live.objects.iter().filter(|it| release(it) == Some(name));
+        records.any(|record| {
+            let mut saved = export.objects.iter();
+            !saved.any(|saved| saved.name() == record.name() && saved["data"] == record["data"])
+        })
+    };
+    for saved in objects.filter(|saved| rules.includes(saved)) {
+        let reverts = rules.reverts(saved);
         let action = match live.find(saved) {
-            // Helm has pruned this revision, and has later ones.
-            None if !reverts && release(saved).is_some_and(is_installed) => continue,
+            None if !reverts && release(saved).is_some_and(has_moved_on) => continue,
             None => Action::Create,
             Some(current) if is_equal(saved, current) || is_excluded(current) => continue,
             Some(_) if matches!(saved.built_in_kind(), CLAIM | "Pod") => continue,
@@ -93,8 +98,8 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, reverts: bool) -> Vec<(Actio
 
 /// Returns the ReplicaSets that still run another template than their Deployment's. A rolling update
 /// would keep their pods until the new ones are Ready, and they would migrate the restored data.
-pub fn outdated_replica_sets(live: &Live) -> impl Iterator<Item = &Value> {
-    live.objects.iter().filter(|set| {
+pub fn outdated_replica_sets<'a>(live: &'a Live, rules: Rules) -> impl Iterator<Item = &'a Value> {
+    live.objects.iter().filter(move |set| {
         if set.built_in_kind() != "ReplicaSet" || set["spec"]["replicas"] == 0 {
             return false;
         }
@@ -102,6 +107,7 @@ pub fn outdated_replica_sets(live: &Live) -> impl Iterator<Item = &Value> {
         template.remove("/metadata/labels", &["pod-template-hash"]);
         live.objects.iter().any(|deployment| {
             deployment.built_in_kind() == "Deployment"
+                && rules.reverts(deployment)
                 && set
                     .owners()
                     .iter()

@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::object::{CLAIM, Object, items_mut};
 
 /// The prefixes of the annotations that controllers maintain.
-const RUNTIME_ANNOTATIONS: [&str; 9] = [
+const RUNTIME_ANNOTATIONS: [&str; 10] = [
     "control-plane.alpha.kubernetes.io/leader",
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",
@@ -13,6 +13,7 @@ const RUNTIME_ANNOTATIONS: [&str; 9] = [
     "hepto-node/last-rehearsal",
     "kubernetes.io/service-account.uid",
     "pv.kubernetes.io/",
+    "reconcile.fluxcd.io/",
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/",
 ];

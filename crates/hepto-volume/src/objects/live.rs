@@ -198,6 +198,12 @@ impl Live {
         Ok(live)
     }
 
+    /// Reads the objects for a decision about what to restore.
+    pub async fn current(storage: &Storage, application: &str) -> Result<Live, Diagnostic> {
+        let resources = Resources::discover(storage).await?;
+        Live::read(storage, &resources, application, Purpose::Restore(&[])).await
+    }
+
     /// A HelmChartConfig has the name of its chart.
     fn remove_other_charts(&mut self, application: &str) {
         let charts = self.objects.iter();

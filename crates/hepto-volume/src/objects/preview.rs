@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::FIELD_MANAGER;
+use serde_json::Value;
 
 use super::apply::{Restore, rejected, versioned_kind};
 use super::changes::{Action, pending_release};
 use super::cluster_scoped;
+use super::managers::{Manager, Managers, check_suspended};
 use super::object::{CLAIM, Object};
 
 /// What a restore would do. Objects are named as `KIND/NAME`.
@@ -34,6 +37,12 @@ pub struct Preview {
     pub unreadable_kinds: Vec<String>,
     /// The released PersistentVolumes that still have the data of deleted claims.
     pub released_volumes: Vec<String>,
+    /// Other applications use them too, so they stay as they are.
+    pub shared: Vec<String>,
+    /// It reverts all of the application's objects that it can.
+    pub is_rollback: bool,
+    /// What has applied the objects that are reverted. None of them is active.
+    pub managers: BTreeSet<Manager>,
     pub(crate) skipped_kinds: BTreeSet<String>,
     pub(crate) expected: BTreeMap<String, usize>,
 }
@@ -50,12 +59,17 @@ impl Restore<'_> {
     /// Changes nothing. If the namespace exists, the API server validates each change.
     /// `restored_claims` are the names of the claims that get their data back.
     pub async fn preview(&self, restored_claims: &[&str]) -> Result<Preview, Diagnostic> {
-        let mut preview = Preview::default();
+        let mut preview = Preview {
+            is_rollback: self.rules.is_rollback(),
+            ..Preview::default()
+        };
         let mut needed = self.export.omitted.cluster_objects.clone();
         if !self.live.exists() {
             preview.created.push(self.export.namespace.title());
         }
         let changes = self.changes();
+        preview.managers = self.managers(&changes).await?;
+        check_suspended(&preview.managers)?;
         let creates_workload = changes
             .iter()
             .any(|(action, object)| *action == Action::Create && object.is_workload());
@@ -90,15 +104,64 @@ impl Restore<'_> {
             }
         }
         for object in &self.export.objects {
-            let is_restarted = self.reverts || preview.created.contains(&object.title());
+            let title = object.title();
+            let is_restarted = self.rules.restarts(&title) || preview.created.contains(&title);
             if is_restarted && matches!(object.built_in_kind(), "Deployment" | "StatefulSet") {
                 let replicas = object["spec"]["replicas"].as_u64().unwrap_or(1);
-                preview.expected.insert(object.title(), replicas as usize);
+                preview.expected.insert(title, replicas as usize);
             }
         }
         preview.unresolved = cluster_scoped::missing(self.storage, &needed).await?;
         self.add_omissions(&mut preview);
         Ok(preview)
+    }
+
+    /// Returns what has applied the objects that a rollback changes, or is created by it.
+    async fn managers(
+        &self,
+        changes: &[(Action, &Value)],
+    ) -> Result<BTreeSet<Manager>, Diagnostic> {
+        let mut found = BTreeSet::new();
+        if !self.rules.is_rollback() {
+            return Ok(found);
+        }
+        let managers = Managers::read(self.storage, &self.resources, self.export).await?;
+        for (action, object) in changes {
+            if *action == Action::Create && self.rules.reverts(object) {
+                found.extend(managers.itself(object));
+            }
+            if *action != Action::Keep {
+                found.extend(managers.of(self.live.find(object).unwrap_or(object)));
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails if something has undone a rollback, or is about to.
+    pub async fn verify(&self, preview: &Preview) -> Result<(), Diagnostic> {
+        if !preview.managers.is_empty() {
+            let managers = Managers::read(self.storage, &self.resources, self.export).await?;
+            let is_known =
+                |it: &Manager| preview.managers.iter().any(|known| known.name == it.name);
+            let mut resumed = managers.all().into_iter().filter(is_known);
+            if let Some(manager) = resumed.find(|manager| manager.suspend.is_some()) {
+                return Err(diagnostic!(
+                    E_OBJECTS_MANAGED::resumed,
+                    manager = manager.name
+                ));
+            }
+        }
+        let pods = |workload: &Value| workload["spec"]["template"]["spec"].clone();
+        for saved in self.export.objects.iter().filter(|it| it.is_workload()) {
+            let current = self.live.find(saved).filter(|it| pods(it) != pods(saved));
+            if let Some(current) = current.filter(|_| preview.reverted.contains(&saved.title())) {
+                let object = saved.title();
+                if let Some(writer) = last_other_writer(current) {
+                    return Err(diagnostic!(E_OBJECTS_MANAGED::overwritten, object, writer));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn add_omissions(&self, preview: &mut Preview) {
@@ -116,8 +179,19 @@ impl Restore<'_> {
         preview.finished_jobs = jobs.cloned().collect();
         preview.unreadable_kinds = omitted.unreadable_kinds.iter().cloned().collect();
         let records = self.export.objects.iter();
-        let records = records.filter(|saved| self.reverts || self.live.find(saved).is_none());
+        let records = records.filter(|saved| {
+            self.rules.reverts(saved)
+                || (self.rules.includes(saved) && self.live.find(saved).is_none())
+        });
         let releases = records.filter_map(pending_release);
         preview.pending_releases = releases.map(str::to_owned).collect();
     }
+}
+
+/// Returns the field manager that has last changed an object, unless that is a restore.
+fn last_other_writer(object: &Value) -> Option<&str> {
+    let entries = object.items("/metadata/managedFields").iter();
+    let entries = entries.filter(|entry| entry["subresource"].is_null());
+    let last = entries.max_by_key(|entry| entry.text("/time"))?;
+    Some(last.text("/manager")).filter(|manager| *manager != FIELD_MANAGER)
 }

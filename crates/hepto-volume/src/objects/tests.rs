@@ -1,3 +1,5 @@
+mod managers;
+mod members;
 mod restore;
 
 use std::time::Duration;
@@ -13,8 +15,16 @@ use super::exporter::next_id;
 use super::file::{Invalid, open, seal};
 use super::live::Live;
 use super::object::Object;
+use super::rules::Rules;
 use crate::keys::Keys;
 use crate::model::ExportId;
+
+fn rules(is_reverting: bool) -> Rules<'static> {
+    Rules {
+        is_reverting,
+        scope: None,
+    }
+}
 
 /// Takes `API_VERSION KIND NAME`, and the other fields.
 fn object(identity: &str, mut fields: Value) -> Value {
@@ -120,7 +130,7 @@ fn revert_deletes_newer_objects_except_those_that_hold_data() {
         ("v1 Secret v2", release()),
     ]);
     let summary = |reverts| {
-        let changes = plan(&export, &now, reverts).into_iter();
+        let changes = plan(&export, &now, rules(reverts)).into_iter();
         Vec::from_iter(changes.map(|(action, object)| format!("{action:?} {}", object.name())))
             .join(", ")
     };
@@ -154,7 +164,7 @@ fn only_replica_sets_that_run_another_template_are_outdated() {
         ("apps/v1 ReplicaSet upgraded", set("3", 1)),
     ]);
     assert_eq!(
-        Vec::from_iter(outdated_replica_sets(&now).map(Object::name)),
+        Vec::from_iter(outdated_replica_sets(&now, rules(true)).map(Object::name)),
         ["upgraded"]
     );
 }

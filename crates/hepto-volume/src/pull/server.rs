@@ -280,6 +280,7 @@ fn catalog_entry(id: Id, snapshot: &Snapshot) -> CatalogEntry {
         size: snapshot.size,
         data_size: snapshot.data_size,
         files: snapshot.files,
+        excluded: snapshot.excluded.clone(),
         damaged: false,
     }
 }

@@ -103,6 +103,8 @@ impl Fixture {
                 storage,
                 password,
                 cache,
+                exclusions: Default::default(),
+                max_data_bytes: None,
             }],
             staging: self.directory.path().into(),
             hostname: "venus".into(),

@@ -71,6 +71,9 @@ pub struct Commit {
     pub data_size: Option<u64>,
     /// Entries other than directories.
     pub files: u64,
+    /// The paths that it leaves out.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub excluded: Vec<String>,
 }
 
 /// Encodes the response to [`Request::List`].

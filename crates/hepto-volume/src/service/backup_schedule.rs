@@ -15,8 +15,8 @@ use crate::core::node::{Capture, RETRY_BACKOFF};
 use crate::model::{Assignment, Destination, Epoch, Lifecycle, Now, Phase, SnapshotKind, VolumeId};
 
 /// A new volume is backed up before its application has written to it. While it is empty, a few
-/// more backups follow at this interval.
-const EMPTY_INTERVAL: Duration = Duration::from_secs(180);
+/// more backups follow at this interval, and so does one after its first data.
+pub const EMPTY_INTERVAL: Duration = Duration::from_secs(180);
 const MAX_EMPTY_REPEATS: u8 = 3;
 
 /// The last result of each capture. Only successes are stored.

@@ -1,5 +1,5 @@
-//! Tracks the large first backups, which are uploaded apart from their namespaces. It does no I/O
-//! and reads no clock.
+//! Tracks the large first backups and imports, which are uploaded apart from their namespaces. It
+//! does no I/O and reads no clock.
 //!
 //! Such an upload, a **seed**, creates no snapshot. Its volume joins the namespace's backups to
 //! that node once it is complete. Nothing is stored: after a restart, the next backup finds what is
@@ -52,7 +52,7 @@ impl Seed {
     }
 }
 
-/// The seeds of the volumes that have no snapshot on their node yet.
+/// Each lasts until its volume has a new snapshot on its node.
 #[derive(Default)]
 pub struct Seeds(pub Vec<Seed>);
 

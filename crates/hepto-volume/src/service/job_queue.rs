@@ -375,7 +375,7 @@ fn record_seed(state: &mut State, capture: &Capture, result: Result<Output, JobE
             now().boot,
         );
     };
-    tracing::debug!(application, node, %error, "a large first backup failed");
+    tracing::debug!(application, node, %error, "a separate upload failed");
     let failures = seed.retry.failed(now().boot);
     if let Some(progress) = state.facts(volume).first_backups.get_mut(node) {
         progress.remaining_s = None;
@@ -443,11 +443,10 @@ fn record_backup(
         Ok(Output::NeedsSeeds(volumes)) => {
             state.set_problem(subject, None);
             for (volume, progress) in volumes {
-                tracing::info!(application, node, %volume, "uploading a large first backup separately");
+                tracing::info!(application, node, %volume, "uploading a volume's new data separately");
                 state.seeds.add(volume, node);
                 let facts = state.facts(volume);
                 facts.errors.remove(node);
-                facts.sent.remove(node);
                 facts.first_backups.insert(node.clone(), progress.into());
             }
         }

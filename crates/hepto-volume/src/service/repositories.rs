@@ -345,6 +345,7 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         size: entry.size,
         data_size: entry.data_size,
         files: entry.files,
+        excluded: entry.excluded.clone(),
     }
 }
 

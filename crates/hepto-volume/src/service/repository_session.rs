@@ -258,6 +258,7 @@ impl Upload<'_> {
             size: commit.size,
             data_size: commit.data_size,
             files: commit.files,
+            excluded: bounded(commit.excluded),
             damaged: false,
         };
         let operation = Operation::Commit(self.permit.volume, self.append.password.clone(), entry);
@@ -288,4 +289,14 @@ impl Upload<'_> {
         arrivals.push((self.peer.clone(), capture.into(), now));
         now
     }
+}
+
+/// Limits what a primary adds to the catalog and to this node's reports.
+fn bounded(paths: Vec<String>) -> Vec<String> {
+    const MAX_PATHS: usize = 40;
+    const MAX_CHARS: usize = 255;
+    let paths = paths.into_iter().take(MAX_PATHS);
+    paths
+        .map(|path| path.chars().take(MAX_CHARS).collect())
+        .collect()
 }

@@ -12,15 +12,16 @@ use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_rpc::Cancel;
 
 use super::backup_disk::Unavailable;
-use super::backup_schedule::Schedule;
+use super::backup_schedule::{EMPTY_INTERVAL, Schedule};
 use super::first_backups::{Captures, Seeds};
+use super::first_data::has_data;
 use super::quantity::available_before_eviction;
 use super::round::Round;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
 use crate::core::node::{Access, Capture, Denied, Gate, Job, Node};
 use crate::directory_identity::create_private_directory;
-use crate::fence::{self, Rule, Table};
+use crate::fence::{self, Rule, Table, hide};
 use crate::model::{Lifecycle, Now, Phase, VolumeFacts, VolumeId};
 use crate::sandbox::Sandbox;
 use crate::system::{now, random};
@@ -32,7 +33,7 @@ pub enum Work {
     Job(Job),
     /// A regular backup.
     Scheduled(Capture),
-    /// Uploads a slice of one volume ahead of its first backup.
+    /// Uploads a slice of one volume ahead of its backup.
     Seed(Capture),
     StartGuard,
     /// Deletes unused temporary data, and scrubs idle repositories.
@@ -252,8 +253,23 @@ impl State {
                 let facts = self.facts(id);
                 facts.is_unreadable = is_intact.is_err();
                 facts.is_missing = !is_intact.unwrap_or(false);
+                self.facts(id).has_unsaved_data = self.has_unsaved_data(settings, &sandbox, id);
             }
         }
+    }
+
+    fn has_unsaved_data(&self, settings: &Settings, sandbox: &Sandbox, id: VolumeId) -> bool {
+        let facts = self.node.facts.volumes.get(&id).into_iter();
+        let mut sent = facts.flat_map(|facts| facts.sent.values());
+        let assignment = self.node.assignment(id);
+        let assignment = assignment.filter(|_| sent.any(|snapshot| snapshot.size == 0));
+        let paths = assignment.and_then(|own| settings.paths(sandbox, &own.volume).ok());
+        paths.is_some_and(|paths| {
+            has_data(
+                &hide::locate(&paths.marked.directory),
+                &self.node.exclusions(id),
+            )
+        })
     }
 
     /// Stores the state, applies the gates, and cancels what is no longer wanted or allowed. Call
@@ -428,16 +444,22 @@ impl State {
                 .any(|(capture, _)| capture.to == to && has_volume(capture))
     }
 
-    /// Returns a capture's interval, which is shorter while a new volume's last backup is empty.
+    /// Returns a capture's interval, which is shorter while a volume's last backup is empty.
     pub fn backup_interval(&self, capture: &Capture, configured: Duration) -> Duration {
-        let facts = &self.node.facts.volumes;
-        let mut sent =
-            (capture.volumes.iter()).filter_map(|(id, _)| facts.get(id)?.sent.get(&capture.to));
-        if sent.any(|snapshot| snapshot.epoch == 1 && snapshot.size == 0) {
-            self.schedule.interval_while_empty(capture, configured)
-        } else {
-            configured
+        let mut interval = configured;
+        for (id, _) in &capture.volumes {
+            let Some(facts) = self.node.facts.volumes.get(id) else {
+                continue;
+            };
+            match facts.sent.get(&capture.to).filter(|sent| sent.size == 0) {
+                Some(_) if facts.has_unsaved_data => interval = interval.min(EMPTY_INTERVAL),
+                Some(sent) if sent.epoch == 1 => {
+                    interval = self.schedule.interval_while_empty(capture, interval);
+                }
+                _ => {}
+            }
         }
+        interval
     }
 }
 

@@ -169,6 +169,8 @@ impl Cluster {
     fn delivery(&self) -> SyncRequest {
         SyncRequest {
             deliveries: vec![Delivery {
+                source_password: None,
+                exclusions: None,
                 assignment: self.assignment.clone(),
                 password: Some(self.password.clone()),
                 fork: None,

@@ -92,6 +92,7 @@ impl World {
             return Err("connection reset".into());
         }
         let snapshot = Snapshot {
+            excluded: Vec::new(),
             id: format!("{:x}", self.random.next()),
             capture: capture.to_string(),
             time: self.now(to).wall,
@@ -117,6 +118,7 @@ impl World {
         let node = self.machines[machine].node.as_ref().unwrap();
         let snapshot = node.standby_source(id).unwrap().clone();
         let task = RestoreTask {
+            source: None,
             id: crate::model::TaskId(0),
             node: NAMES[machine].into(),
             from: NAMES[machine].into(),

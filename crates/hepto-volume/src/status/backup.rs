@@ -7,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::BackupStatus;
 use crate::core::peers::Peers;
-use crate::model::{Assignment, Snapshot, VolumeFacts};
+use crate::model::{Assignment, FirstBackup, Snapshot, VolumeFacts};
 
 /// A backup is late after two intervals and this, which covers a short transfer.
 const GRACE: Duration = Duration::from_secs(120);
@@ -23,21 +23,28 @@ pub(super) struct Backup<'a> {
 
 impl Backup<'_> {
     pub fn status(&self) -> BackupStatus {
-        let (newest, primary) = (self.newest(), &self.assignment.primary);
-        let facts = self
-            .facts(primary)
-            .filter(|_| self.peers.is_reachable(primary));
-        let progress = facts.and_then(|facts| facts.first_backups.get(self.node).copied());
         BackupStatus {
             node: self.node.into(),
-            progress: progress.filter(|progress| progress.total > 0 && newest.is_none()),
-            newest: newest.cloned(),
+            progress: self.progress(),
+            newest: self.newest().cloned(),
             standby: self
                 .peers
                 .standby(self.node, self.assignment)
                 .cloned()
                 .unwrap_or_default(),
         }
+    }
+
+    /// Returns how far the first backup is, or the upload of a large import.
+    fn progress(&self) -> Option<FirstBackup> {
+        let primary = &self.assignment.primary;
+        let facts = self
+            .facts(primary)
+            .filter(|_| self.peers.is_reachable(primary))?;
+        let progress = facts.first_backups.get(self.node)?;
+        // A new primary's first backup usually finds its data in the repository.
+        let is_upload = self.newest().is_none() || facts.sent.contains_key(self.node);
+        (progress.total > 0 && is_upload).then_some(*progress)
     }
 
     /// Returns why the node does not protect the volume; `None` if it does.
@@ -63,13 +70,23 @@ impl Backup<'_> {
     fn snapshot_problem(&self, now: Timestamp) -> Option<Diagnostic> {
         let (assignment, node) = (self.assignment, self.node);
         let (volume, primary) = (assignment.volume.name(), &assignment.primary);
-        let Some(newest) = self.newest() else {
+        let has_data =
+            |newest: &&Snapshot| newest.size > 0 || !self.peers.has_unsaved_data(assignment);
+        let Some(newest) = self.newest().filter(has_data) else {
             return Some(diagnostic!(W_VOLUME_LATE::none, node, volume, primary));
         };
         // A long upload makes the data old, but not the next backup late.
         let [since_arrival, age] =
             [newest.time, newest.data_time()].map(|time| Duration::from_secs(time.until(now)));
-        if self.is_of_previous_directory(newest) {
+        if self.progress().is_some() {
+            Some(diagnostic!(
+                W_VOLUME_LATE::import,
+                volume,
+                primary,
+                node,
+                age
+            ))
+        } else if self.is_of_previous_directory(newest) {
             Some(diagnostic!(
                 W_VOLUME_DEGRADED::previous,
                 volume,

@@ -11,6 +11,7 @@ use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
+use crate::core::{exclusions, generations, recovery};
 use crate::history::rfc3339;
 use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_pull};
 
@@ -72,14 +73,22 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             && last.time.0.abs_diff(now.wall.0) < FAILOVER_REPORT_PERIOD
         {
             let (from, to, time) = (&last.from, &last.to, rfc3339(last.data_time));
-            problems.push(diagnostic!(
-                W_VOLUME_FAILED_OVER,
-                application,
-                from,
-                to,
-                time
-            ));
+            let parts = recovery::parts(world, application).into_iter().flatten();
+            let moved = parts.filter(|volume| volume.primary == *to);
+            problems.push(match exclusions::describe(world, moved) {
+                Some(paths) => diagnostic!(
+                    W_VOLUME_FAILED_OVER::excluded_paths,
+                    application,
+                    from,
+                    to,
+                    time,
+                    paths
+                ),
+                None => diagnostic!(W_VOLUME_FAILED_OVER::whole, application, from, to, time),
+            });
         }
+        let predecessors = generations::predecessors(world, application);
+        problems.extend(predecessors.into_iter().map(generations::problem));
         let Some(current) = &record.operation else {
             continue;
         };
@@ -227,9 +236,13 @@ impl<'a> Summary<'a> {
             && on_nodes
                 .iter()
                 .all(|backup| backup.problem(self.now).is_none());
+        // An empty backup does not protect the data that has arrived since.
+        let has_backup = newest
+            .as_ref()
+            .is_some_and(|newest| newest.size > 0 || !peers.has_unsaved_data(assignment));
         let protection = match assignment.lifecycle {
             Lifecycle::Bound if assignment.interval.is_none() => Protection::Excluded,
-            Lifecycle::Bound if newest.is_none() => Protection::Unprotected,
+            Lifecycle::Bound if !has_backup => Protection::Unprotected,
             Lifecycle::Bound if is_complete => Protection::Protected,
             Lifecycle::Bound => Protection::Degraded,
             _ => Protection::Deleted,

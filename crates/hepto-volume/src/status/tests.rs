@@ -232,3 +232,37 @@ fn former_primary_reports_no_lack_of_space() {
     let status = local("sleepy", report, Timestamp(1010));
     assert_eq!((status.volumes.len(), status.problems), (1, Vec::new()));
 }
+
+#[test]
+fn empty_backup_protects_only_an_empty_volume() {
+    let mut fixture = Fixture::new();
+    fixture.newest("happy").size = 0;
+    fixture.assert(Protected, &[]);
+    fixture.report("sleepy").facts.has_unsaved_data = true;
+    fixture.newest("dopey").time = Timestamp(1001);
+    fixture.assert(Degraded, &[Code::W_VOLUME_LATE]);
+    fixture.newest("dopey").size = 0;
+    fixture.assert(Unprotected, &[Code::W_VOLUME_NO_BACKUP]);
+}
+
+#[test]
+fn large_import_is_not_protected_and_has_a_progress() {
+    let mut fixture = Fixture::new();
+    let previous = fixture.newest("happy").clone();
+    let progress = FirstBackup {
+        done: 1,
+        total: 9,
+        remaining_s: Some(60),
+    };
+    let facts = &mut fixture.report("sleepy").facts;
+    facts.first_backups.insert("happy".into(), progress);
+    // As on a new primary.
+    fixture.assert(Protected, &[]);
+    fixture
+        .report("sleepy")
+        .facts
+        .sent
+        .insert("happy".into(), previous);
+    let status = fixture.assert(Degraded, &[Code::W_VOLUME_LATE]);
+    assert_eq!(status.volumes[0].backups[0].progress, Some(progress));
+}

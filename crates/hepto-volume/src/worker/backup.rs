@@ -6,8 +6,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_base::Timestamp;
 use hepto_restic::{
-    Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, FileType, Freeze,
-    LiveReason, Round, Slice, Source, capture, capture_shared, seed,
+    Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Exclusions, FileType,
+    Freeze, LiveReason, Round, Slice, Source, capture, capture_shared, seed,
 };
 use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
@@ -56,6 +56,9 @@ pub struct BackupVolume {
     pub other_caches: Vec<PathBuf>,
     /// Whether it may be listed in [`BackupResult::NeedsSeeds`].
     pub may_seed: bool,
+    /// Above this size, the result is [`BackupResult::Grown`].
+    pub max_data_bytes: Option<u64>,
+    pub exclusions: Exclusions,
 }
 
 /// The result of a [`Backup`].
@@ -64,6 +67,8 @@ pub enum BackupResult {
     Committed(BackupOutput),
     /// Nothing was captured, because the first backups of these volumes would delay the others.
     NeedsSeeds(Vec<(VolumeId, Progress)>),
+    /// The same, because of a large import into this volume, which now has that many bytes.
+    Grown(VolumeId, u64),
     Slice {
         is_last: bool,
     },
@@ -98,8 +103,14 @@ impl Backup {
             return Ok(BackupResult::NeedsSeeds(large));
         }
         let captured = match &self.round {
-            Some(round) => capture_shared(&request, round, freeze, report)?,
-            None => capture(&request, freeze, report)?,
+            Some(round) => capture_shared(&request, round, freeze, report),
+            None => capture(&request, freeze, report),
+        };
+        let captured = match captured {
+            Err(hepto_restic::Error::Grown { index, data_bytes }) => {
+                return Ok(BackupResult::Grown(self.volumes[index].id, data_bytes));
+            }
+            result => result?,
         };
         self.commit(context, &remotes, captured)
             .inspect_err(|_| request.volumes.iter().for_each(Source::request_full_check))
@@ -123,6 +134,8 @@ impl Backup {
                 storage: remote.clone(),
                 password: volume.append.password.clone(),
                 cache: volume.cache.clone(),
+                exclusions: volume.exclusions.clone(),
+                max_data_bytes: volume.max_data_bytes,
             };
             for other in &volume.other_caches {
                 source.inherit_cache(other);
@@ -143,8 +156,6 @@ impl Backup {
         Ok((remotes, request))
     }
 
-    /// A volume that has a snapshot is never among them, because a failover needs a recent capture
-    /// of all volumes.
     fn large_first_backups(
         &self,
         request: &CaptureRequest,
@@ -184,6 +195,7 @@ impl Backup {
                 size: snapshot.bytes,
                 data_size: Some(snapshot.data_bytes),
                 files: snapshot.files,
+                excluded: snapshot.excluded.clone(),
             })
         });
         Ok(BackupOutput {

@@ -7,8 +7,8 @@ use hepto_base::atomic_file;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{
-    Error, Id, Lock, Password, RestoreError, RestoreRequest, check_restore, check_snapshot,
-    prefetch, restore, restore_prefetched, update_copy,
+    Error, Exclusions, Id, Lock, Password, RestoreError, RestoreRequest, check_restore,
+    check_snapshot, prefetch, restore, restore_prefetched, update_copy,
 };
 use hepto_rpc::Route;
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,9 @@ pub struct Restore {
     pub from: String,
     pub route: Route,
     pub volume: VolumeId,
+    /// The earlier claim whose repository it reads instead.
+    pub source: Option<VolumeId>,
+    /// Of the repository.
     pub password: Password,
     pub snapshot: Id,
     pub target: PathBuf,
@@ -43,6 +46,8 @@ pub struct Restore {
     pub reserve: Option<u64>,
     /// The directory that a check fills for a restore in place.
     pub prefetch: Option<PathBuf>,
+    /// Set if the target is the live directory.
+    pub exclusions: Option<Exclusions>,
 }
 
 impl Restore {
@@ -68,7 +73,7 @@ impl Restore {
         let from = &self.from;
         let failed =
             |error| JobError::Transient(format!("cannot open the repository on {from}: {error}"));
-        Readers::open(self.route, self.volume).map_err(failed)
+        Readers::open(self.route, self.source.unwrap_or(self.volume)).map_err(failed)
     }
 
     fn request<'a>(&'a self, storage: &'a Readers) -> RestoreRequest<'a> {
@@ -84,6 +89,7 @@ impl Restore {
             target: &self.target,
             path: self.path.as_deref().map(Path::new),
             baseline: self.baseline.as_deref(),
+            exclusions: self.exclusions.as_ref(),
             reserve: if self.is_rollback {
                 0
             } else {

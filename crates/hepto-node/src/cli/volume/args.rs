@@ -5,6 +5,8 @@ use std::path::{Component, Path, PathBuf};
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 
+use hepto_volume::objects::LabelSelector;
+
 use super::browse::{ExportArgs, FilesArgs};
 use super::pull::PullArgs;
 use super::rehearse::RehearseArgs;
@@ -44,7 +46,7 @@ pub enum VolumeCommand {
 }
 
 /// Options of every subcommand.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct CommonArgs {
     #[command(flatten)]
     pub target: Target,
@@ -54,7 +56,7 @@ pub struct CommonArgs {
 }
 
 /// Options of the subcommands that start an operation.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct OperationArgs {
     /// Do not prompt for confirmation
     #[arg(long)]
@@ -107,13 +109,19 @@ pub struct RestoreArgs {
     /// Restore the snapshot whose ID starts with this, as shown by `volume history`
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = NonEmptyStringValueParser::new())]
     pub snapshot: Option<String>,
+    /// Put the last data of deleted claims into the new claims of the same names
+    #[arg(long, conflicts_with_all = ["at", "snapshot"])]
+    pub before_deletion: bool,
+    /// Restore only the application whose objects have these labels, such as app.kubernetes.io/instance=blog
+    #[arg(long, short = 'l', value_name = "LABELS", conflicts_with_all = ["path", "into"])]
+    pub selector: Option<LabelSelector>,
     /// Restore only this file or directory, relative to the volume's root
     #[arg(long, value_parser = PathBufValueParser::new().try_map(|path| relative_path(&path)))]
     pub path: Option<PathBuf>,
     /// Restore into a new claim of this name in the same namespace; the application keeps running
     #[arg(long, value_name = "CLAIM")]
     pub into: Option<String>,
-    /// Also revert the namespace's objects, and delete newer ones; this undoes a failed upgrade
+    /// Also revert the objects, and delete newer ones; this undoes a failed upgrade. A claim then stands for its whole application
     #[arg(long, conflicts_with_all = ["path", "into"])]
     pub objects: bool,
     /// Restore only the volumes, and do not create the namespace's missing objects

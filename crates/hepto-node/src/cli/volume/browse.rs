@@ -11,7 +11,7 @@ use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValuePar
 use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_volume::browse::{Backup, Node, NodeKind, printable};
-use hepto_volume::history::select;
+use hepto_volume::history::{Selector, select};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -228,14 +228,18 @@ fn open(args: &SourceArgs) -> anyhow::Result<Backup> {
     let session = Session::open(&LocalNode::find(&args.target)?)?;
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
-    let mut history = session.history(volume)?;
+    let history = session.history(volume, &args.volume)?;
     if history.snapshots.is_empty()
-        && let Some(node) = history.unreachable.pop()
+        && let Some(node) = history.unreachable.last()
     {
         return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node).into());
     }
     let selector = history::selector(args.at.as_ref(), args.snapshot.as_deref());
-    let selection = select(&[(volume.name.clone(), history.snapshots)], &selector)?;
+    if history.has_predecessor() && selector == Selector::Newest {
+        let name = &volume.name;
+        eprintln!("warning: {name} was recreated; --at or --snapshot selects its earlier data");
+    }
+    let selection = select(&[history.candidates(&selector)], &selector)?;
     for line in history::describe(&selection).lines() {
         eprintln!("{}", printable(line));
     }
@@ -244,7 +248,7 @@ fn open(args: &SourceArgs) -> anyhow::Result<Backup> {
         .expect("a selection has a snapshot");
     Ok(session
         .admin
-        .open_backup(&volume.name, volume.id.parse()?, point)?)
+        .open_backup(&volume.name, history.volume_of(&point.1), point)?)
 }
 
 /// No backup has an entry named `..`, so that needs no check.

@@ -101,6 +101,9 @@ fn restored_data(plan: &Plan) -> String {
     } else {
         "The current contents are backed up first, and stay in hepto-node volume history."
     };
+    if plan.kind.reads_earlier_claim() {
+        subject += " (recreated since then)";
+    }
     format!("This is REPLACED with the backup: {subject}.\n{pods} {safety}")
 }
 

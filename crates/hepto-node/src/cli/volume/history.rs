@@ -40,6 +40,9 @@ pub struct HistoryEntry {
     pub size: u64,
     /// The number of files.
     pub files: u64,
+    /// The ID of its volume, if that claim was deleted and another one has had the name since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_claim: Option<String>,
 }
 
 /// Why a snapshot was created.
@@ -69,6 +72,7 @@ impl HistoryEntry {
             epoch: snapshot.epoch,
             size: snapshot.size,
             files: snapshot.files,
+            earlier_claim: None,
         }
     }
 
@@ -77,12 +81,14 @@ impl HistoryEntry {
         self.snapshot.get(..SHORT_ID_LEN).unwrap_or(&self.snapshot)
     }
 
-    /// The kind, and notes if it is triggered or not crash-consistent.
+    /// The kind, and notes if it is triggered, not crash-consistent, or of an earlier claim.
     pub fn kind_text(&self) -> String {
         let kind = self.kind.name();
         let note = if self.consistent { "" } else { ", live copy" };
         let cause = if self.triggered { ", triggered" } else { "" };
-        format!("{kind}{cause}{note}")
+        let claim = self.earlier_claim.as_ref();
+        let claim = claim.map(|id| format!(", earlier claim {id:.SHORT_ID_LEN$}"));
+        format!("{kind}{cause}{note}{}", claim.unwrap_or_default())
     }
 }
 
@@ -239,6 +245,7 @@ mod tests {
             epoch: 1,
             size: 3 << 20,
             files: 12,
+            earlier_claim: (time < 2000).then(|| "e5".repeat(16)),
         };
         let all = [
             ("d1", 4000, SnapshotKind::Diverged),
@@ -269,6 +276,7 @@ mod tests {
                 size: 0,
                 data_size: (capture != "b1").then_some(0),
                 files: 1,
+                excluded: Vec::new(),
             };
             ("happy".to_owned(), snapshot)
         };

@@ -15,7 +15,6 @@ use hepto_volume::model::Operation;
 use tokio::runtime::Runtime;
 use zeroize::Zeroizing;
 
-use super::names;
 use super::progress::Progress;
 use crate::cli::exec::sandbox_error;
 use crate::node_selection::{self, Target};
@@ -125,9 +124,12 @@ impl Session {
         Ok(VolumesStatus::new(&status, None, clock::now()))
     }
 
-    /// Returns a volume's snapshots, newest first. Warns about backup nodes that do not respond.
-    pub fn history(&self, volume: &VolumeStatus) -> Result<History, Diagnostic> {
-        let history = self.run(self.admin.history(&names::selector(volume)))?;
+    /// Returns the snapshots of the volume that `argument` names. Unless that is its ID, they include
+    /// those of earlier claims. Warns about backup nodes that do not respond.
+    pub fn history(&self, volume: &VolumeStatus, argument: &str) -> Result<History, Diagnostic> {
+        let is_id = argument.trim_end_matches('/') == volume.id;
+        let name = if is_id { &volume.id } else { &volume.name };
+        let history = self.run(self.admin.history(name))?;
         for node in &history.unreachable {
             eprintln!("warning: {node} does not respond, so its snapshots are missing");
         }

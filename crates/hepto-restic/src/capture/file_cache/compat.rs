@@ -1,4 +1,4 @@
-//! Reads version 1 of the file cache, in which the children follow their directory.
+//! Reads earlier versions of the file cache. In version 1, the children follow their directory.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -7,7 +7,9 @@ use crate::capture::entry::{Content, Entry};
 use crate::capture::records::Records;
 use crate::depth::MAX_DEPTH;
 
-pub(super) const MAGIC: &[u8] = b"hepto file cache 1\n";
+pub(super) const MAGIC_1: &[u8] = b"hepto file cache 1\n";
+/// Like the current version, without the exclusions.
+pub(super) const MAGIC_2: &[u8] = b"hepto file cache 2\n";
 
 pub(super) fn convert(
     input: &mut impl Read,

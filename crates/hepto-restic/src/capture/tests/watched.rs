@@ -22,7 +22,7 @@ impl Watched {
         watched
     }
 
-    fn report(&self, name: &str) {
+    pub fn report(&self, name: &str) {
         let metadata = fs::symlink_metadata(self.fixture.path(name)).unwrap();
         self.events.borrow_mut().push(metadata.ino());
     }
@@ -52,7 +52,8 @@ impl Watched {
         self.hooks()
             .capture(&self.fixture.request())
             .unwrap()
-            .snapshots[0]
+            .snapshots
+            .remove(0)
     }
 
     /// Compares a capture with one that has neither a watch nor a cache.
@@ -69,7 +70,11 @@ impl Watched {
         let actual = describe(self.capture());
         let (mut request, cache) = (self.fixture.request(), tempfile::tempdir().unwrap());
         request.volumes[0].cache = cache.path().into();
-        let expected = Hooks::default().capture(&request).unwrap().snapshots[0];
+        let expected = Hooks::default()
+            .capture(&request)
+            .unwrap()
+            .snapshots
+            .remove(0);
         assert_eq!(actual, describe(expected));
     }
 }

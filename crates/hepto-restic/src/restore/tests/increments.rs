@@ -163,6 +163,7 @@ fn interrupted_restore_resumes_and_reads_each_pack_once() {
                 path: None,
                 baseline: None,
                 reserve: 0,
+                exclusions: None,
             },
             &mut |_| {},
         )

@@ -23,6 +23,7 @@ fn update(fixture: &Fixture, snapshot: Id, reads: i32) -> Result<RestoreReport, 
         path: None,
         baseline: Some(&baseline(fixture)),
         reserve: 0,
+        exclusions: None,
     };
     update_copy(&request, &mut drop)
 }

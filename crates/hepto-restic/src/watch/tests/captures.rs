@@ -95,6 +95,8 @@ fn compare_methods(mount: &str) {
                 storage: storage.clone(),
                 password: password.clone(),
                 cache: root.join(cache),
+                exclusions: Default::default(),
+                max_data_bytes: None,
             }],
             staging: root.join("staging"),
             hostname: "sleepy".into(),

@@ -7,7 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::colocation::Affinity;
 use super::{Group, Pods, require};
 use crate::core::images;
-use crate::model::{Snapshot, VolumeId};
+use crate::model::{Assignment, Snapshot, VolumeId};
 
 /// How much older than the newest capture a failover's may be, in seconds.
 const MAX_EXTRA_AGE: u64 = 3600;
@@ -206,6 +206,27 @@ impl<'a> Group<'a> {
         require(!points.is_empty(), || {
             diagnostic!(E_VOLUME_REFUSED::no_backup, volumes)
         })?;
+        let has_data = |it: &Assignment| {
+            let point = points.get(&it.id());
+            point.is_none_or(|(_, snapshot)| !self.precedes_data(it, snapshot))
+        };
+        self.check_each(
+            |it| force || has_data(it),
+            |volume| diagnostic!(E_VOLUME_REFUSED::empty_backup, volume),
+        )?;
         Ok(points)
+    }
+
+    /// Returns whether the snapshot is of a new claim, from before its data arrived.
+    fn precedes_data(&self, assignment: &Assignment, snapshot: &Snapshot) -> bool {
+        let record = self
+            .world
+            .view
+            .records
+            .get(&assignment.volume.application());
+        let entry = record.and_then(|record| record.volumes.get(&assignment.id()));
+        entry.is_some_and(|entry| {
+            !entry.is_current(snapshot) || (entry.has_unsaved_data && snapshot.size == 0)
+        })
     }
 }

@@ -58,6 +58,9 @@ impl Context<'_> {
                     ),
                 });
         let (error, name) = (undone.or(operation.error).or(error), operation.kind.name());
+        if error.is_none() {
+            self.record_restored_claims(&operation.kind);
+        }
         for id in operation.volumes {
             self.publish_result(id, name, error.as_ref());
         }
@@ -68,6 +71,21 @@ impl Context<'_> {
         let (id, finished) = (operation.id, &mut self.record.finished);
         finished.push(Finished { id, error });
         finished.drain(..finished.len().saturating_sub(MAX_FINISHED));
+    }
+
+    /// Marks the claims that now have the data of an earlier claim.
+    fn record_restored_claims(&mut self, kind: &OperationKind) {
+        let OperationKind::Restore {
+            points, path: None, ..
+        } = kind
+        else {
+            return;
+        };
+        for (id, entry) in &mut self.record.volumes {
+            if points.get(id).is_some_and(|point| point.source.is_some()) {
+                entry.restored_epoch = Some(entry.assignment.version.epoch);
+            }
+        }
     }
 
     fn publish_result(&mut self, volume: VolumeId, name: &str, error: Option<&Diagnostic>) {

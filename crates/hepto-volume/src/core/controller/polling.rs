@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hepto_restic::Exclusions;
+
 use super::Controller;
 use crate::core::placement::World;
 use crate::core::view::View;
@@ -46,6 +48,12 @@ pub struct Poll {
     /// By application. Add them to the request only if a linearizable read shows that the
     /// application's record is still the one in the view.
     pub grants: BTreeMap<String, Vec<Lease>>,
+}
+
+/// Returns what the node must leave out of its backups, if it is the primary and that is known.
+fn exclusions<'a>(view: &'a View, node: &str, assignment: &Assignment) -> Option<&'a Exclusions> {
+    let found = view.found.get(&assignment.id())?;
+    (assignment.primary == node).then_some(&found.policy.exclusions)
 }
 
 impl Controller {
@@ -154,7 +162,7 @@ impl Controller {
     ) -> Option<Duration> {
         let peers = &self.peers;
         let change = World { view, peers, now }.standby_change(node, assignment);
-        let is_behind = change.is_some() || self.is_behind(node, assignment);
+        let is_behind = change.is_some() || self.is_behind(view, node, assignment);
         if view.cluster.is_leader && peers.is_reachable(node) && is_behind {
             return Some(DELIVERY_INTERVAL);
         }
@@ -181,15 +189,17 @@ impl Controller {
             || assignment.restore_on(node).is_some()
     }
 
-    fn is_behind(&self, node: &str, assignment: &Assignment) -> bool {
-        self.peers
-            .volume(node, assignment.id())
-            .is_none_or(|report| {
-                let needs_password = report.needs_password
-                    && self.uses_password(node, assignment)
-                    && report.assignment.signature == assignment.signature;
-                needs_password || assignment.version.supersedes(report.assignment.version)
-            })
+    fn is_behind(&self, view: &View, node: &str, assignment: &Assignment) -> bool {
+        let Some(report) = self.peers.volume(node, assignment.id()) else {
+            return true;
+        };
+        let needs_password = report.needs_password && self.uses_password(node, assignment);
+        let needs_exclusions = !self.peers.precedes_format_4(node)
+            && exclusions(view, node, assignment)
+                .is_some_and(|wanted| *wanted != report.exclusions);
+        let is_confirmed = report.assignment.signature == assignment.signature;
+        (is_confirmed && (needs_password || needs_exclusions))
+            || assignment.version.supersedes(report.assignment.version)
     }
 
     fn poll(&self, view: &View, node: &str, now: Now) -> Poll {
@@ -210,7 +220,7 @@ impl Controller {
         };
         for assignment in self.concerns(view, node) {
             let volume = assignment.id();
-            if self.is_behind(node, assignment) {
+            if self.is_behind(view, node, assignment) {
                 poll.request
                     .deliveries
                     .push(self.delivery(view, node, assignment));
@@ -248,7 +258,10 @@ impl Controller {
         let recipient = assignment.recipient.as_ref();
         let recipient = recipient.filter(|_| assignment.is_backup_node(node));
         let uses_password = self.uses_password(node, assignment);
+        let source = assignment.restore_on(node).and_then(|task| task.source);
         Delivery {
+            source_password: source.map(|source| self.keys.password(source)),
+            exclusions: exclusions(view, node, assignment).cloned(),
             assignment: assignment.clone(),
             fork: record.and_then(|record| record.volumes.get(&volume)?.fork),
             password: uses_password.then(|| self.keys.password(volume)),

@@ -1,5 +1,6 @@
 //! Limits the deleted claims in a record, which must fit into a ConfigMap of 1 MiB.
 
+use crate::core::generations::predecessors;
 use crate::core::placement::World;
 use crate::model::{Assignment, Lifecycle, Record};
 
@@ -9,7 +10,9 @@ pub(super) const MAX_DELETED: usize = 128;
 const GRACE_PERIOD: u64 = 60;
 
 /// Purges the deleted claims without a backup, and the oldest ones above [`MAX_DELETED`].
-pub fn purge(record: &mut Record, world: World) {
+pub fn purge(record: &mut Record, world: World, application: &str) {
+    // A controller that keeps reinstalling an application must not displace its last real data.
+    let predecessors = predecessors(world, application);
     let mut kept = Vec::new();
     for entry in record.volumes.values_mut() {
         let assignment = &mut entry.assignment;
@@ -25,7 +28,8 @@ pub fn purge(record: &mut Record, world: World) {
             // Unlike `Discarded`, this spares a snapshot that was committed after the last report.
             assignment.lifecycle = Lifecycle::Expired;
         } else {
-            kept.push(((has_history, time), assignment));
+            let is_predecessor = predecessors.iter().any(|it| it.id() == assignment.id());
+            kept.push(((has_history, is_predecessor, time), assignment));
         }
     }
     kept.sort_by_key(|(key, _)| *key);

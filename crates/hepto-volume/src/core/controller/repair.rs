@@ -23,7 +23,13 @@ pub fn run(context: &mut Context) -> bool {
         .iter()
         .filter_map(|volume| Some((volume.id(), volume.restore.as_ref()?)));
     let path = tasks.clone().find_map(|(_, task)| task.path.clone());
-    let points = tasks.map(|(id, task)| (id, RestorePoint::new(&task.from, &task.snapshot)));
+    let points = tasks.map(|(id, task)| {
+        let point = RestorePoint {
+            source: task.source,
+            ..RestorePoint::new(&task.from, &task.snapshot)
+        };
+        (id, point)
+    });
     if let Some(kind) = OperationKind::restore(points.collect(), path, false) {
         context.start(kind, Step::Restore, &restoring);
         return true;

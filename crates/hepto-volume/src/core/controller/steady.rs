@@ -42,6 +42,9 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
         if let Some(claim) = world.view.claims.get(id) {
             entry.template.clone_from(&claim.template);
         }
+        if world.peers.report(&entry.assignment.primary).is_some() {
+            entry.has_unsaved_data = world.peers.has_unsaved_data(&entry.assignment);
+        }
         let assignment = &mut entry.assignment;
         let check = context.timers.target_checks.get(&assignment.primary);
         let can_leave = check.is_none_or(|check| !check.is_tied_to_primary);
@@ -53,7 +56,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
             assignment.recipient = recipient.map(str::to_owned);
         }
     }
-    record_size::purge(&mut context.record, world);
+    record_size::purge(&mut context.record, world, context.application);
     let is_gone = |it: &Assignment| it.is_purged() && world.peers.holders(it.id()).next().is_none();
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);
     context.record.volumes.retain(|id, entry| {

@@ -126,6 +126,8 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
         ..Record::default()
     };
     let deliveries = record.assignments().map(|it| Delivery {
+        source_password: None,
+        exclusions: None,
         assignment: it.clone(),
         password: None,
         fork: None,

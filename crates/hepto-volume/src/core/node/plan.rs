@@ -159,7 +159,8 @@ impl Node {
         let is_in_use = task.destination == Destination::InPlace
             && assignment.volume.claim().is_some()
             && entry.directory == Directory::OPEN;
-        let is_due = !is_in_use && entry.task(task.id).is_none() && self.password(id).is_some();
+        let has_password = self.password(id).is_some() && !self.lacks_source_password(entry);
+        let is_due = !is_in_use && entry.task(task.id).is_none() && has_password;
         is_due.then(|| Job::Restore(id, task.clone()))
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use hepto_restic::Password;
+use hepto_restic::{Exclusions, Password};
 use serde::{Deserialize, Serialize};
 
 use crate::model::{
@@ -60,6 +60,8 @@ pub(super) struct Entry {
     /// The backups after this point, up to this epoch, are of a lineage that was abandoned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned: Option<(ForkPoint, Epoch)>,
+    #[serde(default, skip_serializing_if = "Exclusions::is_empty")]
+    pub exclusions: Exclusions,
 }
 
 /// What is at the volume's path.
@@ -138,6 +140,7 @@ impl Entry {
             tasks: Vec::new(),
             lease_end: Duration::ZERO,
             abandoned: None,
+            exclusions: Exclusions::default(),
         }
     }
 
@@ -186,6 +189,11 @@ impl Entry {
     /// Returns whether `node` needs the password for restores.
     pub fn restores(&self, node: &str) -> bool {
         self.assignment.restore_on(node).is_some() || self.standby != Standby::Off
+    }
+
+    /// Returns the earlier claim from whose repository `node` must restore.
+    pub fn source(&self, node: &str) -> Option<VolumeId> {
+        self.assignment.restore_on(node)?.source
     }
 
     pub fn has_directories(&self) -> bool {

@@ -10,6 +10,8 @@ fn at(seconds: u64) -> Now {
 fn deliver(node: &mut Node, assignment: Assignment) {
     node.accept(
         Delivery {
+            source_password: None,
+            exclusions: None,
             assignment,
             password: Some(Password::generate()),
             fork: None,

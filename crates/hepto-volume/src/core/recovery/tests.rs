@@ -292,3 +292,18 @@ fn running_one_part_does_not_allow_backups_of_another() {
         [expected]
     );
 }
+
+#[test]
+fn failover_does_not_start_from_a_backup_that_precedes_the_data() {
+    let changes: [fn(&mut crate::model::Entry); 2] = [
+        |entry| entry.has_unsaved_data = true,
+        |entry| entry.restored_epoch = Some(2),
+    ];
+    for change in changes {
+        let mut fixture = Fixture::new(&[("db", "doc", 0)]);
+        fixture.failover(None).unwrap();
+        fixture.record.volumes.values_mut().for_each(change);
+        let error = fixture.failover(None).unwrap_err();
+        assert!(error.message().contains("before its data"), "{error}");
+    }
+}

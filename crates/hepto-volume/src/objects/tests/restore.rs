@@ -18,14 +18,14 @@ const LIST_WIDGETS: &str = "GET /apis/example.org/v1/namespaces/blog/widgets";
 const CREATE_WIDGET: &str = "POST /apis/example.org/v1/namespaces/blog/widgets";
 
 /// The namespace `blog`, with a Deployment, a Secret and a custom resource.
-struct Fixture {
-    cluster: Cluster,
-    storage: Storage,
+pub struct Fixture {
+    pub cluster: Cluster,
+    pub storage: Storage,
     _node: TestNode,
 }
 
 /// Returns a group of a discovery document.
-fn group(name: &str, kinds: &[&str]) -> Value {
+pub fn group(name: &str, kinds: &[&str]) -> Value {
     let resources = kinds.iter().map(|kind| {
         json!({
             "resource": kind.to_lowercase() + "s", "responseKind": { "kind": kind },
@@ -55,7 +55,7 @@ fn revision(state: &str) -> Value {
 }
 
 impl Fixture {
-    fn new() -> Fixture {
+    pub fn new() -> Fixture {
         let (cluster, node) = TestNode::in_cluster("mars", "mars", "mars");
         let core = group("", &["PersistentVolumeClaim", "Pod", "Secret"]);
         cluster.put("discovery/api", json!({ "items": [core] }));
@@ -73,7 +73,7 @@ impl Fixture {
     }
 
     /// Serves the built-in kinds and this group.
-    fn serve(&self, custom: Value) {
+    pub fn serve(&self, custom: Value) {
         let groups = [
             group("apps", &["Deployment"]),
             group("batch", &["Job"]),
@@ -83,17 +83,17 @@ impl Fixture {
             .put("discovery/apis", json!({ "items": groups }));
     }
 
-    fn put(&self, key: &str, mut object: Value) {
+    pub fn put(&self, key: &str, mut object: Value) {
         object["metadata"]["namespace"] = "blog".into();
         self.cluster.put(key, object);
     }
 
-    fn exists(&self, key: &str) -> bool {
+    pub fn exists(&self, key: &str) -> bool {
         !self.cluster.get(key).is_null()
     }
 
     /// Deletes the objects of the namespace.
-    fn uninstall(&self) {
+    pub fn uninstall(&self) {
         let objects = &mut self.cluster.lock().store.objects;
         objects.retain(|_, object| object["metadata"]["namespace"] != "blog");
     }
@@ -103,19 +103,19 @@ impl Fixture {
         Live::read(&self.storage, &resources, "blog", Purpose::Export).await
     }
 
-    async fn export(&self) -> Export {
+    pub async fn export(&self) -> Export {
         let export = Export::of(&self.read().await.unwrap());
         serde_json::from_value(json!(export)).unwrap()
     }
 
-    async fn preview(&self, export: &Export, reverts: bool) -> Result<Preview, Diagnostic> {
-        let restore = Restore::new(&self.storage, export, reverts).await?;
+    pub async fn preview(&self, export: &Export, reverts: bool) -> Result<Preview, Diagnostic> {
+        let restore = Restore::new(&self.storage, export, rules(reverts)).await?;
         restore.preview(&[]).await
     }
 
-    async fn restore(&self, export: &Export, reverts: bool) -> Result<Preview, Diagnostic> {
+    pub async fn restore(&self, export: &Export, reverts: bool) -> Result<Preview, Diagnostic> {
         let preview = self.preview(export, reverts).await?;
-        let restore = Restore::new(&self.storage, export, reverts).await?;
+        let restore = Restore::new(&self.storage, export, rules(reverts)).await?;
         restore.apply(&preview.skipped_kinds).await?;
         Ok(preview)
     }
@@ -168,7 +168,7 @@ async fn object_of_a_removed_kind_is_skipped_only_if_the_preview_names_it() {
     assert_eq!(preview.skipped, ["Widget/one"]);
     assert!(fixture.exists("secrets/login") && fixture.exists("deployments/web"));
 
-    let restore = Restore::new(&fixture.storage, &export, false)
+    let restore = Restore::new(&fixture.storage, &export, rules(false))
         .await
         .unwrap();
     let error = restore.apply(&BTreeSet::new()).await.unwrap_err();

@@ -51,6 +51,11 @@ pub fn check_restore(
     }
     let is_live = target != paths.staging();
     let mut restore = context.request(volume.id, (&check.from, &check.snapshot), path, target)?;
+    if let Some((source, password)) = check.source.clone() {
+        restore.source = Some(source);
+        restore.password = password;
+    }
+    restore.exclusions = is_live.then(|| runner.shared.state().node.exclusions(volume.id));
     let directory = context.prefetch_directory(volume.id)?;
     // The pods of a directory of node.data keep writing during the restore.
     let stops_pods = is_live && volume.claim().is_some();
@@ -76,8 +81,7 @@ pub fn check_restore(
 impl Context<'_> {
     pub(super) fn restore(&self, job: &Job, id: VolumeId, task: &RestoreTask) -> Result<Outcome> {
         let (shared, progress) = (self.0.shared, &mut self.progress(job));
-        let source = (task.from.as_str(), task.snapshot.as_str());
-        let request = |target| self.request(id, source, task.path.as_deref(), target);
+        let request = |target| self.task_request(id, task, target);
         match &task.destination {
             Destination::Staging => {
                 let (.., paths) = self.claim(id)?;
@@ -109,6 +113,7 @@ impl Context<'_> {
                 let mut restore = request(target)?;
                 restore.is_rollback = shared.state().node.is_rollback(job);
                 restore.prefetch = Some(self.prefetch_directory(id)?);
+                restore.exclusions = Some(shared.state().node.exclusions(id));
                 self.run_restore(restore, progress)?;
                 if !paths.marked.is_intact().unwrap_or(false) {
                     self.adopt(id)?;
@@ -183,6 +188,17 @@ impl Context<'_> {
             .join(id.to_string()))
     }
 
+    fn task_request(&self, id: VolumeId, task: &RestoreTask, target: PathBuf) -> Result<Restore> {
+        let snapshot = (task.from.as_str(), task.snapshot.as_str());
+        let mut restore = self.request(id, snapshot, task.path.as_deref(), target)?;
+        if let Some(source) = task.source {
+            let password = self.0.shared.state().node.source_password(source).cloned();
+            restore.password = password.ok_or(Error::NoPassword)?;
+            restore.source = Some(source);
+        }
+        Ok(restore)
+    }
+
     fn request(
         &self,
         volume: VolumeId,
@@ -194,6 +210,7 @@ impl Context<'_> {
             from: from.into(),
             route: self.0.shared.requests.members().route(from)?,
             volume,
+            source: None,
             password: self.password(volume)?,
             snapshot: snapshot.parse().map_err(|_| Error::InvalidSnapshotId)?,
             target,
@@ -203,6 +220,7 @@ impl Context<'_> {
             is_standby: false,
             reserve: None,
             prefetch: None,
+            exclusions: None,
         })
     }
 

@@ -7,7 +7,7 @@ use hepto_restic::{CaptureLimits, TRIGGERED_SUFFIX};
 use super::{CACHE_DIR, Context, Output};
 use crate::clock::{self, boot_time};
 use crate::core::node::{Capture, CopyId};
-use crate::model::{FirstBackup, JobError, Phase, Progress, SnapshotKind};
+use crate::model::{FirstBackup, JobError, Phase, Progress, Snapshot, SnapshotKind};
 use crate::repository::message::Append;
 use crate::service::error::{Error, Result};
 use crate::service::round::cache_name;
@@ -41,7 +41,12 @@ impl Context<'_> {
                 password,
             };
             let may_seed = kind == SnapshotKind::Regular && shared.state().may_seed(id, to);
-            let sent = shared.state().facts(id).sent.clone().into_keys();
+            let sent = shared.state().facts(id).sent.clone();
+            let exclusions = shared.state().node.exclusions(id);
+            // Growth counts, and not changed files, since a large database changes all the time.
+            let previous = sent.get(to).filter(|_| may_seed).map(Snapshot::data_bytes);
+            let max_data_bytes =
+                previous.map(|bytes| bytes.saturating_add(shared.settings.slice.bytes));
             volumes.push(match copy {
                 None => BackupVolume {
                     id,
@@ -54,9 +59,12 @@ impl Context<'_> {
                     directory,
                     record: Some(paths.marked.record),
                     other_caches: sent
+                        .into_keys()
                         .map(|node| caches.join(cache_name(id, &node)))
                         .collect(),
                     may_seed,
+                    max_data_bytes,
+                    exclusions,
                     cache,
                 },
                 Some(copy) => BackupVolume {
@@ -67,6 +75,8 @@ impl Context<'_> {
                     record: None,
                     other_caches: Vec::new(),
                     may_seed,
+                    max_data_bytes: None,
+                    exclusions,
                     cache: cache.with_added_extension(copy.to_string()),
                 },
             });
@@ -97,7 +107,23 @@ impl Context<'_> {
         self.set_first_backup_progress(&job.work, capture, None);
         Ok(match result? {
             BackupResult::Committed(backup) => Output::Backup(backup),
-            BackupResult::NeedsSeeds(volumes) => Output::NeedsSeeds(volumes),
+            BackupResult::NeedsSeeds(volumes) => {
+                // Their repositories have no snapshot.
+                for (id, _) in &volumes {
+                    shared.state().facts(*id).sent.remove(to);
+                }
+                Output::NeedsSeeds(volumes)
+            }
+            BackupResult::Grown(id, total) => {
+                let previous = shared
+                    .state()
+                    .facts(id)
+                    .sent
+                    .get(to)
+                    .map(Snapshot::data_bytes);
+                let done = previous.unwrap_or(0);
+                Output::NeedsSeeds(vec![(id, Progress { done, total })])
+            }
             BackupResult::Slice { is_last } => Output::Slice { is_last },
         })
     }

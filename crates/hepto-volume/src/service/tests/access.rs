@@ -85,6 +85,7 @@ fn garbage_never_reaches_the_history() {
     assert_eq!(session.list(FileType::Index).unwrap(), []);
     session.create(FileType::Snapshot, &id, garbage).unwrap();
     let result = session.commit(Commit {
+        excluded: Vec::new(),
         data_size: None,
         snapshot: id,
         capture: "1".into(),

@@ -27,6 +27,7 @@ pub fn restore(
 ) -> TaskId {
     let id = TaskId(crate::system::random());
     let task = RestoreTask {
+        source: None,
         id,
         node: node.into(),
         from: "happy".into(),

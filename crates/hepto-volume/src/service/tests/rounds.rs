@@ -92,6 +92,74 @@ fn requested_backup_waits_for_a_large_first_backup_and_reports_its_progress() {
     check_large_first_backup(Some(&BackupTask { id, nodes, kind }));
 }
 
+#[test]
+fn large_import_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
+    let mut cluster = Cluster::new();
+    cluster.slice.bytes = 1000;
+    let small_directory = cluster.data("sleepy").with_file_name("small");
+    fs::create_dir(&small_directory).unwrap();
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+    let other = hold_back_seeds(&sleepy);
+    cluster.assignment.interval = Some(Duration::from_secs(1));
+    let mut request = cluster.delivery();
+    request.deliveries.extend(cluster.delivery().deliveries);
+    request.deliveries[1].assignment.volume = fixtures::claim("small");
+    let small = request.deliveries[1].assignment.id();
+    for node in BOTH {
+        wait_for("a response", || cluster.call("master", node, &request).ok());
+    }
+    let facts = || sleepy.shared.state().facts(small).clone();
+    let sent = || facts().sent.remove("happy");
+    let before = wait_for("a backup", sent);
+    assert_eq!((before.size, facts().has_unsaved_data), (0, false));
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    let size = report.facts.sent["happy"].size;
+
+    let import = small_directory.with_file_name("import");
+    fs::write(&import, [1; 2000]).unwrap();
+    fs::rename(import, small_directory.join("import")).unwrap();
+    let progress = wait_for("a seed", || {
+        facts()
+            .first_backups
+            .remove("happy")
+            .filter(|_| facts().has_unsaved_data)
+    });
+    assert_eq!((progress.done, progress.total), (0, 2000));
+    fs::write(cluster.data("sleepy").join("later"), "123").unwrap();
+    cluster.wait_for_report("sleepy", |report| {
+        report.facts.sent["happy"].size == size + 3
+    });
+    assert_eq!(sent().unwrap().size, 0);
+
+    (sleepy.shared).update(|state| state.running.retain(|job| job.work != other));
+    let after = wait_for("the import", || sent().filter(|it| it.size == 2000));
+    assert!(captures(&cluster, "happy").contains(&after.capture));
+    wait_until("it is protected", || {
+        facts().first_backups.is_empty() && !facts().has_unsaved_data
+    });
+    [happy, sleepy].into_iter().for_each(stop);
+}
+
+/// A node receives one seed at a time, so the returned job holds back the real one.
+fn hold_back_seeds(primary: &Volumes) -> Work {
+    let work = Work::Seed(crate::core::node::Capture {
+        application: String::new(),
+        to: "happy".into(),
+        volumes: Vec::new(),
+    });
+    primary
+        .shared
+        .state()
+        .running
+        .push(crate::service::state::Running {
+            work: work.clone(),
+            cancel: Default::default(),
+            started: crate::system::now(),
+            round: None,
+        });
+    work
+}
+
 fn check_large_first_backup(task: Option<&BackupTask>) {
     let mut cluster = Cluster::new();
     (cluster.slice.time, cluster.slice.bytes) = (Duration::ZERO, 1000);
@@ -102,23 +170,7 @@ fn check_large_first_backup(task: Option<&BackupTask>) {
     std::io::copy(&mut random, &mut file).unwrap();
     fs::create_dir(cluster.data("sleepy").with_file_name("small")).unwrap();
     let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
-    // A node receives one seed at a time, so this holds back the real one.
-    let (application, to, volumes) = (String::new(), "happy".into(), Vec::new());
-    let other = Work::Seed(crate::core::node::Capture {
-        application,
-        to,
-        volumes,
-    });
-    sleepy
-        .shared
-        .state()
-        .running
-        .push(crate::service::state::Running {
-            work: other.clone(),
-            cancel: Default::default(),
-            started: crate::system::now(),
-            round: None,
-        });
+    let other = hold_back_seeds(&sleepy);
     cluster.assignment.interval = Some(Duration::from_secs(3600));
     cluster.assignment.backup = task.cloned();
     let mut request = cluster.delivery();

@@ -192,6 +192,8 @@ fn forged_assignment_is_not_adopted() {
     let mut assignment = world.api.data.record.assignments().next().unwrap().clone();
     (assignment.version.epoch, assignment.primary) = (9, "pluto".into());
     let delivery = Delivery {
+        source_password: None,
+        exclusions: None,
         assignment,
         password: None,
         fork: None,

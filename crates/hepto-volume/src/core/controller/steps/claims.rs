@@ -5,6 +5,7 @@ use hepto_kube::storage::{NewClaim, retained_volume};
 
 use super::Run;
 use crate::core::controller::context::Effect;
+use crate::core::generations::RESTORED_PREFIX;
 use crate::model::{Assignment, Operation, OperationKind, Source, Step};
 
 /// Leaves room in a file name for the suffixes of fenced and former directories.
@@ -73,7 +74,7 @@ impl Run<'_, '_> {
     }
 
     pub(super) fn new_volume_name(&self) -> String {
-        format!("pvc-restored-{}", self.operation.id)
+        format!("{RESTORED_PREFIX}{}", self.operation.id)
     }
 
     /// Fails if the namespace of the new claims is gone, and the operation cannot create it.
@@ -123,12 +124,7 @@ impl Run<'_, '_> {
             let mut claims = self.group.world.view.claims.values();
             match claims.find(|claim| claim.namespace == new.namespace && claim.name == new.name) {
                 Some(found) if found.volume_name.as_ref() == Some(&new.volume_name) => {}
-                Some(_) => {
-                    return Err(diagnostic!(
-                        E_VOLUME_REFUSED::claim_exists,
-                        claim = new.name
-                    ));
-                }
+                Some(_) => return Err(self.group.name_taken(&new.namespace, &new.name)),
                 None => self.context.plan.effects.push(Effect::CreateClaim(new)),
             }
         }

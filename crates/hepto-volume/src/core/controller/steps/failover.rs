@@ -108,7 +108,7 @@ impl<'a> Run<'_, 'a> {
         if is_current {
             return false;
         }
-        for (id, RestorePoint { node, snapshot }) in &points {
+        for (id, RestorePoint { node, snapshot, .. }) in &points {
             let note = format!("the restore keeps failing; trying snapshot {snapshot} on {node}");
             self.context.publish(*id, true, "FailoverFallback", &note);
         }

@@ -9,6 +9,7 @@ use hepto_kube::storage::Pod;
 use super::Run;
 use crate::core::controller::context::ObjectTask;
 use crate::model::{OperationKind, Step};
+use crate::objects::rules::Rules;
 
 /// A webhook or a backup node may be restarting.
 const RETRY_TIME: Duration = Duration::from_secs(60);
@@ -40,7 +41,8 @@ impl Run<'_, '_> {
                     _ => None,
                 };
                 let snapshot = format!("{:.8}", snapshot.map_or("ID", |point| &point.snapshot));
-                let (application, error) = (self.context.application, error.message());
+                let application = self.context.application;
+                let error = error.message();
                 Err(
                     if self.is_restoring_claims() && self.operation.step == Step::Objects {
                         diagnostic!(E_OBJECTS_FAILED::undeleted, application, error, snapshot)
@@ -101,10 +103,15 @@ impl Run<'_, '_> {
                 .retain(|workload, _| pods.workloads.desired(workload).is_some())
         });
         let (all, view) = (pods.workloads.pods.iter(), self.group.world.view);
+        let rules = self
+            .operation
+            .objects
+            .as_ref()
+            .map(Rules::of)
+            .unwrap_or_default();
         let outdated = self.context.timers.outdated_pods.get_or_insert_with(|| {
-            let replaceable = all
-                .clone()
-                .filter(|pod| pod.kind() != "Pod" || pod.is_terminating);
+            let restarted = all.clone().filter(|pod| rules.restarts(&pod.workload));
+            let replaceable = restarted.filter(|pod| pod.kind() != "Pod" || pod.is_terminating);
             replaceable.map(|pod| pod.uid.clone()).collect()
         });
         let remaining: Vec<&Pod> = all.filter(|pod| outdated.contains(&pod.uid)).collect();

@@ -64,6 +64,7 @@ impl Run<'_, '_> {
                 node,
                 from: point.node.clone(),
                 snapshot: point.snapshot.clone(),
+                source: point.source,
                 path: path.clone(),
                 destination,
             });

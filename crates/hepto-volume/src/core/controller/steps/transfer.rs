@@ -49,6 +49,7 @@ impl Run<'_, '_> {
                 node: node.into(),
                 from: point.node.clone(),
                 snapshot: point.snapshot.clone(),
+                source: None,
                 path: None,
                 destination: Destination::Staging,
             });

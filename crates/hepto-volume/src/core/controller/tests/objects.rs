@@ -22,6 +22,7 @@ fn revert(is_rollback: bool) -> Operation {
         step: Step::Objects,
         safety_points: points("safety"),
         objects: Some(ObjectRestore {
+            scope: None,
             export: export("1-1"),
             reverts: true,
             safety: Some(export("2-2")),

@@ -9,6 +9,7 @@ use crate::requests::RestoreCheck;
 
 fn check_request(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> RestoreCheck {
     RestoreCheck {
+        source: None,
         volume: cluster.assignment.id(),
         from: "happy".into(),
         snapshot: snapshot.into(),
@@ -25,6 +26,7 @@ fn check(cluster: &Cluster, snapshot: &str, path: Option<&str>) -> Result<bool, 
 
 fn in_place_task(id: TaskId, snapshot: String) -> RestoreTask {
     RestoreTask {
+        source: None,
         id,
         node: "sleepy".into(),
         from: "happy".into(),

@@ -1,0 +1,202 @@
+//! The snapshots of all claims that have had one name.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::{Admin, all_nodes, command};
+use crate::client;
+use crate::core::generations::Generations;
+use crate::core::placement::World;
+use crate::history::{self, Point, Selector, rfc3339};
+use crate::model::{Assignment, Entry, RestorePoint, Snapshot, VolumeId};
+use crate::requests::HistoryRequest;
+use crate::system::now;
+
+/// The snapshots of a claim and of the earlier claims of its name.
+#[derive(Debug, Clone, Default)]
+pub struct History {
+    /// `NAMESPACE/CLAIM` or `NODE:/PATH`.
+    pub name: String,
+    /// Each with its backup node, newest first.
+    pub snapshots: Vec<Point>,
+    /// The backup nodes whose snapshots are missing from the list.
+    pub unreachable: BTreeSet<String>,
+    /// The volume that has the name now.
+    pub present: Option<VolumeId>,
+    /// By snapshot ID.
+    volumes: BTreeMap<String, VolumeId>,
+    latest: Option<Entry>,
+    predecessor: Option<Entry>,
+}
+
+impl History {
+    /// Returns the volume whose repository has one of the snapshots.
+    pub fn volume_of(&self, snapshot: &Snapshot) -> VolumeId {
+        self.volumes[&snapshot.id]
+    }
+
+    /// Returns the volume of a snapshot, if another claim has had the name since.
+    pub fn earlier_claim(&self, snapshot: &Snapshot) -> Option<VolumeId> {
+        let latest = self.latest.as_ref().map(|entry| entry.assignment.id());
+        Some(self.volume_of(snapshot)).filter(|id| Some(*id) != self.present.or(latest))
+    }
+
+    /// Returns whether there is an earlier claim whose data no restore has brought back.
+    pub fn has_predecessor(&self) -> bool {
+        self.predecessor.is_some()
+    }
+
+    /// Returns the name, and the snapshots that the selector may choose from.
+    pub fn candidates(&self, selector: &Selector) -> (String, Vec<Point>) {
+        let entry = match selector {
+            Selector::At(_) | Selector::Id(_) => {
+                return (self.name.clone(), self.snapshots.clone());
+            }
+            Selector::Newest => self.latest.as_ref(),
+            Selector::BeforeDeletion => {
+                let deleted = self.latest.as_ref().filter(|_| self.present.is_none());
+                self.predecessor.as_ref().or(deleted)
+            }
+        };
+        let points = self.snapshots.iter().filter(|(_, snapshot)| {
+            entry.is_some_and(|entry| {
+                self.volume_of(snapshot) == entry.assignment.id() && entry.is_current(snapshot)
+            })
+        });
+        (self.name.clone(), points.cloned().collect())
+    }
+
+    /// Returns the volume that a restore of this point changes or brings back, and what it reads.
+    pub fn restore_point(&self, (node, snapshot): &Point) -> (VolumeId, RestorePoint) {
+        let source = self.volume_of(snapshot);
+        let target = self.present.unwrap_or(source);
+        let point = RestorePoint {
+            source: (source != target).then_some(source),
+            ..RestorePoint::new(node, &snapshot.id)
+        };
+        (target, point)
+    }
+
+    /// Fails if the selector leads to a backup that the person has hardly meant: one of a claim that
+    /// has come back without its data, or an empty one that precedes the data.
+    pub fn check_choice(&self, selector: &Selector) -> Result<(), Diagnostic> {
+        let selection = history::select(&[self.candidates(selector)], selector).ok();
+        let point = selection.and_then(|mut selection| selection.points.remove(0));
+        self.check_selected(selector, point.as_ref())
+    }
+
+    pub(super) fn check_selected(
+        &self,
+        selector: &Selector,
+        point: Option<&Point>,
+    ) -> Result<(), Diagnostic> {
+        let volume = &self.name;
+        let empty = point
+            .map(|(_, snapshot)| snapshot)
+            .filter(|it| it.size == 0);
+        if let Some(predecessor) = &self.predecessor {
+            let id = predecessor.assignment.id();
+            let mut snapshots = self.snapshots.iter().map(|(_, snapshot)| snapshot);
+            let last = snapshots.find(|snapshot| self.volume_of(snapshot) == id);
+            let is_doubtful = match selector {
+                Selector::Newest => true,
+                Selector::At(_) => {
+                    empty.is_some_and(|snapshot| self.earlier_claim(snapshot).is_none())
+                }
+                Selector::Id(_) | Selector::BeforeDeletion => false,
+            };
+            if is_doubtful {
+                let time = last.map_or("an unreachable node".into(), |last| rfc3339(last.time));
+                return Err(diagnostic!(E_VOLUME_AMBIGUOUS::recreated, volume, time));
+            }
+        }
+        let Some(empty) = empty.filter(|_| *selector == Selector::Newest) else {
+            return Ok(());
+        };
+        let mut newer = self
+            .snapshots
+            .iter()
+            .take_while(|(_, it)| it.id != empty.id);
+        let has_unsaved_data = self.latest.as_ref().is_some_and(|it| it.has_unsaved_data);
+        if has_unsaved_data || newer.any(|(_, snapshot)| snapshot.size > 0) {
+            return Err(diagnostic!(E_VOLUME_AMBIGUOUS::empty, volume));
+        }
+        Ok(())
+    }
+}
+
+impl Admin {
+    /// Returns the snapshots on all nodes, including former backup nodes: for a name those of every
+    /// claim that has had it, and for an ID only those of that volume.
+    pub async fn history(&self, volume: &str) -> Result<History, Diagnostic> {
+        let view = &self.view().await?;
+        let found = command::find_volume(view, volume)?;
+        let application = command::find_application(view, volume)?;
+        let peers = &self.reports(all_nodes(view)).await;
+        let world = World {
+            view,
+            peers,
+            now: now(),
+        };
+        let name = found.map_or(volume.into(), |assignment| assignment.volume.name());
+        let mut history = self.history_of(world, &application, &name).await;
+        if let Some(id) = found.map(Assignment::id).filter(|_| name != volume) {
+            let volumes = &history.volumes;
+            history.snapshots.retain(|(_, it)| volumes[&it.id] == id);
+            history.latest = Some(view.records[&application].volumes[&id].clone());
+            history.predecessor = None;
+        }
+        Ok(history)
+    }
+
+    pub(super) async fn history_of(
+        &self,
+        world: World<'_>,
+        application: &str,
+        name: &str,
+    ) -> History {
+        let generations = Generations::of(world, application, name);
+        let mut history = History {
+            name: name.into(),
+            present: generations.present,
+            latest: generations.latest().cloned(),
+            predecessor: generations.predecessor().cloned(),
+            ..History::default()
+        };
+        for entry in &generations.entries {
+            self.add_snapshots(world, &entry.assignment, &mut history)
+                .await;
+        }
+        history
+    }
+
+    async fn add_snapshots(
+        &self,
+        world: World<'_>,
+        assignment: &Assignment,
+        history: &mut History,
+    ) {
+        let nodes = all_nodes(world.view);
+        let request = &HistoryRequest(assignment.id());
+        let call = |node| async move {
+            let is_online = world.peers.is_reachable(node);
+            let response = is_online.then(|| client::call(&self.members, node, request))?;
+            response.await.ok()
+        };
+        let responses = join_all(nodes.iter().copied().map(call)).await;
+        let mut lists = Vec::new();
+        for (node, response) in nodes.into_iter().zip(responses) {
+            if let Some(snapshots) = response {
+                lists.push((node.to_owned(), snapshots));
+            } else if assignment.is_backup_node(node) {
+                history.unreachable.insert(node.into());
+            }
+        }
+        for point in history::merge(lists, now().wall) {
+            history.volumes.insert(point.1.id.clone(), assignment.id());
+            history.snapshots.push(point);
+        }
+    }
+}

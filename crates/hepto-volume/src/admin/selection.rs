@@ -1,0 +1,403 @@
+//! Selects a backup of a whole namespace, or of one application in it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::{Admin, History, all_nodes};
+use crate::core::objects::holders;
+use crate::core::placement::World;
+use crate::history::{Selection, Selector, select};
+use crate::model::{ExportId, LocalState, RestorePoints, Snapshot, SnapshotKind, StoredExport};
+use crate::objects::live::Live;
+use crate::objects::members::{Graph, Members, claim_title};
+use crate::objects::remote::{all_ids, nodes_with};
+use crate::objects::{Export, Filter};
+use crate::system::now;
+
+/// What a restore does with the objects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ObjectMode {
+    /// Nothing.
+    Skip,
+    /// It creates those that are missing.
+    Missing,
+    /// It also reverts those that differ, and deletes newer ones.
+    Revert,
+}
+
+/// What to restore.
+#[derive(Debug, Clone, Copy)]
+pub struct BackupRequest<'a> {
+    /// The namespace, or `node.NODE`.
+    pub application: &'a str,
+    /// `None` for all of it.
+    pub filter: Option<&'a Filter>,
+    /// Which backup.
+    pub selector: &'a Selector,
+    /// No objects are read if it skips them.
+    pub mode: ObjectMode,
+    /// It will replace data, so a doubtful choice is an error. See [`History::check_choice`].
+    pub is_restore: bool,
+}
+
+/// The volumes and the objects of one instant.
+#[derive(Debug)]
+pub struct ApplicationBackup {
+    /// Never empty.
+    pub points: RestorePoints,
+    /// The same, with the neighbouring backups.
+    pub selection: Selection,
+    /// `None` if no reachable node has one.
+    pub export: Option<Export>,
+    /// Where that is.
+    pub stored: Option<StoredExport>,
+    /// The backup precedes every export, so the first one stands in.
+    pub is_export_later: bool,
+    /// The deleted claims that are not in this backup, each with its newest snapshot.
+    pub left_out: BTreeMap<String, Snapshot>,
+    /// The backup nodes that have not responded.
+    pub unreachable: BTreeSet<String>,
+    /// Set if the request has a filter.
+    pub(super) members: Option<Members>,
+}
+
+impl History {
+    fn claim(&self) -> &str {
+        self.name.split_once('/').map_or("", |(_, claim)| claim)
+    }
+
+    /// Returns the newest snapshot that the selector allows.
+    fn newest(&self, selector: &Selector) -> Option<Snapshot> {
+        let (_, points) = self.candidates(selector);
+        let mut snapshots = points.into_iter().map(|(_, snapshot)| snapshot);
+        snapshots.find(|snapshot| match selector {
+            Selector::Id(id) => snapshot.id.starts_with(&id.trim().to_lowercase()),
+            Selector::At(time) if snapshot.time > *time => false,
+            _ => snapshot.kind == SnapshotKind::Regular,
+        })
+    }
+}
+
+/// The names of claims, as `NAMESPACE/CLAIM`.
+type Names = BTreeSet<String>;
+
+struct Search<'a> {
+    admin: &'a Admin,
+    world: World<'a>,
+    request: BackupRequest<'a>,
+    /// Sorted by name.
+    histories: Vec<History>,
+    /// Empty without a filter.
+    live: Live,
+}
+
+impl Admin {
+    /// Selects the snapshots of an application's volumes, deleted ones too, and reads its objects.
+    pub async fn select_backup(
+        &self,
+        request: BackupRequest<'_>,
+    ) -> Result<ApplicationBackup, Diagnostic> {
+        let view = &self.view().await?;
+        let peers = &self.reports(all_nodes(view)).await;
+        let world = World {
+            view,
+            peers,
+            now: now(),
+        };
+        let application = request.application;
+        let record = view.records.get(application).into_iter();
+        let included = record.flat_map(|record| record.assignments());
+        let included = included.filter(|volume| !volume.is_purged() && volume.interval.is_some());
+        let mut histories = Vec::new();
+        for name in Names::from_iter(included.map(|assignment| assignment.volume.name())) {
+            let history = self.history_of(world, application, &name).await;
+            if !history.present.is_some_and(|id| view.is_excluded(id)) {
+                histories.push(history);
+            }
+        }
+        if histories.is_empty() {
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::no_backup_node,
+                volume = application
+            ));
+        }
+        let live = match request.filter {
+            Some(_) => Live::current(&self.storage, application).await?,
+            None => Live::default(),
+        };
+        let search = Search {
+            admin: self,
+            world,
+            request,
+            histories,
+            live,
+        };
+        search.run().await
+    }
+
+    /// Returns the newest backup that the selector allows, for a use that replaces no data.
+    pub async fn application_backup(
+        &self,
+        application: &str,
+        selector: &Selector,
+    ) -> Result<ApplicationBackup, Diagnostic> {
+        let request = BackupRequest {
+            application,
+            filter: None,
+            selector,
+            mode: ObjectMode::Missing,
+            is_restore: false,
+        };
+        self.select_backup(request).await
+    }
+}
+
+impl Search<'_> {
+    async fn run(&self) -> Result<ApplicationBackup, Diagnostic> {
+        let mut names = self.initial_names().await?;
+        // The export names the other claims of that time, and they may change the selection.
+        let mut backup = loop {
+            let backup = self.read(&names).await?;
+            let count = names.len();
+            names.extend(
+                self.names(|history| self.is_wanted(history) && has_claim(&backup, history)),
+            );
+            if names.len() == count {
+                break backup;
+            }
+        };
+        for history in &self.histories {
+            if !names.contains(&history.name) {
+                let is_listed = history.present.is_none() && self.request.filter.is_none();
+                let newest = history.newest(&Selector::Newest).filter(|_| is_listed);
+                backup
+                    .left_out
+                    .extend(newest.map(|it| (history.name.clone(), it)));
+            }
+        }
+        if self.request.is_restore {
+            self.check(&names, &backup)?;
+        }
+        Ok(backup)
+    }
+
+    fn names(&self, condition: impl Fn(&History) -> bool) -> Names {
+        let histories = self.histories.iter().filter(|history| condition(history));
+        histories.map(|history| history.name.clone()).collect()
+    }
+
+    fn named<'s>(&'s self, names: &'s Names) -> impl Iterator<Item = &'s History> + Clone {
+        let histories = self.histories.iter();
+        histories.filter(|history| names.contains(&history.name))
+    }
+
+    /// Returns whether one of the application's claims is restored with the others.
+    fn is_wanted(&self, history: &History) -> bool {
+        let is_deleted = history.present.is_none();
+        match (self.request.selector, self.request.filter) {
+            (Selector::BeforeDeletion, _) => is_deleted || history.has_predecessor(),
+            // The name of an existing claim stands for no other claim's data.
+            (_, Some(Filter::Claim(claim))) if self.request.mode != ObjectMode::Revert => {
+                let mut named = self.histories.iter().filter(|it| it.claim() == claim);
+                is_deleted || named.any(|named| named.present.is_none())
+            }
+            _ => true,
+        }
+    }
+
+    async fn initial_names(&self) -> Result<Names, Diagnostic> {
+        let BackupRequest {
+            application,
+            selector,
+            ..
+        } = self.request;
+        let is_before_deletion = *selector == Selector::BeforeDeletion;
+        let mut names = match self.request.filter {
+            Some(Filter::Claim(claim)) => self.names(|history| history.claim() == claim),
+            Some(filter) => self.labelled_names(filter).await?,
+            None if is_before_deletion && self.histories.iter().any(History::has_predecessor) => {
+                self.names(History::has_predecessor)
+            }
+            None => self.namespace_names(),
+        };
+        if names.is_empty() {
+            let filter = self
+                .request
+                .filter
+                .map(Filter::to_string)
+                .unwrap_or_default();
+            return Err(diagnostic!(
+                E_OBJECTS_REFUSED::no_match,
+                application,
+                filter
+            ));
+        }
+        if is_before_deletion {
+            names = &names & &self.names(|history| self.is_wanted(history));
+        }
+        if names.is_empty() {
+            return Err(diagnostic!(E_VOLUME_REFUSED::not_recreated, application));
+        }
+        Ok(names)
+    }
+
+    /// Returns the existing claims. If none has a matching backup, it adds the deleted ones of the
+    /// last capture that matches.
+    fn namespace_names(&self) -> Names {
+        let matches = self.histories.iter().filter_map(|history| {
+            Some((
+                history.present.is_some(),
+                history.newest(self.request.selector)?,
+            ))
+        });
+        let anchor = matches.max_by_key(|(exists, snapshot)| (*exists, snapshot.time));
+        self.names(|history| {
+            let mut snapshots = history.snapshots.iter();
+            history.present.is_some()
+                || anchor.as_ref().is_none_or(|(exists, anchor)| {
+                    !exists && snapshots.any(|(_, other)| other.capture == anchor.capture)
+                })
+        })
+    }
+
+    /// Returns the selected claims that exist. If none has a matching backup, it adds the last
+    /// deleted claim that was selected according to its own backup.
+    async fn labelled_names(&self, filter: &Filter) -> Result<Names, Diagnostic> {
+        let selector = self.request.selector;
+        let members = Graph::new(self.live.objects.iter()).members(filter);
+        let mut names = self.names(|history| members.own.contains(&claim_title(history.claim())));
+        if self
+            .named(&names)
+            .any(|history| history.newest(selector).is_some())
+        {
+            return Ok(names);
+        }
+        let deleted = self
+            .histories
+            .iter()
+            .filter(|history| history.present.is_none());
+        let deleted = deleted.filter_map(|history| Some((history.newest(selector)?.time, history)));
+        let mut deleted = Vec::from_iter(deleted);
+        deleted.sort_by_key(|(time, _)| *time);
+        for (_, history) in deleted.into_iter().rev() {
+            let backup = self.read(&[history.name.clone()].into()).await?;
+            if has_claim(&backup, history) {
+                names.insert(history.name.clone());
+                break;
+            }
+        }
+        Ok(names)
+    }
+
+    async fn read(&self, names: &Names) -> Result<ApplicationBackup, Diagnostic> {
+        let selector = self.request.selector;
+        let histories = self.named(names);
+        let candidates = Vec::from_iter(histories.clone().map(|it| it.candidates(selector)));
+        let selection = select(&candidates, selector);
+        if selection.is_err() && self.request.is_restore {
+            histories
+                .clone()
+                .try_for_each(|it| it.check_selected(selector, None))?;
+        }
+        let mut backup = ApplicationBackup {
+            points: RestorePoints::new(),
+            selection: selection?,
+            export: None,
+            stored: None,
+            is_export_later: false,
+            left_out: BTreeMap::new(),
+            unreachable: self
+                .histories
+                .iter()
+                .flat_map(|it| it.unreachable.clone())
+                .collect(),
+            members: None,
+        };
+        for (history, point) in histories.zip(&backup.selection.points) {
+            if let Some(point) = point {
+                backup.points.extend([history.restore_point(point)]);
+            } else if let Some(node) = history.unreachable.last() {
+                // It may have the backup without which this volume would be left out.
+                return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node));
+            }
+        }
+        if self.request.mode != ObjectMode::Skip {
+            self.add_export(&mut backup).await?;
+        }
+        backup.members = self.request.filter.map(|filter| {
+            let saved = backup.export.iter().flat_map(|export| &export.objects);
+            Graph::new(saved.chain(&self.live.objects)).members(filter)
+        });
+        Ok(backup)
+    }
+
+    async fn add_export(&self, backup: &mut ApplicationBackup) -> Result<(), Diagnostic> {
+        let remote = self.admin.remote(self.request.application)?;
+        let points = backup.points.iter();
+        let volumes = points
+            .map(|(id, point)| point.source.unwrap_or(*id))
+            .collect();
+        let points = backup.selection.points.iter().flatten();
+        let Some((source, snapshot)) = points.max_by_key(|(_, snapshot)| snapshot.time) else {
+            return Ok(());
+        };
+        let holders = holders(self.world, &volumes);
+        let lists = remote.list(&holders, Some(&snapshot.id)).await;
+        if let Some(Err(_)) = lists.get(source) {
+            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node = source));
+        }
+        let captured = lists
+            .get(source)
+            .and_then(|list| list.as_ref().ok()?.captured);
+        let time = captured.unwrap_or(snapshot.time).min(snapshot.time);
+        let Some(id) = ExportId::at(&all_ids(&lists), time) else {
+            return Ok(());
+        };
+        let nodes = nodes_with(&lists, id);
+        let stored = StoredExport { id, nodes, volumes };
+        backup.export = Some(remote.read(&stored).await?);
+        backup.stored = Some(stored);
+        backup.is_export_later = id.since > time;
+        Ok(())
+    }
+
+    fn check(&self, names: &Names, backup: &ApplicationBackup) -> Result<(), Diagnostic> {
+        let World { view, peers, .. } = self.world;
+        for (history, point) in self.named(names).zip(&backup.selection.points) {
+            history.check_selected(self.request.selector, point.as_ref())?;
+        }
+        for history in self.named(names) {
+            let has_source = |id: &_| backup.points.get(id).is_some_and(|it| it.source.is_some());
+            let Some(id) = history.present.filter(has_source) else {
+                continue;
+            };
+            let assignment = view.assignments().find(|volume| volume.id() == id);
+            let report = assignment.and_then(|volume| peers.volume(&volume.primary, id));
+            let is_unreachable = assignment.is_some_and(|volume| peers.is_failing(&volume.primary));
+            if !is_unreachable && report.is_none_or(|report| report.state == LocalState::Changing) {
+                return Err(diagnostic!(
+                    E_VOLUME_RECREATED::unbound,
+                    volume = history.name
+                ));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether the claim was a part of the application at the time of the backup.
+fn has_claim(backup: &ApplicationBackup, history: &History) -> bool {
+    let claim = history.claim();
+    let is_exported = backup
+        .export
+        .as_ref()
+        .map(|it| it.claims.contains_key(claim));
+    let Some(members) = &backup.members else {
+        return is_exported == Some(true);
+    };
+    let title = claim_title(claim);
+    let is_deleted = history.present.is_none();
+    let is_member = members.own.contains(&title) || (is_deleted && members.shared.contains(&title));
+    is_member && is_exported.unwrap_or(!is_deleted)
+}

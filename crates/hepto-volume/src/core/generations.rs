@@ -1,0 +1,151 @@
+//! The claims that have had one name. Flux, Argo CD and Helm recreate a deleted claim, empty, before
+//! anybody restores it, so a history belongs to the name.
+
+use std::cmp::Reverse;
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::placement::World;
+use super::view::View;
+use crate::history::rfc3339;
+use crate::model::{Assignment, Entry, Epoch, Lifecycle, Snapshot, VolumeId};
+
+/// Starts the name of a PersistentVolume that a restore has created, and that of its directory.
+pub const RESTORED_PREFIX: &str = "pvc-restored-";
+
+/// The volumes of one `NAMESPACE/CLAIM`.
+pub struct Generations<'a> {
+    world: World<'a>,
+    /// The claim that has the name now. It may have no entry yet.
+    pub present: Option<VolumeId>,
+    /// Newest first.
+    pub entries: Vec<&'a Entry>,
+}
+
+impl Entry {
+    /// Returns the epoch since which the volume has had data from a backup of an earlier claim.
+    fn restored_since(&self) -> Option<Epoch> {
+        let directory = self.assignment.volume.path.file_name().unwrap_or_default();
+        let is_created = directory.to_string_lossy().starts_with(RESTORED_PREFIX);
+        self.restored_epoch.or(is_created.then_some(0))
+    }
+
+    /// Returns whether a snapshot is from after that restore, if there was one.
+    pub(crate) fn is_current(&self, snapshot: &Snapshot) -> bool {
+        Some(snapshot.epoch) >= self.restored_epoch
+    }
+
+    /// Sort key: oldest first.
+    fn recency(&self, view: &View) -> (bool, u64) {
+        let time = match self.assignment.lifecycle {
+            Lifecycle::Deleted(time) => time.0,
+            Lifecycle::Orphaned => self.orphaned_at.map_or(0, |time| time.0),
+            _ => u64::MAX,
+        };
+        (view.exists(self.assignment.id()), time)
+    }
+}
+
+impl<'a> Generations<'a> {
+    /// `name` may also be that of a directory in `backup.include`, which has one volume.
+    pub fn of(world: World<'a>, application: &str, name: &str) -> Generations<'a> {
+        let view = world.view;
+        let record = view.records.get(application).into_iter();
+        let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
+        entries.retain(|entry| {
+            !entry.assignment.is_purged() && entry.assignment.volume.name() == name
+        });
+        entries.sort_by_key(|entry| Reverse(entry.recency(view)));
+        let mut claims = view.claims.iter();
+        let claim =
+            claims.find(|(_, claim)| name.split_once('/') == Some((&claim.namespace, &claim.name)));
+        let known = entries.first().map(|entry| entry.assignment.id());
+        let present = claim.map(|(id, _)| *id);
+        Generations {
+            world,
+            present: present.or(known.filter(|id| view.exists(*id))),
+            entries,
+        }
+    }
+
+    /// Returns the volume whose backups a restore uses by default.
+    pub fn latest(&self) -> Option<&'a Entry> {
+        let mut entries = self.entries.iter().copied();
+        match self.present {
+            Some(id) => entries.find(|entry| entry.assignment.id() == id),
+            None => self.deleted().next().or(entries.next()),
+        }
+    }
+
+    /// Returns the earlier claim whose data no restore has brought back yet.
+    ///
+    /// A Helm controller reinstalls a failed release again and again, so of several, the one with
+    /// the most data counts.
+    pub fn predecessor(&self) -> Option<&'a Entry> {
+        if self.is_restored() {
+            return None;
+        }
+        let mut candidates = Vec::new();
+        for entry in self.deleted().skip(usize::from(self.present.is_none())) {
+            let newest = self.world.peers.newest(entry.assignment.id());
+            if newest.is_none_or(|newest| newest.files > 0) {
+                candidates.push((newest.map(|newest| newest.size), entry));
+            }
+            // It has continued the claims before it.
+            if entry.restored_since().is_some() {
+                break;
+            }
+        }
+        let largest = candidates
+            .into_iter()
+            .min_by_key(|(size, _)| Reverse(*size));
+        largest.map(|(_, entry)| entry)
+    }
+
+    fn is_restored(&self) -> bool {
+        let claim = self.present.and_then(|id| self.world.view.claims.get(&id));
+        let volume = claim.and_then(|claim| claim.volume_name.as_ref());
+        volume.is_some_and(|name| name.starts_with(RESTORED_PREFIX))
+            || self.latest().and_then(Entry::restored_since).is_some()
+    }
+
+    /// Returns the deleted claims that have a backup of their last data, or may have one on a node
+    /// that has not responded.
+    fn deleted(&self) -> impl Iterator<Item = &'a Entry> {
+        let World { view, peers, .. } = self.world;
+        self.entries.iter().copied().filter(move |entry| {
+            let assignment = &entry.assignment;
+            let mut nodes = assignment.backup_nodes.iter();
+            let has_backup = match peers.newest(assignment.id()) {
+                Some(newest) => entry.is_current(newest),
+                None => assignment.has_backup && nodes.any(|node| peers.report(node).is_none()),
+            };
+            has_backup && !view.exists(assignment.id())
+        })
+    }
+}
+
+/// Returns the deleted claims whose successors have started without their data.
+pub fn predecessors<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignment> {
+    let claims = world.view.claims.iter();
+    let claims = claims
+        .filter(|(id, claim)| claim.namespace == application && !world.view.is_excluded(**id));
+    let entries = claims.filter_map(|(_, claim)| {
+        let name = format!("{application}/{}", claim.name);
+        Generations::of(world, application, &name).predecessor()
+    });
+    entries.map(|entry| &entry.assignment).collect()
+}
+
+/// Reports a predecessor.
+pub fn problem(predecessor: &Assignment) -> Diagnostic {
+    let volume = predecessor.volume.name();
+    let id = predecessor.id();
+    match predecessor.expiry().map(rfc3339) {
+        Some(time) => diagnostic!(W_VOLUME_RECREATED::expiring, volume, id, time),
+        None => diagnostic!(W_VOLUME_RECREATED::kept, volume, id),
+    }
+}
+
+#[cfg(test)]
+mod tests;
