@@ -3,7 +3,7 @@
 use std::fs;
 
 use hepto_tests::{isolated_for, minutes};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::application::{DATA, POD, STATEFUL_SETS, claim_path, stateful_set};
 use super::fixture::{Cluster, text};
@@ -58,7 +58,7 @@ fn neighbour_is_untouched_by_a_rollback_and_by_the_restore_of_a_deleted_applicat
         for subject in [DATA, "blog --selector app=writer"] {
             set_version(&cluster, "2");
             let report = cluster.run(&format!("restore {subject} --objects --yes"));
-            assert_eq!(report["warnings"], Value::Null);
+            assert!(report["warnings"].to_string().contains(PAGES), "{report}");
             assert_eq!(versions(&cluster), ["11", "22"]);
         }
 

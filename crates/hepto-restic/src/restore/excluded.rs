@@ -14,8 +14,6 @@ use crate::format::{MAX_TREE_DEPTH, read_patterns};
 pub(super) struct Excluded<'a> {
     rules: Exclusions,
     root: Option<&'a Path>,
-    /// It is restored even if it is excluded.
-    requested: Option<&'a Path>,
 }
 
 impl<'a> Excluded<'a> {
@@ -30,7 +28,6 @@ impl<'a> Excluded<'a> {
         Ok(Self {
             rules,
             root: Some(request.target),
-            requested: request.path,
         })
     }
 
@@ -40,22 +37,15 @@ impl<'a> Excluded<'a> {
     }
 
     pub(super) fn matches_pattern(&self, entry: Entry<'_>) -> bool {
-        self.relative_path(entry)
-            .is_some_and(|path| self.rules.matches(path))
+        let path = self
+            .root
+            .and_then(|root| entry.path.strip_prefix(root).ok());
+        path.is_some_and(|path| self.rules.matches(path))
     }
 
     pub(super) fn is_cache(&self, entry: Entry<'_>) -> bool {
-        if !self.rules.excludes_caches || self.relative_path(entry).is_none() {
-            return false;
-        }
-        let directory = entry.open_directory();
-        directory.is_ok_and(|directory| self.rules.is_cache(directory.as_fd()))
-    }
-
-    /// Returns `None` if the entry cannot be excluded.
-    fn relative_path<'e>(&self, entry: Entry<'e>) -> Option<&'e Path> {
-        let path = entry.path.strip_prefix(self.root?).ok();
-        path.filter(|path| Some(*path) != self.requested)
+        let directory = self.rules.excludes_caches.then(|| entry.open_directory());
+        matches!(directory, Some(Ok(directory)) if self.rules.is_cache(directory.as_fd()))
     }
 
     /// Returns whether the entry is a directory with an excluded entry somewhere below it.

@@ -6,7 +6,9 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::retained_volume;
 
 use super::command::{check_format_4, check_masters};
-use super::{Admin, ApplicationBackup, Command, ObjectMode, Plan, all_nodes, fast_target};
+use super::{
+    Admin, ApplicationBackup, Command, ObjectMode, OtherVolume, Plan, all_nodes, fast_target,
+};
 use crate::core::objects::destinations;
 use crate::core::placement::World;
 use crate::core::view::View;
@@ -20,7 +22,7 @@ use crate::objects::members::{Graph, claim_title};
 use crate::objects::object::Object;
 use crate::objects::remote::Remote;
 use crate::objects::rules::Rules;
-use crate::objects::{Preview, secrets};
+use crate::objects::{Filter, Preview, secrets};
 use crate::system::now;
 
 /// Returns the node for a deleted claim: that of the existing claims, its own, or its backup's.
@@ -143,15 +145,13 @@ impl Admin {
         let mut plan = plan.ok_or_else(|| diagnostic!(E_VOLUME_FAILED::outdated))?;
         if let Some(members) = &backup.members {
             let title = |name: &str| claim_title(name.rsplit('/').next().unwrap_or_default());
-            let claims = plan.others.iter().map(|other| title(&other.name));
-            let claims = claims.filter(|title| members.shared.contains(title));
             let kept = preview
                 .kept
                 .extract_if(.., |title| members.shared.contains(title));
-            preview.shared = kept.chain(claims).collect();
-            // The neighbours are meant to stay as they are.
-            plan.others
-                .retain(|other| members.own.contains(&title(&other.name)));
+            preview.shared = kept.collect();
+            let is_neighbour = |other: &mut OtherVolume| !members.own.contains(&title(&other.name));
+            let neighbours = plan.others.extract_if(.., is_neighbour);
+            preview.neighbours = neighbours.map(|other| other.name).collect();
         }
         if let Some(export) = backup.stored.clone().filter(|_| preview.has_changes()) {
             check_masters(world)?;
@@ -197,8 +197,11 @@ impl Admin {
         // Such a Secret is from Git, so a person has chosen its value.
         secrets.retain(|secret| !managers.corrects(secret));
         let mut reverted = BTreeSet::from_iter(secrets.into_iter().map(Object::title));
+        let names = claims.iter().filter_map(|title| title.split_once('/'));
+        let applications = names.map(|(_, name)| graph.members(&Filter::Claim(name.into())));
+        let own = BTreeSet::from_iter(applications.flat_map(|members| members.own));
+        reverted.retain(|title| graph.users(&[title.clone()].into()).is_subset(&own));
         let members = backup.members.as_ref();
-        reverted.retain(|title| members.is_none_or(|members| members.own.contains(title)));
         Ok((!reverted.is_empty()).then(|| Scope {
             objects: members.map(|members| &members.own | &members.shared),
             restarted: graph.users(&reverted),

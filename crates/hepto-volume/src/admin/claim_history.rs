@@ -1,8 +1,12 @@
 //! The snapshots of all claims that have had one name.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::{Admin, all_nodes, command};
@@ -10,7 +14,7 @@ use crate::client;
 use crate::core::generations::Generations;
 use crate::core::placement::World;
 use crate::history::{self, Point, Selector, rfc3339};
-use crate::model::{Assignment, Entry, RestorePoint, Snapshot, VolumeId};
+use crate::model::{Assignment, Entry, Lifecycle, RestorePoint, Snapshot, SnapshotKind, VolumeId};
 use crate::requests::HistoryRequest;
 use crate::system::now;
 
@@ -27,6 +31,8 @@ pub struct History {
     pub present: Option<VolumeId>,
     /// By snapshot ID.
     volumes: BTreeMap<String, VolumeId>,
+    /// Newest first.
+    entries: Vec<Entry>,
     latest: Option<Entry>,
     predecessor: Option<Entry>,
 }
@@ -68,6 +74,43 @@ impl History {
         (self.name.clone(), points.cloned().collect())
     }
 
+    /// Returns the newest snapshot that the selector allows.
+    pub(super) fn newest(&self, selector: &Selector) -> Option<Snapshot> {
+        let (_, points) = self.candidates(selector);
+        let mut snapshots = points.into_iter().map(|(_, snapshot)| snapshot);
+        snapshots.find(|snapshot| match selector {
+            Selector::Id(id) => snapshot.id.starts_with(&id.trim().to_lowercase()),
+            Selector::At(time) if snapshot.time > *time => false,
+            _ => snapshot.kind == SnapshotKind::Regular,
+        })
+    }
+
+    /// Keeps only the snapshots of the claim that had the name at `time`, or else of the next one.
+    fn narrow_to(&mut self, time: Timestamp) {
+        let mut entries = self.entries.iter().rev();
+        let alive = entries.find(|entry| match entry.assignment.lifecycle {
+            Lifecycle::Deleted(deletion) => deletion >= time,
+            _ => entry.orphaned_at.is_none_or(|loss| loss >= time),
+        });
+        if let Some(id) = alive.map(|entry| entry.assignment.id()).or(self.present) {
+            self.snapshots.retain(|(_, it)| self.volumes[&it.id] == id);
+        }
+    }
+
+    /// Makes a claim that was backed up in one of these captures the predecessor, if there is one.
+    fn prefer_captures(&mut self, captures: &BTreeSet<String>) {
+        let has_capture = |entry: &&Entry| {
+            let id = entry.assignment.id();
+            let mut snapshots = self.snapshots.iter().map(|(_, snapshot)| snapshot);
+            Some(id) != self.present
+                && snapshots.any(|it| self.volume_of(it) == id && captures.contains(&it.capture))
+        };
+        let mut entries = self.predecessor.iter().chain(&self.entries);
+        if let Some(entry) = entries.find(has_capture).filter(|_| self.has_predecessor()) {
+            self.predecessor = Some(entry.clone());
+        }
+    }
+
     /// Returns the volume that a restore of this point changes or brings back, and what it reads.
     pub fn restore_point(&self, (node, snapshot): &Point) -> (VolumeId, RestorePoint) {
         let source = self.volume_of(snapshot);
@@ -102,9 +145,10 @@ impl History {
             let last = snapshots.find(|snapshot| self.volume_of(snapshot) == id);
             let is_doubtful = match selector {
                 Selector::Newest => true,
-                Selector::At(_) => {
-                    empty.is_some_and(|snapshot| self.earlier_claim(snapshot).is_none())
-                }
+                Selector::At(_) => point.zip(last).is_some_and(|((_, snapshot), last)| {
+                    let is_fresh = snapshot.size == 0 || self.earlier_claim(snapshot).is_some();
+                    is_fresh && self.volume_of(snapshot) != id && snapshot.time >= last.time
+                }),
                 Selector::Id(_) | Selector::BeforeDeletion => false,
             };
             if is_doubtful {
@@ -124,6 +168,35 @@ impl History {
             return Err(diagnostic!(E_VOLUME_AMBIGUOUS::empty, volume));
         }
         Ok(())
+    }
+}
+
+/// Prevents a backup that combines the claims of different installations.
+pub(super) fn align(histories: &mut [History], selector: &Selector) {
+    let matches = histories.iter().enumerate();
+    let matches = matches.filter_map(|(index, history)| Some((index, history.newest(selector)?)));
+    match selector {
+        Selector::Newest => {}
+        Selector::BeforeDeletion => {
+            let Some((largest, _)) = matches.max_by_key(|(_, snapshot)| snapshot.size) else {
+                return;
+            };
+            let (_, points) = histories[largest].candidates(selector);
+            let captures = points.into_iter().map(|(_, it)| it.capture).collect();
+            histories
+                .iter_mut()
+                .for_each(|it| it.prefer_captures(&captures));
+        }
+        Selector::At(_) | Selector::Id(_) => {
+            let Some((anchor, snapshot)) = matches.max_by_key(|(_, snapshot)| snapshot.time) else {
+                return;
+            };
+            let others = histories
+                .iter_mut()
+                .enumerate()
+                .filter(|(index, _)| *index != anchor);
+            others.for_each(|(_, history)| history.narrow_to(snapshot.data_time()));
+        }
     }
 }
 
@@ -161,6 +234,7 @@ impl Admin {
         let mut history = History {
             name: name.into(),
             present: generations.present,
+            entries: generations.entries.iter().copied().cloned().collect(),
             latest: generations.latest().cloned(),
             predecessor: generations.predecessor().cloned(),
             ..History::default()

@@ -4,16 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::claim_history::align;
 use super::{Admin, History, all_nodes};
 use crate::core::objects::holders;
 use crate::core::placement::World;
 use crate::history::{Selection, Selector, select};
-use crate::model::{ExportId, LocalState, RestorePoints, Snapshot, SnapshotKind, StoredExport};
+use crate::model::{ExportId, LocalState, RestorePoints, Snapshot, StoredExport, VolumeId};
 use crate::objects::live::Live;
 use crate::objects::members::{Graph, Members, claim_title};
 use crate::objects::remote::{all_ids, nodes_with};
 use crate::objects::{Export, Filter};
 use crate::system::now;
+
+/// As many as a backup node keeps without a backup.
+const MAX_EARLIER_EXPORTS: usize = 16;
 
 /// What a restore does with the objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,17 +69,6 @@ pub struct ApplicationBackup {
 impl History {
     fn claim(&self) -> &str {
         self.name.split_once('/').map_or("", |(_, claim)| claim)
-    }
-
-    /// Returns the newest snapshot that the selector allows.
-    fn newest(&self, selector: &Selector) -> Option<Snapshot> {
-        let (_, points) = self.candidates(selector);
-        let mut snapshots = points.into_iter().map(|(_, snapshot)| snapshot);
-        snapshots.find(|snapshot| match selector {
-            Selector::Id(id) => snapshot.id.starts_with(&id.trim().to_lowercase()),
-            Selector::At(time) if snapshot.time > *time => false,
-            _ => snapshot.kind == SnapshotKind::Regular,
-        })
     }
 }
 
@@ -161,7 +154,7 @@ impl Search<'_> {
             let backup = self.read(&names).await?;
             let count = names.len();
             names.extend(
-                self.names(|history| self.is_wanted(history) && has_claim(&backup, history)),
+                self.names(|history| self.is_wanted(history) && self.has_claim(&backup, history)),
             );
             if names.len() == count {
                 break backup;
@@ -197,10 +190,14 @@ impl Search<'_> {
         let is_deleted = history.present.is_none();
         match (self.request.selector, self.request.filter) {
             (Selector::BeforeDeletion, _) => is_deleted || history.has_predecessor(),
-            // The name of an existing claim stands for no other claim's data.
+            // The name of an existing claim stands for no healthy claim's data.
             (_, Some(Filter::Claim(claim))) if self.request.mode != ObjectMode::Revert => {
                 let mut named = self.histories.iter().filter(|it| it.claim() == claim);
-                is_deleted || named.any(|named| named.present.is_none())
+                is_deleted
+                    || named.any(|named| {
+                        named.present.is_none()
+                            || (named.has_predecessor() && history.has_predecessor())
+                    })
             }
             _ => true,
         }
@@ -261,16 +258,15 @@ impl Search<'_> {
         })
     }
 
-    /// Returns the selected claims that exist. If none has a matching backup, it adds the last
-    /// deleted claim that was selected according to its own backup.
+    /// Returns the selected claims that exist. If no workload uses them, or none has a matching
+    /// backup, it adds the last deleted claim that was selected according to its own backup.
     async fn labelled_names(&self, filter: &Filter) -> Result<Names, Diagnostic> {
         let selector = self.request.selector;
-        let members = Graph::new(self.live.objects.iter()).members(filter);
+        let graph = Graph::new(self.live.objects.iter());
+        let members = graph.members(filter);
         let mut names = self.names(|history| members.own.contains(&claim_title(history.claim())));
-        if self
-            .named(&names)
-            .any(|history| history.newest(selector).is_some())
-        {
+        let has_backup = self.named(&names).any(|it| it.newest(selector).is_some());
+        if has_backup && !graph.users(&members.own).is_empty() {
             return Ok(names);
         }
         let deleted = self
@@ -282,7 +278,7 @@ impl Search<'_> {
         deleted.sort_by_key(|(time, _)| *time);
         for (_, history) in deleted.into_iter().rev() {
             let backup = self.read(&[history.name.clone()].into()).await?;
-            if has_claim(&backup, history) {
+            if self.has_claim(&backup, history) {
                 names.insert(history.name.clone());
                 break;
             }
@@ -292,7 +288,9 @@ impl Search<'_> {
 
     async fn read(&self, names: &Names) -> Result<ApplicationBackup, Diagnostic> {
         let selector = self.request.selector;
-        let histories = self.named(names);
+        let mut histories = Vec::from_iter(self.named(names).cloned());
+        align(&mut histories, selector);
+        let histories = histories.iter();
         let candidates = Vec::from_iter(histories.clone().map(|it| it.candidates(selector)));
         let selection = select(&candidates, selector);
         if selection.is_err() && self.request.is_restore {
@@ -351,14 +349,30 @@ impl Search<'_> {
             .get(source)
             .and_then(|list| list.as_ref().ok()?.captured);
         let time = captured.unwrap_or(snapshot.time).min(snapshot.time);
-        let Some(id) = ExportId::at(&all_ids(&lists), time) else {
+        let ids = all_ids(&lists);
+        let Some(id) = ExportId::at(&ids, time) else {
             return Ok(());
         };
-        let nodes = nodes_with(&lists, id);
-        let stored = StoredExport { id, nodes, volumes };
-        backup.export = Some(remote.read(&stored).await?);
-        backup.stored = Some(stored);
         backup.is_export_later = id.since > time;
+        // A claim may have outlived its application, and the Secrets that its data needs.
+        let is_recreated = backup.points.values().any(|point| point.source.is_some());
+        let count = if is_recreated { MAX_EARLIER_EXPORTS } else { 1 };
+        for &id in ids.range(..=id).rev().take(count) {
+            let stored = StoredExport {
+                id,
+                nodes: nodes_with(&lists, id),
+                volumes: volumes.clone(),
+            };
+            let export = remote.read(&stored).await?;
+            let is_used = is_recreated && has_workload(&export, &volumes);
+            if is_used || backup.export.is_none() {
+                backup.export = Some(export);
+                backup.stored = Some(stored);
+            }
+            if is_used {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -384,20 +398,29 @@ impl Search<'_> {
         }
         Ok(())
     }
+
+    /// Returns whether the claim was a part of the application at the time of the backup.
+    fn has_claim(&self, backup: &ApplicationBackup, history: &History) -> bool {
+        let claim = history.claim();
+        let export = backup.export.as_ref();
+        let is_exported = export.map(|export| export.claims.contains_key(claim));
+        let Some(members) = &backup.members else {
+            return is_exported == Some(true);
+        };
+        let title = claim_title(claim);
+        let is_deleted = history.present.is_none();
+        let is_member =
+            members.own.contains(&title) || (is_deleted && members.shared.contains(&title));
+        // The last backup of one claim may be from after the deletion of another.
+        let is_lost =
+            *self.request.selector == Selector::BeforeDeletion && history.has_predecessor();
+        is_member && (is_lost || is_exported.unwrap_or(!is_deleted))
+    }
 }
 
-/// Returns whether the claim was a part of the application at the time of the backup.
-fn has_claim(backup: &ApplicationBackup, history: &History) -> bool {
-    let claim = history.claim();
-    let is_exported = backup
-        .export
-        .as_ref()
-        .map(|it| it.claims.contains_key(claim));
-    let Some(members) = &backup.members else {
-        return is_exported == Some(true);
-    };
-    let title = claim_title(claim);
-    let is_deleted = history.present.is_none();
-    let is_member = members.own.contains(&title) || (is_deleted && members.shared.contains(&title));
-    is_member && is_exported.unwrap_or(!is_deleted)
+/// Returns whether the export has a workload that uses one of the volumes.
+fn has_workload(export: &Export, volumes: &BTreeSet<VolumeId>) -> bool {
+    let claims = export.claims.iter().filter(|(_, id)| volumes.contains(id));
+    let claims = claims.map(|(name, _)| claim_title(name)).collect();
+    !Graph::new(export.objects.iter()).users(&claims).is_empty()
 }

@@ -116,11 +116,11 @@ impl<'a> Group<'a> {
                 if path.is_some() && self.volumes[0].volume.claim().is_some() {
                     self.check_intact()?;
                 }
-                let node = self.primary();
-                let is_old = self.world.peers.precedes_format_4(node);
-                require(!(is_old && kind.reads_earlier_claim()), || {
-                    diagnostic!(E_VOLUME_REFUSED::old_node, node)
-                })?;
+                let sources = points.values().filter(|point| point.source.is_some());
+                let mut nodes = sources.flat_map(|point| [self.primary(), &point.node]);
+                if let Some(node) = nodes.find(|node| self.world.peers.precedes_format_4(node)) {
+                    return Err(diagnostic!(E_VOLUME_REFUSED::old_node, node));
+                }
                 self.safety_node(points)?;
                 self.check_restart(pods)
             }

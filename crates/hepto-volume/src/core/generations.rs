@@ -13,6 +13,9 @@ use crate::model::{Assignment, Entry, Epoch, Lifecycle, Snapshot, VolumeId};
 /// Starts the name of a PersistentVolume that a restore has created, and that of its directory.
 pub const RESTORED_PREFIX: &str = "pvc-restored-";
 
+/// A claim that is this many times as large as an earlier one was more than a fresh installation.
+const GROWTH_FACTOR: u64 = 2;
+
 /// The volumes of one `NAMESPACE/CLAIM`.
 pub struct Generations<'a> {
     world: World<'a>,
@@ -79,14 +82,14 @@ impl<'a> Generations<'a> {
 
     /// Returns the earlier claim whose data no restore has brought back yet.
     ///
-    /// A Helm controller reinstalls a failed release again and again, so of several, the one with
-    /// the most data counts.
+    /// A Helm controller reinstalls a failed release again and again, and a fresh database is as large
+    /// as a small real one. So of several, the oldest counts, unless a later one has far more data.
     pub fn predecessor(&self) -> Option<&'a Entry> {
         if self.is_restored() {
             return None;
         }
         let mut candidates = Vec::new();
-        for entry in self.deleted().skip(usize::from(self.present.is_none())) {
+        for entry in self.deleted() {
             let newest = self.world.peers.newest(entry.assignment.id());
             if newest.is_none_or(|newest| newest.files > 0) {
                 candidates.push((newest.map(|newest| newest.size), entry));
@@ -96,10 +99,12 @@ impl<'a> Generations<'a> {
                 break;
             }
         }
-        let largest = candidates
-            .into_iter()
-            .min_by_key(|(size, _)| Reverse(*size));
-        largest.map(|(_, entry)| entry)
+        let (_, entry) = candidates.into_iter().rev().reduce(|older, newer| {
+            let sizes = older.0.zip(newer.0);
+            let has_more = sizes.is_some_and(|(older, newer)| newer / GROWTH_FACTOR > older);
+            if has_more { newer } else { older }
+        })?;
+        Some(entry).filter(|entry| Some(*entry) != self.latest())
     }
 
     fn is_restored(&self) -> bool {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::discovery::{Resources, unreadable};
 use super::export::Export;
@@ -16,10 +16,12 @@ use super::suspension::{
     is_flux_manager, syncs_automatically,
 };
 
-const KINDS: [(&str, &str); 4] = [
+const APPLICATION_SET: &str = "ApplicationSet";
+const KINDS: [(&str, &str); 5] = [
     (KUSTOMIZE_GROUP, "Kustomization"),
     (HELM_GROUP, "HelmRelease"),
     (ARGO_GROUP, "Application"),
+    (ARGO_GROUP, APPLICATION_SET),
     ("helm.cattle.io", "HelmChart"),
 ];
 /// Limits a chain of Kustomizations, which may be a cycle.
@@ -50,8 +52,11 @@ pub fn check_suspended(managers: &BTreeSet<Manager>) -> Result<(), Diagnostic> {
 }
 
 /// The objects of all namespaces that can be a [`Manager`].
-#[derive(Default)]
-pub struct Managers(Vec<Value>);
+pub struct Managers {
+    objects: Vec<Value>,
+    /// Those in the export.
+    saved: Vec<Value>,
+}
 
 impl Managers {
     /// Those that only the export has count as suspended, since a rollback creates them so.
@@ -72,20 +77,23 @@ impl Managers {
                 all.push(object);
             }
         }
-        for saved in &export.objects {
-            if KINDS.contains(&(saved.group(), saved.text("/kind")))
-                && all.iter().all(|object| object.key() != saved.key())
-            {
-                let mut object = saved.clone();
+        let saved = export.objects.iter();
+        let saved = saved.filter(|it| KINDS.contains(&(it.group(), it.text("/kind"))));
+        let saved = Vec::from_iter(saved.cloned());
+        for mut object in saved.clone() {
+            if all.iter().all(|other| other.key() != object.key()) {
                 suspension::suspend(&mut object);
                 all.push(object);
             }
         }
-        Ok(Managers(all))
+        Ok(Managers {
+            objects: all,
+            saved,
+        })
     }
 
     pub fn all(&self) -> BTreeSet<Manager> {
-        self.0.iter().map(describe).collect()
+        self.objects.iter().map(describe).collect()
     }
 
     /// Returns what must not run while the object differs from its source.
@@ -93,10 +101,16 @@ impl Managers {
         let mut found = BTreeSet::from_iter(addon(object));
         for mut manager in self.direct(object) {
             found.insert(describe(manager));
-            // Its parent would lift the suspension.
+            found.extend(self.application_set(manager));
             for _ in 0..MAX_PARENTS {
-                let mut parents = self.direct(manager);
-                let Some(parent) = parents.next().filter(|_| has_suspend_in_git(manager)) else {
+                // It would lift the suspension, or has been suspended for that reason.
+                let matters =
+                    |parent: &&Value| self.has_suspend_in_git(manager) || !is_active(parent);
+                let Some(parent) = self
+                    .direct(manager)
+                    .find(matters)
+                    .filter(|_| is_flux_manager(manager))
+                else {
                     break;
                 };
                 found.insert(describe(parent));
@@ -106,11 +120,46 @@ impl Managers {
         found
     }
 
+    /// A person's suspension takes the field over, so the backup may be the only evidence.
+    fn has_suspend_in_git(&self, manager: &Value) -> bool {
+        let saved = self.saved.iter().filter(|it| it.key() == manager.key());
+        let versions = saved.chain([manager]);
+        let mut entries = versions.flat_map(|it| it.items("/metadata/managedFields"));
+        entries.any(|entry| {
+            entry["manager"] == "kustomize-controller"
+                && entry["fieldsV1"]["f:spec"].get("f:suspend").is_some()
+        })
+    }
+
+    /// Returns the ApplicationSet that would remove the suspension of an active Application.
+    fn application_set(&self, application: &Value) -> Option<Manager> {
+        let set = self.objects.iter().find(|set| {
+            let mut owners = application.owners().iter();
+            namespace(set) == namespace(application) && owners.any(|owner| set.is_named_by(owner))
+        })?;
+        let mut preserved = set.items("/spec/preservedFields/annotations").to_vec();
+        if !is_active(application) || preserved.contains(&SKIP_RECONCILE.into()) {
+            return None;
+        }
+        preserved.push(SKIP_RECONCILE.into());
+        let patch = json!({ "spec": { "preservedFields": { "annotations": preserved } } });
+        let namespace = namespace(set);
+        let name = set.name();
+        Some(Manager {
+            // It sorts before its Application, and so does its command.
+            name: format!("the ApplicationSet {namespace}/{name}"),
+            suspend: Some(format!(
+                "hepto-node kubectl -n {namespace} patch applicationset {name} --type=merge -p '{patch}'"
+            )),
+            advice: String::new(),
+        })
+    }
+
     /// Returns the manager that this object is, if any.
     pub fn itself(&self, object: &Value) -> Option<Manager> {
-        self.0
+        self.objects
             .iter()
-            .find(|it| it.key() == object.key())
+            .find(|it| it.key() == object.key() && it["kind"] != APPLICATION_SET)
             .map(describe)
     }
 
@@ -123,7 +172,7 @@ impl Managers {
     }
 
     fn direct<'s>(&'s self, object: &'s Value) -> impl Iterator<Item = &'s Value> {
-        self.0
+        self.objects
             .iter()
             .filter(move |manager| manages(manager, object))
     }
@@ -138,6 +187,9 @@ fn manages(manager: &Value, object: &Value) -> bool {
         return is_in_application(manager, object);
     }
     let metadata = &object["metadata"];
+    if manager["kind"] == APPLICATION_SET {
+        return false;
+    }
     if !is_flux_manager(manager) {
         let target = manager["spec"]["targetNamespace"].as_str();
         return metadata["annotations"]["meta.helm.sh/release-name"] == manager.name()
@@ -171,16 +223,6 @@ fn is_in_application(application: &Value, object: &Value) -> bool {
                 && resource["kind"] == object["kind"]
                 && resource["name"] == object.name()
                 && resource["namespace"] == namespace(object)
-        })
-}
-
-fn has_suspend_in_git(manager: &Value) -> bool {
-    manager
-        .items("/metadata/managedFields")
-        .iter()
-        .any(|entry| {
-            entry["manager"] == "kustomize-controller"
-                && entry["fieldsV1"]["f:spec"].get("f:suspend").is_some()
         })
 }
 

@@ -39,6 +39,8 @@ pub struct Preview {
     pub released_volumes: Vec<String>,
     /// Other applications use them too, so they stay as they are.
     pub shared: Vec<String>,
+    /// The claims of the namespace's other applications.
+    pub neighbours: Vec<String>,
     /// It reverts all of the application's objects that it can.
     pub is_rollback: bool,
     /// What has applied the objects that are reverted. None of them is active.

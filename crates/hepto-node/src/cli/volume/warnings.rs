@@ -86,6 +86,10 @@ pub fn about_objects(objects: &Preview) -> Vec<String> {
             &objects.shared,
         ),
         (
+            "These claims count as those of other applications, and stay as they are. If one holds this application's database, select both with --selector",
+            &objects.neighbours,
+        ),
+        (
             "These claims have no data in the backup, and are created EMPTY",
             &objects.empty_claims,
         ),

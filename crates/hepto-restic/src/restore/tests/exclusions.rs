@@ -55,9 +55,6 @@ fn paths_that_are_excluded_now_stay_even_below_a_surplus_directory() {
     assert_eq!(read(&fixture, "data").as_deref(), Some("old"));
     // It was no cache at the time of the backup.
     assert_eq!(read(&fixture, "tagged/a").as_deref(), Some("old"));
-
-    restore_with(&fixture, snapshot, Some("remote"), patterns);
-    assert_eq!(read(&fixture, "remote/a").as_deref(), Some("old"));
 }
 
 #[test]
@@ -69,8 +66,10 @@ fn paths_that_the_snapshot_has_excluded_stay_only_in_a_restore_in_place() {
     fixture.write("cache/CACHEDIR.TAG", TAG);
     set_mode(&fixture.data.join("remote"), 0o751);
     let (snapshot, before) = fixture.back_up(START);
-    restore_with(&fixture, snapshot, None, "");
-    assert_eq!(listing(&fixture.data), before);
+    for path in [None, Some("remote"), Some("cache")] {
+        restore_with(&fixture, snapshot, path, "");
+        assert_eq!(listing(&fixture.data), before);
+    }
 
     in_place(&fixture, snapshot, None, |request| {
         restore(request, &mut drop)

@@ -206,9 +206,10 @@ impl<'a> Group<'a> {
         require(!points.is_empty(), || {
             diagnostic!(E_VOLUME_REFUSED::no_backup, volumes)
         })?;
+        let is_empty = points.values().all(|(_, snapshot)| snapshot.size == 0);
         let has_data = |it: &Assignment| {
             let point = points.get(&it.id());
-            point.is_none_or(|(_, snapshot)| !self.precedes_data(it, snapshot))
+            point.is_none_or(|(_, snapshot)| !self.precedes_data(it, snapshot, is_empty))
         };
         self.check_each(
             |it| force || has_data(it),
@@ -217,8 +218,9 @@ impl<'a> Group<'a> {
         Ok(points)
     }
 
-    /// Returns whether the snapshot is of a new claim, from before its data arrived.
-    fn precedes_data(&self, assignment: &Assignment, snapshot: &Snapshot) -> bool {
+    /// Returns whether the snapshot is of a new claim, from before its data arrived. An empty
+    /// snapshot counts only if its whole capture `is_empty`: a claim for uploads often is.
+    fn precedes_data(&self, assignment: &Assignment, snapshot: &Snapshot, is_empty: bool) -> bool {
         let record = self
             .world
             .view
@@ -226,7 +228,7 @@ impl<'a> Group<'a> {
             .get(&assignment.volume.application());
         let entry = record.and_then(|record| record.volumes.get(&assignment.id()));
         entry.is_some_and(|entry| {
-            !entry.is_current(snapshot) || (entry.has_unsaved_data && snapshot.size == 0)
+            !entry.is_current(snapshot) || (entry.has_unsaved_data && is_empty)
         })
     }
 }

@@ -3,7 +3,7 @@
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::context::Context;
-use crate::model::{Assignment, Finished, Operation, OperationKind, Step, VolumeId};
+use crate::model::{Assignment, Cancel, Finished, Operation, OperationKind, Step, VolumeId};
 
 const MAX_FINISHED: usize = 8;
 
@@ -58,7 +58,9 @@ impl Context<'_> {
                     ),
                 });
         let (error, name) = (undone.or(operation.error).or(error), operation.kind.name());
-        if error.is_none() {
+        // After the safety backup, a restore that has not become a rollback has put its data in place.
+        let is_kept = !operation.safety_points.is_empty() && operation.cancel != Cancel::Forced;
+        if error.is_none() || is_kept {
             self.record_restored_claims(&operation.kind);
         }
         for id in operation.volumes {

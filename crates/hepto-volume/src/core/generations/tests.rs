@@ -154,7 +154,14 @@ fn offline_backup_node_does_not_hide_the_predecessor() {
 fn reinstallations_do_not_displace_the_data() {
     let fixture = with_data().deleted(Some(40)).deleted(None).deleted(Some(0));
     assert_eq!(fixture.present().predecessor(), Some(id(0)));
-    let fixture = with_data().deleted(Some(900));
+    let fixture = with_data().deleted(Some(950));
+    assert_eq!(fixture.present().predecessor(), Some(id(0)));
+}
+
+#[test]
+fn trial_installation_does_not_displace_the_real_one() {
+    let fixture = with_data().deleted(Some(9000));
+    assert_eq!(fixture.predecessor(), None);
     assert_eq!(fixture.present().predecessor(), Some(id(1)));
 }
 

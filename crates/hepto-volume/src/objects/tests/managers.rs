@@ -115,10 +115,26 @@ async fn parent_that_sets_suspend_must_be_suspended_too() {
     let labels = applied_by(KUSTOMIZE_GROUP, "site");
     let (fixture, export) = upgraded(KUSTOMIZE_GROUP, "Kustomization", manager, labels).await;
     fixture.put("kustomizations/root", json!({}));
+    let before = fixture.cluster.get("kustomizations/site");
     let text = refusal(&fixture, &export).await;
     assert!(
         text.contains("blog/root") && text.contains("blog/site"),
         "{text}"
+    );
+
+    let metadata = json!({ "labels": before["metadata"]["labels"] });
+    fixture.put(
+        "kustomizations/site",
+        json!({ "metadata": metadata, "spec": { "suspend": true } }),
+    );
+    assert!(refusal(&fixture, &export).await.contains("blog/root"));
+    fixture.put(
+        "kustomizations/root",
+        json!({ "spec": { "suspend": true } }),
+    );
+    assert_eq!(
+        fixture.preview(&export, true).await.unwrap().managers.len(),
+        2
     );
 }
 
@@ -159,6 +175,25 @@ async fn rollback_needs_argo_cd_not_to_sync_automatically() {
         assert_eq!(preview.reverted, ["Deployment/web"]);
         assert_eq!(preview.managers.len(), 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn application_set_must_preserve_the_suspension_first() {
+    let resource =
+        json!({ "group": "apps", "kind": "Deployment", "namespace": "blog", "name": "web" });
+    let owner = json!({ "apiVersion": "argoproj.io/v1", "kind": "ApplicationSet", "name": "all" });
+    let application = json!({
+        "metadata": { "ownerReferences": [owner] }, "status": { "resources": [resource] },
+        "spec": { "destination": { "name": "in-cluster" }, "syncPolicy": { "automated": {} } },
+    });
+    let (fixture, export) = upgraded(ARGO_GROUP, "Application", application, json!({})).await;
+    fixture.serve(group(ARGO_GROUP, &["Application", "ApplicationSet"]));
+    let preserved = json!({ "spec": { "preservedFields": { "annotations": ["other"] } } });
+    fixture.put("applicationsets/all", preserved);
+    let text = refusal(&fixture, &export).await;
+    let expected =
+        format!(r#"["other","{SKIP_RECONCILE}"]}}}}}}' && hepto-node kubectl -n blog annotate"#);
+    assert!(text.contains(&expected), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
