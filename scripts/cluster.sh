@@ -13,8 +13,9 @@
 #                                   and gitea.tar and postgresql.tar for the upstream chart;
 #                                   HEPTO_RELEASED is the hepto-node of d45c194, which backs up only volumes;
 #                                   HEPTO_FLUX is a directory with the binary kustomize-controller and the YAML of its CRD;
-#                                   HEPTO_INCIDENTS and HEPTO_SURVIVAL_ROWS select scenarios (see replication/incidents.rs and
-#                                   survival.rs in tests/cluster)
+#                                   HEPTO_CNPG is a directory with CloudNativePG's binary manager and its manifest cnpg-VERSION.yaml;
+#                                   HEPTO_INCIDENTS, HEPTO_SURVIVAL_ROWS and HEPTO_POSTGRESQL_ROWS select scenarios (see
+#                                   replication/incidents.rs, survival.rs and postgresql.rs in tests/cluster)
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh apps
 #                                   what people install on it: the folder has MetalLB's images too
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh ingress
@@ -116,13 +117,18 @@ fi
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
-    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX
+    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX HEPTO_CNPG
     if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
         mkdir -p "$built/app-images"
         tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
         HEPTO_APP_IMAGES=$built/app-images:${HEPTO_APP_IMAGES:-}
     fi
     export HEPTO_GITEA HEPTO_APP_IMAGES
+    if [ -n "${HEPTO_CNPG:-}" ]; then
+        export HEPTO_CNPG_IMAGES=$built/cnpg-images
+        mkdir -p "$HEPTO_CNPG_IMAGES"
+        tests/cluster/postgresql/images.sh "$HEPTO_CNPG/manager" "$HEPTO_CNPG_IMAGES"
+    fi
 elif [ "$kind" = k3s ]; then
     skipped=(rollout::cluster_upgrade monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive)
     say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"

@@ -33,6 +33,7 @@ mod offline;
 mod one_address;
 mod owner;
 mod pods;
+mod postgresql;
 mod process;
 mod reconcilers;
 mod replicas;
@@ -355,6 +356,13 @@ fn idle_with_one_master() {
     isolated_for(TEST_TIMEOUT + masters::observation_period(), || {
         Report::new("Idle writes and traffic with one master")
             .run(|report| idle::check(report, 1, [1400, 60, 60]));
+    });
+}
+
+#[test]
+fn postgresql_in_three_homes() {
+    isolated_for(postgresql::TIMEOUT, || {
+        Report::new("PostgreSQL in three homes").run(postgresql::check);
     });
 }
 

@@ -106,6 +106,19 @@ impl Loss<'_> {
     fn data(&self, application: &Application, has_quorum: bool) -> Option<Diagnostic> {
         let mut volumes = Vec::from_iter(&application.volumes);
         volumes.retain(|volume| self.lost.contains(&volume.primary));
+        let has_successor = |volume: &&Volume| {
+            self.survivors()
+                .any(|node| volume.successors.contains(&node.name))
+        };
+        let has_replica = volumes.iter().any(has_successor);
+        volumes.retain(|volume| !has_successor(volume));
+        if has_replica && volumes.is_empty() {
+            let namespace = &application.namespace;
+            return Some(match has_quorum {
+                true => diagnostic!(I_LOSS_AUTOMATIC::replica, namespace),
+                false => diagnostic!(W_LOSS_OUTAGE::replica, namespace),
+            });
+        }
         // An excluded volume, such as a cache, does not prevent the failover of the others.
         if volumes.iter().any(|volume| !volume.excluded) {
             volumes.retain(|volume| !volume.excluded);

@@ -55,6 +55,9 @@ pub struct Volume {
     pub automatic: bool,
     /// The estimated seconds of a failover; `null` if no node could take over.
     pub estimate_s: Option<u64>,
+    /// The nodes in other homes that run other instances of the same database.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub successors: Vec<String>,
 }
 
 /// A host of an Ingress.

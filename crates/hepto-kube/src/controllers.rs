@@ -4,6 +4,7 @@ mod backup_offer;
 mod colocation;
 mod coredns;
 mod homes;
+mod lost_nodes;
 mod path_labels;
 pub mod pause_label;
 mod removed_nodes;
@@ -23,6 +24,7 @@ pub async fn run(context: &Context) {
         reconciler::run::<service_lb::ServiceLbCleanup>(context),
         reconciler::run::<colocation::Colocation>(context),
         // On every master.
+        reconciler::run::<lost_nodes::LostNodes>(context),
         reconciler::run::<removed_nodes::ReplacedNodes>(context),
         // On every node, for its own Node object.
         reconciler::run::<backup_offer::BackupOffer>(context),

@@ -6,7 +6,10 @@
 mod application;
 mod claim_history;
 mod command;
+mod database_history;
+mod databases;
 mod fast_target;
+mod instants;
 mod restore_check;
 mod selection;
 pub(crate) mod takeover;

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 use zeroize::Zeroizing;
 
+use crate::cloudnative_pg::requests;
 use crate::core::checks::Pods;
 use crate::core::controller::{Controller, Effect, ObjectTask, Plan, Poll};
 use crate::core::view::View;
@@ -305,6 +306,9 @@ impl Driver<'_> {
                     storage.delete_pod(application, &pod, force).await?;
                 }
                 Effect::CreateClaim(claim) => storage.create_claim(claim).await?,
+                Effect::Database { name, change } => {
+                    Box::pin(requests::apply(storage, application, &name, &change)).await?;
+                }
             }
         }
         if let Some(task) = plan.objects

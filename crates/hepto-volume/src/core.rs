@@ -24,5 +24,6 @@ pub(crate) mod peers;
 pub(crate) mod placement;
 pub(crate) mod readiness;
 pub(crate) mod recovery;
+pub(crate) mod replicas;
 mod standby;
 pub(crate) mod view;

@@ -11,6 +11,7 @@ pub mod admin;
 pub mod browse;
 mod client;
 pub mod clock;
+mod cloudnative_pg;
 pub mod controller;
 pub mod core;
 mod directory_identity;

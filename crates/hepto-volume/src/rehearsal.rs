@@ -3,6 +3,7 @@
 //! The command runs the steps itself; only the restore is an operation. If the command dies, the
 //! leading master deletes the copy.
 
+mod databases;
 mod isolation;
 mod manifests;
 mod namespace;

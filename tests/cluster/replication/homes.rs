@@ -54,9 +54,10 @@ pub fn create(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec)
         let spec = settings(NodeSpec { storage, ..spec });
         let spec = spec.with("snapshot", &recipient);
         let spec = spec.with("snapshot", "every = \"never\"");
-        match number {
-            1 => spec.with("k3s", &format!(r#"args = ["--disable={disabled}"]"#)),
-            _ => spec,
+        if number == 1 || spec.masters.len() > 1 {
+            spec.with("k3s", &format!(r#"args = ["--disable={disabled}"]"#))
+        } else {
+            spec
         }
     })
 }

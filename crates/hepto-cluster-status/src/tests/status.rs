@@ -116,6 +116,16 @@ fn automatic_failover_needs_a_quorum_and_a_target() {
 }
 
 #[test]
+fn another_instance_takes_over_if_kubernetes_survives() {
+    let mut nodes = nodes();
+    let namespace = "blog";
+    inventory(&mut nodes).applications[0].volumes[0].successors = vec!["sleepy".into()];
+    assert_effect(&nodes, 0, diagnostic!(W_LOSS_OUTAGE::replica, namespace));
+    nodes.iter_mut().for_each(|node| node.master = true);
+    assert_effect(&nodes, 0, diagnostic!(I_LOSS_AUTOMATIC::replica, namespace));
+}
+
+#[test]
 fn copies_and_standbys_in_the_same_zone_do_not_count() {
     let (mut nodes, volumes) = (nodes(), "blog/data");
     assert_effect(

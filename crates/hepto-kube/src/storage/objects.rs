@@ -74,6 +74,8 @@ pub struct Claim {
     pub has_operator: bool,
     /// It is a generic ephemeral volume: a pod owns it, and it is deleted with that pod.
     pub is_ephemeral: bool,
+    /// It is being deleted.
+    pub is_terminating: bool,
     /// For its restore.
     pub template: ClaimTemplate,
 }
@@ -166,6 +168,7 @@ impl Claim {
                 .owner_references()
                 .iter()
                 .any(|owner| owner.api_version == "v1" && owner.kind == "Pod"),
+            is_terminating: claim.metadata.deletion_timestamp.is_some(),
             template: ClaimTemplate::of(claim),
         }
     }

@@ -72,6 +72,16 @@ pub async fn list(client: Client, all: ListParams) -> Result<Scheduler, Error> {
 }
 
 impl Scheduler {
+    /// Returns the nodes of the pods that have this label, and are not terminating.
+    pub fn nodes_running(&self, (name, value): (&str, &str)) -> Vec<&str> {
+        let pods = self.pods.iter().filter(|pod| {
+            pod.metadata.deletion_timestamp.is_none()
+                && pod.labels().get(name).is_some_and(|label| label == value)
+        });
+        pods.filter_map(|pod| pod.spec.as_ref()?.node_name.as_deref())
+            .collect()
+    }
+
     /// Returns a pod that could not start if all of `pods` were deleted, and replaced on `target`.
     pub fn obstacle<'p>(&self, pods: &[&'p Pod], target: &str) -> Option<(&'p Pod, Obstacle)> {
         let is_same =

@@ -170,9 +170,12 @@ fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
     let (to, force) = (args.to.clone(), args.force);
     let command = Command::Failover { name, to, force };
     execute(&session, command, &args.operation, |plan| {
+        if matches!(plan.kind, OperationKind::Replace { .. }) {
+            return Some(confirm::replacement(plan));
+        }
         let time = plan.backup_times.map(|(oldest, _)| oldest);
         let to = plan.target.as_deref();
-        Some(confirm::failover(&plan.volumes, &plan.primary, to, time))
+        Some(confirm::failover(&plan.volumes, &plan.primary, to, time) + &confirm::replicas(plan))
     })
 }
 

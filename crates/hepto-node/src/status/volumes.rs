@@ -379,6 +379,7 @@ pub(crate) mod tests {
                 primary,
                 volumes,
                 targets,
+                is_replicated: false,
             }];
             let recovery = Recovery {
                 application: name.into(),

@@ -7,7 +7,8 @@ use hepto_kube::storage::retained_volume;
 
 use super::command::{check_format_4, check_masters};
 use super::{
-    Admin, ApplicationBackup, Command, ObjectMode, OtherVolume, Plan, all_nodes, fast_target,
+    Admin, ApplicationBackup, Command, ObjectMode, OtherVolume, Plan, all_nodes, databases,
+    fast_target,
 };
 use crate::core::objects::destinations;
 use crate::core::placement::World;
@@ -90,8 +91,11 @@ impl Admin {
         let mut is_reverting = reverts;
         // A restore that creates claims could not undo it.
         if !reverts && export.is_some() && deleted.is_empty() {
+            // The operator of a database sets its passwords to those in the Secrets.
+            let mut ordinary = existing.clone();
+            ordinary.retain(|volume| view.member(volume.id()).is_none());
             let secrets = self
-                .regenerated_secrets(application, backup, &existing)
+                .regenerated_secrets(application, backup, &ordinary)
                 .await?;
             is_reverting = secrets.is_some();
             scope = secrets.or(scope);
@@ -138,11 +142,25 @@ impl Admin {
         let mut plan: Option<Plan> = None;
         for command in commands(world, backup, (&existing, &deleted), to)? {
             let mut next = Box::pin(self.prepare(command)).await?;
-            next.unready
-                .extend(plan.into_iter().flat_map(|in_place| in_place.unready));
+            if let Some(in_place) = plan {
+                next.unready.extend(in_place.unready);
+                next.replaced.extend(in_place.replaced);
+                next.instances.extend(in_place.instances);
+            }
             plan = Some(next);
         }
         let mut plan = plan.ok_or_else(|| diagnostic!(E_VOLUME_FAILED::outdated))?;
+        for volume in &deleted {
+            plan.instances.extend(databases::restored_instances(
+                view,
+                export,
+                rules,
+                volume.id(),
+            ));
+        }
+        if !plan.instances.is_empty() {
+            check_format_4(world)?;
+        }
         if let Some(members) = &backup.members {
             let title = |name: &str| claim_title(name.rsplit('/').next().unwrap_or_default());
             let kept = preview

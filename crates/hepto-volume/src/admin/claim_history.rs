@@ -11,6 +11,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::{Admin, all_nodes, command};
 use crate::client;
+use crate::cloudnative_pg::Instance;
 use crate::core::generations::Generations;
 use crate::core::placement::World;
 use crate::history::{self, Point, Selector, rfc3339};
@@ -29,10 +30,12 @@ pub struct History {
     pub unreachable: BTreeSet<String>,
     /// The volume that has the name now.
     pub present: Option<VolumeId>,
+    /// The database of which the claim holds a part.
+    pub database: Option<String>,
     /// By snapshot ID.
     volumes: BTreeMap<String, VolumeId>,
     /// Newest first.
-    entries: Vec<Entry>,
+    pub(super) entries: Vec<Entry>,
     latest: Option<Entry>,
     predecessor: Option<Entry>,
 }
@@ -67,11 +70,33 @@ impl History {
             }
         };
         let points = self.snapshots.iter().filter(|(_, snapshot)| {
-            entry.is_some_and(|entry| {
-                self.volume_of(snapshot) == entry.assignment.id() && entry.is_current(snapshot)
-            })
+            entry.is_some_and(|entry| self.precedes_end_of(entry, snapshot))
         });
         (self.name.clone(), points.cloned().collect())
+    }
+
+    /// Returns whether a snapshot shows the claim's data. For a database, that of an earlier primary
+    /// instance does too.
+    fn precedes_end_of(&self, entry: &Entry, snapshot: &Snapshot) -> bool {
+        let id = self.volume_of(snapshot);
+        let is_related = id == entry.assignment.id() || self.database.is_some();
+        let is_later =
+            matches!(entry.assignment.lifecycle, Lifecycle::Deleted(time) if snapshot.time > time);
+        let mut entries = self.entries.iter();
+        is_related
+            && (id == entry.assignment.id() || !is_later)
+            && entries.any(|own| own.assignment.id() == id && own.is_current(snapshot))
+    }
+
+    /// Returns the names of its claims. Only a database has several.
+    pub(super) fn claims(&self) -> BTreeSet<&str> {
+        let earlier = self
+            .entries
+            .iter()
+            .filter_map(|it| it.assignment.volume.claim());
+        earlier
+            .chain(self.name.split_once('/').map(|(_, claim)| claim))
+            .collect()
     }
 
     /// Returns the newest snapshot that the selector allows.
@@ -87,6 +112,9 @@ impl History {
 
     /// Keeps only the snapshots of the claim that had the name at `time`, or else of the next one.
     fn narrow_to(&mut self, time: Timestamp) {
+        if self.database.is_some() {
+            return self.narrow_database_to(time);
+        }
         let mut entries = self.entries.iter().rev();
         let alive = entries.find(|entry| match entry.assignment.lifecycle {
             Lifecycle::Deleted(deletion) => deletion >= time,
@@ -95,6 +123,22 @@ impl History {
         if let Some(id) = alive.map(|entry| entry.assignment.id()).or(self.present) {
             self.snapshots.retain(|(_, it)| self.volumes[&it.id] == id);
         }
+    }
+
+    /// Drops the snapshots of the databases that had been deleted by `time`.
+    fn narrow_database_to(&mut self, time: Timestamp) {
+        let deletions = self
+            .entries
+            .iter()
+            .filter_map(|entry| match entry.assignment.lifecycle {
+                Lifecycle::Deleted(deletion) if Instance::of(&entry.template)?.is_primary => {
+                    Some(deletion)
+                }
+                _ => None,
+            });
+        let start = deletions.filter(|deletion| *deletion < time).max();
+        self.snapshots
+            .retain(|(_, snapshot)| Some(snapshot.time) > start);
     }
 
     /// Makes a claim that was backed up in one of these captures the predecessor, if there is one.
@@ -106,7 +150,8 @@ impl History {
                 && snapshots.any(|it| self.volume_of(it) == id && captures.contains(&it.capture))
         };
         let mut entries = self.predecessor.iter().chain(&self.entries);
-        if let Some(entry) = entries.find(has_capture).filter(|_| self.has_predecessor()) {
+        let is_open = self.has_predecessor() && self.database.is_none();
+        if let Some(entry) = entries.find(has_capture).filter(|_| is_open) {
             self.predecessor = Some(entry.clone());
         }
     }
@@ -224,15 +269,22 @@ impl Admin {
         Ok(history)
     }
 
-    pub(super) async fn history_of(
+    async fn history_of(&self, world: World<'_>, application: &str, name: &str) -> History {
+        let generations = Generations::of(world, application, name);
+        self.read_history(world, name, &generations).await
+    }
+
+    pub(super) async fn read_history(
         &self,
         world: World<'_>,
-        application: &str,
         name: &str,
+        generations: &Generations<'_>,
     ) -> History {
-        let generations = Generations::of(world, application, name);
+        let newest = generations.entries.first();
+        let instance = newest.and_then(|entry| Instance::of(&entry.template));
         let mut history = History {
             name: name.into(),
+            database: instance.map(|instance| instance.database.into()),
             present: generations.present,
             entries: generations.entries.iter().copied().cloned().collect(),
             latest: generations.latest().cloned(),

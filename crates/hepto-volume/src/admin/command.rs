@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::databases;
 use crate::core::checks::{Group, Pods};
 use crate::core::exclusions;
 use crate::core::objects::old_master;
 use crate::core::placement::World;
 use crate::core::readiness;
+use crate::core::replicas;
 use crate::core::view::View;
 use crate::model::{
     Assignment, Cancel, ExpectedPods, Lifecycle, ObjectRestore, Operation, OperationKind, Record,
@@ -86,6 +88,12 @@ pub struct Plan {
     pub is_unchanged: bool,
     /// The pods that use the volumes and are not Ready. The operation does not wait for them.
     pub unready: ExpectedPods,
+    /// The claims of the replicas that are deleted, and copied again by their operator.
+    pub replaced: Vec<String>,
+    /// The claims of the replicas on the same node that a failover leaves alone.
+    pub remaining_replicas: Vec<String>,
+    /// See [`Operation::instances`].
+    pub(super) instances: ExpectedPods,
     pub(super) objects: Option<ObjectRestore>,
     primaries: BTreeMap<VolumeId, String>,
 }
@@ -210,11 +218,26 @@ pub(super) fn select<'a>(
             .ok_or_else(unassigned);
     }
     let is_single = matches!(command, Command::Discard { .. });
+    // A failover takes the replicas only if it is about nothing else.
+    let together = |node: &str, named: Option<VolumeId>| {
+        let mut volumes = on(node);
+        let may_fail_over = |id| replicas::may_fail_over(world, id);
+        if matches!(command, Command::Failover { .. }) {
+            let wanted = named.map_or(
+                volumes.iter().any(|it| may_fail_over(it.id())),
+                may_fail_over,
+            );
+            volumes.retain(|volume| may_fail_over(volume.id()) == wanted);
+        }
+        volumes
+    };
     if is_single || name != application {
         let assignment = find_volume(view, name)?.ok_or_else(unassigned)?;
         return match assignment.lifecycle {
             Lifecycle::Bound if !is_single && !is_included(&assignment) => Err(unassigned()),
-            Lifecycle::Bound if !is_single => Ok(on(&assignment.primary)),
+            Lifecycle::Bound if !is_single => {
+                Ok(together(&assignment.primary, Some(assignment.id())))
+            }
             _ => Ok(vec![assignment]),
         };
     }
@@ -226,10 +249,19 @@ pub(super) fn select<'a>(
             !Group { world, volumes }.is_primary_healthy()
         }
     };
-    let meant: Vec<&str> = all.iter().copied().filter(is_meant).collect();
+    let mut meant: Vec<&str> = all.iter().copied().filter(is_meant).collect();
+    // The replicas of a database that is lost as a whole follow its primary instance.
+    let needs_backup = |node: &&str| {
+        on(node)
+            .iter()
+            .any(|it| replicas::may_fail_over(world, it.id()))
+    };
+    if matches!(command, Command::Failover { .. }) && meant.iter().any(needs_backup) {
+        meant.retain(needs_backup);
+    }
     match (&meant[..], &Vec::from_iter(all)[..]) {
         (_, []) => Err(unassigned()),
-        ([node], _) | (_, [node]) => Ok(on(node)),
+        ([node], _) | (_, [node]) => Ok(together(node, None)),
         (_, all) => {
             let nodes = all.join(", ");
             Err(diagnostic!(E_VOLUME_REFUSED::ambiguous, application, nodes))
@@ -279,7 +311,11 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
     if kind.needs_format_2(volumes) {
         check_masters(world)?;
     }
-    if kind.reads_earlier_claim() {
+    let databases = databases::impact(group, &kind, pods);
+    if kind.reads_earlier_claim()
+        || !databases.replaced.is_empty()
+        || !databases.instances.is_empty()
+    {
         check_format_4(world)?;
     }
     let mut backup_times = None;
@@ -302,7 +338,7 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
     };
     let others = group
         .others()
-        .filter(|found| found.volume.claim().is_some());
+        .filter(|found| found.volume.claim().is_some() && !databases.covers(world.view, found));
     let others = others.map(|found| OtherVolume {
         name: found.volume.name(),
         node: found.node.clone().unwrap_or_default(),
@@ -314,12 +350,15 @@ pub(crate) fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan,
     let users = group
         .users(pods)
         .into_iter()
-        .filter(|_| command.stops_pods());
+        .filter(|_| command.stops_pods() && !matches!(kind, OperationKind::Replace { .. }));
     Ok(Plan {
         unlisted_target: target
             .clone()
             .filter(|node| !world.view.may_hold(&volumes[0].volume.application(), node)),
         others: others.collect(),
+        replaced: databases.replaced,
+        remaining_replicas: databases.remaining,
+        instances: databases.instances,
         missing: missing.map(|assignment| assignment.volume.name()).collect(),
         excluded: exclusions::describe(world, volumes.iter().copied()),
         is_unchanged: false,
@@ -365,6 +404,9 @@ fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diag
             in_place: RestorePoints::new(),
         },
         Command::Move { to, .. } => OperationKind::Move { to },
+        Command::Failover { force, .. } if !replicas::may_fail_over(group.world, first.id()) => {
+            OperationKind::Replace { force }
+        }
         Command::Failover { to, force, .. } => OperationKind::Failover {
             to,
             force,
@@ -429,6 +471,7 @@ pub(crate) fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<
     }
     record.operation = Some(Operation {
         objects: plan.objects.clone(),
+        instances: plan.instances.clone(),
         ..Operation::new(
             id,
             plan.kind.clone(),

@@ -1,11 +1,14 @@
 //! Selects a backup of a whole namespace, or of one application in it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::claim_history::align;
-use super::{Admin, History, all_nodes};
+use super::{Admin, History, all_nodes, instants};
+use crate::cloudnative_pg::Instance;
+use crate::core::generations::Generations;
 use crate::core::objects::holders;
 use crate::core::placement::World;
 use crate::history::{Selection, Selector, select};
@@ -43,6 +46,8 @@ pub struct BackupRequest<'a> {
     pub mode: ObjectMode,
     /// It will replace data, so a doubtful choice is an error. See [`History::check_choice`].
     pub is_restore: bool,
+    /// A restore may take the replicas of one store from different instants.
+    pub force: bool,
 }
 
 /// The volumes and the objects of one instant.
@@ -66,10 +71,33 @@ pub struct ApplicationBackup {
     pub(super) members: Option<Members>,
 }
 
-impl History {
-    fn claim(&self) -> &str {
-        self.name.split_once('/').map_or("", |(_, claim)| claim)
+/// Returns what has backups, by name. A database counts as one claim for each of its parts, under
+/// the name of the primary instance's claim.
+fn included_volumes<'a>(world: World<'a>, application: &str) -> BTreeMap<String, Generations<'a>> {
+    let record = world.view.records.get(application).into_iter();
+    let mut all = BTreeMap::new();
+    for entry in record.flat_map(|record| record.volumes.values()) {
+        let volume = &entry.assignment;
+        if volume.is_purged() || volume.interval.is_none() {
+            continue;
+        }
+        let mut name = volume.volume.name();
+        let generations = match Instance::of(&entry.template) {
+            Some(instance) => {
+                let generations = Generations::of_database(world, application, instance);
+                let present = generations.present.and_then(|id| world.view.member(id));
+                let latest = generations.latest().map(|it| it.assignment.volume.name());
+                name = present
+                    .map(|member| member.name())
+                    .or(latest)
+                    .unwrap_or(name);
+                generations
+            }
+            None => Generations::of(world, application, &name),
+        };
+        all.insert(name, generations);
     }
+    all
 }
 
 /// The names of claims, as `NAMESPACE/CLAIM`.
@@ -99,16 +127,20 @@ impl Admin {
             now: now(),
         };
         let application = request.application;
-        let record = view.records.get(application).into_iter();
-        let included = record.flat_map(|record| record.assignments());
-        let included = included.filter(|volume| !volume.is_purged() && volume.interval.is_some());
         let mut histories = Vec::new();
-        for name in Names::from_iter(included.map(|assignment| assignment.volume.name())) {
-            let history = self.history_of(world, application, &name).await;
-            if !history.present.is_some_and(|id| view.is_excluded(id)) {
+        for (name, generations) in included_volumes(world, application) {
+            if !generations.present.is_some_and(|id| view.is_excluded(id)) {
+                let mut history = self.read_history(world, &name, &generations).await;
+                if history.database.is_some() {
+                    history
+                        .snapshots
+                        .sort_by_key(|(_, snapshot)| Reverse(snapshot.time));
+                }
                 histories.push(history);
             }
         }
+        self.drop_replica_snapshots(world, application, &mut histories, request.selector)
+            .await?;
         if histories.is_empty() {
             return Err(diagnostic!(
                 E_VOLUME_REFUSED::no_backup_node,
@@ -141,6 +173,7 @@ impl Admin {
             selector,
             mode: ObjectMode::Missing,
             is_restore: false,
+            force: false,
         };
         self.select_backup(request).await
     }
@@ -185,6 +218,17 @@ impl Search<'_> {
         histories.filter(|history| names.contains(&history.name))
     }
 
+    /// Returns whether the name stands for this history. It does for all parts of its database.
+    fn is_named(&self, history: &History, claim: &str) -> bool {
+        let mut named = self
+            .histories
+            .iter()
+            .filter(|it| it.claims().contains(claim));
+        named.any(|it| {
+            it.name == history.name || (it.database.is_some() && it.database == history.database)
+        })
+    }
+
     /// Returns whether one of the application's claims is restored with the others.
     fn is_wanted(&self, history: &History) -> bool {
         let is_deleted = history.present.is_none();
@@ -192,7 +236,7 @@ impl Search<'_> {
             (Selector::BeforeDeletion, _) => is_deleted || history.has_predecessor(),
             // The name of an existing claim stands for no healthy claim's data.
             (_, Some(Filter::Claim(claim))) if self.request.mode != ObjectMode::Revert => {
-                let mut named = self.histories.iter().filter(|it| it.claim() == claim);
+                let mut named = self.histories.iter().filter(|it| self.is_named(it, claim));
                 is_deleted
                     || named.any(|named| {
                         named.present.is_none()
@@ -211,7 +255,7 @@ impl Search<'_> {
         } = self.request;
         let is_before_deletion = *selector == Selector::BeforeDeletion;
         let mut names = match self.request.filter {
-            Some(Filter::Claim(claim)) => self.names(|history| history.claim() == claim),
+            Some(Filter::Claim(claim)) => self.names(|history| self.is_named(history, claim)),
             Some(filter) => self.labelled_names(filter).await?,
             None if is_before_deletion && self.histories.iter().any(History::has_predecessor) => {
                 self.names(History::has_predecessor)
@@ -264,9 +308,10 @@ impl Search<'_> {
         let selector = self.request.selector;
         let graph = Graph::new(self.live.objects.iter());
         let members = graph.members(filter);
-        let mut names = self.names(|history| members.own.contains(&claim_title(history.claim())));
+        let mut names = self.names(|history| lists_claim(&members.own, history));
         let has_backup = self.named(&names).any(|it| it.newest(selector).is_some());
-        if has_backup && !graph.users(&members.own).is_empty() {
+        let has_database = self.named(&names).any(|it| it.database.is_some());
+        if has_backup && (has_database || !graph.users(&members.own).is_empty()) {
             return Ok(names);
         }
         let deleted = self
@@ -355,7 +400,11 @@ impl Search<'_> {
         };
         backup.is_export_later = id.since > time;
         // A claim may have outlived its application, and the Secrets that its data needs.
-        let is_recreated = backup.points.values().any(|point| point.source.is_some());
+        let is_ordinary = |id: &VolumeId| self.world.view.member(*id).is_none();
+        let is_recreated = backup
+            .points
+            .iter()
+            .any(|(id, point)| point.source.is_some() && is_ordinary(id));
         let count = if is_recreated { MAX_EARLIER_EXPORTS } else { 1 };
         for &id in ids.range(..=id).rev().take(count) {
             let stored = StoredExport {
@@ -381,6 +430,9 @@ impl Search<'_> {
         for (history, point) in self.named(names).zip(&backup.selection.points) {
             history.check_selected(self.request.selector, point.as_ref())?;
         }
+        if !self.request.force {
+            instants::check(&Vec::from_iter(self.named(names)), &backup.selection.points)?;
+        }
         for history in self.named(names) {
             let has_source = |id: &_| backup.points.get(id).is_some_and(|it| it.source.is_some());
             let Some(id) = history.present.filter(has_source) else {
@@ -389,7 +441,11 @@ impl Search<'_> {
             let assignment = view.assignments().find(|volume| volume.id() == id);
             let report = assignment.and_then(|volume| peers.volume(&volume.primary, id));
             let is_unreachable = assignment.is_some_and(|volume| peers.is_failing(&volume.primary));
-            if !is_unreachable && report.is_none_or(|report| report.state == LocalState::Changing) {
+            let is_changing = report.is_none_or(|report| report.state == LocalState::Changing)
+                || view
+                    .member(id)
+                    .is_some_and(|it| !it.instance.is_initialized);
+            if !is_unreachable && is_changing {
                 return Err(diagnostic!(
                     E_VOLUME_RECREATED::unbound,
                     volume = history.name
@@ -401,21 +457,26 @@ impl Search<'_> {
 
     /// Returns whether the claim was a part of the application at the time of the backup.
     fn has_claim(&self, backup: &ApplicationBackup, history: &History) -> bool {
-        let claim = history.claim();
+        let claims = history.claims();
         let export = backup.export.as_ref();
-        let is_exported = export.map(|export| export.claims.contains_key(claim));
+        let is_exported =
+            export.map(|export| claims.iter().any(|it| export.claims.contains_key(*it)));
         let Some(members) = &backup.members else {
             return is_exported == Some(true);
         };
-        let title = claim_title(claim);
         let is_deleted = history.present.is_none();
-        let is_member =
-            members.own.contains(&title) || (is_deleted && members.shared.contains(&title));
+        let is_member = lists_claim(&members.own, history)
+            || (is_deleted && lists_claim(&members.shared, history));
         // The last backup of one claim may be from after the deletion of another.
         let is_lost =
             *self.request.selector == Selector::BeforeDeletion && history.has_predecessor();
         is_member && (is_lost || is_exported.unwrap_or(!is_deleted))
     }
+}
+
+fn lists_claim(titles: &BTreeSet<String>, history: &History) -> bool {
+    let mut claims = history.claims().into_iter();
+    claims.any(|claim| titles.contains(&claim_title(claim)))
 }
 
 /// Returns whether the export has a workload that uses one of the volumes.

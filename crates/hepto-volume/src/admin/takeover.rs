@@ -13,6 +13,7 @@ use super::command::select;
 use super::{Admin, Command, ObjectMode, Plan, all_nodes, api_error, plan};
 use crate::core::checks::{Group, Pods};
 use crate::core::placement::World;
+use crate::core::replicas::may_fail_over;
 use crate::history::Selector;
 use crate::model::{Assignment, Cancel, Lifecycle, Operation, Step};
 use crate::status;
@@ -69,9 +70,10 @@ pub(crate) fn next_action<'a>(
             && was_on(world, master, volume)
     });
     let bound = own.clone().filter(|volume| view.exists(volume.id()));
-    let mut lost = bound
-        .clone()
-        .filter(|volume| volume.primary == master && !peers.has_directory(volume));
+    let mut lost = bound.clone().filter(|volume| {
+        // A replica that has not reconnected yet may have newer data, so a person must decide.
+        volume.primary == master && !peers.has_directory(volume) && !view.is_replicated(volume.id())
+    });
     if let Some(operation) = record.and_then(|record| record.operation.as_ref())
         && own.clone().next().is_some()
     {
@@ -207,6 +209,7 @@ impl Takeover {
             if let Some(node) = found.node.clone().filter(|node| peers.is_failing(node))
                 && found.volume.claim().is_some()
                 && found.policy.interval.is_some()
+                && may_fail_over(world, *id)
             {
                 self.offline
                     .insert((namespace.clone(), node), found.volume.name());

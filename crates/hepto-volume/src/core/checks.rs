@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-pub use self::colocation::Affinity;
+pub use self::colocation::{Affinity, is_replica_component};
 pub use self::failover::{Candidates, Points};
 pub use self::pods::Pods;
 use super::placement::World;
+use super::replicas::Member;
 use super::view::Found;
 use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoints, VolumeId};
 
@@ -109,6 +110,7 @@ impl<'a> Group<'a> {
             }
             OperationKind::Restore { points, path, .. } => {
                 self.check_bound()?;
+                self.check_no_replica()?;
                 for point in points.values() {
                     self.check_reachable(&point.node)?;
                 }
@@ -148,6 +150,12 @@ impl<'a> Group<'a> {
                 self.check_failover(*force)?;
                 self.failover_plan(to.as_deref(), *force, pods).map(drop)
             }
+            OperationKind::Replace { force } => {
+                self.check_bound()?;
+                self.check_gone(*force)?;
+                self.members()
+                    .try_for_each(|member| member.check_replacement(self.world))
+            }
             OperationKind::RestoreClaims { .. }
             | OperationKind::Discard { .. }
             | OperationKind::Repair => Ok(()),
@@ -158,14 +166,45 @@ impl<'a> Group<'a> {
     pub fn check_failover(&self, force: bool) -> Result<(), Diagnostic> {
         self.check_bound()?;
         self.check_claims()?;
-        let (node, peers) = (self.primary(), self.world.peers);
-        let is_gone = force || !self.is_primary_healthy();
-        require(is_gone, || {
-            diagnostic!(E_VOLUME_REFUSED::primary_alive, node)
-        })?;
+        self.check_gone(force)?;
+        self.check_no_instance_alive()?;
+        let peers = self.world.peers;
         match self.backup_nodes().find(|it| !peers.is_reachable(it)) {
             Some(node) if !force => Err(diagnostic!(E_VOLUME_REFUSED::backup_node_offline, node)),
             _ => Ok(()),
+        }
+    }
+
+    fn check_gone(&self, force: bool) -> Result<(), Diagnostic> {
+        require(force || !self.is_primary_healthy(), || {
+            diagnostic!(E_VOLUME_REFUSED::primary_alive, node = self.primary())
+        })
+    }
+
+    /// Returns the volumes that belong to a database.
+    pub fn members(self) -> impl Iterator<Item = Member<'a>> {
+        let volumes = self.volumes.iter();
+        volumes.filter_map(move |volume| self.world.view.member(volume.id()))
+    }
+
+    /// Checks that no backup would come back beside a living instance of its database.
+    pub fn check_no_instance_alive(&self) -> Result<(), Diagnostic> {
+        self.members()
+            .try_for_each(|member| member.check_failover(self.world))
+    }
+
+    /// Checks that a restore in place would change only primary instances.
+    pub fn check_no_replica(&self) -> Result<(), Diagnostic> {
+        match self
+            .members()
+            .find_map(|member| Some((member, member.upstream()?)))
+        {
+            Some((replica, primary)) => Err(diagnostic!(
+                E_VOLUME_REFUSED::replica,
+                volume = replica.name(),
+                primary = primary.name()
+            )),
+            None => Ok(()),
         }
     }
 

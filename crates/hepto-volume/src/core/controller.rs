@@ -10,6 +10,7 @@ mod operation;
 mod polling;
 mod record_size;
 mod repair;
+mod replacement;
 mod steady;
 mod steps;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::placement::World;
 use super::view::View;
+use crate::cloudnative_pg::Instance;
 use crate::history::rfc3339;
 use crate::model::{Assignment, Entry, Epoch, Lifecycle, Snapshot, VolumeId};
 
@@ -71,6 +72,29 @@ impl<'a> Generations<'a> {
         }
     }
 
+    /// Returns the volumes that have held one part of a database, in any of its instances. The present
+    /// one is that of the primary instance.
+    pub fn of_database(world: World<'a>, application: &str, instance: Instance) -> Generations<'a> {
+        let view = world.view;
+        let record = view.records.get(application).into_iter();
+        let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
+        entries.retain(|entry| {
+            let is_same = Instance::of(&entry.template).is_some_and(|it| it.is_same_part(instance));
+            is_same && !entry.assignment.is_purged()
+        });
+        entries.sort_by_key(|entry| Reverse(entry.recency(view)));
+        let mut members = view.members(application, instance.database);
+        members.retain(|member| member.instance.is_same_part(instance));
+        let present = members
+            .into_iter()
+            .max_by_key(|it| (it.instance.is_primary, it.instance.is_initialized));
+        Generations {
+            world,
+            present: present.map(|member| member.id),
+            entries,
+        }
+    }
+
     /// Returns the volume whose backups a restore uses by default.
     pub fn latest(&self) -> Option<&'a Entry> {
         let mut entries = self.entries.iter().copied();
@@ -89,7 +113,7 @@ impl<'a> Generations<'a> {
             return None;
         }
         let mut candidates = Vec::new();
-        for entry in self.deleted() {
+        for entry in self.deleted().filter(|entry| !entry.is_superseded) {
             let newest = self.world.peers.newest(entry.assignment.id());
             if newest.is_none_or(|newest| newest.files > 0) {
                 candidates.push((newest.map(|newest| newest.size), entry));
@@ -115,7 +139,7 @@ impl<'a> Generations<'a> {
     }
 
     /// Returns the deleted claims that have a backup of their last data, or may have one on a node
-    /// that has not responded.
+    /// that has not responded. A replica's data is not lost with its claim.
     fn deleted(&self) -> impl Iterator<Item = &'a Entry> {
         let World { view, peers, .. } = self.world;
         self.entries.iter().copied().filter(move |entry| {
@@ -125,7 +149,8 @@ impl<'a> Generations<'a> {
                 Some(newest) => entry.is_current(newest),
                 None => assignment.has_backup && nodes.any(|node| peers.report(node).is_none()),
             };
-            has_backup && !view.exists(assignment.id())
+            let is_replica = Instance::of(&entry.template).is_some_and(|it| !it.is_primary);
+            has_backup && !is_replica && !view.exists(assignment.id())
         })
     }
 }
@@ -135,9 +160,14 @@ pub fn predecessors<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignme
     let claims = world.view.claims.iter();
     let claims = claims
         .filter(|(id, claim)| claim.namespace == application && !world.view.is_excluded(**id));
-    let entries = claims.filter_map(|(_, claim)| {
-        let name = format!("{application}/{}", claim.name);
-        Generations::of(world, application, &name).predecessor()
+    let entries = claims.filter_map(|(id, claim)| {
+        let generations = match Instance::of(&claim.template) {
+            Some(instance) => Generations::of_database(world, application, instance),
+            None => Generations::of(world, application, &format!("{application}/{}", claim.name)),
+        };
+        generations
+            .predecessor()
+            .filter(|_| generations.present == Some(*id))
     });
     entries.map(|entry| &entry.assignment).collect()
 }

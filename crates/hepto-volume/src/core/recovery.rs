@@ -2,6 +2,7 @@
 //!
 //! [`Group::recovery`] decides, as it does for a failover. This module adds what is only reported.
 
+mod databases;
 #[cfg(test)]
 mod tests;
 
@@ -51,6 +52,9 @@ pub struct Part {
     pub volumes: Vec<String>,
     /// The nodes in other homes that could take over, best first, each with the estimated time.
     pub targets: Result<Vec<(String, Duration)>, Diagnostic>,
+    /// The targets run other instances of the same database, so no backup is needed.
+    #[serde(default)]
+    pub is_replicated: bool,
 }
 
 /// Returns the claims that have an assignment and are not excluded, grouped by primary.
@@ -72,6 +76,10 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
     let mut problems = Vec::from_iter(split(world, application, pods));
     problems.extend(objects::problems(world, application));
     problems.extend(images::problems(world, application));
+    let parts = parts(world, application);
+    for volumes in &parts {
+        problems.extend(databases::problems(Group { world, volumes }, pods));
+    }
     let mut recovery = Recovery {
         application: application.into(),
         parts: Vec::new(),
@@ -88,8 +96,19 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
             .get(application)
             .and_then(LastRehearsal::parse),
     };
-    for volumes in &parts(world, application) {
-        let group = Group { world, volumes };
+    for mut volumes in parts {
+        recovery.parts.extend(databases::parts(Group {
+            world,
+            volumes: &volumes,
+        }));
+        volumes.retain(|volume| databases::needs_backup(view, volume.id()));
+        if volumes.is_empty() {
+            continue;
+        }
+        let group = Group {
+            world,
+            volumes: &volumes,
+        };
         let (node, result) = (
             group.primary(),
             group.recovery(Candidates::OtherHomes, false, pods),
@@ -119,6 +138,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
                 let target = |node: &str| (node.into(), estimate(group, &points, node));
                 nodes.into_iter().map(target).collect()
             }),
+            is_replicated: false,
         });
     }
     recovery.warnings.dedup();

@@ -63,6 +63,13 @@ impl View {
             }
         }
         require_uniform_failover(&mut view.found);
+        // Their operator fences and promotes them, so they need no lease.
+        let replicated = view.found.keys().filter(|id| view.is_replicated(**id));
+        for id in Vec::from_iter(replicated.copied()) {
+            view.found
+                .entry(id)
+                .and_modify(|it| it.policy.failover_delay = None);
+        }
         for (name, node) in &cluster.nodes {
             for path in node.offer.directories.iter().take(MAX_DIRECTORIES) {
                 let volume = Volume {

@@ -32,10 +32,13 @@ impl Record {
 }
 
 impl Operation {
-    /// In format 3, a restore reads each volume's own repository, and changes the whole namespace.
+    /// In format 3, a restore reads each volume's own repository, changes the whole namespace, and
+    /// knows no replicas.
     fn needs_format_4(&self) -> bool {
         let mut objects = self.objects.iter();
         self.kind.reads_earlier_claim()
+            || !self.instances.is_empty()
+            || matches!(self.kind, OperationKind::Replace { .. })
             || objects.any(|objects| objects.scope.is_some())
             || self
                 .parent

@@ -145,6 +145,9 @@ pub struct Entry {
     /// See [`super::VolumeFacts::has_unsaved_data`]. A failover needs it after the primary is lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsaved_data: bool,
+    /// It is a deleted claim of a database that has been restored since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_superseded: bool,
 }
 
 impl Entry {
@@ -159,6 +162,7 @@ impl Entry {
             orphaned_at: None,
             restored_epoch: None,
             has_unsaved_data: false,
+            is_superseded: false,
         }
     }
 }
@@ -245,6 +249,11 @@ pub enum OperationKind {
         /// The controller started it, and waits out the lease.
         is_automatic: bool,
     },
+    /// Deletes the lost replicas of databases, so that their operator copies them again.
+    Replace {
+        /// Proceeds although their node is reachable.
+        force: bool,
+    },
     /// Deletes diverged data, or the history of a deleted claim.
     Discard {
         /// The diverged data that the person has seen. If it is empty, the history is deleted.
@@ -295,7 +304,7 @@ impl OperationKind {
             | OperationKind::RestoreInto { .. }
             | OperationKind::RestoreClaims { .. } => "restore",
             OperationKind::Move { .. } => "move",
-            OperationKind::Failover { .. } => "failover",
+            OperationKind::Failover { .. } | OperationKind::Replace { .. } => "failover",
             OperationKind::Discard { .. } => "discard",
             OperationKind::Repair => "repair",
         }
@@ -390,6 +399,12 @@ pub struct Operation {
     pub expected: ExpectedPods,
     /// Set once `Attach` only waits for those pods: which of them is not Ready and why, if any.
     pub waiting_for_pods: Option<String>,
+    /// The seconds of that wait so far, from which the next leader continues.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub waited_s: Option<u64>,
+    /// The Ready instances that each restored database must have in the end.
+    #[serde(default, skip_serializing_if = "ExpectedPods::is_empty")]
+    pub instances: ExpectedPods,
     /// The node that a move has left.
     pub moved_from: Option<String>,
     /// Set while the operation is being undone: which pod did not become Ready, and why.
@@ -421,6 +436,8 @@ impl Operation {
             safety_points: RestorePoints::new(),
             expected: ExpectedPods::new(),
             waiting_for_pods: None,
+            waited_s: None,
+            instances: ExpectedPods::new(),
             moved_from: None,
             undo_cause: None,
             oldest_backup: None,
@@ -429,13 +446,14 @@ impl Operation {
         }
     }
 
-    /// Returns [`Operation::expected`], and the pods of the workloads that it has restored.
+    /// Returns [`Operation::expected`], and the pods of the workloads and databases that it has restored.
     pub(crate) fn awaited_pods(&self) -> ExpectedPods {
         let restored = self
             .objects
             .iter()
             .flat_map(|objects| objects.expected.clone());
-        self.expected.clone().into_iter().chain(restored).collect()
+        let pods = self.expected.clone().into_iter().chain(restored);
+        pods.chain(self.instances.clone()).collect()
     }
 
     /// Fills in the points of a restore that was recorded with only the fields of format 1.

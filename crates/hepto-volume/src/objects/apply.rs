@@ -16,6 +16,7 @@ use super::live::{Live, Purpose, is_of_kind};
 use super::object::{CLAIM, Object, items_mut};
 use super::rules::Rules;
 use super::suspension;
+use crate::cloudnative_pg::Instance;
 
 const INVALID: Option<u16> = Some(422);
 /// How long controllers usually take to see a change.
@@ -302,7 +303,12 @@ impl<'a> Restore<'a> {
 
     /// Gives a restored object its former owners and field managers.
     async fn hand_back(&self, saved: &Value) -> Result<(), Error> {
-        let Some(current) = self.live.find(saved) else {
+        // The operator of a database adopts only claims without an owner, whenever it gets to them.
+        let Some(current) = self
+            .live
+            .find(saved)
+            .filter(|_| Instance::of_object(saved).is_none())
+        else {
             return Ok(());
         };
         let is_ours = |object: &Value| {

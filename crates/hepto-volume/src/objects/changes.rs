@@ -8,6 +8,7 @@ use super::live::Live;
 use super::object::{CLAIM, Object};
 use super::rules::Rules;
 use super::suspension;
+use crate::cloudnative_pg::Instance;
 
 /// What a restore does with one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,11 +57,16 @@ fn is_untouched_account(object: &Value) -> bool {
 /// ports and quota.
 pub fn plan<'a>(export: &'a Export, live: &'a Live, rules: Rules) -> Vec<(Action, &'a Value)> {
     let objects = export.objects.iter();
-    let objects = objects.filter(|saved| pending_release(saved).is_none());
+    // A database's claim comes back with its data, or from its operator.
+    let is_planned = |object: &&Value| Instance::of_object(object).is_none();
+    let objects = objects
+        .filter(|saved| pending_release(saved).is_none())
+        .filter(is_planned);
     let keys = Vec::from_iter(objects.clone().map(Object::key));
     let mut changes = Vec::new();
     for newer in live
         .exported()
+        .filter(is_planned)
         .filter(|object| rules.includes(object) && !keys.contains(&object.key()))
     {
         let is_deleted = rules.reverts(newer) && may_delete(newer, live);

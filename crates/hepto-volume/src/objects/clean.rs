@@ -3,9 +3,13 @@
 use serde_json::Value;
 
 use super::object::{CLAIM, Object, items_mut};
+use crate::cloudnative_pg::requests::{FENCE_ANNOTATION, OWN_FENCE_ANNOTATION, PAUSE_ANNOTATION};
 
 /// The prefixes of the annotations that controllers maintain.
-const RUNTIME_ANNOTATIONS: [&str; 10] = [
+const RUNTIME_ANNOTATIONS: [&str; 13] = [
+    PAUSE_ANNOTATION,
+    FENCE_ANNOTATION,
+    OWN_FENCE_ANNOTATION,
     "control-plane.alpha.kubernetes.io/leader",
     "deployment.kubernetes.io/",
     "deprecated.daemonset.template.generation",

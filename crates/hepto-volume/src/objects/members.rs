@@ -156,6 +156,8 @@ impl<'a> Graph<'a> {
         let mut own = named.clone();
         if matches!(filter, Filter::Claim(_)) {
             own.extend(self.users(&named));
+            let claims = named.iter().filter_map(|title| self.0.get(title));
+            own.extend(claims.flat_map(|claim| claim.owners.clone()));
         }
         own.extend(self.groups(&own, matches!(filter, Filter::Claim(_))));
         loop {

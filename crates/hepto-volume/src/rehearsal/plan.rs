@@ -9,14 +9,14 @@ use serde_json::Value;
 
 use super::isolation::Environment;
 use super::manifests::Manifests;
-use super::namespace;
 use super::site::{Page, pages};
-use crate::admin::{Admin, Command, Plan};
+use super::{databases, namespace};
+use crate::admin::{Admin, Command, Plan, api_error};
 use crate::core::backup_policy::Policy;
 use crate::core::view::View;
 use crate::history::Selector;
-use crate::model::RestorePoints;
 use crate::model::rehearsal::copy_name;
+use crate::model::{RestorePoint, RestorePoints};
 
 /// The options of `volume rehearse`.
 #[derive(Clone, Copy)]
@@ -67,12 +67,25 @@ impl<'a> Rehearsal<'a> {
             .export
             .ok_or_else(|| diagnostic!(E_REHEARSAL_REFUSED::no_export, application))?;
         let (export, view) = (export.for_copy(), admin.view().await?);
-        let volumes = view
-            .assignments()
-            .filter(|volume| backup.points.contains_key(&volume.id()));
+        // The copy needs no particular instance of a database.
+        let points = RestorePoints::from_iter(backup.points.iter().map(|(id, point)| {
+            (
+                point.source.unwrap_or(*id),
+                RestorePoint::new(&point.node, &point.snapshot),
+            )
+        }));
+        let record = view.records.get(application);
+        let entries = Vec::from_iter(points.keys().filter_map(|id| record?.volumes.get(id)));
         let restored =
-            BTreeSet::from_iter(volumes.filter_map(|assignment| assignment.volume.claim()));
-        let manifests = Manifests::new(&export.objects, &restored, &copy);
+            BTreeSet::from_iter(entries.iter().filter_map(|it| it.assignment.volume.claim()));
+        let objects = databases::substitute(&export.objects, &entries)?;
+        let manifests = Manifests::new(&objects, &restored, &copy);
+        let original = admin
+            .storage
+            .workloads(application)
+            .await
+            .map_err(api_error)?;
+        databases::check_used(&objects, &restored, &manifests.expected, &original)?;
         if manifests.expected.is_empty() {
             return Err(diagnostic!(E_REHEARSAL_REFUSED::no_workload, application));
         }
@@ -90,7 +103,7 @@ impl<'a> Rehearsal<'a> {
                 Err(error) => obstacles.push(error),
             }
         }
-        let (node, restore) = select_node(admin, &view, options, &backup.points, &targets).await?;
+        let (node, restore) = select_node(admin, &view, options, &points, &targets).await?;
         let times = backup
             .selection
             .points

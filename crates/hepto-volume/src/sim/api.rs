@@ -126,6 +126,7 @@ impl Api {
                     self.data.pod.take_if(|_| force);
                 }
             }
+            Effect::Database { .. } => unreachable!("the model has no database"),
             Effect::CreateClaim(new) => {
                 let claim = Claim {
                     namespace: new.namespace,
@@ -135,6 +136,7 @@ impl Api {
                     template: new.template,
                     has_operator: false,
                     is_ephemeral: false,
+                    is_terminating: false,
                     // The model has no volume for it.
                     annotations: [("hepto-node/backup".into(), "false".into())].into(),
                 };

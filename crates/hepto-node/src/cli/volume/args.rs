@@ -130,6 +130,9 @@ pub struct RestoreArgs {
     /// The node that gets the namespace's deleted claims; by default the one that had them, or for much data its backup node
     #[arg(long, value_name = "NODE", conflicts_with_all = ["path", "into"])]
     pub to: Option<String>,
+    /// Restore the replicas of one store although their backups are from different instants
+    #[arg(long, conflicts_with_all = ["path", "into"])]
+    pub force: bool,
     #[command(flatten)]
     pub operation: OperationArgs,
 }

@@ -45,7 +45,7 @@ pub fn restore(plan: &Plan, objects: &Preview) -> String {
         ),
         ("These newer objects are DELETED", &objects.deleted),
     ]);
-    lines.push(restored_data(plan));
+    lines.push(restored_data(plan) + &replicas(plan));
     lines.join("\n")
 }
 
@@ -101,10 +101,37 @@ fn restored_data(plan: &Plan) -> String {
     } else {
         "The current contents are backed up first, and stay in hepto-node volume history."
     };
-    if plan.kind.reads_earlier_claim() {
+    if plan.kind.reads_earlier_claim() && plan.replaced.is_empty() {
         subject += " (recreated since then)";
     }
     format!("This is REPLACED with the backup: {subject}.\n{pods} {safety}")
+}
+
+/// Returns a further line if the operation deletes replicas.
+pub fn replicas(plan: &Plan) -> String {
+    if plan.replaced.is_empty() {
+        return String::new();
+    }
+    let risk = match plan.kind {
+        OperationKind::Failover { .. } => {
+            " They may hold NEWER commits: if one of their nodes can return, wait for it instead."
+        }
+        _ => "",
+    };
+    format!(
+        "\nThese replicas are DELETED, and their operator copies them from the restored instance: {}.{risk}",
+        plan.replaced.join(", ")
+    )
+}
+
+/// Describes the replacement of lost replicas.
+pub fn replacement(plan: &Plan) -> String {
+    format!(
+        "These replicas on {} are DELETED: {}.\nTheir operator copies them from the primary instance, \
+         once a node can take them. Nothing is rolled back.",
+        plan.primary,
+        plan.replaced.join(", ")
+    )
 }
 
 /// Describes a move.

@@ -93,6 +93,17 @@ impl Restore<'_> {
             ));
         }
         let history = self.session.history(volume, &args.volume)?;
+        let is_partial = args.path.is_some() || args.into.is_some();
+        // The claim of any instance stands for its database.
+        if let Some((namespace, claim)) =
+            claim.filter(|_| has_objects && !is_partial && history.database.is_some())
+        {
+            return self.prepare_application(
+                namespace,
+                Some(Filter::Claim(claim.into())),
+                &selector,
+            );
+        }
         if selector == Selector::BeforeDeletion
             && history.present.is_some()
             && !history.has_predecessor()
@@ -108,7 +119,6 @@ impl Restore<'_> {
             .as_ref()
             .expect("a selection has a snapshot");
         let is_earlier = history.present != Some(history.volume_of(snapshot));
-        let is_partial = args.path.is_some() || args.into.is_some();
         let Some((namespace, claim)) = claim.filter(|_| {
             has_objects && !is_partial && (is_earlier || args.objects || args.to.is_some())
         }) else {
@@ -177,6 +187,7 @@ impl Restore<'_> {
             selector,
             mode,
             is_restore: true,
+            force: args.force,
         }))?;
         // Other selectors lead to the same backups again, whatever was recreated meanwhile.
         if *selector == Selector::Newest {

@@ -47,7 +47,10 @@ pub fn of(plan: &Plan) -> Vec<String> {
             let intact = missing.map(|missing| {
                 format!("A failover also rolls back the intact volumes, unlike: hepto-node volume restore {missing}")
             });
-            vec![newer, staying, intact]
+            let replicas = plan.remaining_replicas.first().map(|replica| {
+                format!("Other instances take over from {}, so no backup is used for them. To replace one: hepto-node volume failover {replica}", plan.remaining_replicas.join(", "))
+            });
+            vec![newer, staying, intact, replicas]
         }
         OperationKind::Move { .. } => vec![staying],
         _ => Vec::new(),
@@ -56,7 +59,9 @@ pub fn of(plan: &Plan) -> Vec<String> {
         format!("{node} gets the data, although hepto-node/backup-nodes of {application} does not name it.")
     });
     let excluded = plan.excluded.as_ref().and_then(|paths| match plan.kind {
-        OperationKind::Backup { .. } | OperationKind::Discard { .. } => None,
+        OperationKind::Backup { .. }
+        | OperationKind::Discard { .. }
+        | OperationKind::Replace { .. } => None,
         OperationKind::Restore { .. } => Some(format!(
             "These paths are excluded from backups, and stay as they are: {paths}."
         )),

@@ -95,6 +95,11 @@ pub fn volumes(status: &Status) -> Vec<Volume> {
     let convert = |volume: &VolumeStatus| {
         let mut parts = (all.applications.iter()).flat_map(|application| &application.parts);
         let part = parts.find(|part| part.volumes.contains(&volume.name));
+        let successors = part
+            .filter(|part| part.replicated)
+            .into_iter()
+            .flat_map(|part| &part.targets);
+        let successors = Vec::from_iter(successors.map(|target| target.node.clone()));
         Volume {
             name: volume.name.clone(),
             primary: volume.primary.clone(),
@@ -103,7 +108,8 @@ pub fn volumes(status: &Status) -> Vec<Volume> {
                 .copies()
                 .map(|(node, age)| (node.into(), age))
                 .collect(),
-            automatic: volume.failover == FailoverMode::Automatic,
+            automatic: volume.failover == FailoverMode::Automatic || !successors.is_empty(),
+            successors,
             estimate_s: part.and_then(|part| Some(part.targets.first()?.estimate_s)),
         }
     };

@@ -36,6 +36,9 @@ pub struct ApplicationPart {
     pub targets: Vec<RecoveryTarget>,
     /// Why there is no target; otherwise `null`.
     pub obstacle: Option<Diagnostic>,
+    /// Whether the targets run other instances of the same database, so that no backup is needed.
+    #[serde(default)]
+    pub replicated: bool,
 }
 
 /// A node that could take over.
@@ -102,7 +105,9 @@ impl ApplicationStatus {
 
     /// The line that `status` shows.
     pub(super) fn text(&self) -> String {
-        let parts = Vec::from_iter(self.parts.iter().map(|part| part.text(1))).join(" and ");
+        let mut parts = Vec::from_iter(self.parts.iter().map(|part| part.text(1)));
+        parts.dedup();
+        let parts = parts.join(" and ");
         let recovery = if self.recoverable { &parts } else { "BLOCKED" };
         let warnings = if self.warnings.is_empty() {
             ""
@@ -132,6 +137,7 @@ impl ApplicationPart {
             volumes: part.volumes.clone(),
             targets: targets.collect(),
             obstacle: part.targets.clone().err(),
+            replicated: part.is_replicated,
         }
     }
 
@@ -139,6 +145,9 @@ impl ApplicationPart {
     pub fn text(&self, max_targets: usize) -> String {
         if self.targets.is_empty() {
             return "BLOCKED".into();
+        }
+        if self.replicated {
+            return "another instance takes over".into();
         }
         let targets = self.targets.iter().take(max_targets);
         let targets =

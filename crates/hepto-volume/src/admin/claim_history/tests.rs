@@ -126,3 +126,28 @@ fn empty_backup_is_the_default_only_while_no_data_has_arrived() {
     history.latest.as_mut().unwrap().has_unsaved_data = true;
     history.check_choice(&Selector::Newest).unwrap_err();
 }
+
+#[test]
+fn members_of_a_stateful_set_must_be_from_one_instant() {
+    let check = |names: [&str; 2], primaries: [&str; 2]| {
+        let claims = [(None, &[(100, 1)][..])];
+        let histories = [0, 1].map(|index| history(names[index], primaries[index], &claims, 1));
+        let points = histories.each_ref().map(|it| it.snapshots.first().cloned());
+        crate::admin::instants::check(&histories.each_ref(), &points).is_ok()
+    };
+    assert!(!check(["data-db-0", "data-db-1"], ["venus", "pluto"]));
+    assert!(check(["data-db-0", "data-db-1"], ["venus", "venus"]));
+    assert!(check(["data-db-0", "data-cache-0"], ["venus", "pluto"]));
+}
+
+#[test]
+fn database_continues_the_history_of_earlier_primary_instances_until_its_deletion() {
+    let claims = [
+        (None, &[(400, 1)][..]),
+        (Some(300), &[]),
+        (Some(250), &[(200, 9)]),
+    ];
+    let mut database = history("db-1", "venus", &claims, 1);
+    database.database = Some("db".into());
+    assert_eq!(selected([database], &Selector::BeforeDeletion), [Some(200)]);
+}

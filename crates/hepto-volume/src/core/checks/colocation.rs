@@ -1,6 +1,6 @@
 //! Which volumes of an application belong on one node.
 
-use hepto_kube::storage::Pod;
+use hepto_kube::storage::{ClaimTemplate, Pod};
 
 use super::{Group, Pods};
 use crate::core::view::Found;
@@ -15,6 +15,12 @@ pub enum Affinity {
     Together,
     /// It belongs to a replica, or has opted out.
     Apart,
+}
+
+/// Returns whether a claim's labels mark it as a replica's.
+pub fn is_replica_component(claim: &ClaimTemplate) -> bool {
+    let component = claim.labels.get(COMPONENT_LABEL);
+    component.is_some_and(|name| REPLICA_COMPONENTS.contains(&name.as_str()))
 }
 
 impl Group<'_> {
@@ -46,8 +52,7 @@ impl Group<'_> {
             "StatefulSet" => workloads.desired(&pod.workload) > Some(1),
             _ => true,
         });
-        let component = claim.template.labels.get(COMPONENT_LABEL);
-        let is_labelled = component.is_some_and(|name| REPLICA_COMPONENTS.contains(&name.as_str()));
+        let is_labelled = is_replica_component(&claim.template);
         let is_apart =
             is_replica || is_labelled || claim.has_operator || !found.policy.is_colocated;
         Some(if is_apart {

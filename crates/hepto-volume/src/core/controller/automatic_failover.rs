@@ -26,8 +26,11 @@ pub fn is_too_old(points: &Points, oldest: Option<Timestamp>) -> bool {
 /// Starts a failover, or updates the record's problems. Returns whether the reconciliation ends.
 pub fn run(context: &mut Context) -> bool {
     let (world, mut problems) = (context.world, Vec::new());
-    let is_included =
-        |volume: &&Assignment| volume.lifecycle == Lifecycle::Bound && volume.interval.is_some();
+    let is_included = |volume: &&Assignment| {
+        volume.lifecycle == Lifecycle::Bound
+            && volume.interval.is_some()
+            && !world.view.is_replicated(volume.id())
+    };
     for (primary, volumes) in by_primary(context.old.assignments().filter(is_included)) {
         let group = Group {
             world,

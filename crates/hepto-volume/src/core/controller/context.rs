@@ -7,6 +7,7 @@ use std::time::Duration;
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::storage::{NewClaim, Pod, Readiness};
 
+use crate::cloudnative_pg::requests::Change;
 use crate::core::checks::Pods;
 use crate::core::placement::World;
 use crate::model::{ObjectRestore, Record, Step, TaskId, Version, VolumeId};
@@ -50,6 +51,10 @@ pub enum Effect {
         force: bool,
     },
     CreateClaim(NewClaim),
+    Database {
+        name: String,
+        change: Change,
+    },
 }
 
 /// An Event on a volume's claim.
@@ -95,6 +100,8 @@ pub struct Timers {
     pub export: Option<Result<(), Diagnostic>>,
     /// The overall state of the pods that the current step waits for, and since when.
     pub readiness: Option<(Readiness, Duration)>,
+    /// How long earlier leaders have waited for those pods.
+    pub inherited_wait: Option<Duration>,
     /// When to check [`Record::unready`] again.
     pub next_readiness_check: Duration,
     /// By primary: the last time at which it is known to have run the application.

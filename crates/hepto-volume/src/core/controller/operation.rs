@@ -3,6 +3,7 @@
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 
 use super::context::Context;
+use crate::cloudnative_pg::Instance;
 use crate::model::{Assignment, Cancel, Finished, Operation, OperationKind, Step, VolumeId};
 
 const MAX_FINISHED: usize = 8;
@@ -26,6 +27,7 @@ impl Context<'_> {
             operation.step = step;
             operation.waiting_for.clear();
             operation.waiting_for_pods = None;
+            operation.waited_s = None;
         });
     }
 
@@ -62,6 +64,7 @@ impl Context<'_> {
         let is_kept = !operation.safety_points.is_empty() && operation.cancel != Cancel::Forced;
         if error.is_none() || is_kept {
             self.record_restored_claims(&operation.kind);
+            self.record_restored_databases(&operation.kind);
         }
         for id in operation.volumes {
             self.publish_result(id, name, error.as_ref());
@@ -86,6 +89,29 @@ impl Context<'_> {
         for (id, entry) in &mut self.record.volumes {
             if points.get(id).is_some_and(|point| point.source.is_some()) {
                 entry.restored_epoch = Some(entry.assignment.version.epoch);
+            }
+        }
+    }
+
+    /// Marks the deleted claims of the databases that now have the data of one of them.
+    fn record_restored_databases(&mut self, kind: &OperationKind) {
+        let points = match kind {
+            OperationKind::Restore {
+                points, path: None, ..
+            } => points,
+            OperationKind::RestoreClaims {
+                points, namespace, ..
+            } if namespace == self.application => points,
+            _ => return,
+        };
+        let view = self.world.view;
+        let sources = points.iter().map(|(id, point)| point.source.unwrap_or(*id));
+        let deleted = sources.filter(|id| !view.exists(*id));
+        for source in deleted.filter_map(|id| Instance::of(&self.old.volumes.get(&id)?.template)) {
+            for (id, entry) in &mut self.record.volumes {
+                let is_same =
+                    Instance::of(&entry.template).is_some_and(|it| it.is_same_part(source));
+                entry.is_superseded |= is_same && !view.exists(*id);
             }
         }
     }

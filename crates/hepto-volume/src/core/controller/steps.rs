@@ -9,6 +9,7 @@
 //! | restore into a claim | `Restore`, `CreateClaim` |
 //! | restore of deleted claims | `Restore`, `CreateNamespace`, a restore in place of any other claims, `CreateClaim`, `Objects`, `Attach` |
 //! | failover | `Fence`, `Restore`, `Install`, `Detach`, `StopPods`, `Attach` |
+//! | replacement of a replica | none |
 //!
 //! A failover deletes pods only after the switch, so that until then it can be aborted by thawing
 //! them. An operation that fails before the switch continues with `Reopen` and `Attach`.
@@ -18,6 +19,7 @@
 mod abort;
 mod attachment;
 mod claims;
+mod databases;
 mod failover;
 mod objects;
 mod ready;
@@ -76,6 +78,7 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     let timer = &mut context.timers.step;
     if timer.take_if(|(current, _)| *current != key).is_some() {
         context.timers.refused = None;
+        context.timers.inherited_wait = None;
         (context.timers.objects, context.timers.outdated_pods) = (None, None);
         (context.timers.readiness, context.timers.rejection) = (None, None);
     }
@@ -133,7 +136,7 @@ impl<'c> Run<'c, '_> {
             Step::Backup => self.backup()?,
             Step::Prefetch => self.prefetch()?,
             Step::Fence => self.fence()?,
-            Step::Detach => self.detach(),
+            Step::Detach => self.detach()?,
             Step::StopPods => self.stop_pods()?,
             Step::FinalBackup => self.final_backup()?,
             Step::Restore if self.is_failover() => self.restore_for_failover()?,
@@ -202,6 +205,10 @@ impl<'c> Run<'c, '_> {
                 self.context.edit_volumes(revoke);
                 self.context.go_to(Step::Fence);
             }
+            OperationKind::Replace { .. } => {
+                self.remove_instances();
+                self.context.finish(None);
+            }
             OperationKind::Discard { .. } | OperationKind::Repair => self.context.finish(None),
         }
         Ok(())
@@ -209,11 +216,17 @@ impl<'c> Run<'c, '_> {
 
     /// Call it just before the pods stop.
     fn record_expected_pods(&mut self, pods: &Pods) {
-        let expected = if self.is_failover() {
+        let mut expected = if self.is_failover() {
             readiness::ready_before_outage(self.group, &pods.workloads)
         } else {
             readiness::ready_pods(&pods.workloads)
         };
+        // A replica that is slow to be copied is no reason to undo the operation.
+        for (workload, count) in &mut expected {
+            if self.operation.instances.contains_key(workload) {
+                *count = 1;
+            }
+        }
         if self.operation.undo_cause.is_none() {
             self.context
                 .edit_operation(|operation| operation.expected = expected);

@@ -177,3 +177,27 @@ fn restore_ends_the_search_once_its_data_has_a_backup() {
     fixture.last().assignment.volume.path = "/volumes/pvc-restored-1_blog_data".into();
     assert_eq!(fixture.predecessor(), None);
 }
+
+#[test]
+fn only_the_loss_of_a_primary_instance_leaves_a_predecessor() {
+    let count = |role, is_superseded| {
+        let mut fixture = Fixture::default().deleted(Some(10));
+        fixture.last().template = crate::cloudnative_pg::template("db-2", role);
+        fixture.last().is_superseded = is_superseded;
+        let mut fixture = fixture.present();
+        let template = crate::cloudnative_pg::template("db-1", "primary");
+        fixture.last().template = template.clone();
+        fixture.cluster.claims.get_mut("1").unwrap().template = template;
+        let mut view = View::new(Arc::new(fixture.cluster.clone()));
+        view.records.insert("blog".into(), fixture.record.clone());
+        let world = World {
+            view: &view,
+            peers: &fixture.peers(),
+            now: fixtures::at(0, 0),
+        };
+        predecessors(world, "blog").len()
+    };
+    assert_eq!(count("primary", false), 1);
+    assert_eq!(count("primary", true), 0);
+    assert_eq!(count("replica", false), 0);
+}

@@ -1,5 +1,7 @@
 //! Each claim has a StatefulSet, and backups on happy.
 
+mod databases;
+
 use std::sync::Arc;
 
 use hepto_diagnostic::Code;

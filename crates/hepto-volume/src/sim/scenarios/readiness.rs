@@ -70,6 +70,28 @@ fn pod_that_stays_down_is_reported_until_it_is_ready() {
 }
 
 #[test]
+fn wait_ends_although_the_controller_keeps_starting_over() {
+    let mut world = steady("manual");
+    fail_except_on_ceres(&mut world);
+    world.command(0, &failover_to_venus(), 0).unwrap();
+    run_to(&mut world, Step::Attach);
+    for _ in 0..16 {
+        world.run(MINUTE);
+        world.reset_master(0);
+        world.reset_master(1);
+    }
+    assert!(last_error(&world).contains("blog-0 is not Ready"));
+}
+
+fn failover_to_venus() -> Command {
+    Command::Failover {
+        name: "blog".into(),
+        to: Some("venus".into()),
+        force: true,
+    }
+}
+
+#[test]
 fn cancel_during_the_wait_moves_the_application_back() {
     let mut world = steady("manual");
     fail_except_on_ceres(&mut world);

@@ -30,8 +30,10 @@ impl Run<'_, '_> {
         self.context.plan.effects.extend(effects);
     }
 
-    pub(super) fn detach(&mut self) {
-        self.context.plan.effects = self.placements(false);
+    pub(super) fn detach(&mut self) -> Result<(), Diagnostic> {
+        self.fence_databases()?;
+        let placements = self.placements(false);
+        self.context.plan.effects.extend(placements);
         // Kubernetes reports "Data on the volume is lost!" for each of these claims.
         let note = "the PersistentVolume is recreated to stop the pods; \
             ClaimLost warnings are expected, and no data is deleted";
@@ -40,6 +42,7 @@ impl Run<'_, '_> {
                 .publish(assignment.id(), false, "VolumeDetached", note);
         }
         self.context.go_to(Step::StopPods);
+        Ok(())
     }
 
     pub(super) fn stop_pods(&mut self) -> Result<(), Diagnostic> {
@@ -53,6 +56,7 @@ impl Run<'_, '_> {
         let mut running = self.group.users(pods);
         running.retain(|pod| pod.node.is_some());
         if self.is_failover() {
+            self.keep_one_lineage();
             self.delete_pods(running.into_iter(), true);
             self.context.go_to(Step::Attach);
             return Ok(());
@@ -74,6 +78,8 @@ impl Run<'_, '_> {
         }
         match (&self.operation.kind, &self.group.volumes[0].restore) {
             (OperationKind::Restore { points, .. }, _) => {
+                // A promotion may have been in progress when the database was fenced.
+                self.group.check_no_replica()?;
                 self.request_safety_backup(points, Step::FinalBackup)?
             }
             (_, Some(task)) => self.request_backup_near(&task.from, Step::FinalBackup)?,
@@ -123,6 +129,10 @@ impl Run<'_, '_> {
                 false,
             );
         }
-        self.start_waiting_for_pods();
+        if self.unfence_databases() {
+            self.start_waiting_for_pods();
+        } else {
+            self.context.finish(None);
+        }
     }
 }

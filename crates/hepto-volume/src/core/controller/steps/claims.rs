@@ -4,6 +4,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{NewClaim, retained_volume};
 
 use super::Run;
+use crate::cloudnative_pg::{Instance, mark_as_primary};
 use crate::core::controller::context::Effect;
 use crate::core::generations::RESTORED_PREFIX;
 use crate::model::{Assignment, Operation, OperationKind, Source, Step};
@@ -46,9 +47,12 @@ impl Run<'_, '_> {
         if namespace != original {
             template.labels.clear();
             template.annotations = [("hepto-node/backup".into(), "false".into())].into();
-        } else if self.group.world.view.exists(id) {
+        } else if self.group.world.view.exists(id)
+            || (!self.is_restoring_claims() && Instance::of(&template).is_some())
+        {
             template = template.for_copy();
         }
+        mark_as_primary(&mut template);
         // The provisioner's naming, from which `drain` and `uninstall` derive the claim.
         let directory = format!("{volume_name}_{namespace}_{name}");
         let directory = directory.get(..MAX_DIRECTORY_NAME).unwrap_or(&directory);
@@ -120,6 +124,11 @@ impl Run<'_, '_> {
         if self.restore_tasks().len() != self.group.volumes.len() {
             return Err(diagnostic!(E_VOLUME_FAILED::outdated));
         }
+        let is_undelete = matches!(&self.operation.kind, OperationKind::RestoreClaims { namespace, .. }
+            if namespace == self.context.application);
+        if is_undelete {
+            self.check_databases_absent(self.context.application)?;
+        }
         for new in self.new_claims() {
             let mut claims = self.group.world.view.claims.values();
             match claims.find(|claim| claim.namespace == new.namespace && claim.name == new.name) {
@@ -146,9 +155,8 @@ impl Run<'_, '_> {
         }
         self.context
             .edit_volumes(|assignment| assignment.restore = None);
-        if matches!(&self.operation.kind, OperationKind::RestoreClaims { namespace, .. }
-            if namespace == self.context.application)
-        {
+        if is_undelete {
+            self.rebuild_databases();
             self.context.go_to(Step::Objects);
         } else {
             self.context.finish(None);

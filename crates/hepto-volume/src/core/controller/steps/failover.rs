@@ -32,6 +32,7 @@ impl<'a> Run<'_, 'a> {
         if !force && peers.is_reachable(node) && group.is_primary_healthy() {
             return Err(diagnostic!(E_VOLUME_FAILED::primary_returned, node));
         }
+        group.check_no_instance_alive()?;
         if is_automatic && peers.is_refusing(node) {
             self.note_if_failing(node);
             return Ok(false);

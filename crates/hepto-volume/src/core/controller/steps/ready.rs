@@ -16,6 +16,8 @@ const MIN_READY_TIME: Duration = Duration::from_secs(3);
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the kubelet's backoff after five crashes, which a slow database may have caused.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
+/// How often the record gets the time waited so far, in seconds.
+const SAVE_INTERVAL: u64 = 15;
 
 impl Run<'_, '_> {
     pub(super) fn start_waiting_for_pods(&mut self) {
@@ -38,8 +40,11 @@ impl Run<'_, '_> {
         let Some(pods) = self.context.pods() else {
             return;
         };
-        // A former leader's request may have detached a volume again.
-        if !self.ensure_attached() || self.restart_followers(&pods.workloads.pods) {
+        let is_timed_out = Some(self.save_wait()) >= self.ready_timeout();
+        // A former leader's request may have detached a volume again. A repair follows a timeout.
+        if !is_timed_out
+            && (!self.ensure_attached() || self.restart_followers(&pods.workloads.pods))
+        {
             return;
         }
         let awaited = operation.awaited_pods();
@@ -54,20 +59,8 @@ impl Run<'_, '_> {
             }
             return;
         };
-        let policies = operation
-            .volumes
-            .iter()
-            .filter_map(|id| world.view.policy(*id));
-        let mut timeout = policies.map(|policy| policy.ready_timeout).max();
-        if self.is_restoring_claims() {
-            let claims = self.group.others();
-            timeout = claims
-                .map(|claim| claim.policy.ready_timeout)
-                .max()
-                .or(Some(BLOCKED_TIMEOUT));
-        }
         let has_regressed = !shortfalls(&operation.expected, &pods.workloads).is_empty();
-        let is_overdue = Some(self.elapsed()) >= timeout
+        let is_overdue = is_timed_out
             || (readiness == Readiness::Blocked && unchanged >= BLOCKED_TIMEOUT)
             || (readiness == Readiness::Crashing && unchanged >= CRASH_TIMEOUT);
         let mut primaries = self.primaries().into_iter();
@@ -110,6 +103,30 @@ impl Run<'_, '_> {
                 .edit_operation(|operation| operation.error = Some(error));
             self.give_up_on_pods(cause);
         }
+    }
+
+    /// Returns how long all leaders have waited for the pods. A controller starts over whenever it loses
+    /// its watches, so its own timer might never expire.
+    fn save_wait(&mut self) -> Duration {
+        let saved = Duration::from_secs(self.operation.waited_s.unwrap_or(0));
+        let waited = *self.context.timers.inherited_wait.get_or_insert(saved) + self.elapsed();
+        let seconds = waited.as_secs() / SAVE_INTERVAL * SAVE_INTERVAL;
+        if seconds > saved.as_secs() {
+            self.context
+                .edit_operation(|it| it.waited_s = Some(seconds));
+        }
+        waited
+    }
+
+    /// Returns `None` if the claims are gone.
+    fn ready_timeout(&self) -> Option<Duration> {
+        if self.is_restoring_claims() {
+            let timeouts = self.group.others().map(|claim| claim.policy.ready_timeout);
+            return timeouts.max().or(Some(BLOCKED_TIMEOUT));
+        }
+        let volumes = self.operation.volumes.iter();
+        let policies = volumes.filter_map(|id| self.group.world.view.policy(*id));
+        policies.map(|policy| policy.ready_timeout).max()
     }
 
     /// Returns whether it deletes a pod. They are selected once, since a replacement may not fit
@@ -174,6 +191,7 @@ impl Run<'_, '_> {
             id,
             volumes,
             expected,
+            instances,
             objects,
             ..
         } = self.operation.clone();
@@ -189,6 +207,7 @@ impl Run<'_, '_> {
         }
         self.context.record.operation = Some(Operation {
             expected,
+            instances,
             undo_cause: Some(cause),
             objects: objects.and_then(|objects| objects.inverse()),
             ..Operation::new(id, kind, volumes)

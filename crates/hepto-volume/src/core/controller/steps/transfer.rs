@@ -212,6 +212,10 @@ impl Run<'_, '_> {
         if !is_restored {
             return Ok(());
         }
+        // After a rollback, the replicas match the primary instance again.
+        if matches!(self.operation.kind, OperationKind::Restore { .. }) && !self.is_rollback() {
+            self.rebuild_databases();
+        }
         let primary = self.group.primary();
         match &self.operation.kind {
             // With a record from an old snapshot, the primary may have been reopened since.

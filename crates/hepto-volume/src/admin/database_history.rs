@@ -1,0 +1,135 @@
+//! The history of a database: the snapshots of whichever instance was the primary one at the time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use hepto_diagnostic::Diagnostic;
+
+use super::{Admin, History};
+use crate::cloudnative_pg::Instance;
+use crate::core::objects::holders;
+use crate::core::placement::World;
+use crate::history::Selector;
+use crate::model::{ExportId, Snapshot, SnapshotKind, StoredExport, VolumeId};
+use crate::objects::Export;
+use crate::objects::object::Object;
+use crate::objects::remote::{all_ids, nodes_with};
+
+/// Older snapshots are dropped unseen, since each may need another export.
+const MAX_ACCEPTED: usize = 8;
+
+/// What an instance was at the time of a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// Its data directory was still being created.
+    Incomplete,
+    /// It may have lagged, or stopped replicating long before.
+    Replica,
+    Primary,
+}
+
+type States = BTreeMap<VolumeId, State>;
+
+impl State {
+    fn of(instance: Instance) -> State {
+        match (instance.is_initialized, instance.is_primary) {
+            (false, _) => State::Incomplete,
+            (true, false) => State::Replica,
+            (true, true) => State::Primary,
+        }
+    }
+}
+
+fn exported_states(export: &Export) -> States {
+    let states = export.objects.iter().filter_map(|claim| {
+        let state = State::of(Instance::of_object(claim)?);
+        Some((*export.claims.get(claim.name())?, state))
+    });
+    states.collect()
+}
+
+/// Returns the snapshot of a database that a person has selected by its ID.
+fn named_snapshot(histories: &[History], selector: &Selector) -> Option<Snapshot> {
+    let databases = histories
+        .iter()
+        .filter(|history| history.database.is_some());
+    let mut snapshots = databases.filter_map(|history| history.newest(selector));
+    snapshots
+        .next()
+        .filter(|_| matches!(selector, Selector::Id(_)))
+}
+
+impl Admin {
+    /// Removes the snapshots of replicas from those that the selector could choose.
+    pub(super) async fn drop_replica_snapshots(
+        &self,
+        world: World<'_>,
+        application: &str,
+        histories: &mut [History],
+        selector: &Selector,
+    ) -> Result<(), Diagnostic> {
+        let named = named_snapshot(histories, selector);
+        let time = match selector {
+            Selector::At(time) => Some(*time),
+            Selector::Id(_) => histories
+                .iter()
+                .find_map(|it| Some(it.newest(selector)?.time)),
+            Selector::Newest | Selector::BeforeDeletion => None,
+        };
+        for history in histories.iter_mut().filter(|it| it.database.is_some()) {
+            let remote = self.remote(application)?;
+            let volumes = BTreeSet::from_iter(history.entries.iter().map(|it| it.assignment.id()));
+            let lists = remote.list(&holders(world, &volumes), None).await;
+            let ids = all_ids(&lists);
+            // Without a readable export, the last known roles stand in.
+            let last_known = history.entries.iter().filter_map(|entry| {
+                Some((
+                    entry.assignment.id(),
+                    State::of(Instance::of(&entry.template)?),
+                ))
+            });
+            let mut states = BTreeMap::from([(None, States::from_iter(last_known))]);
+            let mut accepted = 0;
+            for (_, snapshot) in history.candidates(selector).1 {
+                let is_late = time.is_some_and(|time| snapshot.time > time);
+                if is_late && matches!(selector, Selector::At(_)) {
+                    continue;
+                }
+                let id = ExportId::at(&ids, snapshot.data_time());
+                if let Some(id) =
+                    id.filter(|_| accepted < MAX_ACCEPTED && !states.contains_key(&id))
+                {
+                    let stored = StoredExport {
+                        id,
+                        nodes: nodes_with(&lists, id),
+                        volumes: volumes.clone(),
+                    };
+                    let export = remote.read(&stored).await;
+                    let found = export.map_or(states[&None].clone(), |it| exported_states(&it));
+                    states.insert(Some(id), found);
+                }
+                let is_named = named
+                    .as_ref()
+                    .is_some_and(|it| it.capture == snapshot.capture);
+                let required = if is_named {
+                    State::Replica
+                } else {
+                    State::Primary
+                };
+                let state = states
+                    .get(&id)
+                    .and_then(|it| it.get(&history.volume_of(&snapshot)));
+                if state < Some(&required) {
+                    history
+                        .snapshots
+                        .retain(|(_, other)| other.id != snapshot.id);
+                } else if !is_late
+                    && snapshot.kind == SnapshotKind::Regular
+                    && !snapshot.is_triggered()
+                {
+                    accepted += 1;
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,96 @@
+//! What an operation means for the databases among its volumes.
+
+use std::collections::BTreeSet;
+
+use crate::cloudnative_pg::{Instance, desired_instances, is_database};
+use crate::core::checks::{Group, Pods};
+use crate::core::replicas::Member;
+use crate::core::view::{Found, View};
+use crate::model::{ExpectedPods, OperationKind, VolumeId};
+use crate::objects::Export;
+use crate::objects::object::Object;
+use crate::objects::rules::Rules;
+
+/// See the fields of [`super::Plan`].
+#[derive(Default)]
+pub struct Impact {
+    pub replaced: Vec<String>,
+    pub remaining: Vec<String>,
+    pub instances: ExpectedPods,
+    is_failover: bool,
+}
+
+impl Impact {
+    /// Returns whether another volume needs no warning. Nobody should roll back a database that has
+    /// survived a failover.
+    pub fn covers(&self, view: &View, other: &Found) -> bool {
+        self.replaced.contains(&other.volume.name())
+            || (self.is_failover && view.is_replicated(other.volume.id))
+    }
+}
+
+pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
+    let view = group.world.view;
+    let mut impact = Impact {
+        is_failover: matches!(
+            kind,
+            OperationKind::Failover { .. } | OperationKind::Replace { .. }
+        ),
+        ..Impact::default()
+    };
+    for member in group.members() {
+        let siblings = member.siblings();
+        let workload = member.instance.workload();
+        let count = match kind {
+            OperationKind::Replace { .. } => {
+                impact.replaced.push(member.name());
+                continue;
+            }
+            _ if siblings.is_empty() => continue,
+            OperationKind::Failover { .. } => 1,
+            // A hibernated database has no pods.
+            OperationKind::Restore { .. } => pods
+                .workloads
+                .pods_of(&workload)
+                .count()
+                .min(view.usable_homes()),
+            _ => continue,
+        };
+        impact
+            .replaced
+            .extend(siblings.into_iter().map(Member::name));
+        impact.instances.insert(workload, count);
+    }
+    impact.replaced = Vec::from_iter(BTreeSet::from_iter(impact.replaced));
+    if matches!(kind, OperationKind::Failover { .. }) {
+        let lost = group
+            .others()
+            .filter(|it| it.node.as_deref() == Some(group.primary()));
+        let replicas = lost.filter(|it| view.is_replicated(it.volume.id));
+        let names = replicas.map(|it| it.volume.name());
+        impact.remaining = names
+            .filter(|name| !impact.replaced.contains(name))
+            .collect();
+    }
+    impact
+}
+
+/// Returns the Ready instances that a database must have after the restore of this deleted claim.
+pub fn restored_instances(
+    view: &View,
+    export: Option<&Export>,
+    rules: Rules,
+    volume: VolumeId,
+) -> Option<(String, usize)> {
+    let entry = view
+        .records
+        .values()
+        .find_map(|record| record.volumes.get(&volume))?;
+    let instance = Instance::of(&entry.template)?;
+    let mut objects = export.iter().flat_map(|export| &export.objects);
+    let database = objects.find(|it| is_database(it) && it.name() == instance.database);
+    let count = database
+        .filter(|it| rules.includes(it))
+        .map_or(0, desired_instances);
+    Some((instance.workload(), count.min(view.usable_homes())))
+}

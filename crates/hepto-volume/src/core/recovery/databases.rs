@@ -1,0 +1,64 @@
+//! How a database with several instances recovers: another instance takes over.
+
+use std::time::Duration;
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::{Part, holds_quorum};
+use crate::cloudnative_pg::OPERATOR_LABEL;
+use crate::core::checks::{Group, Pods};
+use crate::core::view::View;
+use crate::model::VolumeId;
+
+/// About the time in docs/benchmarks/cluster.md.
+const TAKEOVER_TIME: Duration = Duration::from_secs(60);
+
+/// Returns whether the volume would come back from its backup after the loss of its home.
+pub fn needs_backup(view: &View, id: VolumeId) -> bool {
+    let member = view.member(id);
+    member.is_none_or(|member| member.successors().is_empty() && member.upstream().is_none())
+}
+
+/// Returns a part for each of the volumes that an instance in another home has too.
+pub fn parts(group: Group) -> Vec<Part> {
+    let mut parts = Vec::new();
+    for member in group.members() {
+        let successors = member.successors().into_iter();
+        let targets = Vec::from_iter(successors.map(|node| (node.into(), TAKEOVER_TIME)));
+        if !targets.is_empty() {
+            parts.push(Part {
+                primary: group.primary().into(),
+                volumes: vec![member.name()],
+                targets: Ok(targets),
+                is_replicated: true,
+            });
+        }
+    }
+    parts
+}
+
+/// Returns what would prevent a takeover from the primary instances among the volumes.
+pub fn problems(group: Group, pods: &Pods) -> Vec<Diagnostic> {
+    let view = group.world.view;
+    let mut problems = Vec::new();
+    for member in group
+        .members()
+        .filter(|it| it.instance.is_primary && view.is_replicated(it.id))
+    {
+        let database = member.database();
+        let node = group.primary();
+        let operators = pods.scheduler.nodes_running(OPERATOR_LABEL);
+        let operator = operators.first();
+        if member.successors().is_empty() {
+            problems.push(diagnostic!(W_VOLUME_RECOVERY::one_home, database, node));
+        } else if holds_quorum(group) {
+            problems.push(diagnostic!(W_VOLUME_RECOVERY::no_promotion, database, node));
+        } else if let Some(node) = operator
+            && operators.iter().all(|other| view.is_same_home(node, other))
+        {
+            problems.push(diagnostic!(W_VOLUME_RECOVERY::one_operator, database, node));
+        }
+    }
+    problems.dedup();
+    problems
+}

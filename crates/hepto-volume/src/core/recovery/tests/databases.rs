@@ -1,0 +1,207 @@
+//! The database db has its primary instance db-1 on doc, and its replica db-2 on grumpy.
+
+use hepto_kube::storage::StoredRecord;
+
+use super::*;
+use crate::cloudnative_pg::requests::Change;
+use crate::cloudnative_pg::template;
+use crate::core::controller::{Controller, Effect};
+use crate::keys::Keys;
+use crate::model::{Operation, RestorePoint, Step, TaskId, VolumeId};
+
+fn fixture(others: &[(&str, &str, u64)]) -> Fixture {
+    let mut fixture =
+        Fixture::new(&[&[("db-1", "doc", 1), ("db-2", "grumpy", 1)], others].concat());
+    fixture.promote("db-1");
+    fixture
+}
+
+impl Fixture {
+    fn promote(&mut self, primary: &str) {
+        for name in ["db-1", "db-2"] {
+            let template = template(
+                name,
+                if name == primary {
+                    "primary"
+                } else {
+                    "replica"
+                },
+            );
+            self.record
+                .volumes
+                .get_mut(&VolumeId::of_claim(name))
+                .unwrap()
+                .template = template.clone();
+            self.claim(name).template = template;
+            self.claim(name).has_operator = true;
+        }
+    }
+
+    fn lose(&mut self, node: &str) {
+        self.peers.0.get_mut(node).unwrap().failing_since = Some(Duration::ZERO);
+    }
+
+    fn restore(&self, claim: &str) -> Result<Plan, Diagnostic> {
+        let command = Command::Restore {
+            name: "blog".into(),
+            points: [(VolumeId::of_claim(claim), RestorePoint::new("happy", "id"))].into(),
+            path: None,
+            into: None,
+        };
+        self.with_world(|world| plan(world, &command, &self.pods))
+    }
+
+    /// Returns the changes to the database in one step of an operation on db-1.
+    fn changes(mut self, kind: OperationKind, step: Step) -> Vec<Change> {
+        let volumes = [VolumeId::of_claim("db-1")].into();
+        self.record.operation = Some(Operation {
+            step,
+            ..Operation::new(TaskId(1), kind, volumes)
+        });
+        let json = self.record.to_json();
+        self.cluster.records.insert(
+            "blog".into(),
+            StoredRecord {
+                version: "1".into(),
+                json,
+            },
+        );
+        let view = View::new(Arc::new(self.cluster));
+        let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
+        let plan = controller.reconcile(&view, "blog", Some(&self.pods), now());
+        let changes = plan.effects.into_iter().filter_map(|effect| match effect {
+            Effect::Database { change, .. } => Some(change),
+            _ => None,
+        });
+        changes.collect()
+    }
+}
+
+#[test]
+fn another_instance_takes_over_unless_all_share_a_home() {
+    let mut fixture = fixture(&[]);
+    let recovery = fixture.assess();
+    assert_eq!(recovery.warnings, []);
+    assert_eq!(
+        Vec::from_iter(recovery.parts.iter().map(|it| it.is_replicated)),
+        [true; 2]
+    );
+    fixture.cluster.nodes.get_mut("grumpy").unwrap().zone = Some("doc".into());
+    let recovery = fixture.assess();
+    let warning = diagnostic!(
+        W_VOLUME_RECOVERY::one_home,
+        database = "blog/db",
+        node = "doc"
+    );
+    assert_eq!(recovery.problems, [warning]);
+    assert_eq!(
+        Vec::from_iter(recovery.parts.into_iter().flat_map(|it| it.volumes)),
+        ["blog/db-1"]
+    );
+}
+
+#[test]
+fn lost_instance_is_replaced_once_a_survivor_is_promoted() {
+    let mut fixture = fixture(&[]);
+    assert!(
+        fixture
+            .failover(None)
+            .unwrap_err()
+            .message()
+            .contains("db-2 of the database blog/db is alive")
+    );
+    fixture.promote("db-2");
+    let plan = fixture.failover(None).unwrap();
+    assert_eq!(plan.kind, OperationKind::Replace { force: false });
+    assert_eq!(plan.replaced, ["blog/db-1"]);
+    assert_eq!(plan.others, []);
+}
+
+#[test]
+fn failover_of_other_claims_leaves_the_database_alone() {
+    let plan = fixture(&[("files", "doc", 1)]).failover(None).unwrap();
+    assert_eq!(plan.volumes, ["blog/files"]);
+    assert_eq!(plan.remaining_replicas, ["blog/db-1"]);
+    assert!(plan.replaced.is_empty() && plan.others.is_empty());
+}
+
+#[test]
+fn without_a_survivor_only_the_primary_instance_starts_from_its_backup() {
+    for (primary, replica) in [("db-1", "db-2"), ("db-2", "db-1")] {
+        let mut fixture = fixture(&[]);
+        fixture.promote(primary);
+        fixture.lose("grumpy");
+        let plan = fixture.failover(None).unwrap();
+        assert_eq!(plan.volumes, [format!("blog/{primary}")]);
+        assert_eq!(plan.replaced, [format!("blog/{replica}")]);
+    }
+}
+
+#[test]
+fn replicas_have_no_lease_although_failover_is_automatic() {
+    let mut fixture = fixture(&[("files", "doc", 1)]);
+    fixture.annotate("failover", "automatic");
+    let has_delay = |name| {
+        fixture.with_world(|it| {
+            it.view.found[&VolumeId::of_claim(name)]
+                .policy
+                .failover_delay
+                .is_some()
+        })
+    };
+    assert_eq!(
+        ["db-1", "db-2", "files"].map(has_delay),
+        [false, false, true]
+    );
+}
+
+#[test]
+fn restore_changes_only_the_primary_instance() {
+    let fixture = fixture(&[]);
+    assert_eq!(fixture.restore("db-1").unwrap().replaced, ["blog/db-2"]);
+    assert!(
+        fixture
+            .restore("db-2")
+            .unwrap_err()
+            .message()
+            .contains("belongs to a replica")
+    );
+}
+
+#[test]
+fn restored_instance_gives_way_to_one_that_returns_during_the_failover() {
+    let kind = OperationKind::Failover {
+        to: None,
+        force: false,
+        is_automatic: false,
+    };
+    let removed = |is_replica_online| {
+        let mut fixture = fixture(&[]);
+        fixture.cluster.nodes.get_mut("grumpy").unwrap().is_ready = is_replica_online;
+        fixture.changes(kind.clone(), Step::StopPods).remove(0)
+    };
+    assert!(matches!(removed(true), Change::Remove { instance, .. } if instance == "db-1"));
+    assert!(matches!(removed(false), Change::Remove { instance, .. } if instance == "db-2"));
+}
+
+#[test]
+fn restore_fences_the_database_and_removes_its_replicas_unless_it_rolls_back() {
+    let points = || [(VolumeId::of_claim("db-1"), RestorePoint::new("happy", "id"))].into();
+    let changes = |is_rollback, step| {
+        fixture(&[]).changes(
+            OperationKind::restore(points(), None, is_rollback).unwrap(),
+            step,
+        )
+    };
+    assert_eq!(changes(false, Step::Detach), [Change::Fence]);
+    let remove = Change::Remove {
+        instance: "db-2".into(),
+        claim: "db-2".into(),
+        uid: String::new(),
+    };
+    assert_eq!(
+        changes(false, Step::Restore),
+        [remove, Change::Promote("db-1".into())]
+    );
+    assert_eq!(changes(true, Step::Restore), []);
+}

@@ -1,0 +1,159 @@
+//! The claims of a database that replicates itself.
+//!
+//! Disk copies of two instances are not one database. So a restore brings back one instance, and
+//! deletes the others for the operator to copy them again. While any instance lives, no backup comes
+//! back beside it.
+
+use std::collections::BTreeSet;
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::Claim;
+
+use super::placement::World;
+use super::view::View;
+use crate::cloudnative_pg::Instance;
+use crate::model::VolumeId;
+
+/// An existing claim of a database.
+#[derive(Clone, Copy)]
+pub struct Member<'a> {
+    view: &'a View,
+    pub id: VolumeId,
+    pub claim: &'a Claim,
+    pub instance: Instance<'a>,
+}
+
+impl View {
+    /// Returns `None` unless the volume's claim exists, and belongs to a database.
+    pub fn member(&self, id: VolumeId) -> Option<Member<'_>> {
+        let claim = self.claims.get(&id)?;
+        Some(Member {
+            view: self,
+            id,
+            claim,
+            instance: Instance::of(&claim.template)?,
+        })
+    }
+
+    /// Returns the claims of one database.
+    pub fn members(&self, application: &str, database: &str) -> Vec<Member<'_>> {
+        let members = self.claims.keys().filter_map(|id| self.member(*id));
+        let own = members.filter(|it| it.claim.namespace == application);
+        own.filter(|it| it.instance.database == database).collect()
+    }
+
+    /// Returns whether another instance has the volume's data.
+    pub fn is_replicated(&self, id: VolumeId) -> bool {
+        let siblings = self.member(id).into_iter().flat_map(Member::siblings);
+        siblings.into_iter().any(|it| it.instance.is_initialized)
+    }
+
+    /// Returns how many homes could run an instance now.
+    pub fn usable_homes(&self) -> usize {
+        let nodes = self.cluster.nodes.iter();
+        let usable = nodes.filter(|(_, node)| node.is_ready && !node.is_cordoned);
+        BTreeSet::from_iter(usable.map(|(name, node)| node.zone.as_ref().unwrap_or(name))).len()
+    }
+}
+
+impl<'a> Member<'a> {
+    /// Returns `NAMESPACE/CLAIM`.
+    pub fn name(self) -> String {
+        format!("{}/{}", self.claim.namespace, self.claim.name)
+    }
+
+    /// Returns `NAMESPACE/CLUSTER`.
+    pub fn database(self) -> String {
+        format!("{}/{}", self.claim.namespace, self.instance.database)
+    }
+
+    pub fn node(self) -> Option<&'a str> {
+        self.view.attached_to(self.id)
+    }
+
+    /// Returns the claims of the database's other instances.
+    pub fn siblings(self) -> Vec<Member<'a>> {
+        let mut members = self
+            .view
+            .members(&self.claim.namespace, self.instance.database);
+        members.retain(|other| other.instance.name != self.instance.name);
+        members
+    }
+
+    /// Returns a claim of the primary instance, unless that is this one.
+    pub fn upstream(self) -> Option<Member<'a>> {
+        let mut siblings = self.siblings().into_iter();
+        siblings.find(|other| other.instance.is_primary && !self.instance.is_primary)
+    }
+
+    /// Returns the nodes in other homes whose instances could take over.
+    pub fn successors(self) -> BTreeSet<&'a str> {
+        let siblings = self.siblings().into_iter();
+        let nodes = siblings
+            .filter(|it| it.instance.is_initialized)
+            .filter_map(Member::node);
+        let is_apart = |node: &&str| {
+            self.node()
+                .is_none_or(|own| !self.view.is_same_home(own, node))
+        };
+        nodes.filter(is_apart).collect()
+    }
+
+    /// A node counts as online until both the mesh and Kubernetes have given up on it.
+    fn is_alive(self, World { view, peers, .. }: World) -> bool {
+        let mut assignments = view.assignments();
+        let is_missing = assignments.any(|it| it.id() == self.id && peers.is_missing(it));
+        let is_online =
+            |node| peers.is_reachable(node) || (view.is_ready(node) && !peers.is_failing(node));
+        self.instance.is_initialized && !is_missing && self.node().is_some_and(is_online)
+    }
+
+    /// Checks that a failover may start this instance from its backup.
+    pub fn check_failover(self, world: World) -> Result<(), Diagnostic> {
+        let database = self.database();
+        let survivor = self.siblings().into_iter().find(|it| it.is_alive(world));
+        match (survivor, self.upstream()) {
+            (Some(survivor), _) => Err(diagnostic!(
+                E_VOLUME_REFUSED::instance_alive,
+                database,
+                instance = survivor.instance.name,
+                namespace = self.claim.namespace
+            )),
+            (None, Some(primary)) => Err(diagnostic!(
+                E_VOLUME_REFUSED::primary_instance_lost,
+                database,
+                volume = primary.name()
+            )),
+            (None, None) => Ok(()),
+        }
+    }
+
+    /// Checks that the operator could copy this instance from the primary one.
+    pub fn check_replacement(self, world: World) -> Result<(), Diagnostic> {
+        if self
+            .upstream()
+            .is_some_and(|primary| primary.is_alive(world))
+        {
+            return Ok(());
+        }
+        self.check_failover(world)?;
+        Err(diagnostic!(E_VOLUME_FAILED::outdated))
+    }
+
+    /// Returns whether a home without an instance could run a replacement.
+    pub fn has_free_home(self, World { view, peers, .. }: World) -> bool {
+        let taken = Vec::from_iter(self.siblings().into_iter().filter_map(Member::node));
+        view.cluster.nodes.iter().any(|(name, node)| {
+            node.is_ready
+                && !node.is_cordoned
+                && peers.is_reachable(name)
+                && taken.iter().all(|other| !view.is_same_home(name, other))
+        })
+    }
+}
+
+/// Returns whether a failover would start the volume from its backup.
+pub fn may_fail_over(world: World, id: VolumeId) -> bool {
+    let member = world.view.member(id);
+    member.is_none_or(|member| member.check_failover(world).is_ok())
+}

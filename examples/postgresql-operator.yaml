@@ -1,0 +1,14 @@
+# A patch for the Deployment of the CloudNativePG operator, for docs/guide/postgresql.md. With two
+# replicas in different homes, the operator survives any home.
+spec:
+  replicas: 2
+  strategy:
+    rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
+  template:
+    spec:
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: topology.kubernetes.io/zone
+              labelSelector:
+                matchLabels: {app.kubernetes.io/name: cloudnative-pg}

@@ -1,0 +1,26 @@
+# PostgreSQL in three homes, for docs/guide/postgresql.md. It needs the CloudNativePG operator.
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: database
+  annotations:
+    # Replaces an instance that has been lost for an hour, once a home without one can take it.
+    hepto-node/failover: automatic
+    hepto-node/failover-delay: 1h
+---
+apiVersion: postgresql.cnpg.io/v1
+kind: Cluster
+metadata: {name: db, namespace: database}
+spec:
+  instances: 3
+  storage: {size: 5Gi}
+  # One instance in each home.
+  affinity:
+    podAntiAffinityType: required
+    topologyKey: topology.kubernetes.io/zone
+  postgresql:
+    # A commit is confirmed once a second home has it. The operator promotes a replica only if it is
+    # sure to have every such commit.
+    synchronous: {method: any, number: 1, dataDurability: required, failoverQuorum: true}
+  # A pod that stops closes idle connections after this many seconds, instead of 180.
+  smartShutdownTimeout: 10

@@ -1,0 +1,120 @@
+//! PostgreSQL in three homes, with CloudNativePG's real operator, three masters and 40 ms between homes.
+
+mod database;
+mod outages;
+mod restores;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use hepto_tests::SlowLink;
+
+use self::database::Database;
+use crate::cluster::{Cluster, K3S_IMAGES_ENV};
+use crate::node::data_dir;
+use crate::replication::homes;
+use crate::report::{Report, selected_rows};
+
+/// A directory with the operator's binary `manager`, and its manifest.
+const OPERATOR_ENV: &str = "HEPTO_CNPG";
+/// A directory with the archives of `postgresql/images.sh`.
+const IMAGES_ENV: &str = "HEPTO_CNPG_IMAGES";
+/// Selects names from [`ROWS`]; see [`selected_rows`].
+const ROWS_ENV: &str = "HEPTO_POSTGRESQL_ROWS";
+pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
+const ROUND_TRIP: Duration = Duration::from_millis(40);
+
+type Scenario = fn(&mut Database<'_>) -> Result<String>;
+
+/// The name, the expected result and the scenario of each row.
+const ROWS: [(&str, &str, Scenario); 8] = [
+    (
+        "list",
+        "volume list says that another instance takes over",
+        restores::listed,
+    ),
+    (
+        "rehearsal",
+        "a rehearsal runs the database on its restored data",
+        restores::rehearsed,
+    ),
+    (
+        "dropped-table",
+        "after a switchover, a restore gives every instance the same rows",
+        restores::dropped_table,
+    ),
+    (
+        "recreated",
+        "one command brings the rows back into a Cluster that was applied again",
+        restores::recreated,
+    ),
+    (
+        "deleted",
+        "a deleted namespace comes back although the operator is late",
+        restores::deleted,
+    ),
+    (
+        "short-outage",
+        "an outage of 15 s causes no promotion",
+        outages::short,
+    ),
+    (
+        "cut-off",
+        "the primary instance's home is cut off and returns: no confirmed commit is lost",
+        outages::cut_off,
+    ),
+    (
+        "lost-replica",
+        "a replica's home is lost: writes continue, and one command replaces it",
+        outages::lost_replica,
+    ),
+];
+
+/// Runs the selected rows.
+pub fn check(report: &mut Report) {
+    if let Some(name) = [OPERATOR_ENV, K3S_IMAGES_ENV]
+        .into_iter()
+        .find(|name| std::env::var_os(name).is_none())
+    {
+        return report.skip("PostgreSQL in three homes", &format!("{name} is not set"));
+    }
+    let mut cluster = start();
+    let mut database = Database::install(&mut cluster).expect("install the database");
+    let names = ROWS.map(|(name, ..)| name).join(",");
+    for row in selected_rows(ROWS_ENV, &names) {
+        let found = ROWS.iter().find(|(name, ..)| *name == row);
+        let (_, what, scenario) =
+            found.unwrap_or_else(|| panic!("{ROWS_ENV}: expected one of {names}"));
+        report.check(what, || {
+            scenario(&mut database).map_err(|error| format!("{error:#}"))
+        });
+    }
+    cluster.stop(report);
+}
+
+fn start() -> Cluster {
+    let mut cluster = homes::create(homes::Provisioner::EnabledWithDns, |mut spec| {
+        spec.masters = MASTERS.map(str::to_owned).into();
+        spec.anchors = Vec::from_iter((1..=3).map(|home| format!("2001:db8:77::1:{home}")));
+        spec.with("backup", "space = \"8G\"")
+    });
+    let archives = std::env::var_os(IMAGES_ENV).expect("scripts/cluster.sh builds the images");
+    for node in &mut cluster.nodes {
+        for archive in std::fs::read_dir(&archives)
+            .expect("read the images")
+            .flatten()
+        {
+            let copy = data_dir(node)
+                .join("agent/images")
+                .join(archive.file_name());
+            std::fs::copy(archive.path(), copy).expect("copy an image");
+        }
+        // Each packet crosses the uplinks of two homes.
+        SlowLink::insert(&cluster.lab.internet, node.home(), ROUND_TRIP / 4);
+        node.start();
+    }
+    cluster.wait_until_ready();
+    homes::wait_until_ready(&cluster);
+    cluster
+}
