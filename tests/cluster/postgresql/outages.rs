@@ -46,7 +46,7 @@ pub fn short(database: &mut Database<'_>) -> Result<String> {
 /// Returns the node that holds a Lease. The holder's name starts with that of its node or pod.
 fn holder(database: &Database<'_>, namespace: &str, lease: &str) -> Result<String> {
     let query =
-        format!("get lease --namespace {namespace} {lease} --output=jsonpath={{..holderIdentity}}");
+        format!("get --namespace {namespace} {lease} --output=jsonpath={{..holderIdentity}}");
     let identity = database.kubectl(&query)?;
     let name = identity.split('_').next().unwrap_or_default();
     let pod =
@@ -64,8 +64,8 @@ pub fn cut_off(database: &mut Database<'_>) -> Result<String> {
     let node = database.node_of("primary")?;
     database.avoid(&node);
     let primary = database.primary()?;
-    let operator = holder(database, "cnpg-system", "")?;
-    let controllers = holder(database, "kube-system", "kube-controller-manager")?;
+    let operator = holder(database, "cnpg-system", "lease")?;
+    let controllers = holder(database, "kube-system", "lease/kube-controller-manager")?;
     let timeline = database.under_writes(|| {
         let outage = offline(database, &node);
         let start = now();

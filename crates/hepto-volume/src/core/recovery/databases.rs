@@ -11,7 +11,7 @@ use crate::core::view::View;
 use crate::model::VolumeId;
 
 /// About the time in docs/benchmarks/cluster.md.
-const TAKEOVER_TIME: Duration = Duration::from_secs(60);
+const TAKEOVER_TIME: Duration = Duration::from_secs(100);
 
 /// Returns whether the volume would come back from its backup after the loss of its home.
 pub fn needs_backup(view: &View, id: VolumeId) -> bool {
