@@ -42,9 +42,8 @@ impl Run<'_, '_> {
         };
         let is_timed_out = Some(self.save_wait()) >= self.ready_timeout();
         // A former leader's request may have detached a volume again. A repair follows a timeout.
-        if !is_timed_out
-            && (!self.ensure_attached() || self.restart_followers(&pods.workloads.pods))
-        {
+        let is_detached = !is_timed_out && !self.ensure_attached();
+        if is_detached || self.restart_followers(&pods.workloads.pods) {
             return;
         }
         let awaited = operation.awaited_pods();
