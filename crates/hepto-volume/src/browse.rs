@@ -3,14 +3,11 @@
 //! It needs only the backup node, since a master may read every repository. The command's own
 //! process decodes the data: like a worker, it can crash without harm to the node.
 
-use std::ffi::OsStr;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_restic::format::escape_name;
 pub use hepto_restic::format::{Node, NodeKind};
 use hepto_restic::{
     Error, Id, Password, RestoreError, RestoreProgress, RestoreReport, SnapshotPath,
@@ -20,6 +17,7 @@ use hepto_restic::{
 use crate::admin::Admin;
 use crate::history::Point;
 use crate::model::VolumeId;
+pub use crate::printable::printable;
 use crate::repository::client::Readers;
 use crate::worker::set_oom_score;
 
@@ -138,19 +136,4 @@ impl Backup {
             _ => diagnostic!(E_BACKUP_READ::unavailable, volume, node, error),
         }
     }
-}
-
-/// Escapes a name for a terminal, reversibly, with the sequences of Bash's `$'…'`.
-pub fn printable(name: impl AsRef<OsStr>) -> String {
-    let mut text = String::new();
-    for character in escape_name(name.as_ref().as_bytes()).chars() {
-        match u32::from(character) {
-            // Line separators, and the controls of bidirectional text.
-            code @ (0x61c | 0x200e | 0x200f | 0x2028..=0x202e | 0x2066..=0x2069) => {
-                text += &format!("\\u{code:04x}")
-            }
-            _ => text.push(character),
-        }
-    }
-    text
 }

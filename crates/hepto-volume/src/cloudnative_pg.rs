@@ -10,7 +10,7 @@ pub mod requests;
 use hepto_kube::storage::ClaimTemplate;
 use serde_json::Value;
 
-use crate::objects::object::{CLAIM, Object};
+use crate::object::{CLAIM, Object};
 
 const GROUP: &str = "postgresql.cnpg.io";
 const CLUSTER_LABEL: &str = "cnpg.io/cluster";

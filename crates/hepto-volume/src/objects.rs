@@ -17,11 +17,9 @@ mod labels;
 pub(crate) mod live;
 pub(crate) mod managers;
 pub(crate) mod members;
-pub(crate) mod object;
 mod preview;
 mod references;
 pub(crate) mod remote;
-pub(crate) mod rules;
 pub(crate) mod secrets;
 mod suspension;
 #[cfg(test)]

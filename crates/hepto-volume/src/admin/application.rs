@@ -14,15 +14,15 @@ use crate::core::objects::destinations;
 use crate::core::placement::World;
 use crate::core::view::View;
 use crate::model::{Assignment, ObjectRestore, RestorePoint, RestorePoints, Scope, VolumeId};
+use crate::object::Object;
+use crate::object_rules::Rules;
 use crate::objects::apply::Restore;
 use crate::objects::discovery::Resources;
 use crate::objects::exporter::{Outcome, export_now};
 use crate::objects::live::Live;
 use crate::objects::managers::Managers;
 use crate::objects::members::{Graph, claim_title};
-use crate::objects::object::Object;
 use crate::objects::remote::Remote;
-use crate::objects::rules::Rules;
 use crate::objects::{Filter, Preview, secrets};
 use crate::system::now;
 

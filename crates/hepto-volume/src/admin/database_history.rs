@@ -10,8 +10,8 @@ use crate::core::objects::holders;
 use crate::core::placement::World;
 use crate::history::Selector;
 use crate::model::{ExportId, Snapshot, SnapshotKind, StoredExport, VolumeId};
+use crate::object::Object;
 use crate::objects::Export;
-use crate::objects::object::Object;
 use crate::objects::remote::{all_ids, nodes_with};
 
 /// Older snapshots are dropped unseen, since each may need another export.

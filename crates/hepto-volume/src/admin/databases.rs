@@ -7,9 +7,9 @@ use crate::core::checks::{Group, Pods};
 use crate::core::replicas::Member;
 use crate::core::view::{Found, View};
 use crate::model::{ExpectedPods, OperationKind, VolumeId};
+use crate::object::Object;
+use crate::object_rules::Rules;
 use crate::objects::Export;
-use crate::objects::object::Object;
-use crate::objects::rules::Rules;
 
 /// See the fields of [`super::Plan`].
 #[derive(Default)]

@@ -6,8 +6,8 @@ use serde_json::Value;
 use crate::core::images;
 use crate::core::placement::World;
 use crate::model::{Assignment, RestorePoints};
+use crate::object::Object;
 use crate::objects::Export;
-use crate::objects::object::Object;
 
 /// Less than this returns to its former node within 100 s, at 20 Mbit/s.
 const MIN_BYTES: u64 = 250_000_000;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{CLUSTER_LABEL, Instance};
-use crate::objects::object::Object;
+use crate::object::Object;
 
 /// The user of the operator's images.
 const DEFAULT_ID: u64 = 26;

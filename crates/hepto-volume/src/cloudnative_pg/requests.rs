@@ -5,7 +5,7 @@ use hepto_kube::storage::Storage;
 use serde_json::{Value, json};
 
 use super::{CLUSTER_LABEL, GROUP, INSTANCE_LABEL};
-use crate::objects::object::Object;
+use crate::object::Object;
 
 /// Stops PostgreSQL in the instances that it lists, without waiting for their clients.
 pub const FENCE_ANNOTATION: &str = "cnpg.io/fencedInstances";

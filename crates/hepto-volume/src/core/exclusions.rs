@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::placement::World;
-use crate::browse::printable;
 use crate::model::Assignment;
+use crate::printable::printable;
 
 /// Returns `PATH, PATH in VOLUME` for each volume that has any. The last backup names the caches.
 pub fn describe<'a>(

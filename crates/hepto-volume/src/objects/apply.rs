@@ -13,10 +13,10 @@ use super::clean::content;
 use super::discovery::Resources;
 use super::export::Export;
 use super::live::{Live, Purpose, is_of_kind};
-use super::object::{CLAIM, Object, items_mut};
-use super::rules::Rules;
 use super::suspension;
 use crate::cloudnative_pg::Instance;
+use crate::object::{CLAIM, Object, items_mut};
+use crate::object_rules::Rules;
 
 const INVALID: Option<u16> = Some(422);
 /// How long controllers usually take to see a change.

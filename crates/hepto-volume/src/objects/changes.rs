@@ -5,10 +5,10 @@ use serde_json::Value;
 use super::clean::{clean, content, is_excluded};
 use super::export::Export;
 use super::live::Live;
-use super::object::{CLAIM, Object};
-use super::rules::Rules;
 use super::suspension;
 use crate::cloudnative_pg::Instance;
+use crate::object::{CLAIM, Object};
+use crate::object_rules::Rules;
 
 /// What a restore does with one object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use super::export::Export;
-use super::object::Object;
+use crate::object::Object;
 
 /// An object is volatile after this many changes, until it stays unchanged for [`QUIET_TIME`].
 const MAX_CHANGES: u32 = 10;

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::object::{CLAIM, Object, items_mut};
 use crate::cloudnative_pg::requests::{FENCE_ANNOTATION, OWN_FENCE_ANNOTATION, PAUSE_ANNOTATION};
+use crate::object::{CLAIM, Object, items_mut};
 
 /// The prefixes of the annotations that controllers maintain.
 const RUNTIME_ANNOTATIONS: [&str; 13] = [

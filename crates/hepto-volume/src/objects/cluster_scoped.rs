@@ -8,7 +8,7 @@ use hepto_kube::storage::Storage;
 use serde_json::Value;
 
 use super::discovery::unreadable;
-use super::object::Object;
+use crate::object::Object;
 
 const CLUSTER_ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 const INGRESS_CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";

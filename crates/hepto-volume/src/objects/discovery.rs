@@ -4,7 +4,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
 use serde_json::Value;
 
-use super::object::Object;
+use crate::object::Object;
 
 /// These kinds only describe the running cluster.
 const TRANSIENT: [(&str, &str); 6] = [

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::clean::{clean, content, creation_order};
 use super::live::{Live, Omitted, is_of_kind};
-use super::object::{CLAIM, Object};
 use crate::model::VolumeId;
+use crate::object::{CLAIM, Object};
 
 /// The objects of one application.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use super::clean::{is_excluded, is_exported, is_finished_job};
 use super::cluster_scoped;
 use super::discovery::{Resource, Resources, unreadable};
-use super::object::{BUILT_IN_GROUPS, CLAIM, Object};
 use crate::model::MAX_EXPORT_BYTES;
+use crate::object::{BUILT_IN_GROUPS, CLAIM, Object};
 
 /// Where a HelmChart for another namespace usually is.
 pub const CHART_NAMESPACE: &str = "kube-system";

@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 
 use super::discovery::{Resources, unreadable};
 use super::export::Export;
-use super::object::Object;
 use super::suspension::{
     self, ARGO_GROUP, HELM_GROUP, KUSTOMIZE_GROUP, SKIP_RECONCILE, is_argo_application,
     is_flux_manager, syncs_automatically,
 };
+use crate::object::Object;
 
 const APPLICATION_SET: &str = "ApplicationSet";
 const KINDS: [(&str, &str); 5] = [

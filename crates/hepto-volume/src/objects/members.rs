@@ -9,8 +9,8 @@ use std::fmt;
 use serde_json::Value;
 
 use super::labels::LabelSelector;
-use super::object::{CLAIM, Object};
 use super::references::{pod_template, targets};
+use crate::object::{CLAIM, Object};
 
 /// Identifies one application of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]

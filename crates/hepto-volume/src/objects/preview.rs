@@ -10,7 +10,7 @@ use super::apply::{Restore, rejected, versioned_kind};
 use super::changes::{Action, pending_release};
 use super::cluster_scoped;
 use super::managers::{Manager, Managers, check_suspended};
-use super::object::{CLAIM, Object};
+use crate::object::{CLAIM, Object};
 
 /// What a restore would do. Objects are named as `KIND/NAME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::object::{CLAIM, Object};
+use crate::object::{CLAIM, Object};
 
 /// Returns the template of the object's pods, or the pod itself.
 pub fn pod_template(object: &Value) -> Option<&Value> {

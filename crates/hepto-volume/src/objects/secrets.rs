@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::export::Export;
 use super::live::Live;
 use super::members::Graph;
-use super::object::Object;
+use crate::object::Object;
 
 /// Returns the existing Secrets that the workloads of `claims` use, and that are newer than the
 /// export of this `time` and differ from it.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::object::Object;
+use crate::object::Object;
 
 pub const KUSTOMIZE_GROUP: &str = "kustomize.toolkit.fluxcd.io";
 pub const HELM_GROUP: &str = "helm.toolkit.fluxcd.io";

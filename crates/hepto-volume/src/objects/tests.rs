@@ -14,10 +14,10 @@ use super::export::Export;
 use super::exporter::next_id;
 use super::file::{Invalid, open, seal};
 use super::live::Live;
-use super::object::Object;
-use super::rules::Rules;
 use crate::keys::Keys;
 use crate::model::ExportId;
+use crate::object::Object;
+use crate::object_rules::Rules;
 
 fn rules(is_reverting: bool) -> Rules<'static> {
     Rules {

@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use crate::cloudnative_pg::{self, Instance, copy};
 use crate::model::{Entry, ExpectedPods};
+use crate::object::Object;
 use crate::objects::members::{Graph, claim_title};
-use crate::objects::object::Object;
 
 /// Replaces each restored database with a pod, and drops the claims of its instances.
 pub fn substitute(objects: &[Value], restored: &[&Entry]) -> Result<Vec<Value>, Diagnostic> {

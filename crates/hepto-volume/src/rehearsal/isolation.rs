@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::manifests::DNS_LABEL;
 use super::namespace::{Namespace, POLL_INTERVAL, path};
 use crate::admin::api_error;
-use crate::objects::object::Object;
+use crate::object::Object;
 
 pub const PROBE_SCRIPT: &str = include_str!("probe.sh");
 /// Exit codes of the script.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::model::ExpectedPods;
-use crate::objects::object::{CLAIM, Object, items_mut};
+use crate::object::{CLAIM, Object, items_mut};
 
 /// Marks the copy's DNS server, the only pod that may connect to another namespace.
 pub const DNS_LABEL: &str = "hepto-node/rehearsal-dns";

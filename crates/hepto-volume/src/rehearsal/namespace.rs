@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use crate::admin::api_error;
 use crate::leader::Leader;
 use crate::model::rehearsal::{COPY_OF, copy_name, is_copy};
-use crate::objects::object::Object;
+use crate::object::Object;
 use crate::system::random;
 
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::task::spawn_blocking;
 
 use super::namespace::Namespace;
-use crate::objects::object::Object;
+use crate::object::Object;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_REDIRECTS: usize = 8;

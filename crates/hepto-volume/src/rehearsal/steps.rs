@@ -16,7 +16,7 @@ use crate::admin::{State, Ticket, api_error};
 use crate::clock;
 use crate::core::readiness::{Shortfall, shortfalls};
 use crate::model::rehearsal::{LAST_REHEARSAL, LastRehearsal};
-use crate::objects::object::Object;
+use crate::object::Object;
 
 /// Without a readiness probe, a container is Ready until it crashes.
 const MIN_READY_TIME: Duration = Duration::from_secs(3);

@@ -12,7 +12,7 @@ use super::manifests::{DNS_LABEL, Manifests};
 use super::namespace::{HEARTBEAT, Heartbeats, KEPT};
 use super::site::{Page, pages};
 use crate::model::rehearsal::{COPY_OF, copy_name};
-use crate::objects::object::{CLAIM, Object};
+use crate::object::{CLAIM, Object};
 
 fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
     let metadata =

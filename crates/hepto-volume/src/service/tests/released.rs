@@ -9,8 +9,8 @@ use serde_json::json;
 use crate::core::view::parse_record;
 use crate::keys::Keys;
 use crate::model::{ExportId, OperationKind, Step};
+use crate::object::Object;
 use crate::objects::file;
-use crate::objects::object::Object;
 use crate::service::state_file;
 
 const CLUSTER_KEY: &str = "ClusterKeyClusterKeyClusterKey02";

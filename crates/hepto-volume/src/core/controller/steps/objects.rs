@@ -9,7 +9,7 @@ use hepto_kube::storage::Pod;
 use super::Run;
 use crate::core::controller::context::ObjectTask;
 use crate::model::{OperationKind, Step};
-use crate::objects::rules::Rules;
+use crate::object_rules::Rules;
 
 /// A webhook or a backup node may be restarting.
 const RETRY_TIME: Duration = Duration::from_secs(60);

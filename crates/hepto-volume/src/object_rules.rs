@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::object::Object;
 use crate::model::{ObjectRestore, Scope};
+use crate::object::Object;
 
 /// By default, a restore creates every missing object and changes nothing else.
 #[derive(Debug, Clone, Copy, Default)]
