@@ -99,7 +99,7 @@ impl<'a> Member<'a> {
         nodes.filter(is_apart).collect()
     }
 
-    /// A node counts as online until both the mesh and Kubernetes have given up on it.
+    /// The last poll of its node decides. Before the first one, the Ready condition does.
     fn is_alive(self, World { view, peers, .. }: World) -> bool {
         let mut assignments = view.assignments();
         let is_missing = assignments.any(|it| it.id() == self.id && peers.is_missing(it));
