@@ -30,6 +30,7 @@ mod network;
 mod node;
 mod objects;
 mod offline;
+mod offline_copy;
 mod one_address;
 mod owner;
 mod pods;

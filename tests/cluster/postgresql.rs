@@ -2,12 +2,14 @@
 
 mod database;
 mod outages;
+mod relocation;
 mod restores;
 
+use std::fs;
 use std::time::Duration;
 
-use anyhow::Result;
-use hepto_tests::SlowLink;
+use anyhow::{Context, Result};
+use hepto_tests::{Node, NodeSpec, SlowLink, directory};
 
 use self::database::Database;
 use crate::cluster::{Cluster, K3S_IMAGES_ENV};
@@ -23,12 +25,14 @@ const IMAGES_ENV: &str = "HEPTO_CNPG_IMAGES";
 const ROWS_ENV: &str = "HEPTO_POSTGRESQL_ROWS";
 pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
 const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
+/// An agent in a fourth home. It starts when a row needs it.
+const SPARE: &str = "saturn";
 const ROUND_TRIP: Duration = Duration::from_millis(40);
 
 type Scenario = fn(&mut Database<'_>) -> Result<String>;
 
 /// The name, the expected result and the scenario of each row.
-const ROWS: [(&str, &str, Scenario); 8] = [
+const ROWS: [(&str, &str, Scenario); 11] = [
     (
         "list",
         "volume list says that another instance takes over",
@@ -69,6 +73,23 @@ const ROWS: [(&str, &str, Scenario); 8] = [
         "a replica's home is lost: writes continue, and one command replaces it",
         outages::lost_replica,
     ),
+    (
+        "lost-primary",
+        "the home of the primary instance and the leading operator is lost: no confirmed commit is, \
+         and a new home gets the third instance",
+        outages::lost_primary,
+    ),
+    (
+        "move",
+        "the primary instance moves to a free home",
+        relocation::moved,
+    ),
+    // It replaces the cluster, so it is the last one.
+    (
+        "all-lost",
+        "all homes are lost: the offline copy brings the rows back on one machine",
+        relocation::rebuilt,
+    ),
 ];
 
 /// Runs the selected rows.
@@ -79,8 +100,12 @@ pub fn check(report: &mut Report) {
     {
         return report.skip("PostgreSQL in three homes", &format!("{name} is not set"));
     }
-    let mut cluster = start();
-    let mut database = Database::install(&mut cluster).expect("install the database");
+    let mut cluster = create();
+    let spare = cluster.nodes.pop();
+    cluster.nodes.iter_mut().for_each(Node::start);
+    cluster.wait_until_ready();
+    homes::wait_until_ready(&cluster);
+    let mut database = Database::install(&mut cluster, spare).expect("install the database");
     let names = ROWS.map(|(name, ..)| name).join(",");
     for row in selected_rows(ROWS_ENV, &names) {
         let found = ROWS.iter().find(|(name, ..)| *name == row);
@@ -90,31 +115,38 @@ pub fn check(report: &mut Report) {
             scenario(&mut database).map_err(|error| format!("{error:#}"))
         });
     }
-    cluster.stop(report);
+    match &cluster.nodes[..] {
+        [rebuilt] => drop(rebuilt.run(&["stop"]).success()),
+        _ => cluster.stop(report),
+    }
 }
 
-fn start() -> Cluster {
-    let mut cluster = homes::create(homes::Provisioner::EnabledWithDns, |mut spec| {
+/// The last node is the spare one.
+fn create() -> Cluster {
+    let settings = |mut spec: NodeSpec| {
         spec.masters = MASTERS.map(str::to_owned).into();
         spec.anchors = Vec::from_iter((1..=3).map(|home| format!("2001:db8:77::1:{home}")));
         spec.with("backup", "space = \"8G\"")
-    });
-    let archives = std::env::var_os(IMAGES_ENV).expect("scripts/cluster.sh builds the images");
-    for node in &mut cluster.nodes {
-        for archive in std::fs::read_dir(&archives)
-            .expect("read the images")
-            .flatten()
-        {
-            let copy = data_dir(node)
-                .join("agent/images")
-                .join(archive.file_name());
-            std::fs::copy(archive.path(), copy).expect("copy an image");
-        }
+    };
+    let mut cluster = homes::create(homes::Provisioner::EnabledWithDns, settings);
+    let storage = homes::mount_disk(&directory().join(format!("disk-of-{SPARE}")));
+    let spec = settings(cluster.lab.spec(4, SPARE));
+    let home = cluster.home(4);
+    cluster.add(&home, NodeSpec { storage, ..spec });
+    for node in &cluster.nodes {
+        provide_images(node).expect("copy the images");
         // Each packet crosses the uplinks of two homes.
         SlowLink::insert(&cluster.lab.internet, node.home(), ROUND_TRIP / 4);
-        node.start();
     }
-    cluster.wait_until_ready();
-    homes::wait_until_ready(&cluster);
     cluster
+}
+
+fn provide_images(node: &Node) -> Result<()> {
+    let archives = std::env::var_os(IMAGES_ENV).context("scripts/cluster.sh builds the images")?;
+    let images = data_dir(node).join("agent/images");
+    for archive in fs::read_dir(archives)? {
+        let archive = archive?;
+        fs::copy(archive.path(), images.join(archive.file_name()))?;
+    }
+    Ok(())
 }

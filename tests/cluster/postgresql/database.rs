@@ -1,5 +1,6 @@
 //! The database under test, and a client that records its confirmed commits.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use std::{fs, thread};
 
@@ -9,6 +10,7 @@ use hepto_tests::{Node, directory};
 use crate::check::eventually;
 use crate::cluster::Cluster;
 use crate::objects;
+use crate::replication::homes;
 use crate::terminal::{self, Transcript};
 
 const SCRIPT: &str = concat!(
@@ -20,6 +22,8 @@ pub struct Database<'a> {
     pub cluster: &'a mut Cluster,
     /// The master on which commands and the client run.
     pub client: String,
+    /// Until it has started.
+    spare: Option<Node>,
 }
 
 /// Returns the seconds since the Unix epoch.
@@ -31,9 +35,9 @@ pub fn now() -> f64 {
 }
 
 impl<'a> Database<'a> {
-    pub fn install(cluster: &'a mut Cluster) -> Result<Database<'a>> {
+    pub fn install(cluster: &'a mut Cluster, spare: Option<Node>) -> Result<Database<'a>> {
         let client = cluster.master().name().to_owned();
-        let database = Database { cluster, client };
+        let database = Database { cluster, client, spare };
         fs::write(directory().join("confirmed"), "")?;
         for action in [
             "operator",
@@ -46,7 +50,7 @@ impl<'a> Database<'a> {
         Ok(database)
     }
 
-    fn master(&self) -> &Node {
+    pub fn master(&self) -> &Node {
         self.cluster.node(&self.client)
     }
 
@@ -74,6 +78,23 @@ impl<'a> Database<'a> {
 
     pub fn primary(&self) -> Result<String> {
         self.kubectl("get cluster db --output=jsonpath={.status.currentPrimary}")
+    }
+
+    /// Starts the agent in the fourth home, unless it runs already.
+    pub fn add_spare(&mut self) {
+        if let Some(mut node) = self.spare.take() {
+            node.start();
+            homes::wait_for_node(self.master(), &node);
+            self.cluster.nodes.push(node);
+        }
+    }
+
+    /// Returns the nodes of the instances, with the name of each.
+    pub fn instances(&self) -> Result<BTreeMap<String, String>> {
+        let columns = "--no-headers --output=custom-columns=:spec.nodeName,:metadata.name";
+        let text = self.kubectl(&format!("get pods --selector=cnpg.io/podRole=instance {columns}"))?;
+        let rows = text.lines().filter_map(|line| line.split_once(' '));
+        Ok(rows.map(|(node, name)| (node.into(), name.trim().into())).collect())
     }
 
     /// Moves the client out of the home of `node`.

@@ -7,7 +7,8 @@
 #   sql STATEMENT   run it through the Service of the primary instance
 #   write           insert rows until the file ~/writing is deleted, and log each confirmed one to ~/confirmed
 #   verify          check that every instance has the same rows, and all that ~/confirmed lists
-#   switch_over     promote a replica
+#   switch_over [I] promote the instance I, or any replica
+#   one_home        continue with one instance, as the guide says
 here=$(dirname "$0")
 NAMESPACE=database
 # shellcheck source=tests/cluster/survival/common.sh
@@ -91,10 +92,14 @@ verify() {
 }
 
 switch_over() {
-    target=$(kubectl get pods --selector cnpg.io/instanceRole=replica --output 'jsonpath={.items[0].metadata.name}')
+    target=${1:-$(kubectl get pods --selector cnpg.io/instanceRole=replica --output 'jsonpath={.items[0].metadata.name}')}
     kubectl patch cluster db --subresource status --type merge --patch "{\"status\": {\"targetPrimary\": \"$target\"}}"
     kubectl wait --for='jsonpath={.metadata.labels.cnpg\.io/instanceRole}=primary' "pvc/$target" --timeout=3m
     healthy 3
+}
+
+one_home() {
+    eval "$(grep -F 'patch cluster db' "$here/../../../docs/guide/postgresql.md")"
 }
 
 "$@"

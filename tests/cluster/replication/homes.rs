@@ -65,12 +65,17 @@ pub fn create(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec)
 /// Waits for the nodes, and assigns a zone to each.
 pub fn wait_until_ready(cluster: &Cluster) {
     for node in &cluster.nodes {
-        wait_for_state(node, "ready");
-        // The homes share one network, so their zones would not differ by themselves.
-        let zone = format!("topology.kubernetes.io/zone=home-of-{}", node.name());
-        let label = ["label", "node", node.name(), &zone, "--overwrite"];
-        retry_or_panic("label the node", || cluster.master().kubectl(&label));
+        wait_for_node(cluster.master(), node);
     }
+}
+
+/// Like [`wait_until_ready`], for one node.
+pub fn wait_for_node(master: &Node, node: &Node) {
+    wait_for_state(node, "ready");
+    // The homes share one network, so their zones would not differ by themselves.
+    let zone = format!("topology.kubernetes.io/zone=home-of-{}", node.name());
+    let label = ["label", "node", node.name(), &zone, "--overwrite"];
+    retry_or_panic("label the node", || master.kubectl(&label));
 }
 
 /// Returns the node and the host path of a claim's directory.

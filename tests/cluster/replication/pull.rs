@@ -1,20 +1,17 @@
 //! The volume guide's offline copy: a laptop behind NAT pulls Gitea's backups. They are then
 //! destroyed with all nodes, and one command on a new machine brings Gitea back.
 
-use std::path::Path;
+use std::fs;
 use std::time::Instant;
-use std::{fs, thread};
 
 use anyhow::{Context, Error, Result, ensure};
-use hepto_lab::LAN;
-use hepto_tests::{Laptop, Machine, Node, Outcome, directory, shell};
+use hepto_tests::{Laptop, Node, shell};
 
-use super::guide::PAGE;
 use super::homes::{self, Provisioner};
 use crate::check::{eventually, seconds_since, verdict};
-use crate::cluster::install_images;
 use crate::gitea::{DATABASE, FILES, Gitea};
-use crate::node::{data_dir, operator_key};
+use crate::node::data_dir;
+use crate::offline_copy::{self, pull};
 use crate::report::Report;
 use crate::terminal;
 
@@ -29,13 +26,10 @@ const CORRUPT: &str = r#"for file in $(find backups/*/data backups/*/index -type
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    homes::mount_disk(&directory().join("new"));
     let cluster = homes::start(Provisioner::Enabled);
-    let laptop = Laptop::new(&cluster.lab, 9);
     homes::wait_until_ready(&cluster);
     let mut gitea = Gitea::install(cluster, "blog", "venus", "venus");
-    laptop.enroll(gitea.master(), &["vault", "--backups-only"]);
-    laptop.shell("install -d -o nobody copies");
+    let laptop = offline_copy::enroll(&gitea.cluster, gitea.master());
     report.step(
         "the first pull is complete, and `cluster status` shows it",
         || {
@@ -65,33 +59,10 @@ pub fn check(report: &mut Report) {
     );
     let start = Instant::now();
     report.step("one command brings Gitea back on a new machine", || {
-        rebuild(&mut gitea, &laptop.directory.join("copies"))
+        rebuild(&mut gitea, &laptop)
     });
     report.record("the rebuild took", &seconds_since(start));
     gitea.master().run(&["stop"]).success();
-}
-
-/// Returns the guide's command that contains `marker`.
-fn command(marker: &str, copies: &Path) -> String {
-    let line = PAGE
-        .lines()
-        .find(|line| line.starts_with("hepto-node") && line.contains(marker));
-    line.expect("the guide has the command")
-        .replace("/media/usb/acides", &copies.to_string_lossy())
-}
-
-fn pull(laptop: &Laptop) -> Outcome {
-    let script =
-        command("volume pull", Path::new("copies")).replace("acides.yaml", "access/*.yaml");
-    let outcome = Outcome::in_space(
-        laptop.space(),
-        laptop
-            .command("sh")
-            .env_remove("HEPTO_REMOTE")
-            .args(["-c", &script]),
-    );
-    println!("laptop$ {script}\n{}", outcome.text);
-    outcome
 }
 
 /// Returns the bytes that the laptop has received.
@@ -142,26 +113,9 @@ fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
     Ok(())
 }
 
-fn rebuild(gitea: &mut Gitea, copies: &Path) -> Result<()> {
-    // Its network namespace still has its addresses.
-    gitea.cluster.disconnect(gitea.master());
-    let lab = &gitea.cluster.lab;
-    lab.serve_dns_roots();
-    let machine = Machine::new(lab, "new", lab.home(4));
-    machine.run(&format!(
-        "ip route replace default via 192.168.77.254 dev {LAN}"
-    ));
-    gitea.cluster.nodes = vec![machine.node("mars")];
-    let script =
-        command("takeover", copies).replace("operator.key", &operator_key().to_string_lossy());
-    let (master, script) = (
-        gitea.master(),
-        format!("{script} --yes --out new/etc --storage new/srv"),
-    );
-    thread::scope(|scope| {
-        scope.spawn(|| provide_images(master).expect("the new master gets its images"));
-        terminal::try_run(master, &script)?.require(0, &["W-PULL-SKIPPED", "blog: restored"])
-    })?;
+fn rebuild(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
+    offline_copy::rebuild(&mut gitea.cluster, "mars", laptop, provide_gitea)?
+        .require(0, &["W-PULL-SKIPPED", "blog: restored"])?;
     gitea.check()?;
     gitea.push("after-rebuild")?;
     gitea.check()?;
@@ -176,11 +130,7 @@ fn rebuild(gitea: &mut Gitea, copies: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Stands in for the registries.
-fn provide_images(master: &Node) -> Result<()> {
-    // k3s unpacks itself long before it imports images.
-    eventually(|| Ok(data_dir(master).join("data").metadata()?))?;
-    install_images(master);
+fn provide_gitea(master: &Node) -> Result<()> {
     fs::create_dir(data_dir(master).join("gitea"))?;
     let binary = std::env::var_os("HEPTO_GITEA").context("HEPTO_GITEA is not set")?;
     Ok(fs::copy(binary, data_dir(master).join("gitea/gitea")).map(drop)?)

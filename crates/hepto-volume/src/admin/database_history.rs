@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
 
 use super::{Admin, History};
@@ -12,7 +13,7 @@ use crate::history::Selector;
 use crate::model::{ExportId, Snapshot, SnapshotKind, StoredExport, VolumeId};
 use crate::object::Object;
 use crate::objects::Export;
-use crate::objects::remote::{all_ids, nodes_with};
+use crate::objects::remote::{Lists, Remote, all_ids, nodes_with};
 
 /// Older snapshots are dropped unseen, since each may need another export.
 const MAX_ACCEPTED: usize = 8;
@@ -58,6 +59,53 @@ fn named_snapshot(histories: &[History], selector: &Selector) -> Option<Snapshot
         .filter(|_| matches!(selector, Selector::Id(_)))
 }
 
+/// The states of a database's instances over time, from the exports of its objects.
+struct Timeline<'a> {
+    remote: Remote<'a>,
+    volumes: BTreeSet<VolumeId>,
+    lists: Lists,
+    /// They stand in for an export that is missing or unreadable.
+    last_known: States,
+    exported: BTreeMap<ExportId, States>,
+}
+
+impl<'a> Timeline<'a> {
+    async fn open(remote: Remote<'a>, world: World<'_>, history: &History) -> Timeline<'a> {
+        let volumes = BTreeSet::from_iter(history.entries.iter().map(|it| it.assignment.id()));
+        let last_known = history.entries.iter().filter_map(|entry| {
+            let state = State::of(Instance::of(&entry.template)?);
+            Some((entry.assignment.id(), state))
+        });
+        Timeline {
+            remote,
+            lists: remote.list(&holders(world, &volumes), None).await,
+            volumes,
+            last_known: last_known.collect(),
+            exported: BTreeMap::new(),
+        }
+    }
+
+    /// Returns `None` if that needs another export and `may_read` is false.
+    async fn at(&mut self, time: Timestamp, may_read: bool) -> Option<&States> {
+        let Some(id) = ExportId::at(&all_ids(&self.lists), time) else {
+            return Some(&self.last_known);
+        };
+        if may_read && !self.exported.contains_key(&id) {
+            let stored = StoredExport {
+                id,
+                nodes: nodes_with(&self.lists, id),
+                volumes: self.volumes.clone(),
+            };
+            let states = match self.remote.read(&stored).await {
+                Ok(export) => exported_states(&export),
+                Err(_) => self.last_known.clone(),
+            };
+            self.exported.insert(id, states);
+        }
+        self.exported.get(&id)
+    }
+}
+
 impl Admin {
     /// Removes the snapshots of replicas from those that the selector could choose.
     pub(super) async fn drop_replica_snapshots(
@@ -77,47 +125,20 @@ impl Admin {
         };
         for history in histories.iter_mut().filter(|it| it.database.is_some()) {
             let remote = self.remote(application)?;
-            let volumes = BTreeSet::from_iter(history.entries.iter().map(|it| it.assignment.id()));
-            let lists = remote.list(&holders(world, &volumes), None).await;
-            let ids = all_ids(&lists);
-            // Without a readable export, the last known roles stand in.
-            let last_known = history.entries.iter().filter_map(|entry| {
-                Some((
-                    entry.assignment.id(),
-                    State::of(Instance::of(&entry.template)?),
-                ))
-            });
-            let mut states = BTreeMap::from([(None, States::from_iter(last_known))]);
+            let mut timeline = Timeline::open(remote, world, history).await;
             let mut accepted = 0;
             for (_, snapshot) in history.candidates(selector).1 {
                 let is_late = time.is_some_and(|time| snapshot.time > time);
                 if is_late && matches!(selector, Selector::At(_)) {
                     continue;
                 }
-                let id = ExportId::at(&ids, snapshot.data_time());
-                if let Some(id) =
-                    id.filter(|_| accepted < MAX_ACCEPTED && !states.contains_key(&id))
-                {
-                    let stored = StoredExport {
-                        id,
-                        nodes: nodes_with(&lists, id),
-                        volumes: volumes.clone(),
-                    };
-                    let export = remote.read(&stored).await;
-                    let found = export.map_or(states[&None].clone(), |it| exported_states(&it));
-                    states.insert(Some(id), found);
-                }
-                let is_named = named
-                    .as_ref()
-                    .is_some_and(|it| it.capture == snapshot.capture);
-                let required = if is_named {
-                    State::Replica
-                } else {
-                    State::Primary
+                let required = match &named {
+                    Some(named) if named.capture == snapshot.capture => State::Replica,
+                    _ => State::Primary,
                 };
-                let state = states
-                    .get(&id)
-                    .and_then(|it| it.get(&history.volume_of(&snapshot)));
+                let may_read = accepted < MAX_ACCEPTED;
+                let states = timeline.at(snapshot.data_time(), may_read).await;
+                let state = states.and_then(|it| it.get(&history.volume_of(&snapshot)));
                 if state < Some(&required) {
                     history
                         .snapshots

@@ -72,7 +72,11 @@ pub(crate) fn next_action<'a>(
     let bound = own.clone().filter(|volume| view.exists(volume.id()));
     let mut lost = bound.clone().filter(|volume| {
         // A replica that has not reconnected yet may have newer data, so a person must decide.
-        volume.primary == master && !peers.has_directory(volume) && !view.is_replicated(volume.id())
+        let member = view.member(volume.id());
+        volume.primary == master
+            && !peers.has_directory(volume)
+            && !member.is_some_and(|member| member.has_other_copy(world))
+            && may_fail_over(world, volume.id())
     });
     if let Some(operation) = record.and_then(|record| record.operation.as_ref())
         && own.clone().next().is_some()

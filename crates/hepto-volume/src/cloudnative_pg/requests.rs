@@ -23,7 +23,7 @@ pub enum Change {
     /// Only pauses the operator.
     Pause,
     /// Undoes either. It fails until the claims are bound again.
-    Unfence,
+    Resume,
     /// Deletes a claim, with the pod and the Job of its instance.
     Remove {
         instance: String,
@@ -69,7 +69,7 @@ pub async fn apply(
     let Some(patch) = fence_patch(&object, change) else {
         return Ok(());
     };
-    if *change == Change::Unfence {
+    if *change == Change::Resume {
         database.check_bound(name).await?;
     }
     storage.patch(&database.path, &patch).await.map(drop)
@@ -84,7 +84,7 @@ fn fence_patch(database: &Value, change: &Change) -> Option<Value> {
             PAUSE_ANNOTATION: "disabled",
             OWN_FENCE_ANNOTATION: json!([current[FENCE_ANNOTATION], current[PAUSE_ANNOTATION]]).to_string(),
         }),
-        (Some(earlier), Change::Unfence) => {
+        (Some(earlier), Change::Resume) => {
             let earlier: Value = serde_json::from_str(earlier).unwrap_or_default();
             json!({
                 FENCE_ANNOTATION: earlier[0],
@@ -189,7 +189,7 @@ mod tests {
     fn fence_is_set_once_and_gives_way_to_the_earlier_value() {
         for earlier in [Value::Null, json!(r#"["db-2"]"#)] {
             let database = json!({ "metadata": { "annotations": { FENCE_ANNOTATION: earlier } } });
-            assert_eq!(fence_patch(&database, &Change::Unfence), None);
+            assert_eq!(fence_patch(&database, &Change::Resume), None);
             let fenced = fence_patch(&database, &Change::Fence).unwrap();
             assert_eq!(
                 fenced["metadata"]["annotations"][FENCE_ANNOTATION],
@@ -197,7 +197,7 @@ mod tests {
             );
             assert_eq!(fence_patch(&fenced, &Change::Fence), None);
             assert_eq!(
-                fence_patch(&fenced, &Change::Unfence).unwrap()["metadata"]["annotations"],
+                fence_patch(&fenced, &Change::Resume).unwrap()["metadata"]["annotations"],
                 json!({ FENCE_ANNOTATION: earlier, PAUSE_ANNOTATION: null, OWN_FENCE_ANNOTATION: null })
             );
         }

@@ -50,16 +50,26 @@ impl Entry {
     }
 }
 
+/// Returns the matching entries whose backups are not purged.
+fn newest_first<'a>(
+    view: &'a View,
+    application: &str,
+    is_match: &dyn Fn(&Entry) -> bool,
+) -> Vec<&'a Entry> {
+    let record = view.records.get(application).into_iter();
+    let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
+    entries.retain(|entry| !entry.assignment.is_purged() && is_match(entry));
+    entries.sort_by_key(|entry| Reverse(entry.recency(view)));
+    entries
+}
+
 impl<'a> Generations<'a> {
     /// `name` may also be that of a directory in `backup.include`, which has one volume.
     pub fn of(world: World<'a>, application: &str, name: &str) -> Generations<'a> {
         let view = world.view;
-        let record = view.records.get(application).into_iter();
-        let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
-        entries.retain(|entry| {
-            !entry.assignment.is_purged() && entry.assignment.volume.name() == name
+        let entries = newest_first(view, application, &|entry| {
+            entry.assignment.volume.name() == name
         });
-        entries.sort_by_key(|entry| Reverse(entry.recency(view)));
         let mut claims = view.claims.iter();
         let claim =
             claims.find(|(_, claim)| name.split_once('/') == Some((&claim.namespace, &claim.name)));
@@ -76,13 +86,9 @@ impl<'a> Generations<'a> {
     /// one is that of the primary instance.
     pub fn of_database(world: World<'a>, application: &str, instance: Instance) -> Generations<'a> {
         let view = world.view;
-        let record = view.records.get(application).into_iter();
-        let mut entries = Vec::from_iter(record.flat_map(|record| record.volumes.values()));
-        entries.retain(|entry| {
-            let is_same = Instance::of(&entry.template).is_some_and(|it| it.is_same_part(instance));
-            is_same && !entry.assignment.is_purged()
+        let entries = newest_first(view, application, &|entry| {
+            Instance::of(&entry.template).is_some_and(|it| it.is_same_part(instance))
         });
-        entries.sort_by_key(|entry| Reverse(entry.recency(view)));
         let mut members = view.members(application, instance.database);
         members.retain(|member| member.instance.is_same_part(instance));
         let present = members

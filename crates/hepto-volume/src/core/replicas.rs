@@ -99,19 +99,36 @@ impl<'a> Member<'a> {
         nodes.filter(is_apart).collect()
     }
 
-    /// The last poll of its node decides. Before the first one, the Ready condition does.
-    fn is_alive(self, World { view, peers, .. }: World) -> bool {
+    fn has_data(self, World { view, peers, .. }: World) -> bool {
         let mut assignments = view.assignments();
         let is_missing = assignments.any(|it| it.id() == self.id && peers.is_missing(it));
+        self.instance.is_initialized && !is_missing
+    }
+
+    /// The last poll of its node decides. Before the first one, the Ready condition does.
+    fn is_alive(self, world: World) -> bool {
+        let World { view, peers, .. } = world;
         let is_online =
             |node| peers.is_reachable(node) || (view.is_ready(node) && !peers.is_failing(node));
-        self.instance.is_initialized && !is_missing && self.node().is_some_and(is_online)
+        self.has_data(world) && self.node().is_some_and(is_online)
+    }
+
+    /// A node that does not respond may still run its pods, as long as its Node is Ready.
+    fn may_be_alive(self, world: World) -> bool {
+        let is_online = |node| world.peers.is_reachable(node) || world.view.is_ready(node);
+        self.has_data(world) && self.node().is_some_and(is_online)
+    }
+
+    /// Returns whether another instance has the data, or had it when its node was last online.
+    pub fn has_other_copy(self, world: World) -> bool {
+        self.siblings().into_iter().any(|it| it.has_data(world))
     }
 
     /// Checks that a failover may start this instance from its backup.
     pub fn check_failover(self, world: World) -> Result<(), Diagnostic> {
         let database = self.database();
-        let survivor = self.siblings().into_iter().find(|it| it.is_alive(world));
+        let mut siblings = self.siblings().into_iter();
+        let survivor = siblings.find(|it| it.may_be_alive(world));
         match (survivor, self.upstream()) {
             (Some(survivor), _) => Err(diagnostic!(
                 E_VOLUME_REFUSED::instance_alive,

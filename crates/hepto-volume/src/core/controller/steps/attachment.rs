@@ -56,7 +56,7 @@ impl Run<'_, '_> {
         let mut running = self.group.users(pods);
         running.retain(|pod| pod.node.is_some());
         if self.is_failover() {
-            self.keep_one_lineage();
+            self.rebuild_or_discard_databases();
             self.delete_pods(running.into_iter(), true);
             self.context.go_to(Step::Attach);
             return Ok(());
@@ -129,7 +129,7 @@ impl Run<'_, '_> {
                 false,
             );
         }
-        if self.unfence_databases() {
+        if self.resume_databases() {
             self.start_waiting_for_pods();
         } else {
             self.context.finish(None);

@@ -14,7 +14,7 @@ use crate::model::OperationKind;
 /// Every change of a `Cluster` passes its operator's webhook, which may be restarting.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// By then, the operator has had time to start in another home.
-const UNFENCE_TIMEOUT: Duration = Duration::from_secs(600);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl<'c> Run<'c, '_> {
     /// Returns the instances of the volumes, whose claims may have been deleted.
@@ -71,15 +71,15 @@ impl<'c> Run<'c, '_> {
     }
 
     /// Returns false if it gives up. Any operation does this, since a repair may be finishing a restore.
-    pub(super) fn unfence_databases(&mut self) -> bool {
+    pub(super) fn resume_databases(&mut self) -> bool {
         let timeout = if self.is_forced() {
             FENCE_TIMEOUT
         } else {
-            UNFENCE_TIMEOUT
+            RESUME_TIMEOUT
         };
         for instance in self.instances() {
             if self.elapsed() < timeout {
-                self.change(instance, Change::Unfence);
+                self.change(instance, Change::Resume);
             } else if !self.is_failover() {
                 let namespace = self.context.application;
                 let error = diagnostic!(
@@ -95,35 +95,35 @@ impl<'c> Run<'c, '_> {
     }
 
     /// Ends a failover's switch. An instance that has returned meanwhile has newer data than the
-    /// backup, so the restored one gives way.
-    pub(super) fn keep_one_lineage(&mut self) {
+    /// backup, so the restored one is deleted instead of the others.
+    pub(super) fn rebuild_or_discard_databases(&mut self) {
         let world = self.group.world;
-        if self
-            .group
-            .members()
-            .all(|member| member.check_failover(world).is_ok())
-        {
-            return self.rebuild_databases();
-        }
-        for member in self.group.members() {
-            if member.check_failover(world).is_err() {
-                self.remove(member);
+        let members = self.group.members();
+        let outdated = Vec::from_iter(members.filter(|it| it.check_failover(world).is_err()));
+        for instance in self.instances() {
+            if outdated.iter().all(|it| it.instance.name != instance.name) {
+                self.rebuild_database(instance);
             }
         }
+        outdated.into_iter().for_each(|member| self.remove(member));
     }
 
     /// Makes each restored instance the only one of its database. Call it before the instance starts,
     /// so that the operator cannot have added a replica yet.
     pub(super) fn rebuild_databases(&mut self) {
-        let view = self.group.world.view;
         for instance in self.instances() {
-            for member in view.members(self.context.application, instance.database) {
-                if member.instance.name != instance.name && member.claim.has_operator {
-                    self.remove(member);
-                }
-            }
-            self.change(instance, Change::Promote(instance.name.into()));
+            self.rebuild_database(instance);
         }
+    }
+
+    fn rebuild_database(&mut self, instance: Instance) {
+        let view = self.group.world.view;
+        for member in view.members(self.context.application, instance.database) {
+            if member.instance.name != instance.name && member.claim.has_operator {
+                self.remove(member);
+            }
+        }
+        self.change(instance, Change::Promote(instance.name.into()));
     }
 
     /// Deletes the operation's own instances.

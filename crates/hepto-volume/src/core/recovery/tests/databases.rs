@@ -3,11 +3,12 @@
 use hepto_kube::storage::StoredRecord;
 
 use super::*;
+use crate::admin::takeover::{Action, next_action};
 use crate::cloudnative_pg::requests::Change;
 use crate::cloudnative_pg::template;
 use crate::core::controller::{Controller, Effect};
 use crate::keys::Keys;
-use crate::model::{Operation, RestorePoint, Step, TaskId, VolumeId};
+use crate::model::{LocalState, Operation, RestorePoint, Step, TaskId, VolumeId};
 
 fn fixture(others: &[(&str, &str, u64)]) -> Fixture {
     let mut fixture =
@@ -39,6 +40,7 @@ impl Fixture {
 
     fn lose(&mut self, node: &str) {
         self.peers.0.get_mut(node).unwrap().failing_since = Some(Duration::ZERO);
+        self.cluster.nodes.get_mut(node).unwrap().is_ready = false;
     }
 
     fn restore(&self, claim: &str) -> Result<Plan, Diagnostic> {
@@ -135,6 +137,35 @@ fn without_a_survivor_only_the_primary_instance_starts_from_its_backup() {
         assert_eq!(plan.volumes, [format!("blog/{primary}")]);
         assert_eq!(plan.replaced, [format!("blog/{replica}")]);
     }
+}
+
+#[test]
+fn instance_on_a_ready_node_that_does_not_respond_prevents_a_failover() {
+    let mut fixture = fixture(&[]);
+    fixture.lose("grumpy");
+    fixture.cluster.nodes.get_mut("grumpy").unwrap().is_ready = true;
+    let error = fixture.failover(None).unwrap_err().message();
+    assert!(error.contains("db-2 of the database blog/db is alive"), "{error}");
+}
+
+#[test]
+fn takeover_starts_the_primary_instance_only_if_no_other_can_return() {
+    let action = |missing: &[(&str, &str)]| {
+        let mut fixture = fixture(&[]);
+        for (node, claim) in missing {
+            let report = fixture.peers.0.get_mut(*node).unwrap().report.as_mut();
+            let volume = report.unwrap().volumes.get_mut(&VolumeId::of_claim(claim));
+            volume.unwrap().state = LocalState::Missing;
+        }
+        fixture.lose("grumpy");
+        fixture.with_world(|world| match next_action(world, "doc", "blog", false) {
+            Action::Failover(name) => Some(name),
+            _ => None,
+        })
+    };
+    assert_eq!(action(&[("doc", "db-1")]), None);
+    let both = action(&[("doc", "db-1"), ("grumpy", "db-2")]);
+    assert_eq!(both.as_deref(), Some("blog/db-1"));
 }
 
 #[test]
