@@ -253,7 +253,7 @@ impl Service {
         if let Some(target) = target {
             settings.add(target)?;
         }
-        settings.sign(&notifier.key, now);
+        settings.revise(&notifier.state.settings, &notifier.key, now);
         self.save(&state)?;
         notifier.set_settings(state.settings);
         Ok(())

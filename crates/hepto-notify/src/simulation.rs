@@ -133,7 +133,7 @@ impl Simulation {
         let (now, notifier) = (self.clock(index), &mut self.machines[index].notifier);
         let mut settings = notifier.state.settings.clone();
         change(&mut settings);
-        settings.sign(&notifier.key, now);
+        settings.revise(&notifier.state.settings, &notifier.key, now);
         notifier.set_settings(settings);
     }
 

@@ -97,7 +97,17 @@ impl Notifier {
     }
 
     /// Handles a push from any member.
-    pub fn on_push(&mut self, from: &str, push: Push, now: u64) {
+    pub fn on_push(&mut self, from: &str, mut push: Push, now: u64) {
+        if !self.is_master(from) {
+            push.settings.history = None;
+        } else if self.is_master(&self.name) && !push.settings.mac.is_empty() {
+            let own = &self.state.settings;
+            let merged = match push.settings.supersedes(own) {
+                true => push.settings.merge(own, &self.key, now),
+                false => own.merge(&push.settings, &self.key, now),
+            };
+            merged.into_iter().for_each(|it| self.set_settings(it));
+        }
         let is_trusted = self.is_master(from) || push.settings.is_signed_with(&self.key);
         if is_trusted && push.settings.supersedes(&self.state.settings) {
             if self.is_master(&self.name) || push.settings.agents.contains_key(&self.name) {

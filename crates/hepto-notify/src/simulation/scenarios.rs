@@ -300,6 +300,30 @@ fn restored_master_accepts_only_its_own_settings_from_an_agent() {
 }
 
 #[test]
+fn removed_target_stays_removed_after_a_change_on_a_master_that_was_offline() {
+    let mut cluster = Simulation::new(0, 3);
+    for machine in &mut cluster.machines {
+        machine.notifier.masters = vec!["mars".into(), "pluto".into()];
+    }
+    cluster.run(5);
+    cluster.machines[PLUTO].is_off = true;
+    cluster.configure(MARS, |settings| settings.targets.truncate(1));
+    cluster.run(1);
+    let mut added = target("matrix");
+    added.url += "/other";
+    cluster.configure(PLUTO, |settings| settings.targets.push(added));
+    cluster.machines[PLUTO].is_off = false;
+    cluster.run(20);
+    for machine in &cluster.machines[..=PLUTO] {
+        let targets = &machine.notifier.state.settings.targets;
+        assert_eq!(
+            Vec::from_iter(targets.iter().map(|it| &*it.name)),
+            ["ntfy", "matrix"]
+        );
+    }
+}
+
+#[test]
 fn former_sender_erases_the_secrets_when_it_returns() {
     let mut cluster = Simulation::new(0, 3);
     cluster.machines[PLUTO].is_off = true;
