@@ -1,7 +1,5 @@
 //! The requests of the command and the controller, to Kubernetes and to the nodes.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::feature::CONTROL_PLANE_LABEL;
@@ -101,15 +99,22 @@ impl Cluster {
         route.call(&UpgradeRequest { version }).await
     }
 
-    /// Returns the workloads with a pod that should be Ready and is not.
-    pub async fn unhealthy(&self, nodes: &[Node]) -> Result<BTreeSet<String>, Diagnostic> {
+    /// Reads the pods. Those that a volume operation stops count as Ready.
+    pub async fn health(&self, nodes: &[Node]) -> Result<Health, Diagnostic> {
         let mut health = Health::default();
         let mut add = |pod: Value| health.add(&pod, nodes);
         self.api
             .visit("/api/v1/pods", &mut add)
             .await
             .map_err(api_error)?;
-        Ok(health.unhealthy())
+        for namespace in health.unhealthy_namespaces() {
+            let record = self.api.record(&namespace).await.map_err(api_error)?;
+            let record = record.and_then(|it| serde_json::from_str::<Value>(&it.json).ok());
+            if record.is_some_and(|record| record["operation"].is_object()) {
+                health.excuse(&namespace);
+            }
+        }
+        Ok(health)
     }
 }
 

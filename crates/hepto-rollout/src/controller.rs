@@ -1,6 +1,5 @@
 //! Runs the stored rollout on the leading master.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use hepto_diagnostic::{Code, Diagnostic};
@@ -9,6 +8,7 @@ use hepto_kube::feature::{NodeExt, SharedState, State};
 use hepto_rpc::{Members, Reason};
 
 use crate::cluster::WAKE_ANNOTATION;
+use crate::health::Health;
 use crate::node::{Node, Status};
 use crate::{Cluster, Phase, Timers};
 
@@ -99,11 +99,11 @@ async fn poll(
     };
     let (mut rollout, nodes) = (stored.clone(), cluster.nodes().await?);
     let is_upgradable = |node: &Node| node.status(&stored.version) == Status::Upgradable;
-    let mut unhealthy = BTreeSet::new();
+    let mut health = Health::default();
     if !stored.is_aborted() && (stored.step.is_some() || nodes.iter().any(is_upgradable)) {
-        unhealthy = cluster.unhealthy(&nodes).await?;
+        health = cluster.health(&nodes).await?;
     }
-    let request = rollout.advance(timers, &nodes, &unhealthy, elapsed);
+    let request = rollout.advance(timers, &nodes, &health, elapsed);
     if rollout != stored {
         revision = cluster.store(&rollout, &revision).await?;
         tracing::info!(k3s = %rollout.version, phase = ?rollout.phase, "cluster upgrade: {}", rollout.message);

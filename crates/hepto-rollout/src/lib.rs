@@ -15,5 +15,6 @@ mod rollout;
 mod tests;
 
 pub use cluster::Cluster;
+pub use health::Health;
 pub use hepto_k3s_settings::download_url::Version;
 pub use rollout::{Phase, Rollout, Timers};

@@ -3,11 +3,14 @@
 use hepto_base::table;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-use crate::node::{Node, Response, Status, minor};
+use crate::node::{Node, Response, Status, minor, rank};
 use crate::{Phase, Rollout, Version};
 
 /// From Kubernetes' version skew policy, in minor versions.
 const MAX_KUBELET_SKEW: u64 = 3;
+/// The next minor version of k3s has a new one of etcd, which needs these first: 3.5.26 before 3.6,
+/// and 3.6.11 before 3.7.
+const ETCD_PREREQUISITES: [&str; 2] = ["v1.33.7+k3s3", "v1.36.2+k3s1"];
 
 /// Checks that a rollout of `version` may replace the `current` one.
 pub fn check(
@@ -45,6 +48,29 @@ pub fn check(
             ));
         } else if minor(&running) + max_skew < minor(version) {
             return Err(diagnostic!(E_UPGRADE_REFUSED::skew, node, running, version));
+        }
+    }
+    check_etcd(version, nodes)
+}
+
+/// A single master uses SQLite.
+fn check_etcd(version: &Version, nodes: &[Node]) -> Result<(), Diagnostic> {
+    let masters = Vec::from_iter(nodes.iter().filter(|node| node.is_master));
+    for master in masters.iter().filter(|_| masters.len() > 1) {
+        let running = master.running();
+        let is_missing = |required: &&str| {
+            minor(required) == minor(&running)
+                && minor(required) < minor(version)
+                && rank(&running) < rank(required)
+        };
+        if let Some(required) = ETCD_PREREQUISITES.into_iter().find(is_missing) {
+            let node = &master.name;
+            return Err(diagnostic!(
+                E_UPGRADE_REFUSED::etcd,
+                node,
+                running,
+                required
+            ));
         }
     }
     Ok(())

@@ -10,6 +10,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
 use crate::Version;
+use crate::health::Health;
 use crate::node::{Node, Response, Status, minor, rank};
 
 /// Agents reconnect to a restarted master within this time.
@@ -59,6 +60,9 @@ pub struct Step {
     previous: Version,
     /// The workloads that were unhealthy before, and are not awaited.
     ignored: BTreeSet<String>,
+    /// The revisions that the step can break. Without it, as from an earlier release, all count.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    watched: Option<BTreeSet<String>>,
     /// A cancellation does not prevent the rollback that a stop has begun.
     has_failed: bool,
 }
@@ -97,13 +101,12 @@ impl Rollout {
         }
     }
 
-    /// Returns the node that must be sent a version, if any. `unhealthy` names workloads, and
-    /// `elapsed` is the time since the last call.
+    /// Returns the node that must be sent a version, if any. `elapsed` is the time since the last call.
     pub fn advance<'a>(
         &mut self,
         timers: &mut Timers,
         nodes: &'a [Node],
-        unhealthy: &BTreeSet<String>,
+        health: &Health,
         elapsed: Duration,
     ) -> Option<(&'a str, Version)> {
         let masters = nodes.iter().filter(|node| node.is_master).count();
@@ -115,7 +118,7 @@ impl Rollout {
         }
         let Some(step) = self.step.clone() else {
             if !self.is_aborted() {
-                self.select(timers, nodes, unhealthy, elapsed);
+                self.select(timers, nodes, health, elapsed);
             }
             return None;
         };
@@ -128,7 +131,9 @@ impl Rollout {
         let version = if self.is_aborted() {
             self.roll_back(node, step, masters)
         } else {
-            self.supervise(timers, node, unhealthy - &step.ignored, elapsed)
+            let watched = step.watched.as_ref();
+            let broken = watched.map_or_else(|| health.unhealthy(), |it| health.broken(node, it));
+            self.supervise(timers, node, &broken - &step.ignored, elapsed)
         };
         Some((&node.name, version?))
     }
@@ -166,13 +171,7 @@ impl Rollout {
     }
 
     /// Starts the next step, if a node is eligible.
-    fn select(
-        &mut self,
-        timers: &mut Timers,
-        nodes: &[Node],
-        unhealthy: &BTreeSet<String>,
-        elapsed: Duration,
-    ) {
+    fn select(&mut self, timers: &mut Timers, nodes: &[Node], health: &Health, elapsed: Duration) {
         let status = |node: &Node| {
             let stays = node.is_newer_than(&self.version) && !self.downgrades.contains(&node.name);
             if stays {
@@ -198,6 +197,7 @@ impl Rollout {
         let mut awaited = Vec::from_iter(nodes.iter().filter(is_blocking));
         if awaited.is_empty() {
             if let Some((node, report)) = next.and_then(|node| Some((node, node.report()?))) {
+                let unhealthy = health.unhealthy();
                 // The pods of a node that has just returned would be ignored for the whole step.
                 if !unhealthy.is_empty() && waited.as_secs() < self.min_ready_s {
                     timers.healthy = Some(waited);
@@ -206,7 +206,8 @@ impl Rollout {
                 self.step = Some(Step {
                     node: node.name.clone(),
                     previous: report.running.clone(),
-                    ignored: unhealthy.clone(),
+                    ignored: unhealthy,
+                    watched: Some(health.dependents(node)),
                     has_failed: false,
                 });
                 *timers = Timers::default();

@@ -6,7 +6,7 @@ mod simulation;
 use hepto_diagnostic::{Code, diagnostic};
 use serde_json::{Value, json};
 
-use self::simulation::{Fault, MINOR, OLD, PATCH, World, version};
+use self::simulation::{Fault, MINOR, OLD, PATCH, World, pod, version};
 use crate::health::Health;
 use crate::node::{Response, rank};
 use crate::{Phase, follower, plan};
@@ -147,6 +147,62 @@ fn plan_enforces_the_skew_policy() {
     (nodes[1].response, nodes[1].kubelet) = (Response::Unsupported, "v1.33.1+k3s1".into());
     assert_eq!(check(PATCH, &nodes), Ok(()));
     assert!(check(MINOR, &nodes).is_err());
+}
+
+#[test]
+fn plan_requires_the_patch_release_that_etcd_needs() {
+    let check = |masters, running: &str| {
+        let mut nodes = World::new(masters, 3, MINOR).nodes();
+        if let Response::OptedIn(report) = &mut nodes[0].response {
+            report.running = version(running);
+        }
+        nodes[0].kubelet = running.into();
+        [PATCH, MINOR].map(|target| plan::check(&version(target), &nodes, None).is_ok())
+    };
+    assert_eq!(check(3, "v1.36.1+k3s1"), [true, false]);
+    assert_eq!(check(3, "v1.36.2+k3s1"), [true, true]);
+    assert_eq!(check(1, "v1.36.1+k3s1"), [true, true]);
+}
+
+#[test]
+fn workload_that_is_deployed_during_a_step_does_not_stop_it() {
+    let mut world = World::new(1, 2, PATCH);
+    while !world.machines[1].report.is_installing {
+        world.run(1);
+    }
+    world.unhealthy.insert("blog/wrong-probe".into());
+    world.expect(Phase::Complete, &[PATCH; 2]);
+}
+
+#[test]
+fn step_breaks_only_revisions_that_depended_on_its_node() {
+    let nodes = World::new(1, 2, PATCH).nodes();
+    let [master, agent] = [&nodes[0], &nodes[1]];
+    let health = |is_ready| {
+        let mut health = Health::default();
+        for (workload, node, is_edited) in [
+            ("blog/db", agent, false),
+            ("blog/web", master, false),
+            ("blog/edited", agent, true),
+            ("shop/web", master, false),
+            ("kube-system/coredns", master, true),
+        ] {
+            let mut pod = pod(workload, &node.name, is_ready);
+            let hash = if is_edited && !is_ready { "new" } else { "old" };
+            pod["metadata"]["labels"]["pod-template-hash"] = hash.into();
+            health.add(&pod, &nodes);
+        }
+        health
+    };
+    let broken =
+        |node, after: Health| Vec::from_iter(after.broken(node, &health(true).dependents(node)));
+    assert_eq!(broken(agent, health(false)), ["blog/db", "blog/web"]);
+    let mut restoring = health(false);
+    restoring.excuse("blog");
+    assert_eq!(
+        broken(master, restoring),
+        ["kube-system/coredns", "shop/web"]
+    );
 }
 
 #[test]

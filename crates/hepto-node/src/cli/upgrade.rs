@@ -96,7 +96,7 @@ async fn prepare(
     let nodes = cluster.nodes().await?;
     plan::check(version, &nodes, current.as_ref())?;
     print(plan::describe(version, &nodes).as_bytes())?;
-    for workload in cluster.unhealthy(&nodes).await? {
+    for workload in cluster.health(&nodes).await?.unhealthy() {
         eprintln!("{workload} is already unhealthy, and will not stop the upgrade");
     }
     let no_terminal = || diagnostic!(E_UPGRADE_COMMAND::confirm).with_exit(Exit::Usage);

@@ -5,7 +5,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use hepto_diagnostic::Code;
+use serde_json::{Value, json};
 
+use crate::health::Health;
 use crate::node::{Node, Report, Response, minor};
 use crate::{Phase, Rollout, Timers, Version, follower};
 
@@ -16,6 +18,17 @@ const TICK: Duration = Duration::from_secs(10);
 
 pub fn version(text: &str) -> Version {
     text.parse().expect("a version")
+}
+
+/// Returns a pod of `NAMESPACE/NAME`.
+pub fn pod(workload: &str, node: &str, is_ready: bool) -> Value {
+    let (namespace, name) = workload.split_once('/').expect("a namespace");
+    let status = if is_ready { "True" } else { "False" };
+    json!({
+        "metadata": { "namespace": namespace, "name": name },
+        "spec": { "nodeName": node },
+        "status": { "conditions": [{ "type": "Ready", "status": status }] },
+    })
 }
 
 /// What goes wrong with any release but [`OLD`].
@@ -164,7 +177,20 @@ impl World {
             unhealthy.insert("blog/wordpress".into());
         }
         let (nodes, mut next) = (self.nodes(), self.rollout.clone());
-        let request = next.advance(&mut self.timers, &nodes, &unhealthy, TICK);
+        let mut health = Health::default();
+        for workload in unhealthy
+            .iter()
+            .map(String::as_str)
+            .chain(["blog/wordpress"])
+        {
+            for node in nodes.iter().filter(|node| !node.is_offline()) {
+                health.add(
+                    &pod(workload, &node.name, !unhealthy.contains(workload)),
+                    &nodes,
+                );
+            }
+        }
+        let request = next.advance(&mut self.timers, &nodes, &health, TICK);
         if self.one_in(8, "lost write") {
             return;
         }
