@@ -1,11 +1,13 @@
 # A patch for the Deployment of the CloudNativePG operator, for docs/guide/postgresql.md. With two
-# replicas in different homes, the operator survives any home.
+# replicas in different homes, the operator survives any home. Its credentials control the cluster, so it
+# stays on the masters.
 spec:
   replicas: 2
   strategy:
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   template:
     spec:
+      nodeSelector: {node-role.kubernetes.io/control-plane: "true"}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -8,6 +8,8 @@ mod crash_loop;
 mod home_loss;
 mod inventory;
 mod node;
+mod object;
+mod privileges;
 mod scan;
 mod status;
 mod store;

@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::rbac;
 use serde_json::Value;
 
 use crate::crash_loop::CrashLoops;
 use crate::inventory::{Application, Inventory, Site, Volume};
+use crate::object::{identifier, items, qualified, text, workload};
+use crate::privileges::Privileges;
 
 /// A site must be down at two polls, so that a restart is not reported.
 const MIN_DOWN_SECONDS: u64 = 45;
@@ -35,11 +38,23 @@ pub struct Scan {
     sites: BTreeMap<String, (String, Option<String>)>,
     /// By `NAMESPACE/WORKLOAD`.
     failures: BTreeMap<String, Diagnostic>,
+    privileges: Privileges,
+    is_provisioner_waiting: bool,
 }
 
 impl Scan {
     /// The collections to list, in this order, each with the function that takes its objects.
-    pub const COLLECTIONS: [(&str, AddObject); 5] = [
+    pub const COLLECTIONS: [(&str, AddObject); 11] = [
+        (rbac::ROLES[0], Scan::add_role),
+        (rbac::ROLES[1], Scan::add_role),
+        (rbac::BINDINGS[0], Scan::add_binding),
+        (rbac::BINDINGS[1], Scan::add_binding),
+        ("/api/v1/namespaces", |scan, it| {
+            scan.privileges.add_namespace(it)
+        }),
+        ("/api/v1/serviceaccounts", |scan, it| {
+            scan.privileges.add_account(it)
+        }),
         ("/api/v1/nodes", Scan::add_node),
         ("/api/v1/pods", Scan::add_pod),
         ("/api/v1/services", Scan::add_service),
@@ -67,7 +82,16 @@ impl Scan {
         application
     }
 
+    fn add_role(&mut self, role: &Value) {
+        self.privileges.rbac.add_role(role);
+    }
+
+    fn add_binding(&mut self, binding: &Value) {
+        self.privileges.rbac.add_binding(binding);
+    }
+
     fn add_node(&mut self, node: &Value) {
+        self.privileges.add_node(node);
         let name = text(node, "/metadata/name");
         if let Some(zone) = node["metadata"]["labels"]["topology.kubernetes.io/zone"].as_str() {
             self.inventory.zones.insert(name.into(), zone.into());
@@ -82,6 +106,8 @@ impl Scan {
     }
 
     fn add_pod(&mut self, pod: &Value) {
+        self.privileges.add_pod(pod);
+        self.is_provisioner_waiting |= is_waiting_provisioner(pod);
         let (namespace, node) = (
             text(pod, "/metadata/namespace"),
             text(pod, "/spec/nodeName"),
@@ -181,6 +207,11 @@ impl Scan {
                 problems.push(failure.clone());
             }
         }
+        problems.extend(self.privileges.problems.into_values());
+        problems.extend(
+            self.is_provisioner_waiting
+                .then(|| diagnostic!(W_K3S_PROVISIONER::no_master)),
+        );
         self.inventory.applications = self.applications.into_values().collect();
         (self.inventory, problems, self.crash_loops)
     }
@@ -221,45 +252,21 @@ fn failure(object: &Value, crash_loops: &mut CrashLoops) -> Option<Diagnostic> {
     failure
 }
 
-/// The name of the pod's Deployment or other owner, or else its own.
-fn workload(pod: &Value) -> String {
-    let owner = pod["metadata"]["ownerReferences"][0]["name"].as_str();
-    let name = owner.unwrap_or(text(pod, "/metadata/name"));
-    let suffix = format!("-{}", text(pod, "/metadata/labels/pod-template-hash"));
-    identifier(name.strip_suffix(&suffix).unwrap_or(name))
-}
-
-/// Restricts a name that the API server does not validate. It may become part of a command.
-fn identifier(name: &str) -> String {
-    let is_allowed = |letter: &char| letter.is_ascii_alphanumeric() || "-.+".contains(*letter);
-    name.chars().filter(is_allowed).take(253).collect()
-}
-
 fn is_ready(object: &Value) -> bool {
     items(object, "/status/conditions")
         .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+}
+
+fn is_waiting_provisioner(pod: &Value) -> bool {
+    text(pod, "/metadata/namespace") == "kube-system"
+        && text(pod, "/metadata/labels/app") == "local-path-provisioner"
+        && items(pod, "/status/conditions").any(|it| it["reason"] == "Unschedulable")
 }
 
 fn is_acme_solver(object: &Value) -> bool {
     object["metadata"]["labels"]["acme.cert-manager.io/http01-solver"].is_string()
 }
 
-fn qualified(object: &Value, name: &str) -> String {
-    format!("{}/{name}", text(object, "/metadata/namespace"))
-}
-
 fn namespace_of(name: &str) -> &str {
     name.split('/').next().unwrap_or_default()
-}
-
-fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or("")
-}
-
-fn items<'a>(object: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
-    let array = object.pointer(pointer).and_then(Value::as_array);
-    array.map(|array| array.iter()).unwrap_or_default()
 }

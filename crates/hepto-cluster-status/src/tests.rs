@@ -1,5 +1,6 @@
 //! Tests through the public interface.
 
+mod privileges;
 mod released;
 mod scan;
 mod status;

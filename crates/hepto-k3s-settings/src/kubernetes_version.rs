@@ -32,6 +32,12 @@ impl KubernetesVersion {
         (self != KubernetesVersion::UNKNOWN).then_some(self.minor)
     }
 
+    /// Returns whether the kubelet contacts the registry for a local image that it may have pulled
+    /// with other credentials (`KubeletEnsureSecretPulledImages`). An older one rejects the setting.
+    pub fn verifies_pull_credentials(self) -> bool {
+        self.minor() >= Some(35)
+    }
+
     /// Returns whether the kubelet exits on cgroup v1 by default.
     pub fn refuses_cgroup_v1(self) -> bool {
         self.minor >= 35

@@ -16,6 +16,7 @@ use zeroize::Zeroizing;
 
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
 use super::server_settings::ServerSettings;
+use super::version::KubernetesVersion;
 use super::{Arguments, Error, Role, Secret, Settings, argument};
 
 /// k3s's config file.
@@ -249,12 +250,25 @@ const KUBELET: &str = "agent/etc/kubelet.conf.d";
 const KUBELET_FILE: &str = "05-hepto.conf";
 
 /// Writes the kubelet settings that have no flag.
-pub fn write_kubelet(directory: &Path, arguments: &Arguments) -> Result<(), Error> {
+pub fn write_kubelet(
+    directory: &Path,
+    arguments: &Arguments,
+    kubernetes: KubernetesVersion,
+) -> Result<(), Error> {
     let dir = ConfigDir::open(host_path(directory, DATA_DIR).join(KUBELET))?;
-    dir.write(
-        KUBELET_FILE,
-        argument::timers::kubelet_file(&arguments.extra).as_bytes(),
-    )
+    let mut text = argument::timers::kubelet_file(&arguments.extra);
+    if kubernetes.verifies_pull_credentials() {
+        // It would need the registry for a kept image that it once pulled under another name.
+        text += "imagePullCredentialsVerificationPolicy: NeverVerify\n";
+    }
+    dir.write(KUBELET_FILE, text.as_bytes())
+}
+
+/// Keeps k3s 1.37 and later from installing the Gateway API's CRDs, with a Helm job that is a cluster
+/// administrator and may run on any agent. Unlike `--disable`, this uninstalls nothing.
+pub fn skip_gateway_api(directory: &Path) -> Result<(), Error> {
+    let dir = ConfigDir::open(host_path(directory, DATA_DIR).join("server/manifests"))?;
+    dir.write("gateway-api-crd.yaml.skip", b"")
 }
 
 /// k3s's token table.

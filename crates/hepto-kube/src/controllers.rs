@@ -7,6 +7,7 @@ mod homes;
 mod lost_nodes;
 mod path_labels;
 pub mod pause_label;
+mod provisioner;
 mod removed_nodes;
 mod service_lb;
 pub mod uncordon;
@@ -25,6 +26,7 @@ pub async fn run(context: &Context) {
         reconciler::run::<colocation::Colocation>(context),
         // On every master.
         reconciler::run::<lost_nodes::LostNodes>(context),
+        reconciler::run::<provisioner::Provisioner>(context),
         reconciler::run::<removed_nodes::ReplacedNodes>(context),
         // On every node, for its own Node object.
         reconciler::run::<backup_offer::BackupOffer>(context),

@@ -12,6 +12,7 @@
 //!
 //! Start reading in `handle.rs`, then `state.rs` and `reconciler.rs`.
 
+mod addon;
 mod api_server_selection;
 mod backoff;
 mod backup_offer;
@@ -31,6 +32,7 @@ mod lease;
 mod node;
 pub mod node_local_volumes;
 mod pod;
+pub mod rbac;
 mod reconciler;
 mod report;
 mod startup_heartbeat;

@@ -33,7 +33,8 @@ fn poll_with(
     crash_loops: &mut CrashLoops,
 ) -> Vec<Diagnostic> {
     let mut scan = Scan::new(Vec::new(), crash_loops, Timestamp(3600));
-    for ((_, add), object) in Scan::COLLECTIONS.iter().zip(objects) {
+    let last = &Scan::COLLECTIONS[Scan::COLLECTIONS.len() - objects.len()..];
+    for ((_, add), object) in last.iter().zip(objects) {
         add(&mut scan, object);
     }
     inventory.advance(60);
@@ -121,4 +122,15 @@ fn jobs_and_daemon_sets_do_not_tie_an_application_to_a_node() {
         poll(&objects, inventory);
         assert_eq!(inventory.sites[0].nodes.len(), nodes, "{kind}");
     }
+}
+
+#[test]
+fn provisioner_without_a_master_is_reported() {
+    let mut objects = objects();
+    objects[1] = json!({
+        "metadata": { "namespace": "kube-system", "labels": { "app": "local-path-provisioner" } },
+        "status": { "conditions": [{ "type": "PodScheduled", "reason": "Unschedulable" }] },
+    });
+    let problems = poll(&objects, &mut Inventory::default());
+    assert_eq!(problems[0].code(), Code::W_K3S_PROVISIONER);
 }

@@ -128,6 +128,7 @@ impl Supervisor {
         }
         if self.settings.arguments.role == Role::Server {
             config_files::age_tokens(&self.settings.directory)?;
+            config_files::skip_gateway_api(&self.settings.directory)?;
         }
         crate::path_overrides::prepare(&self.settings.directory);
         containerd::prepare(
@@ -135,7 +136,11 @@ impl Supervisor {
             host.can_lower_oom_score,
             kubernetes,
         )?;
-        config_files::write_kubelet(&self.settings.directory, &self.settings.arguments)?;
+        config_files::write_kubelet(
+            &self.settings.directory,
+            &self.settings.arguments,
+            kubernetes,
+        )?;
         let directory = &self.settings.directory;
         let mut arguments = host.arguments(&self.settings.arguments, kubernetes);
         arguments.join = join.clone();

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use self::placement::Placement;
 use self::scaling::Scaler;
 use crate::Error;
+use crate::addon::is_from_k3s;
 use crate::client::{minor_version, patch};
 use crate::context::{Change, Context};
 use crate::error::{CONFLICT, NOT_FOUND, TOO_MANY_REQUESTS, tolerate};
@@ -45,8 +46,6 @@ const SAME_NODE_SINCE: u32 = 34;
 const SERVICE: &str = "kube-dns";
 const DEPLOYMENT: &str = "coredns";
 const POD_SELECTOR: &str = "k8s-app=kube-dns";
-/// k3s sets this annotation to the name of the manifest (`deploy` in its pkg/deploy).
-const ADDON_ANNOTATION: &str = "objectset.rio.cattle.io/owner-name";
 const ADDON: &str = "coredns";
 
 /// Scales CoreDNS, and moves its pods to the nodes that have none.
@@ -83,8 +82,14 @@ impl Reconciler for CoreDns {
         if minor_version(client).await? < Some(SAME_NODE_SINCE) {
             return resync;
         }
-        let service = services.get_opt(SERVICE).await?.filter(is_from_k3s);
-        let deployment = deployments.get_opt(DEPLOYMENT).await?.filter(is_from_k3s);
+        let service = services
+            .get_opt(SERVICE)
+            .await?
+            .filter(|it| is_from_k3s(it, ADDON));
+        let deployment = deployments
+            .get_opt(DEPLOYMENT)
+            .await?
+            .filter(|it| is_from_k3s(it, ADDON));
         let (Some(service), Some(deployment)) = (service, deployment) else {
             return if since.elapsed() < STARTUP_PERIOD {
                 Ok(Requeue::After(STARTUP_INTERVAL))
@@ -149,12 +154,6 @@ impl CoreDns {
         }
         Ok(())
     }
-}
-
-/// With `--disable=coredns`, objects of the same names belong to the administrator.
-fn is_from_k3s(object: &impl ResourceExt) -> bool {
-    let addon = object.annotations().get(ADDON_ANNOTATION);
-    addon.is_some_and(|addon| addon == ADDON)
 }
 
 /// Returns whether a ReplicaSet named `coredns-HASH` controls the pod. Others may have its label.

@@ -42,7 +42,14 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
         return Ok(Exit::Failed.into());
     }
     enter(&run)?;
-    let on_evict = |pod: &str| eprintln!("evicting {pod}");
+    let on_evict = |pod: &str| {
+        eprintln!("evicting {pod}");
+        if pod.contains("local-path-provisioner") {
+            eprintln!(
+                "  It runs only on a master. While none can run it, new claims wait for their volumes."
+            );
+        }
+    };
     let Drained {
         evicted,
         remaining,

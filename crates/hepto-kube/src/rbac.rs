@@ -1,0 +1,219 @@
+//! Finds the ServiceAccounts whose permissions reach beyond an application, from the RBAC objects.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+/// The collections of roles, which must be added before their bindings.
+pub const ROLES: [&str; 2] = [
+    "/apis/rbac.authorization.k8s.io/v1/clusterroles",
+    "/apis/rbac.authorization.k8s.io/v1/roles",
+];
+/// The collections of bindings.
+pub const BINDINGS: [&str; 2] = [
+    "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+    "/apis/rbac.authorization.k8s.io/v1/rolebindings",
+];
+
+const RBAC: &str = "rbac.authorization.k8s.io";
+const WRITE: &[&str] = &["create", "update", "patch"];
+
+/// What a role allows wherever it is bound.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Power {
+    /// Read all Secrets.
+    ReadSecrets,
+    /// Choose the spec of a pod, and so its ServiceAccount, node and privileges.
+    RunPods,
+    /// Act as existing pods, ServiceAccounts or users.
+    ActAsOthers,
+    /// Grant itself any permission.
+    Escalate,
+    /// Have a controller apply objects with that controller's permissions.
+    Deploy,
+    /// Control all nodes or all requests. It has no effect in a RoleBinding.
+    ControlCluster,
+}
+
+/// Each power, with an API group, and the resources and verbs of which any pair gives it.
+#[rustfmt::skip]
+const POWERS: [(Power, &str, &[&str], &[&str]); 15] = [
+    (Power::ReadSecrets, "", &["secrets"], &["get", "list", "watch"]),
+    (Power::RunPods, "", &["pods", "replicationcontrollers"], &["create"]),
+    (Power::RunPods, "apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], WRITE),
+    (Power::RunPods, "batch", &["cronjobs", "jobs"], &["create"]),
+    (Power::ActAsOthers, "", &["pods", "pods/ephemeralcontainers"], &["update", "patch"]),
+    (Power::ActAsOthers, "", &["pods/exec", "serviceaccounts/token"], &["create"]),
+    (Power::ActAsOthers, "", &["groups", "serviceaccounts", "users"], &["impersonate"]),
+    (Power::Escalate, RBAC, &["clusterroles", "roles"], &["bind", "escalate"]),
+    (Power::Deploy, "helm.cattle.io", &["helmchartconfigs", "helmcharts"], WRITE),
+    (Power::Deploy, "helm.toolkit.fluxcd.io", &["helmreleases"], WRITE),
+    (Power::Deploy, "kustomize.toolkit.fluxcd.io", &["kustomizations"], WRITE),
+    (Power::Deploy, "argoproj.io", &["applications", "applicationsets"], WRITE),
+    (Power::ControlCluster, "", &["nodes/proxy"], &["get", "create"]),
+    (Power::ControlCluster, "admissionregistration.k8s.io", &["mutatingadmissionpolicies", "mutatingwebhookconfigurations"], WRITE),
+    (Power::ControlCluster, "certificates.k8s.io", &["signers"], &["approve"]),
+];
+
+/// A ServiceAccount, or a group of them.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Subject {
+    /// `None` for all namespaces.
+    pub namespace: Option<String>,
+    /// `None` for all accounts there.
+    pub name: Option<String>,
+}
+
+impl Subject {
+    /// Returns `None` for a person, or a group of people.
+    fn parse(subject: &Value, binding_namespace: Option<&str>) -> Option<Subject> {
+        let name = subject["name"].as_str()?;
+        let words = match subject["kind"].as_str()? {
+            "ServiceAccount" => vec![subject["namespace"].as_str().or(binding_namespace)?, name],
+            "User" => Vec::from_iter(name.strip_prefix("system:serviceaccount:")?.split(':')),
+            _ if matches!(name, "system:authenticated" | "system:serviceaccounts") => Vec::new(),
+            _ => vec![name.strip_prefix("system:serviceaccounts:")?],
+        };
+        Some(Subject {
+            namespace: words.first().map(|word| (*word).into()),
+            name: words.get(1).map(|word| (*word).into()),
+        })
+    }
+
+    /// Returns whether it is, or includes, this account.
+    pub fn includes(&self, namespace: &str, name: &str) -> bool {
+        self.namespace.as_ref().is_none_or(|own| own == namespace)
+            && self.name.as_ref().is_none_or(|own| own == name)
+    }
+}
+
+/// A RoleBinding or ClusterRoleBinding that has ServiceAccounts among its subjects.
+#[derive(Debug)]
+pub struct Binding {
+    /// Its name.
+    pub name: String,
+    /// `None` for a ClusterRoleBinding.
+    pub namespace: Option<String>,
+    /// Those of its role.
+    pub powers: Vec<Power>,
+    /// Never empty.
+    pub subjects: Vec<Subject>,
+}
+
+/// The roles and bindings of a cluster.
+#[derive(Debug, Default)]
+pub struct Rbac {
+    /// By namespace and name. Roles without a power are left out.
+    roles: BTreeMap<(Option<String>, String), Vec<Power>>,
+    /// In the order in which they were added.
+    pub bindings: Vec<Binding>,
+}
+
+fn elements(array: &Value) -> impl Iterator<Item = &Value> + Clone {
+    array.as_array().into_iter().flatten()
+}
+
+/// Returns whether a list of a rule has one of `wanted`, or a wildcard for it.
+fn has_any(list: &Value, wanted: &[&str]) -> bool {
+    elements(list).filter_map(Value::as_str).any(|entry| {
+        let subresource = entry.strip_prefix('*');
+        let is_match = |name: &&str| subresource.map_or(*name == entry, |it| name.ends_with(it));
+        wanted.iter().any(is_match)
+    })
+}
+
+impl Rbac {
+    /// Takes a Role or a ClusterRole. A rule that is limited to some names gives no power.
+    pub fn add_role(&mut self, role: &Value) {
+        let rules = elements(&role["rules"]);
+        let rules = rules.filter(|rule| elements(&rule["resourceNames"]).next().is_none());
+        let mut powers = Vec::new();
+        for (power, group, resources, verbs) in POWERS {
+            let is_granted = rules.clone().any(|rule| {
+                has_any(&rule["apiGroups"], &[group])
+                    && has_any(&rule["resources"], resources)
+                    && has_any(&rule["verbs"], verbs)
+            });
+            powers.extend(is_granted.then_some(power));
+        }
+        powers.dedup();
+        if !powers.is_empty() {
+            let namespace = role["metadata"]["namespace"].as_str().map(String::from);
+            let name = role["metadata"]["name"].as_str().unwrap_or_default();
+            self.roles.insert((namespace, name.into()), powers);
+        }
+    }
+
+    /// Takes a RoleBinding or a ClusterRoleBinding.
+    pub fn add_binding(&mut self, binding: &Value) {
+        let namespace = binding["metadata"]["namespace"].as_str();
+        let subjects = elements(&binding["subjects"]);
+        let subjects = Vec::from_iter(subjects.filter_map(|it| Subject::parse(it, namespace)));
+        if subjects.is_empty() {
+            return;
+        }
+        let role = &binding["roleRef"];
+        let role_namespace = namespace.filter(|_| role["kind"] == "Role");
+        let role_name = role["name"].as_str().unwrap_or_default();
+        let key = (role_namespace.map(String::from), role_name.into());
+        let name = binding["metadata"]["name"].as_str().unwrap_or_default();
+        self.bindings.push(Binding {
+            name: name.into(),
+            namespace: namespace.map(String::from),
+            powers: self.roles.get(&key).cloned().unwrap_or_default(),
+            subjects,
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn powers(rule: Value) -> Vec<Power> {
+        let mut rbac = Rbac::default();
+        rbac.add_role(&json!({ "metadata": { "name": "ci" }, "rules": [rule] }));
+        rbac.add_binding(&json!({
+            "roleRef": { "kind": "ClusterRole", "name": "ci" },
+            "subjects": [{ "kind": "Group", "name": "system:serviceaccounts" }],
+        }));
+        rbac.bindings.remove(0).powers
+    }
+
+    #[test]
+    fn wildcards_give_powers_and_named_objects_do_not() {
+        let rule = |group, resource, verb| json!({ "apiGroups": [group], "resources": [resource], "verbs": [verb] });
+        assert_eq!(powers(rule("*", "*", "*")).len(), 6);
+        assert_eq!(powers(rule("*", "*", "list")), [Power::ReadSecrets]);
+        assert_eq!(powers(rule("", "*/exec", "create")), [Power::ActAsOthers]);
+        assert_eq!(
+            powers(rule("helm.cattle.io", "*", "patch")),
+            [Power::Deploy]
+        );
+        assert_eq!(powers(rule("apps", "deployments/scale", "*")), []);
+        assert_eq!(powers(rule("other.test", "secrets", "get")), []);
+        let mut named = rule("", "secrets", "get");
+        named["resourceNames"] = json!(["tls"]);
+        assert_eq!(powers(named), []);
+    }
+
+    #[test]
+    fn every_spelling_of_a_service_account_is_found() {
+        for (kind, name, expected) in [
+            ("ServiceAccount", "ci", true),
+            ("ServiceAccount", "other", false),
+            ("User", "system:serviceaccount:blog:ci", true),
+            ("User", "system:serviceaccount:blogs:ci", false),
+            ("User", "ci", false),
+            ("Group", "system:serviceaccounts:blog", true),
+            ("Group", "system:serviceaccounts:shop", false),
+            ("Group", "system:authenticated", true),
+        ] {
+            let subject = Subject::parse(&json!({ "kind": kind, "name": name }), Some("blog"));
+            let is_found = subject.is_some_and(|it| it.includes("blog", "ci"));
+            assert_eq!(is_found, expected, "{kind} {name}");
+        }
+    }
+}
