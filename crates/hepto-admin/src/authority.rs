@@ -15,6 +15,8 @@ use rustls::pki_types::PrivateKeyDer;
 pub const SERVER_NAME: &str = "masters.hepto.internal";
 /// The ALPN name of remote commands. Any other connection is HTTP.
 pub const COMMAND_PROTOCOL: &[u8] = b"hepto-command/1";
+/// The ALPN name of HTTP/2.
+pub const HTTP2_PROTOCOL: &[u8] = b"h2";
 
 const BIT_STRING: u8 = 0x03;
 const SEQUENCE: u8 = 0x30;
@@ -80,7 +82,11 @@ impl Authority {
             .with_protocol_versions(&[&rustls::version::TLS13])?
             .with_no_client_auth()
             .with_single_cert(vec![self.certificate().into()], key)?;
-        config.alpn_protocols = vec![COMMAND_PROTOCOL.into(), "http/1.1".into()];
+        config.alpn_protocols = vec![
+            COMMAND_PROTOCOL.into(),
+            HTTP2_PROTOCOL.into(),
+            "http/1.1".into(),
+        ];
         config.send_tls13_tickets = 0;
         Ok(config)
     }

@@ -10,19 +10,19 @@ use hepto_base::sync::lock;
 use hepto_diagnostic::diagnostic;
 use hepto_rpc::{Connection, Reason};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 
 use crate::GATEWAY_PORT;
+use crate::limits::{Limits, Slot};
 use crate::list::GrantId;
 use crate::requests::Forward;
-use crate::shared::{ConnectionLimits, POLL_INTERVAL, Shared, long_lived};
+use crate::shared::{POLL_INTERVAL, Shared, long_lived};
 
 #[derive(Default)]
 pub struct Gateway {
     /// Open only while the node has clients.
     listener: Option<TcpListener>,
-    limits: ConnectionLimits,
+    limits: Limits,
 }
 
 impl Gateway {
@@ -60,9 +60,9 @@ impl Gateway {
         if let Some(grant) = replica
             .clients(now)
             .find(|grant| grant.address(overlay) == source.ip())
-            && let Some(permit) = self.limits.acquire(grant, shared.settings.node.clone())
+            && let Some(slot) = self.limits.acquire(grant, shared.settings.node.clone())
         {
-            tokio::spawn(forward(shared.clone(), client, grant.id, permit));
+            tokio::spawn(forward(shared.clone(), client, grant.id, slot));
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ async fn forward(
     shared: Arc<Shared>,
     client: TcpStream,
     id: GrantId,
-    _permit: OwnedSemaphorePermit,
+    _slot: Slot,
 ) -> io::Result<()> {
     let state = shared.clone();
     let selected = tokio::task::spawn_blocking(move || connect(&state, id)).await?;

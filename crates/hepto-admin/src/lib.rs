@@ -8,11 +8,12 @@
 //! Every node stores the [`list`] of grants and removals. `replica` decides, without I/O, when to
 //! exchange it and whether a master's copy is current enough to admit anyone. [`Service`] runs that,
 //! the `gateway` and the master's `server` on one thread, which exists only once the list has an
-//! entry. `admin add` uses [`namespace`] and [`profile`].
+//! entry. `admin add` uses [`namespace`] and [`profile`], and masters keep enforcing the former.
 
 mod authority;
 pub mod command;
 mod gateway;
+mod limits;
 pub mod list;
 pub mod namespace;
 pub mod profile;

@@ -1,39 +1,37 @@
-//! Prepares a namespace for administrators who must not leave it.
+//! Limits a namespace for administrators who must not leave it.
 //!
 //! They can act as any of its pods and ServiceAccounts. So the limits apply to the namespace, not
-//! to the user, and a namespace that already has wider privileges is refused.
+//! to the user. A namespace with wider privileges is refused, and one that gains them loses its
+//! RoleBinding until that is fixed.
 
-use std::sync::Arc;
+mod api;
+mod exits;
+mod objects;
+
 use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Target;
-use hepto_kube::feature::{Https, Transport};
-use http::header::{CONTENT_TYPE, WARNING};
-use http::{Request, Response, StatusCode};
-use http_body_util::BodyExt;
+use http::header::WARNING;
 use serde_json::{Value, json};
 
-/// The name of the RoleBinding, of the admission policy and of the field manager.
-const NAME: &str = "hepto-admin";
-const LABEL: &str = "hepto-node/delegated";
-const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
-const RBAC: &str = "rbac.authorization.k8s.io/v1";
-const ADMISSION: &str = "admissionregistration.k8s.io/v1";
+use self::api::Api;
+use self::exits::Exits;
+use self::objects::{ENFORCE, LABEL, Manifest, OLD_BINDING, RBAC, ROLE};
+
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What Pod Security leaves open: Services that capture traffic or open ports in the owners' homes,
-/// pods that preempt others, and a ServiceAccount whose Role lets it remove the Namespace's labels.
-const POLICY: &str = r#"{"failurePolicy": "Fail", "matchConstraints": {"resourceRules": [
-  {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods", "services"]},
-  {"apiGroups": [""], "apiVersions": ["v1"], "operations": ["UPDATE"], "resources": ["services", "namespaces", "namespaces/status", "namespaces/finalize"]}]},
-"validations": [
-  {"message": "a delegated namespace cannot use NodePort, LoadBalancer or externalIPs: use an Ingress",
-   "expression": "request.kind.kind != 'Service' || (oldObject != null && object.spec == oldObject.spec) || (object.spec.type in ['ClusterIP', 'ExternalName'] && !has(object.spec.externalIPs))"},
-  {"message": "a delegated namespace cannot use a system priority class",
-   "expression": "request.kind.kind != 'Pod' || !object.spec.?priorityClassName.orValue('').startsWith('system-')"},
-  {"message": "a delegated namespace cannot change its own Namespace object",
-   "expression": "request.kind.kind != 'Namespace' || !request.userInfo.username.startsWith('system:serviceaccount:' + request.name + ':')"}]}"#;
+/// Why a namespace is not delegated.
+enum Failure {
+    Refused(Diagnostic),
+    Api(String),
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Failure {
+        Failure::Api(error)
+    }
+}
 
 /// Returns the Kubernetes group of a namespace's administrators.
 pub(crate) fn group(namespace: &str) -> String {
@@ -43,195 +41,145 @@ pub(crate) fn group(namespace: &str) -> String {
 /// Creates or restricts the namespace, and then lets its group edit it. Call it in a master's
 /// network namespace.
 pub async fn delegate(target: &Target, namespace: &str) -> Result<(), Diagnostic> {
-    if namespace.starts_with("kube-") || namespace.starts_with("hepto-") || namespace == "default" {
-        return Err(diagnostic!(E_ADMIN_NAMESPACE::system, namespace));
-    }
-    let pool = Https::new(target.credentials.clone());
-    let api = Api {
-        target,
-        pool,
-        namespace,
-    };
+    let api = &Api::new(target);
     let steps = async {
-        api.check_bindings().await?;
-        api.restrict(api.check_pod_security().await?).await
-    };
-    tokio::time::timeout(TIMEOUT, steps)
-        .await
-        .map_err(|error| api.error(&error))?
-}
-
-struct Api<'a> {
-    target: &'a Target,
-    pool: Arc<Https>,
-    namespace: &'a str,
-}
-
-impl Api<'_> {
-    async fn check_bindings(&self) -> Result<(), Diagnostic> {
-        let namespace = self.namespace;
-        for kind in ["clusterrolebindings", "rolebindings"] {
-            let list = self
-                .send(&format!("/apis/{RBAC}/{kind}"), None)
-                .await?
-                .into_body();
-            if let Some(binding) =
-                elements(&list["items"]).find(|binding| reaches_outside(binding, namespace))
-            {
-                let name = &binding["metadata"]["name"];
-                return Err(diagnostic!(E_ADMIN_NAMESPACE::binding, namespace, name));
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the Pod Security level to enforce.
-    async fn check_pod_security(&self) -> Result<&'static str, Diagnostic> {
-        let (namespace, path) = (
-            self.namespace,
-            format!("/api/v1/namespaces/{}", self.namespace),
-        );
-        let refusal = |cause: &str| diagnostic!(E_ADMIN_NAMESPACE::privileged, namespace, cause);
-        let level =
-            match self.send(&path, None).await?.body()["metadata"]["labels"][ENFORCE].as_str() {
-                None | Some("baseline") => "baseline",
-                Some("restricted") => "restricted",
-                Some(other) => return Err(refusal(&format!("{ENFORCE}={other}"))),
-            };
-        // The API server checks the existing pods only if the policy changes, hence the version.
-        let labels = json!({ ENFORCE: "baseline", format!("{ENFORCE}-version"): "v1.999" });
-        let dry_run = format!("{path}?dryRun=All&");
-        let response = self
-            .apply(
-                &dry_run,
-                ["v1", "Namespace", namespace],
-                json!({ "metadata": { "labels": labels } }),
-            )
-            .await?;
-        match response.headers().get_all(WARNING).iter().next_back() {
-            Some(warning) => Err(refusal(
-                warning
-                    .to_str()
-                    .unwrap_or_default()
-                    .trim_start_matches("299 - "),
-            )),
-            None => Ok(level),
-        }
-    }
-
-    async fn restrict(&self, level: &str) -> Result<(), Diagnostic> {
-        let namespace = self.namespace;
-        let policy: Value = serde_json::from_str(POLICY).expect("the constant is JSON");
-        let labels = json!({ "metadata": { "labels": { ENFORCE: level, LABEL: "true" } } });
-        let role_binding = json!({
-            "roleRef": { "apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "edit" },
-            "subjects": [{ "kind": "Group", "name": group(namespace) }],
-        });
-        let path = format!("/apis/{ADMISSION}/validatingadmissionpolicies/{NAME}?");
-        let header = [ADMISSION, "ValidatingAdmissionPolicy", NAME];
-        self.apply(&path, header, json!({ "spec": policy })).await?;
-        // Only an object selector matches the update that removes the label.
-        for selector in ["namespace", "object"] {
-            let name = format!("{NAME}-{selector}");
-            let binding = json!({ "spec": {
-                "policyName": NAME, "validationActions": ["Deny"],
-                "matchResources": { format!("{selector}Selector"): { "matchLabels": { LABEL: "true" } } },
-            } });
-            let path = format!("/apis/{ADMISSION}/validatingadmissionpolicybindings/{name}?");
-            let header = [ADMISSION, "ValidatingAdmissionPolicyBinding", &name];
-            self.apply(&path, header, binding).await?;
-        }
-        let path = format!("/api/v1/namespaces/{namespace}?");
-        self.apply(&path, ["v1", "Namespace", namespace], labels)
-            .await?;
-        // Last, so that no failure or snapshot has the permission without its limits.
-        let path = format!("/apis/{RBAC}/namespaces/{namespace}/rolebindings/{NAME}?");
-        self.apply(&path, [RBAC, "RoleBinding", NAME], role_binding)
-            .await
-            .map(drop)
-    }
-
-    /// Applies an object on the server. `path` ends with `?` or `&`.
-    async fn apply(
-        &self,
-        path: &str,
-        [version, kind, name]: [&str; 3],
-        mut object: Value,
-    ) -> Result<Response<Value>, Diagnostic> {
-        object["apiVersion"] = version.into();
-        object["kind"] = kind.into();
-        object["metadata"]["name"] = name.into();
-        self.send(
-            &format!("{path}force=true&fieldManager={NAME}"),
-            Some(object.to_string()),
+        let object = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
+        let level = check(api, &Exits::read(api).await?, namespace, &object).await?;
+        apply(api, &objects::shared()).await?;
+        let labels = json!({ ENFORCE: level, LABEL: "true" });
+        apply(
+            api,
+            &[
+                objects::namespace(namespace, &labels),
+                role_binding(namespace),
+            ],
         )
-        .await
-    }
-
-    /// Sends a GET, for which status 404 is no error, or else a patch.
-    async fn send(&self, path: &str, patch: Option<String>) -> Result<Response<Value>, Diagnostic> {
-        let method = if patch.is_some() { "PATCH" } else { "GET" };
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(CONTENT_TYPE, "application/apply-patch+yaml");
-        let request = request
-            .body(bytes::Bytes::from(patch.unwrap_or_default()))
-            .map_err(|error| self.error(&error))?;
-        let response = self.pool.send(self.target.local_api, request).await;
-        let (head, body) = response.map_err(|error| self.error(&error))?.into_parts();
-        let body = body.collect().await.map_err(|error| self.error(&error))?;
-        let body: Value =
-            serde_json::from_slice(&body.to_bytes()).map_err(|error| self.error(&error))?;
-        if head.status.is_success() || (method, head.status) == ("GET", StatusCode::NOT_FOUND) {
-            return Ok(Response::from_parts(head, body));
-        }
-        Err(self.error(&body["message"]))
-    }
-
-    fn error(&self, error: &dyn std::fmt::Display) -> Diagnostic {
-        diagnostic!(E_ADMIN_NAMESPACE::api, namespace = self.namespace, error)
-    }
-}
-
-fn elements(array: &Value) -> impl Iterator<Item = &Value> {
-    array.as_array().into_iter().flatten()
-}
-
-/// Whether a binding gives the namespace's ServiceAccounts rights elsewhere. Inside it,
-/// `cluster-admin` would give them far more than `edit`.
-fn reaches_outside(binding: &Value, namespace: &str) -> bool {
-    if binding["metadata"]["namespace"] == namespace {
-        return binding["roleRef"]["name"] == "cluster-admin";
-    }
-    elements(&binding["subjects"]).any(|subject| {
-        let name = subject["name"].as_str().unwrap_or_default();
-        let owner = name
-            .strip_prefix("system:serviceaccount")
-            .and_then(|rest| rest.split(':').nth(1));
-        subject["namespace"] == namespace || owner == Some(namespace)
+        .await?;
+        Ok(api.delete(&binding_path(namespace, OLD_BINDING)).await?)
+    };
+    let result = tokio::time::timeout(TIMEOUT, steps).await;
+    let result = result.unwrap_or_else(|error| Err(Failure::Api(error.to_string())));
+    result.map_err(|failure| match failure {
+        Failure::Refused(refusal) => refusal,
+        Failure::Api(error) => diagnostic!(E_ADMIN_NAMESPACE::api, namespace, error),
     })
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_spelling_of_a_service_account_is_found() {
-        for (subject, expected) in [
-            (json!({ "name": "ci", "namespace": "blog" }), true),
-            (json!({ "name": "system:serviceaccount:blog:ci" }), true),
-            (json!({ "name": "system:serviceaccounts:blog" }), true),
-            (json!({ "name": "system:serviceaccounts" }), false),
-            (json!({ "name": "system:serviceaccount:blogs:blog" }), false),
-        ] {
-            let mut binding = json!({ "subjects": [subject] });
-            assert_eq!(reaches_outside(&binding, "blog"), expected, "{binding}");
-            binding["metadata"]["namespace"] = "blog".into();
-            assert!(!reaches_outside(&binding, "blog"));
-            binding["roleRef"]["name"] = "cluster-admin".into();
-            assert!(reaches_outside(&binding, "blog"));
+/// Checks every delegated namespace again, and repairs its limits. Returns the suspended ones.
+pub(crate) async fn enforce(target: &Target) -> Result<Vec<Diagnostic>, String> {
+    let api = &Api::new(target);
+    let steps = async {
+        let selector = format!("/api/v1/namespaces?labelSelector={LABEL}%3Dtrue&");
+        let mut namespaces = api.list(&selector).await?;
+        namespaces.retain(|it| it["metadata"]["deletionTimestamp"].is_null());
+        let mut problems = Vec::new();
+        let mut admitted = Vec::new();
+        if !namespaces.is_empty() {
+            apply(api, &objects::shared()).await?;
+            let exits = Exits::read(api).await?;
+            for object in &namespaces {
+                let namespace = object["metadata"]["name"].as_str().unwrap_or_default();
+                match renew(api, &exits, namespace, object).await {
+                    Ok(()) => admitted.push(namespace),
+                    Err(Failure::Refused(refusal)) => {
+                        problems.push(suspension(namespace, &refusal))
+                    }
+                    Err(Failure::Api(error)) => return Err(error),
+                }
+            }
         }
+        remove_bindings(api, &admitted).await.map(|()| problems)
+    };
+    let result = tokio::time::timeout(TIMEOUT, steps).await;
+    result.map_err(|error| error.to_string())?
+}
+
+async fn renew(
+    api: &Api<'_>,
+    exits: &Exits,
+    namespace: &str,
+    object: &Value,
+) -> Result<(), Failure> {
+    let level = check(api, exits, namespace, object).await?;
+    if object["metadata"]["labels"][ENFORCE] != level {
+        let labels = json!({ ENFORCE: level, LABEL: "true" });
+        apply(api, &[objects::namespace(namespace, &labels)]).await?;
+    }
+    Ok(apply(api, &[role_binding(namespace)]).await?)
+}
+
+fn suspension(namespace: &str, refusal: &Diagnostic) -> Diagnostic {
+    let cause = refusal.message_text().clone();
+    diagnostic!(W_ADMIN_NAMESPACE::suspended, namespace, cause)
+}
+
+/// Deletes the RoleBindings of earlier releases, and those of all but the `admitted` namespaces.
+async fn remove_bindings(api: &Api<'_>, admitted: &[&str]) -> Result<(), String> {
+    for name in [OLD_BINDING, ROLE] {
+        let path = format!("/apis/{RBAC}/rolebindings?fieldSelector=metadata.name%3D{name}&");
+        for binding in api.list(&path).await? {
+            let namespace = binding["metadata"]["namespace"]
+                .as_str()
+                .unwrap_or_default();
+            let is_ours = binding["subjects"][0]["name"] == group(namespace);
+            if is_ours && (name == OLD_BINDING || !admitted.contains(&namespace)) {
+                api.delete(&binding_path(namespace, name)).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn role_binding(namespace: &str) -> Manifest {
+    objects::role_binding(namespace, &group(namespace))
+}
+
+fn binding_path(namespace: &str, name: &str) -> String {
+    format!("/apis/{RBAC}/namespaces/{namespace}/rolebindings/{name}")
+}
+
+async fn apply(api: &Api<'_>, manifests: &[Manifest]) -> Result<(), String> {
+    for manifest in manifests {
+        api.apply(&manifest.path, &manifest.object).await?;
+    }
+    Ok(())
+}
+
+/// Returns the Pod Security level to enforce. `object` is `Null` if the namespace does not exist.
+async fn check(
+    api: &Api<'_>,
+    exits: &Exits,
+    namespace: &str,
+    object: &Value,
+) -> Result<&'static str, Failure> {
+    if namespace.starts_with("kube-") || namespace.starts_with("hepto-") || namespace == "default" {
+        return Err(Failure::Refused(diagnostic!(
+            E_ADMIN_NAMESPACE::system,
+            namespace
+        )));
+    }
+    exits.check(namespace).map_err(Failure::Refused)?;
+    let refusal = |cause: &str| {
+        Failure::Refused(diagnostic!(E_ADMIN_NAMESPACE::privileged, namespace, cause))
+    };
+    let level = match object["metadata"]["labels"][ENFORCE].as_str() {
+        None | Some("baseline") => "baseline",
+        Some("restricted") => "restricted",
+        Some(other) => return Err(refusal(&format!("{ENFORCE}={other}"))),
+    };
+    // The API server checks the existing pods only if the policy changes, hence the version.
+    let labels = json!({ ENFORCE: "baseline", format!("{ENFORCE}-version"): "v1.999" });
+    let Manifest { path, object } = objects::namespace(namespace, &labels);
+    let response = api.apply(&format!("{path}dryRun=All&"), &object).await?;
+    let warnings = response.headers().get_all(WARNING).iter();
+    let warnings = Vec::from_iter(warnings.filter_map(|warning| warning.to_str().ok()));
+    // A busy API server also warns that it has not checked all pods.
+    match warnings
+        .last()
+        .filter(|_| warnings.iter().any(|it| it.contains("violate")))
+    {
+        Some(warning) => Err(refusal(warning.trim_start_matches("299 - "))),
+        None if warnings.is_empty() => Ok(level),
+        None => Err(Failure::Api(warnings.join("; "))),
     }
 }

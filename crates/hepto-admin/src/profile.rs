@@ -19,8 +19,8 @@ const FILE_HEADER: &str = "### ";
 pub struct Gateway {
     /// Its name.
     pub node: NodeName,
-    /// Its public `HOST:PORT`.
-    pub endpoint: String,
+    /// Each public `HOST:PORT`, of which there is at least one. The tunnel uses the first.
+    pub endpoints: Vec<String>,
     /// Its WireGuard public key, in base64.
     pub public_key: String,
     /// Its overlay address.
@@ -40,10 +40,11 @@ pub fn tunnels(
     for (number, gateway) in (1..).zip(gateways) {
         let Gateway {
             node,
-            endpoint,
+            endpoints,
             public_key,
             address,
         } = gateway;
+        let endpoint = endpoints.join("\n# On a network that does not reach it: Endpoint = ");
         let own = grant.address(*address);
         // The file names the interface, which is limited to 15 characters.
         text += &format!(
@@ -142,7 +143,7 @@ mod tests {
     fn files_round_trip_and_merged_kubeconfig_is_refused() {
         let gateways = [("mars", "fd00::1"), ("venus", "fd00::2")].map(|(node, address)| Gateway {
             node: name(node),
-            endpoint: "home.test:51820".into(),
+            endpoints: vec!["home.test:51820".into(), "[2001:db8::1]:51820".into()],
             public_key: "key".into(),
             address: address.parse().unwrap(),
         });
@@ -160,6 +161,7 @@ mod tests {
             ]
         );
         assert!(contents[1].contains("Address = fd00::9/128"));
+        assert!(contents[1].contains("\nEndpoint = home.test:51820\n# On a"));
         let credentials = Credentials::parse(contents[2]).unwrap();
         assert_eq!(
             (credentials.gateways.len(), &*credentials.token),

@@ -12,18 +12,19 @@ use std::time::Duration;
 
 use hepto_base::sync::lock;
 use hepto_kube::feature::{Body, Https, Transport, full_body};
-use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, UPGRADE};
+use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, RETRY_AFTER, UPGRADE};
 use http::{HeaderValue, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
+use hyper::body::{Body as _, Incoming};
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::upgrade::{self, OnUpgrade};
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use serde_json::json;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsStream;
 
+use crate::limits::{MAX_BUFFERED_BYTES, MAX_REQUESTS, Quota, Slot};
 use crate::list::{Grant, Scope};
 use crate::namespace;
 
@@ -113,19 +114,112 @@ fn is_api_path(path: &str) -> bool {
         && decoded.split('/').all(|segment| segment != "..")
 }
 
-struct Proxy<'a> {
-    grant: &'a Grant,
+/// Serves one connection.
+pub(crate) struct Proxy {
+    grant: Grant,
+    quota: Arc<Quota>,
+    is_refused: bool,
     /// Administrators share no connection to the API server. `None` before k3s's first start.
     upstream: Option<(SocketAddr, Arc<Https>)>,
     /// Both sides, once the API server has switched protocols.
     upgrade: Mutex<Option<[OnUpgrade; 2]>>,
 }
 
-impl Proxy<'_> {
+fn limit_reached(what: &str) -> Refusal {
+    let message = format!(
+        "you have reached the limit of {what} through this gateway: close other programs that use it"
+    );
+    (StatusCode::TOO_MANY_REQUESTS, message)
+}
+
+impl Proxy {
+    pub(crate) fn new(directory: &Path, grant: &Grant, slot: &Slot) -> Arc<Proxy> {
+        let upstream = hepto_k3s::api_target::last_started(directory).map(|target| {
+            let mut files = target.credentials;
+            files.certificate.set_file_name("client-auth-proxy.crt");
+            files.key.set_file_name("client-auth-proxy.key");
+            (target.local_api, Https::new(files))
+        });
+        Arc::new(Proxy {
+            grant: grant.clone(),
+            quota: slot.quota.clone(),
+            is_refused: slot.is_refused,
+            upstream,
+            upgrade: Mutex::default(),
+        })
+    }
+
+    /// Dropping the future also ends the connection's watches and upgraded stream.
+    pub(crate) async fn serve_http1(
+        self: Arc<Self>,
+        stream: TlsStream<TcpStream>,
+    ) -> io::Result<()> {
+        let service = service_fn(|request| self.clone().respond(request));
+        let connection = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .keep_alive(!self.is_refused)
+            .max_buf_size(MAX_BUFFER_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
+        connection.with_upgrades().await.map_err(io::Error::other)?;
+        let Some([client, server]) = lock(&self.upgrade).take() else {
+            return Ok(());
+        };
+        let mut client = TokioIo::new(client.await.map_err(io::Error::other)?);
+        let mut server = TokioIo::new(server.await.map_err(io::Error::other)?);
+        tokio::io::copy_bidirectional(&mut client, &mut server)
+            .await
+            .map(drop)
+    }
+
+    /// Dropping the future resets all streams, which ends their tasks.
+    pub(crate) async fn serve_http2(
+        self: Arc<Self>,
+        stream: TlsStream<TcpStream>,
+    ) -> io::Result<()> {
+        let service = service_fn(|request| self.clone().respond(request));
+        let connection = http2::Builder::new(TokioExecutor::new())
+            .max_concurrent_streams(MAX_REQUESTS as u32)
+            .max_send_buf_size(MAX_BUFFER_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
+        connection.await.map_err(io::Error::other)
+    }
+
+    async fn respond(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Infallible> {
+        Ok(self.forward(request).await.unwrap_or_else(refuse))
+    }
+
     async fn forward(&self, mut request: Request<Incoming>) -> Result<Response<Body>, Refusal> {
         let client = upgrade::on(&mut request);
         let (head, body) = request.into_parts();
-        let request = translate(self.grant, &head)?;
+        let request = translate(&self.grant, &head)?;
+        let quota = &self.quota;
+        if self.is_refused {
+            return Err(limit_reached(&format!(
+                "{} connections",
+                quota.max_connections
+            )));
+        }
+        let permit = quota.requests.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| limit_reached(&format!("{MAX_REQUESTS} open requests")))?;
+        let bytes = body.size_hint().upper().unwrap_or(u64::MAX);
+        let bytes = if body.is_end_stream() {
+            0
+        } else {
+            bytes.min(MAX_BODY_BYTES as u64)
+        };
+        let _buffer = quota
+            .buffered_bytes
+            .try_acquire_many(bytes as u32)
+            .map_err(|_| {
+                limit_reached(&format!(
+                    "{} MiB in open requests",
+                    MAX_BUFFERED_BYTES >> 20
+                ))
+            })?;
         if !head.method.is_safe() || head.headers.contains_key(UPGRADE) {
             tracing::info!(
                 "administrator {}: {} {}",
@@ -153,7 +247,14 @@ impl Proxy<'_> {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             *lock(&self.upgrade) = Some([client, upgrade::on(&mut response)]);
         }
-        Ok(response)
+        // A watch counts until it ends.
+        Ok(response.map(|body| {
+            let counted = body.map_frame(move |frame| {
+                let _held = &permit;
+                frame
+            });
+            counted.boxed_unsync()
+        }))
     }
 }
 
@@ -166,47 +267,16 @@ fn refuse((code, message): Refusal) -> Response<Body> {
     });
     let mut response = Response::new(full_body(status.to_string().into()));
     *response.status_mut() = code;
+    if code == StatusCode::TOO_MANY_REQUESTS {
+        // client-go then retries ten times.
+        response
+            .headers_mut()
+            .insert(RETRY_AFTER, HeaderValue::from(1));
+    }
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
-}
-
-/// Serves one connection. Dropping the future also ends its watches and upgraded streams.
-pub(crate) async fn serve(
-    directory: &Path,
-    grant: &Grant,
-    stream: TlsStream<TcpStream>,
-) -> io::Result<()> {
-    let upstream = hepto_k3s::api_target::last_started(directory).map(|target| {
-        let mut files = target.credentials;
-        files.certificate.set_file_name("client-auth-proxy.crt");
-        files.key.set_file_name("client-auth-proxy.key");
-        (target.local_api, Https::new(files))
-    });
-    let upgrade = Mutex::default();
-    let proxy = &Proxy {
-        grant,
-        upstream,
-        upgrade,
-    };
-    let service = service_fn(|request| async move {
-        Ok::<_, Infallible>(proxy.forward(request).await.unwrap_or_else(refuse))
-    });
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(IDLE_TIMEOUT)
-        .max_buf_size(MAX_BUFFER_BYTES)
-        .serve_connection(TokioIo::new(stream), service);
-    connection.with_upgrades().await.map_err(io::Error::other)?;
-    let Some([client, server]) = lock(&proxy.upgrade).take() else {
-        return Ok(());
-    };
-    let mut client = TokioIo::new(client.await.map_err(io::Error::other)?);
-    let mut server = TokioIo::new(server.await.map_err(io::Error::other)?);
-    tokio::io::copy_bidirectional(&mut client, &mut server)
-        .await
-        .map(drop)
 }
 
 #[cfg(test)]

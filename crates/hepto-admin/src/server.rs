@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hepto_base::name::NodeName;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_rustls::TlsAcceptor;
 
-use crate::authority::COMMAND_PROTOCOL;
+use crate::authority::{COMMAND_PROTOCOL, HTTP2_PROTOCOL};
+use crate::command;
+use crate::limits::Slot;
 use crate::list::Grant;
+use crate::proxy::Proxy;
 use crate::shared::{Shared, long_lived};
-use crate::{command, proxy};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -24,7 +25,7 @@ pub struct Forwarded {
     pub gateway: NodeName,
 }
 
-pub async fn serve(shared: Arc<Shared>, connection: Forwarded, _permit: OwnedSemaphorePermit) {
+pub async fn serve(shared: Arc<Shared>, connection: Forwarded, slot: Slot) {
     let grant = &connection.grant;
     let session = async {
         let authority = shared
@@ -32,13 +33,22 @@ pub async fn serve(shared: Arc<Shared>, connection: Forwarded, _permit: OwnedSem
             .authority
             .as_ref()
             .ok_or(io::ErrorKind::Unsupported)?;
-        let config = Arc::new(authority.server_config().map_err(io::Error::other)?);
-        let handshake = TlsAcceptor::from(config).accept(long_lived(connection.socket)?);
-        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??;
-        if stream.get_ref().1.alpn_protocol() == Some(COMMAND_PROTOCOL) {
-            return command::serve(&shared, grant, stream.into()).await;
+        let mut config = authority.server_config().map_err(io::Error::other)?;
+        if slot.is_refused {
+            // A client would keep this connection, and send all its requests there.
+            config.alpn_protocols.retain(|name| name != HTTP2_PROTOCOL);
         }
-        proxy::serve(&shared.settings.directory, grant, stream.into()).await
+        let handshake = TlsAcceptor::from(Arc::new(config)).accept(long_lived(connection.socket)?);
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        let protocol = stream.get_ref().1.alpn_protocol();
+        if protocol == Some(COMMAND_PROTOCOL) {
+            return command::serve(&shared, grant, &slot, stream.into()).await;
+        }
+        let proxy = Proxy::new(&shared.settings.directory, grant, &slot);
+        match protocol == Some(HTTP2_PROTOCOL) {
+            true => proxy.serve_http2(stream.into()).await,
+            false => proxy.serve_http1(stream.into()).await,
+        }
     };
     let result = tokio::select! {
         result = session => result,

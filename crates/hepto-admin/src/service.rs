@@ -17,12 +17,17 @@ use hepto_rpc::{Call, Reason, Rejection};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use crate::gateway::Gateway;
+use crate::limits::Limits;
+use crate::namespace;
 use crate::requests::{Exchange, Forward, Merged};
 use crate::server::{self, Forwarded};
-use crate::shared::{ConnectionLimits, POLL_INTERVAL, Settings, Shared};
+use crate::shared::{POLL_INTERVAL, Settings, Shared};
 
 /// A tunnel outlives its grant, so that the client learns that its connections are closed.
 const TUNNEL_LINGER: Duration = Duration::from_secs(5);
+const ENFORCE_INTERVAL: Duration = Duration::from_secs(30);
+/// Fewer failures in a row are routine when an API server restarts.
+const MAX_ENFORCE_FAILURES: u32 = 4;
 
 /// The service of one node. Its thread ends when the request service stops.
 pub struct Service {
@@ -91,6 +96,7 @@ impl Service {
         let mut problems = Vec::from_iter(lock(&self.shared.store_error).clone());
         problems.extend(lock(&self.shared.listen_error).clone());
         if self.shared.settings.authority.is_some() {
+            problems.extend(lock(&self.shared.namespace_problems).clone());
             problems.extend(lock(&self.shared.replica).problems(Timestamp::now().0));
         }
         problems
@@ -154,13 +160,42 @@ fn run(shared: &Arc<Shared>, mut connections: Receiver<Forwarded>) -> io::Result
         .build()?;
     runtime.spawn(replicate(shared.clone()));
     runtime.spawn(Gateway::default().run(shared.clone()));
-    let mut limits = ConnectionLimits::default();
+    if shared.settings.authority.is_some() {
+        runtime.spawn(enforce_namespaces(shared.clone()));
+    }
+    let mut limits = Limits::default();
     while let Some(connection) = runtime.block_on(connections.recv()) {
-        if let Some(permit) = limits.acquire(&connection.grant, connection.gateway.clone()) {
-            runtime.spawn(server::serve(shared.clone(), connection, permit));
+        if let Some(slot) = limits.acquire(&connection.grant, connection.gateway.clone()) {
+            runtime.spawn(server::serve(shared.clone(), connection, slot));
         }
     }
     Ok(())
+}
+
+/// Every master does this, so that it needs no election. They apply the same objects.
+async fn enforce_namespaces(shared: Arc<Shared>) {
+    let mut failures = 0;
+    loop {
+        let is_ready = shared.is_k3s_ready.load(Ordering::Relaxed);
+        let target =
+            is_ready.then(|| hepto_k3s::api_target::last_started(&shared.settings.directory));
+        let Some(target) = target.flatten() else {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        match namespace::enforce(&target).await {
+            Ok(problems) => {
+                failures = 0;
+                *lock(&shared.namespace_problems) = problems;
+            }
+            Err(error) if failures >= MAX_ENFORCE_FAILURES => {
+                let problem = diagnostic!(W_ADMIN_NAMESPACE::unchecked, error);
+                *lock(&shared.namespace_problems) = vec![problem];
+            }
+            Err(_) => failures += 1,
+        }
+        tokio::time::sleep(ENFORCE_INTERVAL).await;
+    }
 }
 
 async fn replicate(shared: Arc<Shared>) {

@@ -1,10 +1,9 @@
 //! The state that the node's threads share: the replica with its file, and the connection limits.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hepto_base::name::NodeName;
@@ -16,18 +15,13 @@ use rustix::net::sockopt;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Authority;
-use crate::list::{Entry, Grant, GrantId, List, Scope};
+use crate::list::{Entry, GrantId, List};
 use crate::replica::Replica;
 
 const FILE: &str = "administrators.json";
 pub const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// For each administrator and gateway. Every watch needs a connection.
-const MAX_CONNECTIONS: usize = 64;
-/// Each is a process on the master. More than one, because a dead connection lingers.
-const MAX_PULLS: usize = 3;
 /// With the kernel's nine probes, a dead connection closes after 200 s.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
 
@@ -65,6 +59,7 @@ pub struct Shared {
     pub is_k3s_ready: AtomicBool,
     pub store_error: Mutex<Option<Diagnostic>>,
     pub listen_error: Mutex<Option<Diagnostic>>,
+    pub namespace_problems: Mutex<Vec<Diagnostic>>,
     /// Locked during a write, so that a slow disk does not block the readers of `replica`.
     file: Mutex<StateFile<Stored>>,
 }
@@ -107,6 +102,7 @@ impl Shared {
             is_k3s_ready: AtomicBool::new(false),
             store_error: Mutex::default(),
             listen_error: Mutex::default(),
+            namespace_problems: Mutex::default(),
             file: Mutex::new(file),
         }
     }
@@ -158,23 +154,6 @@ fn entries_before_restore(settings: &Settings) -> Vec<Entry> {
         .collect()
 }
 
-/// Counts connections, so that no administrator or gateway can lock out another.
-#[derive(Default)]
-pub struct ConnectionLimits(BTreeMap<(GrantId, NodeName), Arc<Semaphore>>);
-
-impl ConnectionLimits {
-    pub fn acquire(&mut self, grant: &Grant, gateway: NodeName) -> Option<OwnedSemaphorePermit> {
-        let max = if grant.scope == Scope::Backups {
-            MAX_PULLS
-        } else {
-            MAX_CONNECTIONS
-        };
-        let entry = self.0.entry((grant.id, gateway));
-        let semaphore = entry.or_insert_with(|| Semaphore::new(max).into());
-        semaphore.clone().try_acquire_owned().ok()
-    }
-}
-
 /// Prepares a socket for a stream that may be idle for days.
 pub fn long_lived(socket: std::net::TcpStream) -> io::Result<TcpStream> {
     socket.set_nonblocking(true)?;
@@ -188,9 +167,11 @@ pub fn long_lived(socket: std::net::TcpStream) -> io::Result<TcpStream> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::sync::Arc;
 
     use super::*;
-    use crate::testing::{NOW, authority, grant, grant_entry, name, removal_entry};
+    use crate::list::Scope;
+    use crate::testing::{NOW, authority, grant_entry, name, removal_entry};
 
     #[tokio::test]
     async fn removal_survives_a_rollback_and_a_lost_list_admits_nobody() {
@@ -260,18 +241,6 @@ mod tests {
                 assert_eq!(grant.expires_at - grant.added_at, validity);
                 assert!(replica.admit(grant.id, grant.added_at).is_some());
             }
-        }
-    }
-
-    #[test]
-    fn each_grant_has_its_own_limit() {
-        let (mut limits, mut permits) = (ConnectionLimits::default(), Vec::new());
-        for (grant, total) in [
-            (grant(1, Scope::Cluster), 64),
-            (grant(2, Scope::Backups), 67),
-        ] {
-            permits.extend((0..100).filter_map(|_| limits.acquire(&grant, name("venus"))));
-            assert_eq!(permits.len(), total);
         }
     }
 }

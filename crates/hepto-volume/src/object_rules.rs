@@ -5,6 +5,9 @@ use serde_json::Value;
 use crate::model::{ObjectRestore, Scope};
 use crate::object::Object;
 
+/// The masters create the binding of a namespace's administrators, once they have checked its limits.
+const DELEGATIONS: [&str; 2] = ["RoleBinding/hepto-admin", "RoleBinding/hepto-delegate"];
+
 /// By default, a restore creates every missing object and changes nothing else.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Rules<'a> {
@@ -24,7 +27,8 @@ impl<'a> Rules<'a> {
     /// Returns whether the restore concerns the object at all.
     pub fn includes(self, object: &Value) -> bool {
         let objects = self.scope.and_then(|scope| scope.objects.as_ref());
-        objects.is_none_or(|objects| objects.contains(&object.title()))
+        let title = object.title();
+        !DELEGATIONS.contains(&&*title) && objects.is_none_or(|objects| objects.contains(&title))
     }
 
     /// Returns whether it may overwrite or delete the object.

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::frame::{self, Start, Stream};
 use super::policy;
+use crate::limits::Slot;
 use crate::list::Grant;
 use crate::shared::Shared;
 
@@ -35,14 +36,14 @@ pub fn caller_has_terminal() -> bool {
 }
 
 /// Serves one command. Dropping the future stops it.
-pub async fn serve(shared: &Shared, grant: &Grant, stream: Stream) -> io::Result<()> {
+pub async fn serve(shared: &Shared, grant: &Grant, slot: &Slot, stream: Stream) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let writer = &Mutex::new(writer);
     let (frame::START, start) = timeout(frame::TIMEOUT, frame::read(&mut reader)).await?? else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let (interrupt, interrupts) = mpsc::channel(1);
-    let mut child = match spawn(shared, grant, &serde_json::from_slice(&start)?).await {
+    let mut child = match spawn(shared, grant, slot, &serde_json::from_slice(&start)?).await {
         Ok(child) => child,
         Err(error) => {
             error.log();
@@ -79,10 +80,19 @@ pub async fn serve(shared: &Shared, grant: &Grant, stream: Stream) -> io::Result
     tokio::try_join!(input, output, send_heartbeats(writer)).map(drop)
 }
 
-async fn spawn(shared: &Shared, grant: &Grant, start: &Start) -> Result<Child, Diagnostic> {
+async fn spawn(
+    shared: &Shared,
+    grant: &Grant,
+    slot: &Slot,
+    start: &Start,
+) -> Result<Child, Diagnostic> {
     let name = &grant.name;
     if !grant.has_token(&start.token) {
         return Err(diagnostic!(E_ADMIN_DENIED::token, name).with_exit(Exit::NoPermission));
+    }
+    if slot.is_refused {
+        let max = slot.quota.max_connections;
+        return Err(diagnostic!(E_ADMIN_REMOTE::limit, name, max).with_exit(Exit::NotReady));
     }
     let Some((subcommand, rest)) = policy::authorize(&grant.scope, &start.arguments) else {
         return Err(diagnostic!(E_ADMIN_DENIED::command, name).with_exit(Exit::NoPermission));

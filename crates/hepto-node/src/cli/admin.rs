@@ -1,6 +1,7 @@
 //! `hepto-node admin`.
 
 mod add;
+mod gateways;
 mod session;
 
 use std::process::ExitCode;

@@ -277,7 +277,7 @@ pub fn main() -> ExitCode {
     let matches = help::with_grouped_commands(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match (remote::Remote::select(&matches), cli.command) {
-        (Ok(None), command) => run_locally(command),
+        (Ok(None), command) => run_locally(command).map_err(remote::explain_missing_node),
         (Ok(Some(remote)), Command::Admin(admin::AdminCommand::Add(args))) => {
             admin::add(&args, Some(&remote))
         }

@@ -11,7 +11,11 @@ use clap::ArgMatches;
 use hepto_admin::command::{self, policy};
 use hepto_admin::list::Scope;
 use hepto_admin::profile::Credentials;
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
+
+use crate::node_selection;
+
+const COMMANDS: &str = "admin, cluster status, cluster upgrade, logs, notify, volume";
 
 /// The command has failed on the master, and has printed why.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +45,19 @@ pub fn kubeconfig() -> Option<PathBuf> {
     split_arguments().0.or(variable).map(PathBuf::from)
 }
 
+/// On an administrator's computer, replaces the advice to start a node.
+pub fn explain_missing_node(error: anyhow::Error) -> anyhow::Error {
+    let is_about_node = |it: &&Diagnostic| it.code() == Code::E_TARGET_NONE;
+    let has_no_node = || node_selection::running_nodes().is_ok_and(|nodes| nodes.is_empty());
+    match error.downcast_ref().filter(is_about_node) {
+        Some(cause) if kubeconfig().is_some() && has_no_node() => {
+            let error = diagnostic!(E_ADMIN_REMOTE::needs_node, commands = COMMANDS);
+            error.with_exit(cause.exit()).into()
+        }
+        _ => error,
+    }
+}
+
 /// A command that is meant for a master.
 pub struct Remote(PathBuf);
 
@@ -49,7 +66,9 @@ impl Remote {
     pub fn select(mut matches: &ArgMatches) -> anyhow::Result<Option<Remote>> {
         let (option, arguments) = split_arguments();
         let is_listed = policy::authorize(&Scope::Cluster, &arguments).is_some();
-        let is_pull = arguments.iter().take(2).eq(["volume", "pull"]);
+        let is_pull = ["pull", "verify"]
+            .iter()
+            .any(|name| arguments.iter().take(2).eq(["volume", name]));
         let Some(path) = kubeconfig().filter(|_| is_listed || (option.is_some() && !is_pull))
         else {
             return Ok(None);
@@ -58,8 +77,7 @@ impl Remote {
             matches = inner;
         }
         if !is_listed || matches.ids().any(|id| id == "node" || id == "config") {
-            let commands = "admin, cluster status, cluster upgrade, logs, notify, volume";
-            return Err(diagnostic!(E_ADMIN_REMOTE::local, commands)
+            return Err(diagnostic!(E_ADMIN_REMOTE::local, commands = COMMANDS)
                 .with_exit(Exit::Usage)
                 .into());
         }

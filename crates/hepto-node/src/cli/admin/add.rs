@@ -1,17 +1,17 @@
 //! `hepto-node admin add`.
 
 use std::fs;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use clap::Args;
 use hepto_admin::command::caller;
 use hepto_admin::list::{Grant, Record, Scope, token_digest};
 use hepto_admin::namespace;
-use hepto_admin::profile::{self, Gateway};
+use hepto_admin::profile;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_base::units::parse_duration;
@@ -20,6 +20,7 @@ use hepto_diagnostic::diagnostic;
 use hepto_mesh::identity::Identity;
 use rand_core::Rng;
 
+use super::gateways;
 use super::session::Session;
 use crate::cli::remote::Remote;
 use crate::cli::{create_private_file, print};
@@ -128,7 +129,7 @@ fn create(args: &AddArgs) -> anyhow::Result<String> {
         bail!(diagnostic!(E_ADMIN_COMMAND::exists, name = other.name));
     }
     ensure!(session.has_quorum(), diagnostic!(E_ADMIN_QUORUM::add));
-    let gateways = gateways(&session, args.gateway.clone())?;
+    let gateways = gateways::select(&session, args.gateway.clone())?;
     let (keys, mut secret) = (Identity::generate(&mut SystemRandom), [0; 32]);
     SystemRandom.fill_bytes(&mut secret);
     let (token, now) = (
@@ -184,56 +185,4 @@ fn prepare_scope(session: &Session, args: &AddArgs) -> anyhow::Result<Scope> {
         }
         Ok(Scope::Namespaces(namespaces))
     })?
-}
-
-/// Returns the usable ones of the `named` nodes and endpoints, or else of the anchors.
-fn gateways(session: &Session, mut named: Vec<(String, String)>) -> anyhow::Result<Vec<Gateway>> {
-    if named.is_empty() {
-        for anchor in node_selection::status(&session.run)?.mesh.anchors {
-            let own = anchor.answers.is_none().then(|| session.run.node.clone());
-            let node = own.or_else(|| member_at(session, &anchor.anchor));
-            named.push((node.unwrap_or_default(), anchor.anchor));
-        }
-    }
-    let identity = Identity::load(&session.config.node_directory().join("identity"))?;
-    let own_key = BASE64_STANDARD.encode(
-        identity
-            .context("the node has no identity")?
-            .wireguard_public(),
-    );
-    let mut gateways: Vec<Gateway> = Vec::new();
-    for (name, endpoint) in named {
-        let route = session.members.route(&name).ok();
-        let node = name
-            .parse()
-            .ok()
-            .filter(|node| !session.unsupported.contains(node));
-        let (Some(node), Some(IpAddr::V6(address))) = (node, route.map(|route| route.target))
-        else {
-            eprintln!("warning: {}", diagnostic!(W_ADMIN_GATEWAY, endpoint));
-            continue;
-        };
-        let peer = session.peers.iter().find(|peer| peer.name == name);
-        let public_key = peer.map_or(&own_key, |peer| &peer.public_key).clone();
-        if gateways.iter().all(|gateway| gateway.node != node) {
-            gateways.push(Gateway {
-                node,
-                endpoint,
-                public_key,
-                address,
-            });
-        }
-    }
-    ensure!(!gateways.is_empty(), diagnostic!(E_ADMIN_GATEWAY));
-    Ok(gateways)
-}
-
-/// Returns the member that is reached at an anchor, or else the one that advertises it.
-fn member_at(session: &Session, anchor: &str) -> Option<String> {
-    let addresses = Vec::from_iter(anchor.to_socket_addrs().ok()?);
-    let is_anchor = |endpoint: &SocketAddr| addresses.contains(endpoint);
-    let peers = || session.peers.iter();
-    let direct = peers().find(|peer| peer.relay.is_none() && peer.endpoint.iter().any(is_anchor));
-    let advertised = peers().find(|peer| peer.endpoints.iter().any(is_anchor));
-    Some(direct.or(advertised)?.name.clone())
 }
