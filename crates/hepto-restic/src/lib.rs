@@ -12,6 +12,7 @@ mod key;
 mod password;
 mod repository;
 mod restore;
+mod salvage;
 mod sparse;
 mod storage;
 mod store;
@@ -34,6 +35,7 @@ pub use restore::{
     check_restore, check_snapshot, prefetch, read_prefetched, remove_tree, restore,
     restore_prefetched, update_copy,
 };
+pub use salvage::{Salvaged, salvage};
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
     CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,

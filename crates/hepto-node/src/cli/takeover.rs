@@ -15,7 +15,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
-use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
+use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, literal_anchor, secret_file};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::{parse_name, restore};
 use hepto_volume::pull::Rebuild;
@@ -76,6 +76,8 @@ struct Takeover {
     agent_changes: toml::Table,
     /// Whether a key on this machine proves that the master created the snapshot.
     is_proved: bool,
+    /// What the master's storage must have room for.
+    required_bytes: u64,
 }
 
 /// Makes this machine the master.
@@ -163,7 +165,10 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
             print(format!("A takeover would be refused now: {}.\n", error.message()).as_bytes())?;
         }
         print(b"This was a dry run: nothing was changed.\n")?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(match pulled::is_whole(rebuild) {
+            true => ExitCode::SUCCESS,
+            false => Exit::Failed.into(),
+        });
     }
     let force = args.force;
     if confirm(args.setup.yes)?
@@ -296,10 +301,15 @@ impl Takeover {
             diagnostic!(E_TAKEOVER_MASTERS)
         );
         let lost = agent.as_ref().and_then(Agent::known_master);
+        let lost = lost.map(|known| known.endpoints).unwrap_or_default();
+        // A new master in the same home finds its own address again.
+        let is_lost = |anchor: &str| {
+            rebuild.is_some() || literal_anchor(anchor).is_some_and(|it| lost.contains(&it))
+        };
         let mut settings = Settings::new(
             &snapshot.config,
             agent.as_ref().map(|agent| &agent.table),
-            &lost.map(|known| known.endpoints).unwrap_or_default(),
+            &is_lost,
             args.k3s.as_deref(),
         );
         let mut agent_changes = toml::Table::new();
@@ -315,18 +325,17 @@ impl Takeover {
                 agent_changes = rest;
             }
         }
+        let required_bytes =
+            snapshot.contents.unpacked_bytes + rebuild.map_or(0, |rebuild| rebuild.bytes);
         // A dry run without an agent may be on a computer that will never be the master.
         if agent.is_some() || !args.dry_run {
             resources::check_memory(MIN_MASTER_MEMORY)?;
-            let storage = args
-                .setup
-                .storage
-                .as_deref()
-                .unwrap_or(Path::new(DEFAULT_STORAGE));
-            resources::check_disk(
-                &std::path::absolute(storage)?,
-                snapshot.contents.unpacked_bytes + rebuild.map_or(0, |rebuild| rebuild.bytes),
-            )?;
+            // Without --storage, the setup may prompt for another disk, and then checks that one.
+            let storage = args.setup.storage.as_deref();
+            let default = args.setup.yes.then_some(Path::new(DEFAULT_STORAGE));
+            if let Some(storage) = storage.or(default) {
+                resources::check_disk(&std::path::absolute(storage)?, required_bytes)?;
+            }
         }
         Ok(Takeover {
             agent,
@@ -334,6 +343,7 @@ impl Takeover {
             settings,
             agent_changes,
             is_proved,
+            required_bytes,
         })
     }
 

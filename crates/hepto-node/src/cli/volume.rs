@@ -72,6 +72,7 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Cancel(args) => cancel(&args),
         VolumeCommand::Discard(args) => discard(&args),
         VolumeCommand::Pull(args) => pull::run(&args),
+        VolumeCommand::Verify(args) => pull::verify(&args),
         VolumeCommand::ServePull(target) => pull::serve(&target),
     }
 }

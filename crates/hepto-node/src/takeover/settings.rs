@@ -1,9 +1,7 @@
 //! The new master's settings: the cluster's from the snapshot, and the machine's from its agent.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use hepto_config::literal_anchor;
 use toml::{Table, Value};
 
 use crate::join_token::InheritedSettings;
@@ -24,7 +22,9 @@ const FROM_AGENT: [&str; 10] = [
     "limits.auto_shaping",
 ];
 /// Services and files that end with the lost machine.
-const DROPPED: [&str; 8] = [
+const DROPPED: [&str; 10] = [
+    "k3s.cluster_upgrades",
+    "network.host_link",
     "k3s.ca_file",
     "k3s.airgap_images",
     "node.data",
@@ -45,12 +45,12 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Combines the configs. `lost_endpoints` are addresses that no longer lead to a node, and `k3s`
+    /// Combines the configs. `is_lost` returns whether an anchor no longer leads to a node, and `k3s`
     /// is a version or a path that overrides both configs.
     pub fn new(
         master: &Table,
         agent: Option<&Table>,
-        lost_endpoints: &[SocketAddr],
+        is_lost: &dyn Fn(&str) -> bool,
         k3s: Option<&str>,
     ) -> Settings {
         let local = agent.unwrap_or(master);
@@ -101,9 +101,7 @@ impl Settings {
                 .into_iter()
                 .flat_map(|config| texts(config, "cluster.anchors")),
         );
-        anchors.retain(|anchor| {
-            literal_anchor(anchor).is_none_or(|address| !lost_endpoints.contains(&address))
-        });
+        anchors.retain(|anchor| !is_lost(anchor));
         anchors.sort_unstable();
         anchors.dedup();
         set(
@@ -182,7 +180,7 @@ mod tests {
             network = { dns = ["192.0.2.53"], mtu = 1420 }
             cluster = { master = "mars", anchors = ["192.0.2.1", "mars.example.org"] }
             snapshot.recipient = "age1"
-            k3s = { version = "v1.37.1+k3s1", args = ["--node-label", "topology.kubernetes.io/zone=lost", "--disable=traefik"] }
+            k3s = { version = "v1.37.1+k3s1", cluster_upgrades = true, args = ["--node-label", "topology.kubernetes.io/zone=lost", "--disable=traefik"] }
             ddns.name = "mars.example.org"
             ingress.enabled = false
             "#,
@@ -196,7 +194,7 @@ mod tests {
             k3s = { version = "v1.36.5+k3s1", sha256 = "00", args = ["--node-label=a=b", "--node-label=topology.kubernetes.io/zone=here"] }
             "#,
         );
-        let lost = ["192.0.2.1:51820".parse().unwrap()];
+        let lost = |anchor: &str| anchor == "192.0.2.1";
         let settings = Settings::new(&master, Some(&agent), &lost, None);
         let inherited = r#"
             network.mtu = 1380
@@ -211,7 +209,7 @@ mod tests {
             k3s.args = ["--disable=traefik", "--node-label=topology.kubernetes.io/zone=here"]
             "#;
         assert_eq!(settings.other, table(other));
-        assert_eq!(settings.dropped, ["ddns.name"]);
+        assert_eq!(settings.dropped, ["k3s.cluster_upgrades", "ddns.name"]);
     }
 
     #[test]
@@ -223,7 +221,7 @@ mod tests {
             (Some(&agent), Some("/option"), Some("/option")),
             (Some(&agent), Some("v1.37.1+k3s1"), None),
         ] {
-            let settings = Settings::new(&master, agent, &[], option);
+            let settings = Settings::new(&master, agent, &|_| false, option);
             assert_eq!(settings.k3s_binary, expected.map(PathBuf::from));
         }
     }

@@ -1,14 +1,16 @@
-//! The directory of the pulled copies. A finished copy's files are never written again.
+//! The directory of the pulled copies. Only a repair changes a finished copy.
 //!
 //! ```text
 //! format                 the version, and the cluster's name
 //! TIME/master/           a copy: the master snapshot,
 //! TIME/VOLUME_ID/        and a repository for each volume
+//! TIME/manifest          the list of those files
 //! TIME/keep              if present, the copy never expires
 //! .pool/                 a hard link to each immutable file, by its name
 //! .partial/              the parts of an unfinished copy
 //! ```
 
+use std::collections::HashSet;
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
@@ -18,13 +20,14 @@ use hepto_base::name::ClusterName;
 use hepto_base::{Timestamp, atomic_file};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+use super::directory::{files, names, recreate, times};
+use super::manifest;
 use super::protocol::{Content, MASTER};
 use crate::directory_identity::create_private_directory;
 
 pub(super) const FORMAT: &str = "pulled copies 1\n";
 pub(super) const DAY_SECONDS: u64 = 24 * 3600;
-/// Daily pulls read every pack again within this many days.
-const SCRUB_DAYS: u64 = 31;
+pub(super) const POOL: &str = ".pool";
 /// The free space that a pull leaves: this, or 2 % of a smaller disk.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
 
@@ -33,29 +36,6 @@ pub struct Archive {
     root: PathBuf,
     lock: File,
     now: Timestamp,
-}
-
-/// Lists a directory, sorted. A missing one is empty.
-pub(super) fn names(directory: &Path) -> io::Result<Vec<String>> {
-    let mut names = Vec::new();
-    if directory.try_exists()? {
-        for entry in fs::read_dir(directory)? {
-            names.push(entry?.file_name().to_string_lossy().into_owned());
-        }
-    }
-    names.sort();
-    Ok(names)
-}
-
-/// Returns the times of the copies, oldest first.
-pub(super) fn times(root: &Path) -> io::Result<Vec<Timestamp>> {
-    Ok(names(root)?.iter().flat_map(|name| name.parse()).collect())
-}
-
-/// Replaces a directory with an empty one.
-pub(super) fn recreate(path: PathBuf) -> io::Result<PathBuf> {
-    hepto_restic::remove_tree(&path).map_err(io::Error::other)?;
-    create_private_directory(&path).map(|()| path)
 }
 
 pub(super) fn failed(root: &Path, error: &io::Error) -> Diagnostic {
@@ -101,14 +81,35 @@ impl Archive {
         |error| failed(&self.root, &error)
     }
 
+    pub(super) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(super) fn now(&self) -> Timestamp {
+        self.now
+    }
+
+    fn is_empty(&self) -> Result<bool, Diagnostic> {
+        let names = names(&self.root).map_err(self.failed())?;
+        Ok(names
+            .iter()
+            .all(|name| name == "lost+found" || name == ".format.new"))
+    }
+
+    /// Checks that the directory is empty, or has the copies of any cluster.
+    pub(super) fn check_format(&self) -> Result<(), Diagnostic> {
+        let marker = fs::read(self.root.join("format")).unwrap_or_default();
+        if marker.starts_with(FORMAT.as_bytes()) || self.is_empty()? {
+            return Ok(());
+        }
+        let path = self.root.display();
+        Err(diagnostic!(E_PULL_DIRECTORY::foreign, path))
+    }
+
     /// Checks that the directory is this cluster's.
     pub(super) fn prepare(&self, cluster: &ClusterName) -> Result<(), Diagnostic> {
         let (marker, text) = (self.root.join("format"), format!("{FORMAT}{cluster}\n"));
-        let names = names(&self.root).map_err(self.failed())?;
-        if names
-            .iter()
-            .all(|name| name == "lost+found" || name == ".format.new")
-        {
+        if self.is_empty()? {
             atomic_file::write(&marker, 0o600, text.as_bytes()).map_err(self.failed())?;
         } else if !marker.exists() || fs::read(marker).map_err(self.failed())? != text.as_bytes() {
             return Err(diagnostic!(
@@ -127,14 +128,26 @@ impl Archive {
     }
 
     fn collect_garbage(&self) -> io::Result<()> {
-        create_private_directory(&self.root.join(".pool"))?;
-        for entry in fs::read_dir(self.root.join(".pool"))? {
-            let path = entry?.path();
-            if path.metadata()?.nlink() == 1 {
-                fs::remove_file(path)?;
+        create_private_directory(&self.root.join(POOL))?;
+        let mut unlinked = HashSet::new();
+        for entry in fs::read_dir(self.root.join(POOL))? {
+            let entry = entry?;
+            if entry.metadata()?.nlink() == 1 {
+                unlinked.insert(entry.file_name());
             }
         }
-        Ok(())
+        if unlinked.is_empty() {
+            return Ok(());
+        }
+        // sshfs reports one link for every file.
+        let last = times(&self.root)?.pop().map(|time| time.to_string());
+        for directory in last.iter().map(String::as_str).chain([".partial"]) {
+            for file in files(&self.root.join(directory))? {
+                unlinked.remove(file.file_name().unwrap_or_default());
+            }
+        }
+        let mut paths = unlinked.iter().map(|name| self.pooled(name.as_ref()));
+        paths.try_for_each(fs::remove_file)
     }
 
     /// Returns an empty directory. After a failure, its links keep the downloaded files in the pool.
@@ -142,25 +155,37 @@ impl Archive {
         recreate(self.root.join(".partial").join(name))
     }
 
-    fn pooled(&self, target: &Path) -> PathBuf {
+    pub(super) fn pooled(&self, target: &Path) -> PathBuf {
         self.root
-            .join(".pool")
+            .join(POOL)
             .join(target.file_name().unwrap_or_default())
     }
 
-    /// Links a file into a draft. Returns false if the pool has no intact one.
-    pub(super) fn reuse(&self, target: &Path, content: Content, size: u32) -> io::Result<bool> {
-        let (pooled, day) = (self.pooled(target), self.now.0 / DAY_SECONDS);
-        let skips_check = matches!(content, Content::Digest(id) if u64::from(id.as_bytes()[0]) % SCRUB_DAYS != day % SCRUB_DAYS)
-            && pooled
-                .metadata()
-                .is_ok_and(|file| file.len() == u64::from(size));
-        let is_intact = skips_check || fs::read(&pooled).is_ok_and(|data| content.matches(&data));
+    /// Links a file into a draft. Returns false if the pool has no intact one. A verification has
+    /// read the files that a digest names.
+    pub(super) fn reuse(&self, target: &Path, content: Content, size: u64) -> io::Result<bool> {
+        let pooled = self.pooled(target);
+        let has_size = pooled.metadata().is_ok_and(|file| file.len() == size);
+        let is_intact = (has_size && matches!(content, Content::Digest(_)))
+            || fs::read(&pooled).is_ok_and(|data| content.matches(&data));
         if is_intact {
             self.make_room(target, 0)?;
-            fs::hard_link(pooled, target)?;
+            link_or_renew(&pooled, &mut || fs::hard_link(&pooled, target))?;
         }
         Ok(is_intact)
+    }
+
+    /// Replaces a file of a finished copy with verified `data`.
+    pub(super) fn replace(&self, target: &Path, content: Content, data: &[u8]) -> io::Result<()> {
+        let name = target.file_name().unwrap_or_default();
+        let draft = self.draft("repair")?.join(name);
+        let is_pooled = fs::read(self.pooled(target)).is_ok_and(|pooled| pooled == data);
+        if !(is_pooled && self.reuse(&draft, content, data.len() as u64)?) {
+            self.store(&draft, content, data)?;
+        }
+        create_private_directory(atomic_file::folder(target))?;
+        fs::rename(draft, target)?;
+        File::open(atomic_file::folder(target))?.sync_all()
     }
 
     /// Adds a verified file to a draft.
@@ -192,6 +217,7 @@ impl Archive {
         for (name, draft) in drafts {
             fs::rename(draft, new.join(name))?;
         }
+        manifest::write(&new)?;
         if let Some(last) = times(&self.root)?.pop() {
             time = time.max(Timestamp(last.0 + 1));
             let old = self.root.join(last.to_string());
@@ -220,6 +246,20 @@ impl Archive {
             recreate(self.root.join(".partial"))?;
         }
         self.collect_garbage()
+    }
+}
+
+/// NTFS allows 1,024 links to a file. At the limit, the pool gets a new copy of it.
+pub(super) fn link_or_renew(
+    pooled: &Path,
+    link: &mut dyn FnMut() -> io::Result<()>,
+) -> io::Result<()> {
+    match link() {
+        Err(error) if error.kind() == ErrorKind::TooManyLinks => {
+            atomic_file::write(pooled, 0o400, &fs::read(pooled)?)?;
+            link()
+        }
+        result => result,
     }
 }
 

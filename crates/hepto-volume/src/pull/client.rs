@@ -11,15 +11,23 @@ use hepto_rpc::Error;
 use hepto_rpc::frame::Kind;
 
 use super::archive::Archive;
-use super::protocol::{Content, Listing, MASTER, Offer, Part, Request, receive, send};
+use super::protocol::{Content, Listing, Offer, Part, Progress, Request, receive, send};
+use super::verification::{Damage, Verification};
 
 /// The requests that are sent together, to save round trips.
 const BATCH: usize = 32;
 
-/// Reports a part's name, and its bytes downloaded and to download.
-type Progress<'a> = &'a mut dyn FnMut(&str, (u64, u64));
 /// The inner error is a node's, and another node may do. The outer one ends the pull.
 type Attempt<T> = Result<Result<T, String>, Diagnostic>;
+
+/// What a person has chosen for a pull.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// How many days of copies to keep. `None` keeps all.
+    pub keep_days: Option<usize>,
+    /// When the cluster reports the next pull as late.
+    pub warn_after: Duration,
+}
 
 /// The result of a pull.
 #[derive(Debug, Default)]
@@ -50,11 +58,16 @@ fn broken(error: impl ToString) -> Diagnostic {
     diagnostic!(E_PULL_CONNECTION, error = printable(&error.to_string()))
 }
 
-/// Adds a copy to the archive. Only a complete one is reported to the master.
+/// Repairs what `verification` has found, and adds a copy to the archive. Only a complete one is
+/// reported to the master.
 pub fn pull(
     archive: &Archive,
+    verification: &mut Verification,
     (input, output): (&mut dyn Read, &mut dyn Write),
-    (keep_days, warn_after): (Option<usize>, Duration),
+    Options {
+        keep_days,
+        warn_after,
+    }: Options,
     progress: Progress,
 ) -> Result<Pulled, Diagnostic> {
     let offer = receive(input, Kind::Control).map_err(broken)?;
@@ -68,6 +81,7 @@ pub fn pull(
     archive
         .clean_up(keep_days, false)
         .map_err(archive.failed())?;
+    verification.forget_deleted_copies(archive);
     archive.check_hard_links().map_err(archive.failed())?;
     let mut client = Client {
         archive,
@@ -78,6 +92,7 @@ pub fn pull(
     };
     let mut drafts = Vec::new();
     for part in &parts {
+        client.repair_part(part, &mut verification.damage)?;
         drafts.extend(client.copy_part(part)?);
     }
     let is_complete = client.result.errors.is_empty();
@@ -93,6 +108,7 @@ pub fn pull(
         }
     }
     let cleaned = archive.clean_up(keep_days, is_complete);
+    verification.forget_deleted_copies(archive);
     cleaned.map(|()| client.result).map_err(archive.failed())
 }
 
@@ -111,11 +127,38 @@ impl Client<'_> {
         Ok(Ok(data))
     }
 
+    /// Tries every node, since each has its own ciphertext.
+    fn repair_part(&mut self, part: &Part, damage: &mut [Damage]) -> Result<(), Diagnostic> {
+        let directory = part.directory();
+        let is_due = |it: &Damage| !it.is_repaired && it.entry.part == directory;
+        for node in &part.nodes {
+            if !damage.iter().any(is_due) {
+                break;
+            }
+            (self.progress)(&format!("repairing {}", printable(&part.name)), (0, 0));
+            self.send(&Request::List(part.volume, node.clone()))?;
+            let files = self.receive()?.and_then(|json| parse_listing(&json));
+            let files = files.unwrap_or_default();
+            for damage in damage.iter_mut().filter(|it| is_due(it)) {
+                let index = files
+                    .iter()
+                    .position(|(path, _)| *path == damage.entry.path);
+                let Some(index) = index else {
+                    continue;
+                };
+                self.send(&Request::Read(index))?;
+                if let Some(data) = self.receive()?.ok().filter(|it| damage.entry.matches(it)) {
+                    let repaired = self.archive.repair(damage, &data);
+                    repaired.map_err(self.archive.failed())?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the name of the part's directory, and its draft.
     fn copy_part(&mut self, part: &Part) -> Result<Option<(String, PathBuf)>, Diagnostic> {
-        let directory = part
-            .volume
-            .map_or(MASTER.into(), |volume| volume.to_string());
+        let directory = part.directory();
         let (name, mut causes) = (printable(&part.name), Vec::new());
         for node in &part.nodes {
             self.send(&Request::List(part.volume, node.clone()))?;
@@ -153,7 +196,7 @@ impl Client<'_> {
                 return Ok(Err(format!("a backup has no file such as {path}")));
             };
             if !archive
-                .reuse(&draft.join(path), content, *size)
+                .reuse(&draft.join(path), content, u64::from(*size))
                 .map_err(archive.failed())?
             {
                 missing.push((index, path, content));

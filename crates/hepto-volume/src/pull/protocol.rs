@@ -19,6 +19,8 @@ pub(super) const PASSWORD: &str = "hepto/password.age";
 /// The directory of the master snapshot.
 pub(super) const MASTER: &str = "master";
 
+/// Reports a step, and its bytes done and in total. The total is 0 if it is unknown.
+pub type Progress<'a> = &'a mut dyn FnMut(&str, (u64, u64));
 /// What a complete copy consists of.
 pub type Offer = (ClusterName, Vec<Part>);
 /// The path and the size of each file of a part. A size is 0 if it is unknown.
@@ -33,6 +35,14 @@ pub struct Part {
     pub name: String,
     /// The nodes that have it, best first.
     pub nodes: Vec<NodeName>,
+}
+
+impl Part {
+    /// Returns the name of its directory in a copy.
+    pub(super) fn directory(&self) -> String {
+        self.volume
+            .map_or(MASTER.into(), |volume| volume.to_string())
+    }
 }
 
 /// From the client.

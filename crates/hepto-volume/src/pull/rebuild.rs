@@ -13,8 +13,11 @@ use hepto_restic::{
 };
 use zeroize::Zeroizing;
 
-use super::archive::{DAY_SECONDS, FORMAT, failed, names, recreate, times};
+use super::archive::{DAY_SECONDS, FORMAT, failed};
+use super::directory::{files, names, recreate, times};
 use super::protocol::{CATALOG, MASTER, METADATA};
+use super::salvage::Salvage;
+use super::verification::claimed_name;
 use crate::admin::{Admin, api_error};
 use crate::directory_identity::create_private_directory;
 use crate::keys::Keys;
@@ -25,6 +28,7 @@ use crate::system::random;
 const IMPORTED_MARKER: &str = ".imported";
 /// More epochs and takeovers than the lost cluster can have had since the pull.
 const VERSION_MARGIN: u64 = 1000;
+const MAX_NAMED_PATHS: usize = 50;
 
 /// The copies that a rebuild may use, newest first.
 pub struct Copies(Vec<(Timestamp, PathBuf)>);
@@ -35,6 +39,36 @@ pub struct Verified {
     /// Of that backup.
     pub time: Timestamp,
     pub directory: PathBuf,
+    /// If the repository is damaged.
+    salvage: Option<Salvage>,
+    /// The disk space for the repository and the restored files.
+    bytes: u64,
+}
+
+impl Verified {
+    /// Returns the files and directories that are unreadable.
+    pub fn lost_paths(&self) -> &[PathBuf] {
+        self.salvage.as_ref().map_or(&[], Salvage::lost_paths)
+    }
+
+    fn copy_to(&self, target: &Path) -> io::Result<()> {
+        let salvage = self.salvage.as_ref();
+        let mut intact = files(&self.directory)?;
+        intact.retain(|file| salvage.is_none_or(|it| it.keeps(&self.directory, file)));
+        copy_files(&self.directory, &intact, target)?;
+        salvage.map_or(Ok(()), |it| {
+            copy_files(it.path(), &files(it.path())?, target)
+        })
+    }
+}
+
+/// Not links: the node must not be able to change the archive.
+fn copy_files(source: &Path, files: &[PathBuf], target: &Path) -> io::Result<()> {
+    for file in files {
+        create_private_directory(atomic_file::folder(&target.join(file)))?;
+        fs::copy(source.join(file), target.join(file))?;
+    }
+    Ok(())
 }
 
 /// What a rebuild restores.
@@ -46,6 +80,8 @@ pub struct Rebuild {
     pub bytes: u64,
     /// What was skipped, or may not match.
     pub warnings: Vec<Diagnostic>,
+    /// One for each volume that is lost, in whole or in part.
+    pub errors: Vec<Diagnostic>,
 }
 
 impl Copies {
@@ -82,7 +118,8 @@ impl Copies {
         })
     }
 
-    /// Finds each volume's newest backup that is authentic and complete.
+    /// Finds each volume's newest backup that is authentic and complete. Without one, it takes what
+    /// is readable of the newest.
     pub fn select(
         &self,
         cluster_key: Zeroizing<String>,
@@ -107,21 +144,15 @@ impl Copies {
             volumes: Vec::new(),
             bytes: 0,
             warnings: Vec::new(),
+            errors: Vec::new(),
         };
         for (id, directories) in candidates {
-            for ((_, pulled), directory) in directories.iter().rev() {
-                let Err(error) = rebuild.add(id, directory, *pulled == self.0[0].0, progress)
-                else {
-                    break;
-                };
-                let (path, error) = (
-                    directory.display(),
-                    plain_text(&format!("{:.300}", error.to_string())),
-                );
-                rebuild
-                    .warnings
-                    .push(diagnostic!(W_PULL_SKIPPED, path, error));
-            }
+            let newest_first = directories.into_iter().rev();
+            let directories = newest_first.map(|((_, pulled), directory)| Candidate {
+                directory,
+                is_in_last_copy: pulled == self.0[0].0,
+            });
+            rebuild.add(id, &Vec::from_iter(directories), progress);
         }
         rebuild.warn_about_mixed_copies();
         Ok(rebuild)
@@ -135,14 +166,78 @@ fn newest(repository: &Path) -> Option<CatalogEntry> {
         .rfind(|entry| entry.kind == SnapshotKind::Regular)
 }
 
+/// A volume's repository in one copy.
+struct Candidate {
+    directory: PathBuf,
+    is_in_last_copy: bool,
+}
+
+fn summarize(paths: &[PathBuf]) -> String {
+    let named = paths.iter().take(MAX_NAMED_PATHS);
+    let named = named.map(|path| plain_text(&path.to_string_lossy()));
+    let text = Vec::from_iter(named).join(", ");
+    match paths.len().saturating_sub(MAX_NAMED_PATHS) {
+        0 => text,
+        more => format!("{text} and {more} more"),
+    }
+}
+
 impl Rebuild {
-    fn add(
-        &mut self,
-        id: VolumeId,
-        directory: &Path,
-        is_last_copy: bool,
-        progress: &mut dyn FnMut(&str),
-    ) -> io::Result<()> {
+    fn add(&mut self, id: VolumeId, candidates: &[Candidate], progress: &mut dyn FnMut(&str)) {
+        let mut names = candidates
+            .iter()
+            .filter_map(|it| claimed_name(&it.directory));
+        let name = names.next().unwrap_or(format!("the volume {id}"));
+        progress(&name);
+        let mut selected: Option<Verified> = None;
+        let mut skipped = Vec::new();
+        for candidate in candidates {
+            let path = candidate.directory.display();
+            let result = self.assignment(id, &candidate.directory).and_then(|it| {
+                let is_deleted = matches!(it.lifecycle, Lifecycle::Deleted(_));
+                if is_deleted && !candidate.is_in_last_copy {
+                    return Ok(None);
+                }
+                // Of several damaged copies, the newest counts.
+                self.read(it, &candidate.directory, selected.is_none())
+                    .map(Some)
+            });
+            let error = match result {
+                Ok(None) => {
+                    let error = "its claim was deleted";
+                    self.warnings
+                        .push(diagnostic!(W_PULL_SKIPPED::volume, name, path, error));
+                    return;
+                }
+                Ok(Some(verified)) if verified.lost_paths().is_empty() => {
+                    self.warnings.append(&mut skipped);
+                    selected = Some(verified);
+                    break;
+                }
+                Ok(Some(verified)) => {
+                    let error = format!("it lacks {}", summarize(verified.lost_paths()));
+                    selected = Some(verified);
+                    error
+                }
+                Err(error) => plain_text(&format!("{:.300}", error.to_string())),
+            };
+            skipped.push(diagnostic!(W_PULL_SKIPPED::volume, name, path, error));
+        }
+        let Some(verified) = selected else {
+            self.warnings.extend(skipped.into_iter().next());
+            self.errors.push(diagnostic!(E_PULL_DAMAGED::volume, name));
+            return;
+        };
+        if !verified.lost_paths().is_empty() {
+            let paths = summarize(verified.lost_paths());
+            self.errors
+                .push(diagnostic!(E_PULL_DAMAGED::files, name, paths));
+        }
+        self.bytes += verified.bytes;
+        self.volumes.push(verified);
+    }
+
+    fn assignment(&self, id: VolumeId, directory: &Path) -> io::Result<Assignment> {
         let metadata: VolumeMetadata =
             serde_json::from_slice(&fs::read(directory.join(METADATA))?)?;
         let assignment: Assignment = serde_json::from_value(metadata.extra)?;
@@ -151,31 +246,41 @@ impl Rebuild {
                 "the cluster of this master snapshot has not signed it",
             ));
         }
-        let name = plain_text(&assignment.volume.name());
-        if matches!(assignment.lifecycle, Lifecycle::Deleted(_)) && !is_last_copy {
-            let (path, error) = (directory.display(), format!("{name} was deleted"));
-            self.warnings.push(diagnostic!(W_PULL_SKIPPED, path, error));
-            return Ok(());
-        }
-        progress(&name);
+        Ok(assignment)
+    }
+
+    fn read(
+        &self,
+        assignment: Assignment,
+        directory: &Path,
+        may_salvage: bool,
+    ) -> io::Result<Verified> {
         let entry = newest(directory).ok_or(io::Error::other("it has no backup"))?;
+        let password = &self.keys.password(assignment.id());
         let source = SnapshotPath {
             storage: &Directory::new(directory),
-            password: &self.keys.password(id),
+            password,
             snapshot: entry.snapshot,
             path: Path::new(""),
         };
-        let report = with_depth_resources(|| source.export(&mut io::sink(), &mut |_| ()))?;
-        self.bytes += report.map_err(io::Error::other)?.bytes;
-        for file in files(directory)? {
-            self.bytes += directory.join(file).metadata()?.len();
-        }
-        self.volumes.push(Verified {
+        let mut verified = Verified {
             assignment,
             time: Timestamp(entry.time),
             directory: directory.into(),
-        });
-        Ok(())
+            salvage: None,
+            bytes: entry.data_size.unwrap_or(entry.size),
+        };
+        match with_depth_resources(|| source.export(&mut io::sink(), &mut |_| ()))? {
+            Ok(report) => verified.bytes = report.bytes,
+            Err(_) if may_salvage => {
+                verified.salvage = Some(Salvage::new(directory, password, entry)?);
+            }
+            Err(error) => return Err(io::Error::other(error)),
+        }
+        for file in files(directory)? {
+            verified.bytes += directory.join(file).metadata()?.len();
+        }
+        Ok(verified)
     }
 
     fn warn_about_mixed_copies(&mut self) {
@@ -223,18 +328,10 @@ impl Rebuild {
             return Ok(Timestamp::from(marker.modified()?).until(Timestamp::now()) < DAY_SECONDS);
         }
         let draft = recreate(backups.with_extension("importing"))?;
-        for Verified {
-            assignment,
-            directory,
-            ..
-        } in &self.volumes
-        {
+        for volume in &self.volumes {
+            let assignment = &volume.assignment;
             let target = draft.join(assignment.id().to_string());
-            // Not links: the node must not be able to change the archive.
-            for file in files(directory)? {
-                create_private_directory(atomic_file::folder(&target.join(&file)))?;
-                fs::copy(directory.join(&file), target.join(file))?;
-            }
+            volume.copy_to(&target)?;
             let metadata = crate::service::metadata(&self.reassign(assignment, master));
             atomic_file::write(
                 &target.join(METADATA),
@@ -279,22 +376,4 @@ impl Admin {
         }
         Ok(())
     }
-}
-
-/// Returns the relative paths of all regular files below a directory.
-pub(super) fn files(directory: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut all = Vec::new();
-    for name in names(directory)?.iter().map(Path::new) {
-        let metadata = directory.join(name).symlink_metadata()?;
-        if metadata.is_dir() {
-            all.extend(
-                files(&directory.join(name))?
-                    .iter()
-                    .map(|file| name.join(file)),
-            );
-        } else if metadata.is_file() {
-            all.push(name.into());
-        }
-    }
-    Ok(all)
 }

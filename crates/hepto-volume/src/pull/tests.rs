@@ -1,5 +1,6 @@
 //! Pulls from a stand-in for the master that serves real repositories, and rebuilds from the copies.
 
+mod damage;
 mod released;
 
 use std::collections::BTreeMap;
@@ -17,9 +18,9 @@ use hepto_restic::{
 use hepto_rpc::frame::Kind;
 use serde_json::{json, to_vec};
 
-use super::archive::{expired, names, times};
+use super::archive::expired;
+use super::directory::{files, names, times};
 use super::protocol::{CATALOG, Content, METADATA, Request, receive, send};
-use super::rebuild::files;
 use super::*;
 use crate::keys::Keys;
 use crate::model::{Assignment, Lifecycle, VolumeId, fixtures};
@@ -42,6 +43,8 @@ struct Fixture {
     max_requests: usize,
     /// Of the last pull: the paths that were read, and `done`.
     log: Vec<String>,
+    /// What the last pull has reported about earlier copies.
+    damage: Vec<Diagnostic>,
 }
 
 fn read_all(directory: &Path) -> Files {
@@ -70,6 +73,7 @@ impl Fixture {
             keep_days: None,
             max_requests: usize::MAX,
             log: Vec::new(),
+            damage: Vec::new(),
         };
         fs::create_dir(fixture.root()).unwrap();
         fixture.back_up("data");
@@ -173,26 +177,36 @@ impl Fixture {
         Ok(std::io::copy(&mut socket, &mut std::io::sink()).map(drop)?)
     }
 
-    /// Pulls, and lets a day pass.
-    fn pull(&mut self) -> Result<Pulled, Diagnostic> {
+    fn open(&self) -> Archive {
         // A process that another test is starting may briefly hold the last pull's lock.
         let open =
             || Archive::open(&self.root(), Timestamp(self.now)).map_err(|error| error.to_string());
-        let (archive, _) = hepto_tests::within(Duration::from_secs(60), "the lock is free", open);
-        let ((socket, peer), options) = (
-            UnixStream::pair().unwrap(),
-            (self.keep_days, Duration::ZERO),
-        );
+        hepto_tests::within(Duration::from_secs(60), "the lock is free", open).0
+    }
+
+    /// Pulls, and lets a day pass.
+    fn pull(&mut self) -> Result<Pulled, Diagnostic> {
+        let archive = &self.open();
+        let verification = &mut archive.verify(archive.routine_extent()?, &mut |_, _| ())?;
+        let (socket, peer) = UnixStream::pair().unwrap();
+        let options = Options {
+            keep_days: self.keep_days,
+            warn_after: Duration::ZERO,
+        };
         self.now += DAY;
-        std::thread::scope(move |scope| {
-            scope.spawn(move || self.serve(peer));
+        let result = std::thread::scope(|scope| {
+            scope.spawn(|| self.serve(peer));
+            let socket = socket;
             pull(
-                &archive,
+                archive,
+                verification,
                 (&mut &socket, &mut &socket),
                 options,
                 &mut |step, _| assert!(!step.contains('\x1b')),
             )
-        })
+        });
+        self.damage = verification.diagnostics(archive);
+        result
     }
 
     #[track_caller]
@@ -371,20 +385,6 @@ fn clock_that_was_set_back_never_reorders_the_copies() {
     assert!(Archive::open(&fixture.root(), Timestamp(0)).is_err());
     fixture.now = START - 3600;
     assert!(fixture.complete_pull() > first);
-}
-
-#[test]
-fn file_that_the_local_disk_has_damaged_is_downloaded_again() {
-    let mut fixture = Fixture::new();
-    fixture.complete_pull();
-    let (name, data) = read_all(&fixture.root().join(".pool")).pop_first().unwrap();
-    let path = fixture.root().join(".pool").join(&name);
-    fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
-    fs::write(&path, vec![0; data.len()]).unwrap();
-    // The day on which this file is checked.
-    fixture.now = (31_000 + u64::from(content_id(&data).as_bytes()[0])) * DAY;
-    fixture.complete_pull();
-    assert_eq!(fs::read(path).unwrap(), data);
 }
 
 #[test]

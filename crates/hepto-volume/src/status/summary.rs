@@ -76,6 +76,9 @@ pub(crate) fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             let parts = recovery::parts(world, application).into_iter().flatten();
             let moved = parts.filter(|volume| volume.primary == *to);
             problems.push(match exclusions::describe(world, moved) {
+                _ if from == to => {
+                    diagnostic!(W_VOLUME_FAILED_OVER::same_node, application, to, time)
+                }
                 Some(paths) => diagnostic!(
                     W_VOLUME_FAILED_OVER::excluded_paths,
                     application,

@@ -34,6 +34,7 @@ impl Takeover {
             snapshot,
             settings,
             agent_changes,
+            required_bytes,
             ..
         } = self;
         let contents = &snapshot.contents;
@@ -70,7 +71,7 @@ impl Takeover {
         if !new.choose()? {
             return Ok(None);
         }
-        resources::check_disk(&new.plan.storage, contents.unpacked_bytes)?;
+        resources::check_disk(&new.plan.storage, required_bytes)?;
         new.check(async |_, _| Ok(()))?;
 
         let mut survivors = Survivors::default();

@@ -22,14 +22,14 @@ pub fn select(path: &Path, keys: &[Identity]) -> Result<(PathBuf, Rebuild), Diag
                 })?;
                 let skipped = errors.iter().map(|error: &Diagnostic| {
                     diagnostic!(
-                        W_PULL_SKIPPED,
-                        path = "a snapshot",
+                        W_PULL_SKIPPED::snapshot,
                         error = plain_text(&error.message())
                     )
                 });
                 for warning in skipped.chain(rebuild.warnings.clone()) {
                     eprintln!("warning: {warning}");
                 }
+                print_errors(&rebuild);
                 return Ok((file, rebuild));
             }
             Err(error) => errors.push(error),
@@ -41,6 +41,18 @@ pub fn select(path: &Path, keys: &[Identity]) -> Result<(PathBuf, Rebuild), Diag
         .unwrap_or(diagnostic!(E_PULL_EMPTY, path = path.display())))
 }
 
+/// Names what no copy has intact.
+pub fn print_errors(rebuild: &Rebuild) {
+    for error in &rebuild.errors {
+        eprintln!("error: {error}");
+    }
+}
+
+/// Returns whether every volume comes back whole.
+pub fn is_whole(rebuild: Option<&Rebuild>) -> bool {
+    rebuild.is_none_or(|rebuild| rebuild.errors.is_empty())
+}
+
 /// Returns the last step of the plan.
 pub fn describe(rebuild: &Rebuild) -> String {
     let mut text = format!(
@@ -49,7 +61,11 @@ pub fn describe(rebuild: &Rebuild) -> String {
     );
     for volume in &rebuild.volumes {
         let name = plain_text(&volume.assignment.volume.name());
-        text += &format!("      {name}: intact, as of {}\n", rfc3339(volume.time.0));
+        let state = match volume.lost_paths().len() {
+            0 => "intact".into(),
+            count => format!("WITHOUT {count} damaged file(s) or directories"),
+        };
+        text += &format!("      {name}: {state}, as of {}\n", rfc3339(volume.time.0));
     }
     text + "\n"
 }

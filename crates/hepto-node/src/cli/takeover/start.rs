@@ -12,9 +12,10 @@ use anyhow::{bail, ensure};
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Exit, diagnostic};
 use hepto_volume::pull::Rebuild;
 
+use super::pulled;
 use crate::cli::{print, volume};
 use crate::control::Client;
 use crate::node_selection::{self, Target};
@@ -31,7 +32,7 @@ pub(super) fn start_and_recover(
     force: bool,
     rebuild: Option<&Rebuild>,
 ) -> anyhow::Result<ExitCode> {
-    let is_rebuild = rebuild.map_or(Ok(false), |rebuild| super::pulled::import(rebuild, config))?;
+    let is_rebuild = rebuild.map_or(Ok(false), |rebuild| pulled::import(rebuild, config))?;
     let (cluster, master) = (&config.cluster.name, &config.node.name);
     let run = RunDirectory::new(cluster.as_str(), master.as_str());
     let is_running = node_selection::connect(&run).is_ok();
@@ -78,18 +79,33 @@ pub(super) fn start_and_recover(
     for warning in warnings {
         eprintln!("warning: {warning}");
     }
-    let text = format!(
-        "\n{master} is the master of {cluster} on this machine, and reaches {} of {} nodes on UDP port {}.\n\
-         Changes to Kubernetes objects after {} are lost.\n\
-         If the old machine returns, join it under another name: it then uploads its last writes as diverged data.\n\
-         Remove the operator key from this machine, then check: hepto-node status --node {master}\n",
-        mesh.reachable,
-        mesh.members,
-        mesh.port,
-        rfc3339(progress.snapshot_time),
-    );
+    let time = rfc3339(progress.snapshot_time);
+    let mut text = format!("\n{master} is the master of {cluster} on this machine");
+    if is_rebuild {
+        text += &format!(
+            ", on UDP port {}.\n\
+             Changes to Kubernetes objects after {time} are lost. What is left to do:\n  \
+             - Remove the operator key from this machine.\n  \
+             - Revoke each lost node that `hepto-node node list` shows: hepto-node node revoke NAME\n  \
+             - Add nodes in other homes, since nothing is backed up until then: hepto-node invite NAME\n  \
+             - Add the administrators again, and pull a new offline copy: hepto-node admin add NAME\n",
+            mesh.port,
+        );
+    } else {
+        text += &format!(
+            ", and reaches {} of {} nodes on UDP port {}.\n\
+             Changes to Kubernetes objects after {time} are lost.\n\
+             If the old machine returns, join it under another name: it then uploads its last writes as diverged data.\n\
+             Remove the operator key from this machine, then check: hepto-node status --node {master}\n",
+            mesh.reachable, mesh.members, mesh.port,
+        );
+    }
+    rebuild.into_iter().for_each(pulled::print_errors);
     print(text.as_bytes())?;
-    Ok(code)
+    Ok(match pulled::is_whole(rebuild) {
+        true => code,
+        false => Exit::Failed.into(),
+    })
 }
 
 /// Starts a node that outlives this command and its terminal, and waits until it responds.

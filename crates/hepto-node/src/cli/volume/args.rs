@@ -40,6 +40,8 @@ pub enum VolumeCommand {
     Discard(DiscardArgs),
     /// Keep an incremental, encrypted copy of all backups (on a computer that is not a node)
     Pull(PullArgs),
+    /// Read every file that `volume pull` has copied, and repair the damaged ones
+    Verify(PullArgs),
     /// The master's side of `volume pull`
     #[command(hide = true)]
     ServePull(Target),

@@ -1,4 +1,4 @@
-//! `volume pull`, and `volume serve-pull`, which it starts and which runs on a master.
+//! `volume pull` and `volume verify`, and `volume serve-pull`, which they start and which runs on a master.
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::num::NonZeroUsize;
@@ -12,9 +12,9 @@ use clap::Args;
 use hepto_base::helper_process::{self, SELF_EXE};
 use hepto_base::units::parse_duration;
 use hepto_base::{Timestamp, plain_text};
-use hepto_diagnostic::Exit;
+use hepto_diagnostic::{Diagnostic, Exit, Severity, diagnostic};
 use hepto_master_snapshot::{MasterSnapshotStore, parse_name};
-use hepto_volume::pull::{Archive, Server, pull};
+use hepto_volume::pull::{Archive, Extent, Options, Pulled, Server, Verification, pull};
 
 use super::progress::Progress;
 use super::session::{LocalNode, Session};
@@ -26,10 +26,10 @@ use crate::status::format::bytes;
 const IO_TIMEOUT: Duration = Duration::from_secs(900);
 const MAX_STDERR_BYTES: u64 = 16 << 10;
 
-/// Arguments of `volume pull`.
+/// Arguments of `volume pull` and `volume verify`.
 #[derive(Debug, Args)]
 pub struct PullArgs {
-    /// An existing directory; each pull adds a dated copy to it
+    /// The existing directory of the copies; each pull adds a dated one
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Keep this many days of copies, and one per month before that; by default nothing is deleted
@@ -44,54 +44,99 @@ pub struct PullArgs {
 
 pub fn run(args: &PullArgs) -> anyhow::Result<ExitCode> {
     let archive = Archive::open(&args.directory, Timestamp::now())?;
-    let (mut child, socket) = start_server(&args.target)?;
-    let stderr = BufReader::new(
-        child
-            .stderr
-            .take()
-            .expect("stderr is a pipe")
-            .take(MAX_STDERR_BYTES),
+    let verification = read_copies(&archive, archive.routine_extent()?)?;
+    repair_and_pull(args, &archive, verification)
+}
+
+/// Needs the cluster only for a repair.
+pub fn verify(args: &PullArgs) -> anyhow::Result<ExitCode> {
+    let archive = Archive::open(&args.directory, Timestamp::now())?;
+    let verification = read_copies(&archive, Extent::Whole)?;
+    let path = args.directory.display();
+    anyhow::ensure!(verification.copies > 0, diagnostic!(E_PULL_EMPTY, path));
+    if !verification.is_intact() {
+        eprintln!("Some files are damaged. Pulling them again.");
+        return repair_and_pull(args, &archive, verification);
+    }
+    let size = bytes(verification.bytes);
+    println!(
+        "{path}: intact; read {size} in {} dated copies",
+        verification.copies
     );
+    Ok(report(&verification.diagnostics(&archive)))
+}
+
+fn read_copies(archive: &Archive, extent: Extent) -> Result<Verification, Diagnostic> {
+    let mut display = Progress::default();
+    archive.verify(extent, &mut |step, bytes| display.update(step, Some(bytes)))
+}
+
+fn repair_and_pull(
+    args: &PullArgs,
+    archive: &Archive,
+    mut verification: Verification,
+) -> anyhow::Result<ExitCode> {
+    let result = transfer(args, archive, &mut verification);
+    let damage = verification.diagnostics(archive);
+    let pulled = result.inspect_err(|_| {
+        report(&damage);
+    })?;
+    if let Some(copy) = &pulled.copy {
+        let state = match pulled.errors.is_empty() {
+            true => "complete",
+            false => "INCOMPLETE",
+        };
+        let received = bytes(pulled.received);
+        println!("{}: {state}; received {received}", copy.display());
+    }
+    if verification.extent != Extent::Whole {
+        println!("Only a part of the earlier files was read again. `volume verify` reads all.");
+    }
+    Ok(report(&[pulled.warnings, damage, pulled.errors].concat()))
+}
+
+/// Prints the diagnostics, and fails if one is an error.
+fn report(diagnostics: &[Diagnostic]) -> ExitCode {
+    let mut code = ExitCode::SUCCESS;
+    for diagnostic in diagnostics {
+        if diagnostic.code().severity() == Severity::Error {
+            eprintln!("error: {diagnostic}");
+            code = Exit::Failed.into();
+        } else {
+            eprintln!("warning: {diagnostic}");
+        }
+    }
+    code
+}
+
+fn transfer(
+    args: &PullArgs,
+    archive: &Archive,
+    verification: &mut Verification,
+) -> anyhow::Result<Pulled> {
+    let (mut child, socket) = start_server(&args.target)?;
+    let stderr = child.stderr.take().expect("stderr is a pipe");
+    let stderr = BufReader::new(stderr.take(MAX_STDERR_BYTES));
     let logger = std::thread::spawn(|| {
         stderr
             .lines()
             .map_while(Result::ok)
             .for_each(|line| eprintln!("{}", plain_text(&line)))
     });
-    let (mut display, options) = (
-        Progress::default(),
-        (args.keep_days.map(usize::from), args.warn_after),
-    );
+    let mut display = Progress::default();
+    let options = Options {
+        keep_days: args.keep_days.map(usize::from),
+        warn_after: args.warn_after,
+    };
     let result = pull(
-        &archive,
+        archive,
+        verification,
         (&mut &socket, &mut &socket),
         options,
         &mut |step, bytes| display.update(step, Some(bytes)),
     );
     drop((display, child.kill(), child.wait(), logger.join()));
-    let pulled = result?;
-    if let Some(copy) = &pulled.copy {
-        let state = if pulled.errors.is_empty() {
-            "complete"
-        } else {
-            "INCOMPLETE"
-        };
-        println!(
-            "{}: {state}; received {}",
-            copy.display(),
-            bytes(pulled.received)
-        );
-    }
-    for warning in &pulled.warnings {
-        eprintln!("warning: {warning}");
-    }
-    for error in &pulled.errors {
-        eprintln!("error: {error}");
-    }
-    Ok(pulled
-        .errors
-        .first()
-        .map_or(ExitCode::SUCCESS, |_| Exit::Failed.into()))
+    Ok(result?)
 }
 
 /// On a computer that is not a node, the child forwards its command to a master, like any other.

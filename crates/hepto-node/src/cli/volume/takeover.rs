@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use hepto_diagnostic::Exit;
+use hepto_diagnostic::{Code, Diagnostic, Exit};
 use hepto_sandbox::disk::path_via_init;
 use hepto_volume::admin::Takeover;
 
@@ -16,6 +16,15 @@ use crate::status::format::rfc3339;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// k3s may have to be downloaded first.
 const API_TIMEOUT: Duration = Duration::from_secs(600);
+/// Those that name data which has not come back.
+const REBUILD_WARNINGS: [Code; 6] = [
+    Code::W_VOLUME_LOST,
+    Code::W_VOLUME_MISSING,
+    Code::W_VOLUME_ORPHANED,
+    Code::W_VOLUME_ORPHANED_DIRECTORY,
+    Code::W_VOLUME_RECORD,
+    Code::W_VOLUME_STUCK,
+];
 
 /// Moves this process into the master's network namespace. After a failure, it can be run again.
 /// With `is_rebuild`, the other nodes are lost too.
@@ -56,7 +65,13 @@ pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow:
         let time = rfc3339(time.0);
         println!("{application}: restored from its backup of {time}; later writes are lost");
     }
-    for warning in &takeover.warnings {
+    let is_news = |warning: &&Diagnostic| match warning.code() {
+        Code::W_VOLUME_FAILED_OVER => false,
+        // The others follow from having one node, and the command ends with that.
+        code if is_rebuild => REBUILD_WARNINGS.contains(&code),
+        _ => true,
+    };
+    for warning in takeover.warnings.iter().filter(is_news) {
         println!("warning: {warning}");
     }
     for ((application, node), volume) in &takeover.offline {
