@@ -125,6 +125,17 @@ impl Blobs {
             .sum()
     }
 
+    /// Returns the config of an image for this node's platform, which names its layers too. Indexes
+    /// that differ only in other platforms share it.
+    pub fn config(&self, image: &Digest) -> Option<Digest> {
+        let mut last = None;
+        let mut locate = |document: &Digest, _| {
+            last = Some(document.clone());
+            Ok(self.path(document))
+        };
+        layers(image, false, &mut locate).ok().and(last)
+    }
+
     /// Returns whether a blob is a part of an image, for this node's platform.
     pub fn is_part_of(&self, image: &Digest, blob: &Digest) -> bool {
         let mut is_document = false;

@@ -87,9 +87,12 @@ impl Keeper {
         let (containerd, space) = (&context.containerd, (context.space)());
         let size = |entry: &Entry| containerd.blobs.size(&entry.digest, entry.is_foreign);
         let entries = entries(lists, containerd.pause.as_ref());
-        let plan = plan(entries, containerd.names()?, space, &|entry| {
-            size(entry).is_some()
-        });
+        let is_complete = |entry: &Entry| size(entry).is_some();
+        let is_same = |one: &Digest, other: &Digest| {
+            let config = containerd.blobs.config(one);
+            config.is_some() && config == containerd.blobs.config(other)
+        };
+        let plan = plan(entries, containerd.names()?, space, &is_complete, &is_same);
         plan.stale_tags
             .iter()
             .try_for_each(|name| containerd.remove(name))?;

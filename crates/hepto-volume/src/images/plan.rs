@@ -99,12 +99,14 @@ pub fn entries<'a>(lists: &'a KeepImages, pause: Option<&'a String>) -> Vec<Entr
     entries
 }
 
-/// `is_complete` returns whether containerd has all blobs of an image.
+/// `is_complete` returns whether containerd has all blobs of an image. `is_same` returns whether two
+/// images are known to run the same files on this node.
 pub fn plan<'a>(
     entries: Vec<Entry<'a>>,
     mut names: Names,
     space: Space,
     is_complete: &dyn Fn(&Entry) -> bool,
+    is_same: &dyn Fn(&Digest, &Digest) -> bool,
 ) -> Plan<'a> {
     let (mut plan, mut pins) = (Plan::default(), BTreeSet::new());
     let is_stale = |name: &String, target: &mut Target| {
@@ -129,7 +131,9 @@ pub fn plan<'a>(
             pin_name(&entry.digest),
             local.as_ref() == Some(&entry.digest),
         );
-        let (is_pinned, has_conflict) = (names.contains_key(&pin), local.is_some() && !is_tagged);
+        let is_pinned = names.contains_key(&pin);
+        let is_other = |own: &Digest| !is_tagged && !is_same(own, &entry.digest);
+        let has_conflict = local.as_ref().is_some_and(is_other);
         let has_room = space.available >= entry.reserve(space) / if is_pinned { 2 } else { 1 };
         if has_conflict {
             actions.push(Action::Report(Unavailable::TagConflict));
@@ -149,7 +153,8 @@ pub fn plan<'a>(
                     },
                 );
             }
-        } else if !(entry.nodes.is_empty() || (has_conflict && entry.is_active)) {
+        } else if !entry.nodes.is_empty() {
+            // Also beside another tag: only its index shows whether that is the same image.
             actions.push(Action::Download);
         }
         plan.entries.push((entry, actions));

@@ -87,6 +87,8 @@ fn decide(
         names.collect(),
         space,
         &|_| is_complete,
+        // 9 is an index with the same native manifest as 1.
+        &|one, other| [one, other] == [&digest(9), &digest(1)],
     );
     let actions = plan.entries.into_iter().flat_map(|(_, actions)| actions);
     (
@@ -201,6 +203,7 @@ fn tag_of_another_image_is_not_replaced() {
         decide(&active, &[pinned, (APP, 2, false)], 100),
         (vec![conflict()], vec![])
     );
+    assert_eq!(decide(&active, &[pinned, (APP, 9, false)], 100).0, []);
     assert_eq!(
         decide(&active, &[pinned, (APP, 2, true)], 100),
         (vec![Tag], vec![APP.into()])
