@@ -32,7 +32,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
             let cluster = &membership.list.cluster;
             Ok(Decision {
                 consequences: format!(
-                    "{cluster} admits only new nodes that are invited (hepto-node invite) or accepted (hepto-node node accept). These stay; revoke any that you do not know: {}.",
+                    "{cluster} will admit only new nodes that are invited (hepto-node invite) or accepted (hepto-node node accept). These will stay; revoke any that you do not know: {}.",
                     membership.list.names()
                 ),
                 name: cluster.clone(),
@@ -53,7 +53,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
                 .collect();
             Ok(Decision {
                 consequences: format!(
-                    "These decisions are in effect on this node, and are signed again:{decisions}"
+                    "These decisions are in effect on this node, and will be signed again:{decisions}"
                 ),
                 name: cluster.clone(),
                 contents,
@@ -66,7 +66,7 @@ pub fn run(command: ClusterCommand) -> anyhow::Result<ExitCode> {
             let cluster = &membership.list.cluster;
             Ok(Decision {
                 consequences: format!(
-                    "{cluster} admits every new node that has the overlay key. Revoked nodes remain excluded by their identity and name; anyone who has their key can join under another name."
+                    "{cluster} will admit every new node that has the overlay key. Revoked nodes remain excluded by their identity and name; anyone who has their key can join under another name."
                 ),
                 name: cluster.clone(),
                 contents: revoke_accept_lock::open(&membership.facts, sequence),

@@ -188,16 +188,18 @@ fn revoke(
     };
     let mut consequences = match already_revoked {
         true => {
-            format!("{name} is revoked already. It is revoked once more, with your signature.\n")
+            format!(
+                "{name} is revoked already. It will be revoked once more, with your signature.\n"
+            )
         }
         false => format!(
-            "{name} is revoked from {}: no node talks to it any more, and its pods start elsewhere.\n",
+            "{name} will be revoked from {}: no node will talk to it, and its pods will start elsewhere.\n",
             list.cluster
         ),
     };
     if !list.closed {
         consequences.push_str(
-            "Anyone who has it could rejoin under another name, so the cluster admits only nodes that you invite or accept from now on.\n",
+            "Anyone who has it could rejoin under another name, so the cluster will admit only nodes that you invite or accept.\n",
         );
     }
     if is_master {
@@ -207,7 +209,7 @@ fn revoke(
         );
     }
     consequences.push_str(
-        "Whoever has the machine still has the overlay key. Next, check hepto-node node list for nodes that you do not know, then: hepto-node keys rotate",
+        "Whoever has the machine will still have the overlay key. Afterwards, check hepto-node node list for nodes that you do not know, then: hepto-node keys rotate",
     );
     consequences.extend(invitation_warning(membership, name));
     Ok(Decision {
@@ -234,16 +236,16 @@ fn accept(
     let applicant = list.applicants.iter().find(|it| it.name == name.as_str());
     let mut consequences = match applicant.map(|it| it.address) {
         Some(address) => format!(
-            "The machine at {address} becomes {name}. Its identity is {identity}: if hepto-node status on that machine shows another one, it is a different machine."
+            "The machine at {address} will become {name}. Its identity is {identity}: if hepto-node status on that machine shows another one, it is a different machine."
         ),
-        None => format!("The machine with the identity {identity} keeps the name {name}."),
+        None => format!("The machine with the identity {identity} will keep the name {name}."),
     };
     let mut revocations = facts.log().revocations.iter();
     if revocations.any(|it| it.identity == candidate && it.is_in_force) {
         consequences.push_str("\nThat is the machine which was revoked. If a thief may have copied its disk, reinstall the node instead.");
         if facts.is_master(&candidate) {
             consequences.push_str(
-                "\nIt is a master: whatever it signed while it was revoked takes effect too.",
+                "\nIt is a master: whatever it signed while it was revoked will take effect too.",
             );
         }
     }
@@ -252,7 +254,7 @@ fn accept(
         nodes.find(|node| node.name == name.as_str() && node.identity != identity)
     {
         consequences.push_str(&format!(
-            "\nThe previous {name}, with the identity {}, is no longer a member.",
+            "\nThe previous {name}, with the identity {}, will no longer be a member.",
             current.identity
         ));
     }
@@ -283,11 +285,11 @@ fn forget(
 ) -> Result<Decision, Diagnostic> {
     let node = other_node(membership, name)?;
     let mut consequences = format!(
-        "{name} disappears from every list, in Kubernetes too, and its name is free. If its machine may still have the keys: hepto-node node revoke {name}"
+        "{name} will disappear from every list, in Kubernetes too, and its name will be free. If its machine may still have the keys: hepto-node node revoke {name}"
     );
     if node.is_reachable() {
         consequences.push_str(&format!(
-            "\n{name} is running: it is disconnected now, and is a new node when it next starts. To remove it, run hepto-node uninstall on its machine."
+            "\n{name} is running: it will be disconnected, and will be a new node when it next starts. To remove it, run hepto-node uninstall on its machine."
         ));
     }
     consequences.extend(invitation_warning(membership, name));

@@ -24,8 +24,8 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
     let node = node_selection::resolve(&args.target)?;
     let mut client = node_selection::connect(&node)?;
     eprintln!(
-        "{}: the cluster continues with this master's data. Anything that the other masters \
-         wrote since it was last in contact with them is lost.\nWhen they return, they move \
+        "{}: the cluster will continue with this master's data. Anything that the other masters \
+         wrote since it was last in contact with them will be lost.\nWhen they return, they will move \
          their data aside and join this one. Pods keep running",
         node.name()
     );

@@ -10,24 +10,26 @@ pub fn statement(content: &Content) -> String {
     let identity = fingerprint(&content.subject);
     let nobody = content.subject == NOBODY;
     match content.kind {
-        StatementKind::Accept if nobody => format!("{name} is forgotten, and its name is free"),
+        StatementKind::Accept if nobody => {
+            format!("{name} will be forgotten, and its name will be free")
+        }
         StatementKind::Accept if content.tail().lifts.is_some() => {
             format!(
-                "{name} is the machine with the identity {identity}, whose revocation is lifted"
+                "{name} will be the machine with the identity {identity}, whose revocation will be lifted"
             )
         }
-        StatementKind::Accept => format!("{name} is the machine with the identity {identity}"),
-        StatementKind::Revoke => format!("{name}, with the identity {identity}, is revoked"),
+        StatementKind::Accept => format!("{name} will be the machine with the identity {identity}"),
+        StatementKind::Revoke => format!("{name}, with the identity {identity}, will be revoked"),
         StatementKind::Lock if content.subject == CLOSED => {
-            "only new nodes that are invited or accepted are admitted".into()
+            "only new nodes that are invited or accepted will be admitted".into()
         }
-        StatementKind::Lock => "every new node that has the overlay key is admitted".into(),
-        StatementKind::Invite if nobody => format!("the invitation for {name} is withdrawn"),
+        StatementKind::Lock => "every new node that has the overlay key will be admitted".into(),
+        StatementKind::Invite if nobody => format!("the invitation for {name} will be withdrawn"),
         StatementKind::Invite => {
             let until = Timestamp(content.tail().until.unwrap_or_default());
             format!("one new machine may join as {name} and have the cluster's keys, until {until}")
         }
-        StatementKind::Rotate => "the overlay key is replaced".into(),
-        StatementKind::Keys => format!("{name} gets the new keys"),
+        StatementKind::Rotate => "the overlay key will be replaced".into(),
+        StatementKind::Keys => format!("{name} will get the new keys"),
     }
 }
