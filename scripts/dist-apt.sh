@@ -33,7 +33,8 @@ for package in "${@:2}"; do
     install -m 0644 "$package" "$copy"
 done
 cd "$repository"
-dpkg-scanpackages --multiversion . >Packages.new
+# Not every web server resolves /./ in a path.
+dpkg-scanpackages --multiversion . | sed 's|^Filename: \./|Filename: |' >Packages.new
 gpg --yes --local-user "$signer" --digest-algo SHA256 --clearsign --output InRelease.new <<RELEASE
 Origin: hepto-node
 Label: hepto-node

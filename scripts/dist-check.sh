@@ -242,7 +242,7 @@ apt_life() {
     rejected() { inside sh -c "! apt-get --yes $1"; }
     cp -r target/dist/apt "$site"
     ip link set lo up
-    python3 -m http.server --bind 127.0.0.1 --directory "$site" 8000 &>/dev/null &
+    python3 -m http.server --bind 127.0.0.1 --directory "$site" 8000 &>"$view/requests" &
     server=$!
     trap 'kill $server' EXIT
     # Neither this machine's sources nor its proxy are reachable.
@@ -253,6 +253,8 @@ apt_life() {
     step "apt: the guide's commands install the package"
     inside sh -ec "$(sed -n "/^install -D/,/^apt install/{s|https://example.org/apt|$url|;s/^apt install/& -y/;p}" docs/guide/upgrade.md)"
     [ "$(status)" = "installed ${next%.1}" ] || fail "$step: dpkg reports $(status)"
+
+    ! grep -E 'GET [^ ]*/\.?/' "$view/requests" || fail "$step: not every web server resolves that path"
 
     step "apt: another signing key is rejected"
     ! publish 2>"$view/said" || fail "$step: it was used"

@@ -7,4 +7,4 @@ mod resolver;
 pub mod server;
 mod trusted_roots;
 
-pub use trusted_roots::trusted_roots;
+pub use trusted_roots::{SYSTEM_CA_BUNDLES, trusted_roots};

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use ureq::tls::{Certificate, RootCerts};
 
 /// Locations of the system CA bundle on common distributions, in search order.
-const SYSTEM_CA_BUNDLES: [&str; 4] = [
+pub const SYSTEM_CA_BUNDLES: [&str; 4] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",

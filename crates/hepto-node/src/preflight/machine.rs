@@ -48,6 +48,7 @@ pub fn check(config: &Config) -> Vec<CheckResult> {
         findings.push(host.controllers());
         findings.extend(host.cgroup_v1(&k3s.args));
         findings.push(host.inotify());
+        findings.extend(host.certificate_authorities());
         findings.extend(host.selinux());
         findings.extend(host.pages(rustix::param::page_size()));
         findings.extend(host.swap());
@@ -119,6 +120,19 @@ impl Host {
                 )
             }
         }
+    }
+
+    /// Unlike hepto-node, containerd has no built-in ones, and it does not get `SSL_CERT_FILE`.
+    fn certificate_authorities(&self) -> Option<CheckResult> {
+        let mut bundles = hepto_http::SYSTEM_CA_BUNDLES.iter();
+        let exists = bundles.any(|path| fs::metadata(self.path(path)).is_ok_and(|it| it.len() > 0));
+        let warning = || {
+            CheckResult::failed(
+                "machine.certificates",
+                diagnostic!(W_PREFLIGHT_CERTIFICATES),
+            )
+        };
+        (!exists).then(warning)
     }
 
     /// Detects a clock that is unset or was set back: it is earlier than the mtime of existing

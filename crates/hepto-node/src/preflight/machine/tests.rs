@@ -145,3 +145,13 @@ fn metrics_port_in_use_warns_unless_node_is_running() {
     let expected = diagnostic!(W_PREFLIGHT_METRICS::bind, address = elsewhere, error);
     assert_eq!(metrics(elsewhere, true).diagnostic(), Some(&expected));
 }
+
+#[test]
+fn missing_certificate_authorities_are_reported() {
+    let root = tempfile::tempdir().unwrap();
+    let host = Host::new(root.path());
+    assert!(host.certificate_authorities().is_some());
+    fs::create_dir_all(host.path("/etc/ssl/certs")).unwrap();
+    fs::write(host.path("/etc/ssl/certs/ca-certificates.crt"), "PEM").unwrap();
+    assert!(host.certificate_authorities().is_none());
+}

@@ -18,6 +18,15 @@
   check_mode: false
   when: hepto_is_first
 
+- name: Look for the certificate authorities
+  ansible.builtin.command:
+    cmd: test -s /etc/ssl/certs/ca-certificates.crt
+  register: hepto_roots
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when: hepto_is_first
+
 - name: Install nftables
   ansible.builtin.apt:
     name: nftables
@@ -31,6 +40,14 @@
     name: nftables
     state: present
   when: hepto_is_first and hepto_filter.rc != 0 and ansible_facts['pkg_mgr'] != 'apt'
+
+- name: Install the certificate authorities, without which no image can be pulled
+  ansible.builtin.apt:
+    name: ca-certificates
+    update_cache: true
+    cache_valid_time: 3600
+    lock_timeout: 300
+  when: hepto_is_first and ansible_facts['pkg_mgr'] == 'apt' and hepto_roots.rc != 0
 
 - name: Install the package
   ansible.builtin.include_tasks: package.yml
