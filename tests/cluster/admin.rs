@@ -1,5 +1,6 @@
 //! Administrators' laptops behind NAT, with stock WireGuard, kubectl and helm.
 
+mod delegation;
 mod limits;
 mod removal;
 mod tools;
@@ -37,11 +38,15 @@ pub fn behind_cgnat(report: &mut Report) {
     start(&mut cluster, report);
     alice.enroll(cluster.master(), &["alice"]);
     tools::check_commands(&alice, report);
-    for row in selected_rows("HEPTO_ADMIN_ROWS", "tools,network,namespace,removal") {
+    for row in selected_rows("HEPTO_ADMIN_ROWS", "tools,load,network,namespace,removal") {
         match &*row {
             "tools" => tools::check(&alice, "mars", "a master behind CGNAT", report),
             "network" => limits::check_network(&cluster, &alice, report),
-            "namespace" => limits::check_namespace(&cluster, &alice, &bob, report),
+            "load" => tools::check_load(&alice, report),
+            "namespace" => {
+                limits::check_namespace(&cluster, &alice, &bob, report);
+                delegation::check(&alice, &bob, report);
+            }
             "removal" => removal::check(&mut cluster, &alice, &carol, report),
             other => panic!("there is no scenario {other}"),
         }

@@ -35,6 +35,7 @@ mod one_address;
 mod owner;
 mod pods;
 mod postgresql;
+mod privileges;
 mod process;
 mod reconcilers;
 mod replicas;
@@ -299,6 +300,13 @@ fn volume_operations_resume() {
 fn volume_first_backup_causes_no_etcd_election() {
     isolated_for(TEST_TIMEOUT, || {
         Report::new("A first backup beside three masters").run(replication::first_backup::check);
+    });
+}
+
+#[test]
+fn privileged_components_stay_on_masters() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("Privileged components stay on the masters").run(privileges::check);
     });
 }
 

@@ -10,6 +10,7 @@ use hepto_tests::{Laptop, Machine, Node, Outcome, directory};
 use crate::check::eventually;
 use crate::cluster::{Cluster, install_images};
 use crate::node::{data_dir, operator_key};
+use crate::privileges;
 use crate::replication::guide::PAGE;
 use crate::replication::homes;
 use crate::terminal::{self, Transcript};
@@ -37,7 +38,15 @@ fn command(marker: &str, copies: &Path) -> String {
 }
 
 pub fn pull(laptop: &Laptop) -> Outcome {
-    let script = command("volume pull", Path::new(COPIES)).replace("acides.yaml", "access/*.yaml");
+    run(laptop, "volume pull")
+}
+
+pub fn verify(laptop: &Laptop) -> Outcome {
+    run(laptop, "volume verify")
+}
+
+fn run(laptop: &Laptop, marker: &str) -> Outcome {
+    let script = command(marker, Path::new(COPIES)).replace("acides.yaml", "access/*.yaml");
     let outcome = Outcome::in_space(
         laptop.space(),
         laptop
@@ -83,6 +92,7 @@ pub fn rebuild(
         let transcript = terminal::try_run(master, &script)?;
         let provided = provider.join().expect("the provider does not panic");
         ensure!(provided.is_ok(), "{provided:?}\n{}", transcript.text);
+        privileges::check_table(master)?;
         Ok(transcript)
     })
 }

@@ -21,6 +21,7 @@ use crate::report::Report;
 use crate::upgrade::{version, versions};
 use crate::{TEST_TIMEOUT, pods};
 
+const GATE: &str = "hepto.test/gate";
 const LIST_CONTAINERS: &str =
     "get pods --output=jsonpath={.items[*].status.containerStatuses[*].containerID}";
 
@@ -98,6 +99,11 @@ fn check(report: &mut Report) {
     report.check("a notification reports the stop", || {
         wait_for_stop_message(&webhook, &broken)
     });
+    let mut gated = pod(cluster.node("pluto"));
+    gated["metadata"] = json!({ "name": "unready" });
+    gated["spec"]["readinessGates"] = json!([{ "conditionType": GATE }]);
+    pods::create(master, &[gated]);
+    set_gate(master, "True").expect("open the gate");
     report.check(
         "the upgrade continues after Ctrl-C, and skips an offline node",
         || interrupted(cluster, &laptop, &new),
@@ -117,6 +123,9 @@ fn check(report: &mut Report) {
             found.values().all(|kubelet| *kubelet == expected),
             format!("{found:?}"),
         )
+    });
+    report.step("the privileged components are on the master", || {
+        crate::privileges::check_table(master).map(drop)
     });
     report.check("no application pod has restarted", || {
         assert_undisturbed(cluster, &before).map(|()| format!("{} pods", before.len()))
@@ -193,6 +202,15 @@ fn interrupted(cluster: &Cluster, laptop: &Laptop, new: &str) -> Result<String, 
     Ok(format!("{problem}, {}", seconds_since(start)))
 }
 
+/// Decides whether the pod `unready` is Ready.
+fn set_gate(master: &Node, status: &str) -> Result<String, String> {
+    let patch = json!({ "status": { "conditions": [{ "type": GATE, "status": status }] } });
+    kubectl(
+        master,
+        &format!("patch pod unready --subresource=status --patch={patch}"),
+    )
+}
+
 fn failed_workload(cluster: &Cluster, laptop: &Laptop, old: &str) -> Result<String, String> {
     let (mars, pluto) = (cluster.master(), cluster.node("pluto"));
     cluster.reconnect(pluto);
@@ -200,14 +218,17 @@ fn failed_workload(cluster: &Cluster, laptop: &Laptop, old: &str) -> Result<Stri
         let state = kubectl(mars, "-n kube-system get configmap hepto-upgrade -o yaml")?;
         ensure(state.contains(r#""node":"pluto""#), state)
     })?;
-    let mut pod = pods::pod("pluto", None);
-    pod["metadata"] = json!({ "name": "unready" });
-    pod["spec"]["readinessGates"] = json!([{ "conditionType": "hepto.test/never" }]);
-    pods::apply(mars, &[pod])?;
+    let mut unrelated = pods::pod("mars", None);
+    unrelated["metadata"] = json!({ "name": "unrelated" });
+    unrelated["spec"]["readinessGates"] = json!([{ "conditionType": GATE }]);
+    pods::apply(mars, &[unrelated])?;
+    set_gate(mars, "False")?;
     let outcome = run_cli(laptop, &["cluster", "upgrade"]);
-    kubectl(mars, "delete pod unready")?;
+    kubectl(mars, "delete pod unready unrelated")?;
     let is_rolled_back = |text: &String| {
-        text.contains("default/unready") && text.contains(&format!("pluto runs {old}"))
+        text.contains("default/unready")
+            && !text.contains("default/unrelated")
+            && text.contains(&format!("pluto runs {old}"))
     };
     verdict(
         outcome.as_ref().is_err_and(is_rolled_back),

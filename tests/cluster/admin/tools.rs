@@ -107,6 +107,52 @@ pub fn check(laptop: &Laptop, node: &str, situation: &str, report: &mut Report) 
     });
 }
 
+/// Prints the output of a command while watches are open. `$1` is curl's option for the HTTP version.
+const WITH_WATCHES: &str = r#"
+value() { sed -n "s|^ *$1||p" "$KUBECONFIG" | head -n 1; }
+value 'certificate-authority-data: ' | base64 -d >ca.pem
+rm -rf watches; mkdir watches
+curl --silent --no-buffer "$1" --parallel --parallel-max 100 --cacert ca.pem --connect-to "::$(value 'server: https://')" \
+    -H "Authorization: Bearer $(value 'token: ')" --output 'watches/#1' \
+    'https://masters.hepto.internal/api/v1/namespaces?watch=1&number=[1-70]' >/dev/null 2>&1 &
+for _ in $(seq 120); do [ "$(ls watches | wc -l)" = 70 ] || sleep 1; done
+hepto-node admin list || true
+echo "$(grep -l ADDED watches/* | wc -l) open, $(grep -l 'limit of 64 connections' watches/* | wc -l) refused"
+kill $!"#;
+
+/// Checks more concurrent requests than an administrator has connections.
+pub fn check_load(laptop: &Laptop, report: &mut Report) {
+    report.check("helm installs a chart with 90 ConfigMaps", || {
+        let helm = std::env::var("HEPTO_HELM").unwrap_or("helm".into());
+        let script = format!(
+            "{helm} create many; rm -r many/templates/*
+            for n in $(seq 90); do echo \"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: map-$n}} }}\" >many/templates/$n.yaml; done
+            {helm} install many ./many"
+        );
+        prints(laptop, &script, "STATUS: deployed")
+    });
+    for (option, expected) in [
+        ("--http2", ["70 open", "alice"]),
+        ("--http1.1", ["6 refused", "E-ADMIN-REMOTE"]),
+    ] {
+        report.check(&format!("70 watches and a command, with {option}"), || {
+            let text = laptop
+                .try_shell(&format!("set -- {option}{WITH_WATCHES}"))
+                .text;
+            ensure(expected.iter().all(|part| text.contains(part)), &text)?;
+            Ok(expected.join(", "))
+        });
+    }
+    report.check("a command that needs a node says where it runs", || {
+        wait_for(|| laptop.run(&["admin", "list"]).into_result())?;
+        prints(
+            laptop,
+            "hepto-node invite sleepy",
+            "run it as root on a node",
+        )
+    });
+}
+
 /// Checks hepto-node's own commands, without root.
 pub fn check_commands(laptop: &Laptop, report: &mut Report) {
     for command in [

@@ -37,7 +37,11 @@ pub fn now() -> f64 {
 impl<'a> Database<'a> {
     pub fn install(cluster: &'a mut Cluster, spare: Option<Node>) -> Result<Database<'a>> {
         let client = cluster.master().name().to_owned();
-        let database = Database { cluster, client, spare };
+        let database = Database {
+            cluster,
+            client,
+            spare,
+        };
         fs::write(directory().join("confirmed"), "")?;
         for action in [
             "operator",
@@ -92,9 +96,13 @@ impl<'a> Database<'a> {
     /// Returns the nodes of the instances, with the name of each.
     pub fn instances(&self) -> Result<BTreeMap<String, String>> {
         let columns = "--no-headers --output=custom-columns=:spec.nodeName,:metadata.name";
-        let text = self.kubectl(&format!("get pods --selector=cnpg.io/podRole=instance {columns}"))?;
+        let text = self.kubectl(&format!(
+            "get pods --selector=cnpg.io/podRole=instance {columns}"
+        ))?;
         let rows = text.lines().filter_map(|line| line.split_once(' '));
-        Ok(rows.map(|(node, name)| (node.into(), name.trim().into())).collect())
+        Ok(rows
+            .map(|(node, name)| (node.into(), name.trim().into()))
+            .collect())
     }
 
     /// Moves the client out of the home of `node`.

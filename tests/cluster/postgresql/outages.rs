@@ -77,7 +77,11 @@ fn timeline(database: &Database<'_>, primary: &str, start: f64) -> Result<String
     let mut steps = String::new();
     for (step, object, field) in [
         ("not Ready", &*format!("pod {primary}"), ready),
-        ("a replica selected", "cluster db", ".status.targetPrimaryTimestamp"),
+        (
+            "a replica selected",
+            "cluster db",
+            ".status.targetPrimaryTimestamp",
+        ),
         ("promoted", "cluster db", ".status.currentPrimaryTimestamp"),
     ] {
         let query = format!("get {object} --output=jsonpath={{{field}}}");
@@ -127,7 +131,10 @@ pub fn lost_primary(database: &mut Database<'_>) -> Result<String> {
         database.add_spare();
         let start = Instant::now();
         database.verify(3)?;
-        Ok(format!("{timeline}; three instances {} after a home was free", seconds_since(start)))
+        Ok(format!(
+            "{timeline}; three instances {} after a home was free",
+            seconds_since(start)
+        ))
     });
     // Its outdated copy must not come back.
     database.cluster.reconnect(&node);

@@ -54,6 +54,10 @@ pub fn check(report: &mut Report) {
         verdict((CHANGE_BYTES..2 * CHANGE_BYTES).contains(&bytes), text)
     });
     report.step(
+        "`volume verify` names a flipped bit, and repairs every copy",
+        || repair(&laptop),
+    );
+    report.step(
         "garbage and deleted backups leave the copies intact",
         || destroy(&mut gitea, &laptop),
     );
@@ -88,6 +92,26 @@ fn pull_a_change(gitea: &mut Gitea, laptop: &Laptop) -> Result<u64> {
     Ok(received()? - before)
 }
 
+fn repair(laptop: &Laptop) -> Result<()> {
+    laptop.shell(
+        "find copies/2* -type f | xargs sha256sum >sums
+        printf flipped | dd conv=notrunc seek=20 bs=1 of=$(find copies/2* -path '*/data/*' -type f | head -n 1)",
+    );
+    ensure!(laptop.try_shell("sha256sum --check --quiet sums").code == 1);
+    let offline =
+        laptop.try_shell("env -u HEPTO_REMOTE hepto-node --remote absent volume verify copies");
+    ensure!(
+        offline.code != 0 && offline.text.contains("E-PULL-DAMAGED"),
+        offline.text
+    );
+    let outcome = offline_copy::verify(laptop);
+    let is_named = outcome.text.contains("W-PULL-REPAIRED") && outcome.text.contains("of blog/");
+    ensure!(outcome.code == 0 && is_named, outcome.text);
+    laptop.shell("sha256sum --check --quiet sums");
+    ensure!(offline_copy::verify(laptop).text.contains("intact"));
+    Ok(())
+}
+
 fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
     laptop.shell("find copies/2* -type f | xargs sha256sum >sums");
     // The primary would repair the backups.
@@ -114,8 +138,9 @@ fn destroy(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
 }
 
 fn rebuild(gitea: &mut Gitea, laptop: &Laptop) -> Result<()> {
-    offline_copy::rebuild(&mut gitea.cluster, "mars", laptop, provide_gitea)?
-        .require(0, &["W-PULL-SKIPPED", "blog: restored"])?;
+    let text = offline_copy::rebuild(&mut gitea.cluster, "mars", laptop, provide_gitea)?
+        .require(0, &["W-PULL-SKIPPED", "blog: restored", "left to do"])?;
+    ensure!(!text.contains("W-VOLUME-"), text);
     gitea.check()?;
     gitea.push("after-rebuild")?;
     gitea.check()?;

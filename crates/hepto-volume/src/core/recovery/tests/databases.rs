@@ -132,6 +132,7 @@ fn without_a_survivor_only_the_primary_instance_starts_from_its_backup() {
     for (primary, replica) in [("db-1", "db-2"), ("db-2", "db-1")] {
         let mut fixture = fixture(&[]);
         fixture.promote(primary);
+        fixture.lose("doc");
         fixture.lose("grumpy");
         let plan = fixture.failover(None).unwrap();
         assert_eq!(plan.volumes, [format!("blog/{primary}")]);
@@ -144,8 +145,14 @@ fn instance_on_a_ready_node_that_does_not_respond_prevents_a_failover() {
     let mut fixture = fixture(&[]);
     fixture.lose("grumpy");
     fixture.cluster.nodes.get_mut("grumpy").unwrap().is_ready = true;
-    let error = fixture.failover(None).unwrap_err().message();
-    assert!(error.contains("db-2 of the database blog/db is alive"), "{error}");
+    let error = fixture.with_world(|world| {
+        let member = world.view.member(VolumeId::of_claim("db-1")).unwrap();
+        member.check_failover(world).unwrap_err().message()
+    });
+    assert!(
+        error.contains("db-2 of the database blog/db is alive"),
+        "{error}"
+    );
 }
 
 #[test]
