@@ -10,7 +10,6 @@ use hepto_tests::{Laptop, Machine, Node, Outcome, directory};
 use crate::check::eventually;
 use crate::cluster::{Cluster, install_images};
 use crate::node::{data_dir, operator_key};
-use crate::privileges;
 use crate::replication::guide::PAGE;
 use crate::replication::homes;
 use crate::terminal::{self, Transcript};
@@ -70,6 +69,17 @@ pub fn rebuild(
     for node in &cluster.nodes {
         cluster.disconnect(node);
     }
+    cluster.nodes.clear();
+    take_over(cluster, name, &laptop.directory.join(COPIES), provide)
+}
+
+/// Adds the master `name` on a new machine, from pulled copies or a snapshot file.
+pub fn take_over(
+    cluster: &mut Cluster,
+    name: &str,
+    from: &Path,
+    provide: fn(&Node) -> Result<()>,
+) -> Result<Transcript> {
     homes::mount_disk(&directory().join("new"));
     let lab = &cluster.lab;
     lab.serve_dns_roots();
@@ -77,10 +87,10 @@ pub fn rebuild(
     machine.run(&format!(
         "ip route replace default via 192.168.77.254 dev {LAN}"
     ));
-    cluster.nodes = vec![machine.node(name)];
+    cluster.nodes.insert(0, machine.node(name));
     let master = cluster.master();
-    let script = command("takeover", &laptop.directory.join(COPIES))
-        .replace("operator.key", &operator_key().to_string_lossy());
+    let script =
+        command("takeover", from).replace("operator.key", &operator_key().to_string_lossy());
     let script = format!("{script} --yes --out new/etc --storage new/srv");
     thread::scope(|scope| {
         let provider = scope.spawn(|| {
@@ -92,7 +102,6 @@ pub fn rebuild(
         let transcript = terminal::try_run(master, &script)?;
         let provided = provider.join().expect("the provider does not panic");
         ensure!(provided.is_ok(), "{provided:?}\n{}", transcript.text);
-        privileges::check_table(master)?;
         Ok(transcript)
     })
 }

@@ -3,14 +3,16 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Error, Result, ensure};
-use hepto_tests::Node;
+use hepto_tests::{Node, directory};
 use serde_json::{Value, json};
 
 use crate::check::eventually;
+use crate::cluster::Cluster;
+use crate::node::{data_dir, take_master_snapshot};
 use crate::objects::{self, deployment_of, elements};
 use crate::replication::homes::{self, Provisioner};
 use crate::report::Report;
-use crate::{pods, terminal};
+use crate::{offline_copy, pods, terminal};
 
 const SECURITY: &str = include_str!("../../SECURITY.md");
 const WARNING: &str = "W-WORKLOAD-PRIVILEGED";
@@ -32,7 +34,7 @@ fn is_privileged(master: &Node, namespace: &str, account: &str) -> bool {
 }
 
 /// Checks every pod's ServiceAccount against the table, and returns the privileged ones.
-pub fn check_table(master: &Node) -> Result<String> {
+fn check_table(master: &Node) -> Result<String> {
     let masters = kubectl(
         master,
         "get nodes --selector=node-role.kubernetes.io/control-plane --output=name",
@@ -73,9 +75,14 @@ pub fn check(report: &mut Report) {
     report.step("the provisioner starts on the master", || {
         wait_for_provisioner(master)
     });
-    report.step("its helper pod on an agent has no permissions", || {
-        provision(master)
+    report.step("k3s skips the Helm job of the Gateway API", || {
+        let file = data_dir(master).join("server/manifests/gateway-api-crd.yaml.skip");
+        Ok(file.metadata().map(drop)?)
     });
+    report.step(
+        "the provisioner's helper pod on an agent has no permissions",
+        || provision(master),
+    );
     report.step(
         "it waits while the master is drained, and status says so",
         || drain(master),
@@ -84,10 +91,33 @@ pub fn check(report: &mut Report) {
         "a privileged Deployment on an agent is named, with both fixes",
         || deploy(master),
     );
-    cluster.stop(report);
+    report.step(
+        "the provisioner is on the new master after a takeover",
+        || take_over(&mut cluster),
+    );
+    for agent in &mut cluster.nodes[1..] {
+        agent.shut_down();
+    }
+    cluster.master().run(&["stop"]).success();
 }
 
-fn wait_for_provisioner(master: &Node) -> Result<()> {
+fn take_over(cluster: &mut Cluster) -> Result<()> {
+    let snapshot = directory().join("master.age");
+    take_master_snapshot(cluster.master(), &snapshot).map_err(Error::msg)?;
+    cluster.disconnect(cluster.master());
+    cluster.nodes.remove(0).destroy();
+    offline_copy::take_over(cluster, "mars", &snapshot, |_| Ok(()))?.require(0, &[])?;
+    let master = cluster.master();
+    eventually(|| cluster.check_nodes_ready().map_err(Error::msg))?;
+    kubectl(
+        master,
+        "--namespace=kube-system delete pods --selector=app=local-path-provisioner",
+    )?;
+    wait_for_provisioner(master)
+}
+
+/// Checks the table once the provisioner runs on mars.
+pub fn wait_for_provisioner(master: &Node) -> Result<()> {
     eventually(|| {
         kubectl(
             master,

@@ -125,7 +125,7 @@ fn check(report: &mut Report) {
         )
     });
     report.step("the privileged components are on the master", || {
-        crate::privileges::check_table(master).map(drop)
+        crate::privileges::wait_for_provisioner(master)
     });
     report.check("no application pod has restarted", || {
         assert_undisturbed(cluster, &before).map(|()| format!("{} pods", before.len()))

@@ -65,7 +65,8 @@ fn revoked_node_cannot_rejoin_under_any_name() {
         let outcome = nodes[1].run(&["node", "revoke", "pluto", "--yes"]);
         outcome.assert_fails(&["E-OPERATOR-NOT", "mars"]);
         let outcome = nodes[0].run(&["node", "revoke", "pluto"]);
-        outcome.assert_fails(&["E-OPERATOR-ASK"]);
+        outcome.assert_fails(&["E-OPERATOR-ASK", "pluto will be revoked"]);
+        assert!(!outcome.text.contains("is revoked"), "{}", outcome.text);
         let outcome = nodes[0].run(&["node", "revoke", "pluti", "--yes"]);
         outcome.assert_fails(&["E-OPERATOR-NAME", "pluto"]);
 

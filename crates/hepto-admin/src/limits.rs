@@ -12,7 +12,7 @@ use crate::list::{Grant, GrantId, Scope};
 const MAX_CONNECTIONS: usize = 64;
 /// Each is a process on the master. More than one, because a dead connection lingers.
 const MAX_PULLS: usize = 3;
-/// Beyond the limit. Only a master can respond, since TLS ends there.
+/// Further connections reach a master only to be refused, since a gateway cannot respond inside TLS.
 const MAX_REFUSED_CONNECTIONS: usize = 192;
 /// Each has a connection to the API server.
 pub const MAX_REQUESTS: usize = 512;

@@ -5,7 +5,7 @@
 //! RoleBinding until that is fixed.
 
 mod api;
-mod exits;
+mod escalation;
 mod objects;
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use http::header::WARNING;
 use serde_json::{Value, json};
 
 use self::api::Api;
-use self::exits::Exits;
+use self::escalation::Escalations;
 use self::objects::{ENFORCE, LABEL, Manifest, OLD_BINDING, RBAC, ROLE};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,7 +44,7 @@ pub async fn delegate(target: &Target, namespace: &str) -> Result<(), Diagnostic
     let api = &Api::new(target);
     let steps = async {
         let object = api.get(&format!("/api/v1/namespaces/{namespace}")).await?;
-        let level = check(api, &Exits::read(api).await?, namespace, &object).await?;
+        let level = check(api, &Escalations::read(api).await?, namespace, &object).await?;
         apply(api, &objects::shared()).await?;
         let labels = json!({ ENFORCE: level, LABEL: "true" });
         apply(
@@ -76,15 +76,20 @@ pub(crate) async fn enforce(target: &Target) -> Result<Vec<Diagnostic>, String> 
         let mut admitted = Vec::new();
         if !namespaces.is_empty() {
             apply(api, &objects::shared()).await?;
-            let exits = Exits::read(api).await?;
+            let escalations = Escalations::read(api).await?;
             for object in &namespaces {
                 let namespace = object["metadata"]["name"].as_str().unwrap_or_default();
-                match renew(api, &exits, namespace, object).await {
+                match renew(api, &escalations, namespace, object).await {
                     Ok(()) => admitted.push(namespace),
                     Err(Failure::Refused(refusal)) => {
                         problems.push(suspension(namespace, &refusal))
                     }
-                    Err(Failure::Api(error)) => return Err(error),
+                    // One namespace must not end the checks of the others. Its binding stays as it is.
+                    Err(Failure::Api(error)) => {
+                        admitted.push(namespace);
+                        let error = format!("{namespace}: {error}");
+                        problems.push(diagnostic!(W_ADMIN_NAMESPACE::unchecked, error));
+                    }
                 }
             }
         }
@@ -96,11 +101,11 @@ pub(crate) async fn enforce(target: &Target) -> Result<Vec<Diagnostic>, String> 
 
 async fn renew(
     api: &Api<'_>,
-    exits: &Exits,
+    escalations: &Escalations,
     namespace: &str,
     object: &Value,
 ) -> Result<(), Failure> {
-    let level = check(api, exits, namespace, object).await?;
+    let level = check(api, escalations, namespace, object).await?;
     if object["metadata"]["labels"][ENFORCE] != level {
         let labels = json!({ ENFORCE: level, LABEL: "true" });
         apply(api, &[objects::namespace(namespace, &labels)]).await?;
@@ -148,7 +153,7 @@ async fn apply(api: &Api<'_>, manifests: &[Manifest]) -> Result<(), String> {
 /// Returns the Pod Security level to enforce. `object` is `Null` if the namespace does not exist.
 async fn check(
     api: &Api<'_>,
-    exits: &Exits,
+    escalations: &Escalations,
     namespace: &str,
     object: &Value,
 ) -> Result<&'static str, Failure> {
@@ -158,7 +163,7 @@ async fn check(
             namespace
         )));
     }
-    exits.check(namespace).map_err(Failure::Refused)?;
+    escalations.check(namespace).map_err(Failure::Refused)?;
     let refusal = |cause: &str| {
         Failure::Refused(diagnostic!(E_ADMIN_NAMESPACE::privileged, namespace, cause))
     };

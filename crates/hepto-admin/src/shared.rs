@@ -1,4 +1,4 @@
-//! The state that the node's threads share: the replica with its file, and the connection limits.
+//! The state that the node's threads share: the replica with its file, and the problems.
 
 use std::io;
 use std::path::PathBuf;

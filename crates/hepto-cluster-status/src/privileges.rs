@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_kube::feature::{CONTROL_PLANE_LABEL, SYSTEM_NAMESPACE};
-use hepto_kube::rbac::{Binding, Power, Rbac};
+use hepto_kube::rbac::{Binding, Privilege, Rbac};
 use serde_json::Value;
 
 use crate::object::{identifier, qualified, text, workload};
@@ -20,7 +20,7 @@ const ENFORCE_LABEL: &str = "/metadata/labels/pod-security.kubernetes.io~1enforc
 const CHART_LABEL: &str = "/metadata/labels/helmcharts.helm.cattle.io~1chart";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reach {
+enum Access {
     AllSecrets,
     Cluster,
 }
@@ -59,21 +59,21 @@ impl Privileges {
         }
     }
 
-    fn reach(&self, binding: &Binding) -> Option<Reach> {
+    fn access(&self, binding: &Binding) -> Option<Access> {
         // The accounts of Kubernetes' own controllers are there, so it is as good as the cluster.
         let namespace = binding.namespace.as_ref();
         let limit = namespace.filter(|name| *name != SYSTEM_NAMESPACE);
-        let reach = |power: &Power| match (power, limit) {
-            (Power::ReadSecrets, _) => namespace.is_none().then_some(Reach::AllSecrets),
-            (Power::ControlCluster, _) => namespace.is_none().then_some(Reach::Cluster),
-            (Power::Deploy | Power::Escalate, _) | (_, None) => Some(Reach::Cluster),
+        let access = |privilege: &Privilege| match (privilege, limit) {
+            (Privilege::ReadSecrets, _) if namespace.is_none() => Some(Access::AllSecrets),
+            (Privilege::ControlCluster, _) => namespace.is_none().then_some(Access::Cluster),
+            (Privilege::Deploy | Privilege::Escalate, _) | (_, None) => Some(Access::Cluster),
             // It can start a privileged pod on a master.
-            (Power::RunPods, Some(name)) => {
-                (!self.confined.contains(name)).then_some(Reach::Cluster)
+            (Privilege::RunPods, Some(name)) => {
+                (!self.confined.contains(name)).then_some(Access::Cluster)
             }
-            (Power::ActAsOthers, Some(_)) => None,
+            (Privilege::ActAsOthers | Privilege::ReadSecrets, Some(_)) => None,
         };
-        binding.powers.iter().filter_map(reach).max()
+        binding.privileges.iter().filter_map(access).max()
     }
 
     pub fn add_pod(&mut self, pod: &Value) {
@@ -96,8 +96,8 @@ impl Privileges {
             subjects.any(|subject| subject.includes(namespace, account))
         };
         let bindings = self.rbac.bindings.iter().filter(is_own);
-        let widest = bindings.filter_map(|it| Some((self.reach(it)?, &it.name)));
-        let Some((reach, binding)) = widest.max() else {
+        let widest = bindings.filter_map(|it| Some((self.access(it)?, &it.name)));
+        let Some((access, binding)) = widest.max() else {
             return;
         };
         trusted.push(node.into());
@@ -109,9 +109,9 @@ impl Privileges {
             node,
             account,
             binding = hepto_base::plain_text(binding),
-            reach = match reach {
-                Reach::AllSecrets => text!(privilege_secrets),
-                Reach::Cluster => text!(privilege_cluster),
+            access = match access {
+                Access::AllSecrets => text!(privilege_secrets),
+                Access::Cluster => text!(privilege_cluster),
             },
             confinement = confinement(pod),
             trusted = trusted.join(",")

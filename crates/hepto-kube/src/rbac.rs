@@ -20,7 +20,7 @@ const WRITE: &[&str] = &["create", "update", "patch"];
 
 /// What a role allows wherever it is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Power {
+pub enum Privilege {
     /// Read all Secrets.
     ReadSecrets,
     /// Choose the spec of a pod, and so its ServiceAccount, node and privileges.
@@ -35,24 +35,25 @@ pub enum Power {
     ControlCluster,
 }
 
-/// Each power, with an API group, and the resources and verbs of which any pair gives it.
+/// Each privilege, with an API group, and the resources and verbs of which any pair gives it.
 #[rustfmt::skip]
-const POWERS: [(Power, &str, &[&str], &[&str]); 15] = [
-    (Power::ReadSecrets, "", &["secrets"], &["get", "list", "watch"]),
-    (Power::RunPods, "", &["pods", "replicationcontrollers"], &["create"]),
-    (Power::RunPods, "apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], WRITE),
-    (Power::RunPods, "batch", &["cronjobs", "jobs"], &["create"]),
-    (Power::ActAsOthers, "", &["pods", "pods/ephemeralcontainers"], &["update", "patch"]),
-    (Power::ActAsOthers, "", &["pods/exec", "serviceaccounts/token"], &["create"]),
-    (Power::ActAsOthers, "", &["groups", "serviceaccounts", "users"], &["impersonate"]),
-    (Power::Escalate, RBAC, &["clusterroles", "roles"], &["bind", "escalate"]),
-    (Power::Deploy, "helm.cattle.io", &["helmchartconfigs", "helmcharts"], WRITE),
-    (Power::Deploy, "helm.toolkit.fluxcd.io", &["helmreleases"], WRITE),
-    (Power::Deploy, "kustomize.toolkit.fluxcd.io", &["kustomizations"], WRITE),
-    (Power::Deploy, "argoproj.io", &["applications", "applicationsets"], WRITE),
-    (Power::ControlCluster, "", &["nodes/proxy"], &["get", "create"]),
-    (Power::ControlCluster, "admissionregistration.k8s.io", &["mutatingadmissionpolicies", "mutatingwebhookconfigurations"], WRITE),
-    (Power::ControlCluster, "certificates.k8s.io", &["signers"], &["approve"]),
+const PRIVILEGES: [(Privilege, &str, &[&str], &[&str]); 16] = [
+    (Privilege::ReadSecrets, "", &["secrets"], &["get", "list", "watch"]),
+    (Privilege::RunPods, "", &["pods", "replicationcontrollers"], &["create"]),
+    (Privilege::RunPods, "apps", &["daemonsets", "deployments", "replicasets", "statefulsets"], WRITE),
+    (Privilege::RunPods, "batch", &["jobs"], &["create"]),
+    (Privilege::RunPods, "batch", &["cronjobs"], WRITE),
+    (Privilege::ActAsOthers, "", &["pods", "pods/ephemeralcontainers"], &["update", "patch"]),
+    (Privilege::ActAsOthers, "", &["pods/exec", "serviceaccounts/token"], &["create"]),
+    (Privilege::ActAsOthers, "", &["groups", "serviceaccounts", "users"], &["impersonate"]),
+    (Privilege::Escalate, RBAC, &["clusterroles", "roles"], &["bind", "escalate"]),
+    (Privilege::Deploy, "helm.cattle.io", &["helmchartconfigs", "helmcharts"], WRITE),
+    (Privilege::Deploy, "helm.toolkit.fluxcd.io", &["helmreleases"], WRITE),
+    (Privilege::Deploy, "kustomize.toolkit.fluxcd.io", &["kustomizations"], WRITE),
+    (Privilege::Deploy, "argoproj.io", &["applications", "applicationsets"], WRITE),
+    (Privilege::ControlCluster, "", &["nodes/proxy"], &["get", "create"]),
+    (Privilege::ControlCluster, "admissionregistration.k8s.io", &["mutatingadmissionpolicies", "mutatingwebhookconfigurations", "validatingwebhookconfigurations"], WRITE),
+    (Privilege::ControlCluster, "certificates.k8s.io", &["signers"], &["approve"]),
 ];
 
 /// A ServiceAccount, or a group of them.
@@ -95,7 +96,7 @@ pub struct Binding {
     /// `None` for a ClusterRoleBinding.
     pub namespace: Option<String>,
     /// Those of its role.
-    pub powers: Vec<Power>,
+    pub privileges: Vec<Privilege>,
     /// Never empty.
     pub subjects: Vec<Subject>,
 }
@@ -103,8 +104,8 @@ pub struct Binding {
 /// The roles and bindings of a cluster.
 #[derive(Debug, Default)]
 pub struct Rbac {
-    /// By namespace and name. Roles without a power are left out.
-    roles: BTreeMap<(Option<String>, String), Vec<Power>>,
+    /// By namespace and name. Roles without a privilege are left out.
+    roles: BTreeMap<(Option<String>, String), Vec<Privilege>>,
     /// In the order in which they were added.
     pub bindings: Vec<Binding>,
 }
@@ -123,24 +124,24 @@ fn has_any(list: &Value, wanted: &[&str]) -> bool {
 }
 
 impl Rbac {
-    /// Takes a Role or a ClusterRole. A rule that is limited to some names gives no power.
+    /// Takes a Role or a ClusterRole. A rule that is limited to some names gives no privilege.
     pub fn add_role(&mut self, role: &Value) {
         let rules = elements(&role["rules"]);
         let rules = rules.filter(|rule| elements(&rule["resourceNames"]).next().is_none());
-        let mut powers = Vec::new();
-        for (power, group, resources, verbs) in POWERS {
+        let mut privileges = Vec::new();
+        for (privilege, group, resources, verbs) in PRIVILEGES {
             let is_granted = rules.clone().any(|rule| {
                 has_any(&rule["apiGroups"], &[group])
                     && has_any(&rule["resources"], resources)
                     && has_any(&rule["verbs"], verbs)
             });
-            powers.extend(is_granted.then_some(power));
+            privileges.extend(is_granted.then_some(privilege));
         }
-        powers.dedup();
-        if !powers.is_empty() {
+        privileges.dedup();
+        if !privileges.is_empty() {
             let namespace = role["metadata"]["namespace"].as_str().map(String::from);
             let name = role["metadata"]["name"].as_str().unwrap_or_default();
-            self.roles.insert((namespace, name.into()), powers);
+            self.roles.insert((namespace, name.into()), privileges);
         }
     }
 
@@ -160,7 +161,7 @@ impl Rbac {
         self.bindings.push(Binding {
             name: name.into(),
             namespace: namespace.map(String::from),
-            powers: self.roles.get(&key).cloned().unwrap_or_default(),
+            privileges: self.roles.get(&key).cloned().unwrap_or_default(),
             subjects,
         });
     }
@@ -172,31 +173,34 @@ mod tests {
 
     use super::*;
 
-    fn powers(rule: Value) -> Vec<Power> {
+    fn privileges(rule: Value) -> Vec<Privilege> {
         let mut rbac = Rbac::default();
         rbac.add_role(&json!({ "metadata": { "name": "ci" }, "rules": [rule] }));
         rbac.add_binding(&json!({
             "roleRef": { "kind": "ClusterRole", "name": "ci" },
             "subjects": [{ "kind": "Group", "name": "system:serviceaccounts" }],
         }));
-        rbac.bindings.remove(0).powers
+        rbac.bindings.remove(0).privileges
     }
 
     #[test]
-    fn wildcards_give_powers_and_named_objects_do_not() {
+    fn wildcards_give_privileges_and_named_objects_do_not() {
         let rule = |group, resource, verb| json!({ "apiGroups": [group], "resources": [resource], "verbs": [verb] });
-        assert_eq!(powers(rule("*", "*", "*")).len(), 6);
-        assert_eq!(powers(rule("*", "*", "list")), [Power::ReadSecrets]);
-        assert_eq!(powers(rule("", "*/exec", "create")), [Power::ActAsOthers]);
+        assert_eq!(privileges(rule("*", "*", "*")).len(), 6);
+        assert_eq!(privileges(rule("*", "*", "list")), [Privilege::ReadSecrets]);
         assert_eq!(
-            powers(rule("helm.cattle.io", "*", "patch")),
-            [Power::Deploy]
+            privileges(rule("", "*/exec", "create")),
+            [Privilege::ActAsOthers]
         );
-        assert_eq!(powers(rule("apps", "deployments/scale", "*")), []);
-        assert_eq!(powers(rule("other.test", "secrets", "get")), []);
+        assert_eq!(
+            privileges(rule("helm.cattle.io", "*", "patch")),
+            [Privilege::Deploy]
+        );
+        assert_eq!(privileges(rule("apps", "deployments/scale", "*")), []);
+        assert_eq!(privileges(rule("other.test", "secrets", "get")), []);
         let mut named = rule("", "secrets", "get");
         named["resourceNames"] = json!(["tls"]);
-        assert_eq!(powers(named), []);
+        assert_eq!(privileges(named), []);
     }
 
     #[test]

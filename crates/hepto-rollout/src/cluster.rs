@@ -80,6 +80,7 @@ impl Cluster {
         Node {
             name: name.into(),
             is_master: !object["metadata"]["labels"][CONTROL_PLANE_LABEL].is_null(),
+            has_etcd: !object["metadata"]["labels"]["node-role.kubernetes.io/etcd"].is_null(),
             is_ready: is_ready(object),
             kubelet: hepto_base::plain_text(kubelet),
             response: match self.request(name, None).await {
@@ -99,7 +100,7 @@ impl Cluster {
         route.call(&UpgradeRequest { version }).await
     }
 
-    /// Reads the pods. Those that a volume operation stops count as Ready.
+    /// Reads the pods.
     pub async fn health(&self, nodes: &[Node]) -> Result<Health, Diagnostic> {
         let mut health = Health::default();
         let mut add = |pod: Value| health.add(&pod, nodes);
@@ -107,14 +108,19 @@ impl Cluster {
             .visit("/api/v1/pods", &mut add)
             .await
             .map_err(api_error)?;
+        Ok(health)
+    }
+
+    /// Counts the pods that a volume operation may have stopped as Ready.
+    pub(crate) async fn exempt_operations(&self, health: &mut Health) -> Result<(), Diagnostic> {
         for namespace in health.unhealthy_namespaces() {
             let record = self.api.record(&namespace).await.map_err(api_error)?;
             let record = record.and_then(|it| serde_json::from_str::<Value>(&it.json).ok());
             if record.is_some_and(|record| record["operation"].is_object()) {
-                health.excuse(&namespace);
+                health.exempt(&namespace);
             }
         }
-        Ok(health)
+        Ok(())
     }
 }
 

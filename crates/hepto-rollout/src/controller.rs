@@ -103,6 +103,10 @@ async fn poll(
     if !stored.is_aborted() && (stored.step.is_some() || nodes.iter().any(is_upgradable)) {
         health = cluster.health(&nodes).await?;
     }
+    // Not before a step, which must know what is already unhealthy.
+    if stored.step.is_some() {
+        cluster.exempt_operations(&mut health).await?;
+    }
     let request = rollout.advance(timers, &nodes, &health, elapsed);
     if rollout != stored {
         revision = cluster.store(&rollout, &revision).await?;

@@ -85,7 +85,7 @@ impl Health {
     }
 
     /// Counts the namespace's pods as Ready, because something else has stopped them.
-    pub(crate) fn excuse(&mut self, namespace: &str) {
+    pub(crate) fn exempt(&mut self, namespace: &str) {
         let pods = self.0.iter_mut().filter(|pod| pod.namespace == namespace);
         pods.for_each(|pod| pod.state = State::Ready);
     }

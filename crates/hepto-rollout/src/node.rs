@@ -56,6 +56,8 @@ pub struct Node {
     pub name: String,
     /// Whether it runs an API server.
     pub is_master: bool,
+    /// Whether it is a member of etcd.
+    pub has_etcd: bool,
     /// Its `Ready` condition.
     pub is_ready: bool,
     /// The version that it last reported to Kubernetes.

@@ -53,10 +53,8 @@ pub fn check(
     check_etcd(version, nodes)
 }
 
-/// A single master uses SQLite.
 fn check_etcd(version: &Version, nodes: &[Node]) -> Result<(), Diagnostic> {
-    let masters = Vec::from_iter(nodes.iter().filter(|node| node.is_master));
-    for master in masters.iter().filter(|_| masters.len() > 1) {
+    for master in nodes.iter().filter(|node| node.has_etcd) {
         let running = master.running();
         let is_missing = |required: &&str| {
             minor(required) == minor(&running)

@@ -151,17 +151,18 @@ fn plan_enforces_the_skew_policy() {
 
 #[test]
 fn plan_requires_the_patch_release_that_etcd_needs() {
-    let check = |masters, running: &str| {
-        let mut nodes = World::new(masters, 3, MINOR).nodes();
+    let check = |has_etcd, running: &str| {
+        let mut nodes = World::new(1, 2, MINOR).nodes();
+        nodes[0].has_etcd = has_etcd;
         if let Response::OptedIn(report) = &mut nodes[0].response {
             report.running = version(running);
         }
         nodes[0].kubelet = running.into();
         [PATCH, MINOR].map(|target| plan::check(&version(target), &nodes, None).is_ok())
     };
-    assert_eq!(check(3, "v1.36.1+k3s1"), [true, false]);
-    assert_eq!(check(3, "v1.36.2+k3s1"), [true, true]);
-    assert_eq!(check(1, "v1.36.1+k3s1"), [true, true]);
+    assert_eq!(check(true, "v1.36.1+k3s1"), [true, false]);
+    assert_eq!(check(true, "v1.36.2+k3s1"), [true, true]);
+    assert_eq!(check(false, "v1.36.1+k3s1"), [true, true]);
 }
 
 #[test]
@@ -198,7 +199,7 @@ fn step_breaks_only_revisions_that_depended_on_its_node() {
         |node, after: Health| Vec::from_iter(after.broken(node, &health(true).dependents(node)));
     assert_eq!(broken(agent, health(false)), ["blog/db", "blog/web"]);
     let mut restoring = health(false);
-    restoring.excuse("blog");
+    restoring.exempt("blog");
     assert_eq!(
         broken(master, restoring),
         ["kube-system/coredns", "shop/web"]

@@ -1,8 +1,8 @@
 //! Copies of the backups on a computer outside the cluster.
 //!
 //! A master runs `server`, and that computer runs `client`, which has no key and trusts nothing that
-//! it receives. `archive` is its directory, and `verification` finds and repairs damage there. With the cluster key, `rebuild` selects the intact
-//! backups in it, and gives them to a restored master.
+//! it receives. `archive` is its directory, and `verification` finds and repairs damage there. With the cluster key, `selection` finds the
+//! readable backups in it, and `rebuild` gives them to a restored master.
 
 mod archive;
 mod client;
@@ -11,6 +11,7 @@ mod manifest;
 pub mod protocol;
 mod rebuild;
 mod salvage;
+mod selection;
 mod server;
 #[cfg(test)]
 mod tests;

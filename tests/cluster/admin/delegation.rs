@@ -135,6 +135,7 @@ fn check_admission(alice: &Laptop, report: &mut Report) {
             kustomization(r#"{"serviceAccountName":"default"}"#),
             "created",
         ),
+        ("a binding for everyone", "kubectl -n blog create rolebinding any --clusterrole=edit --group=system:serviceaccounts".into(), "all ServiceAccounts"),
         (
             "a wider binding",
             binding.into(),

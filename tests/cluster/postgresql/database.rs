@@ -165,7 +165,7 @@ fn commits() -> Result<Vec<Commit>> {
 /// Returns the longest time without a confirmed commit since `start`.
 pub fn longest_gap(start: f64) -> Result<Duration> {
     let times = Vec::from_iter(commits()?.iter().map(|commit| commit.confirmed_at));
-    let gaps = times.windows(2).filter(|pair| pair[1] > start);
+    let gaps = times.windows(2).filter(|pair| pair[0] > start);
     Ok(Duration::from_secs_f64(
         gaps.map(|pair| pair[1] - pair[0]).fold(0.0, f64::max),
     ))

@@ -5,9 +5,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use super::database::{Database, longest_gap, now};
-use super::provide_images;
+use super::{MASTERS, provide_images};
 use crate::check::{eventually, seconds, seconds_since};
-use crate::offline_copy;
+use crate::{offline_copy, terminal};
 
 pub fn moved(database: &mut Database<'_>) -> Result<String> {
     database.add_spare();
@@ -19,7 +19,7 @@ pub fn moved(database: &mut Database<'_>) -> Result<String> {
     database.back_up()?;
     let start = now();
     database.under_writes(|| {
-        let command = format!("volume move database/{primary} --to {target}");
+        let command = format!("volume move database/{primary} {target}");
         database.try_run(&command)?.require(0, &[])?;
         database.wait_for_commit(now())
     })?;
@@ -34,17 +34,23 @@ pub fn rebuilt(database: &mut Database<'_>) -> Result<String> {
     database.under_writes(|| Ok(()))?;
     database.back_up()?;
     let laptop = offline_copy::enroll(database.cluster, database.master());
-    database.try_run("snapshot now")?.require(0, &[])?;
-    eventually(|| {
+    // Any master may serve the pull, and none has a schedule.
+    for master in MASTERS {
+        terminal::run(database.cluster.node(master), "hepto-node snapshot now")?;
+    }
+    let text = eventually(|| {
         let outcome = offline_copy::pull(&laptop);
         ensure!(outcome.code == 0, outcome.text);
-        Ok(())
+        Ok(outcome.text)
     })?;
+    let is_source = |name: &&str| text.contains(&format!("the master snapshot from {name}"));
+    let master = MASTERS.into_iter().find(is_source).context(text.clone())?;
+    database.client = master.into();
     for node in &mut database.cluster.nodes {
         node.destroy();
     }
     let start = Instant::now();
-    offline_copy::rebuild(database.cluster, &database.client, &laptop, provide_images)?
+    offline_copy::rebuild(database.cluster, master, &laptop, provide_images)?
         .require(0, &["database: restored"])?;
     let took = seconds_since(start);
     eventually(|| database.script("one_home"))?;

@@ -155,10 +155,22 @@ fn rebuild(mut cluster: Cluster) {
     ));
     let master = machine.node("mars");
     for _ in 0..2 {
-        take_over(&master, copies, &cluster.key).assert(
+        let outcome = take_over(&master, copies, &cluster.key);
+        outcome.assert(
             0,
-            &["W-PULL-SKIPPED", "blog: restored", "W-VOLUME-ORPHANED"],
+            &[
+                "W-PULL-SKIPPED",
+                "blog: restored",
+                "W-VOLUME-ORPHANED",
+                "left to do",
+            ],
         );
+        assert_eq!(outcome.text.matches("W-VOLUME-").count(), 1);
+    }
+    let config = hepto_config::read_table(&master.config).expect("the config");
+    let anchors = config["cluster"]["anchors"].as_array().expect("a list");
+    for lost in &cluster.master().spec.anchors {
+        assert!(!anchors.contains(&lost.as_str().into()), "{anchors:?}");
     }
     cluster.nodes = vec![master];
     cluster.wait_for_write("mars");

@@ -48,6 +48,8 @@ const OUTSIDE_POLICY: &str = r#"{"failurePolicy": "Fail", "paramKind": {"apiVers
 "validations": [
   {"messageExpression": "'the ServiceAccounts of the delegated namespace ' + variables.name + ' cannot have permissions outside it' + variables.advice",
    "expression": "object.metadata.?namespace.orValue('') == variables.name || (oldObject != null && object.?subjects == oldObject.?subjects) || !object.?subjects.orValue([]).exists(it, it.?namespace.orValue('') == variables.name || it.name == 'system:serviceaccounts:' + variables.name || it.name.startsWith('system:serviceaccount:' + variables.name + ':'))"},
+  {"message": "a delegated namespace cannot bind a role to all ServiceAccounts",
+   "expression": "object.metadata.?namespace.orValue('') != variables.name || !object.?subjects.orValue([]).exists(it, it.name in ['system:authenticated', 'system:serviceaccounts'])"},
   {"messageExpression": "'a HelmChart cannot target the delegated namespace ' + variables.name + ', whose administrators could edit its release' + variables.advice",
    "expression": "object.?spec.?targetNamespace.orValue('') != variables.name || (oldObject != null && object.?spec == oldObject.?spec)"}]}"#;
 

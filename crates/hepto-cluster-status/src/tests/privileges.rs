@@ -61,6 +61,8 @@ fn permissions_are_judged_by_where_they_apply() {
     for (rule, namespace, expected) in [
         (secrets, None, "reads all Secrets"),
         (secrets, Some("flux"), ""),
+        (secrets, Some("kube-system"), "controls the cluster"),
+        (["batch", "cronjobs", "patch"], None, "controls the cluster"),
         (pods, None, "controls the cluster"),
         (pods, Some("flux"), "controls the cluster"),
         (pods, Some("confined"), ""),

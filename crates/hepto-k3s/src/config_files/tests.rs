@@ -205,3 +205,20 @@ fn only_ha_member_holds_previous_server_settings() {
         assert_eq!(start(&mut settings), (false, is_held), "after a reboot");
     }
 }
+
+#[test]
+fn kubelet_that_knows_the_setting_verifies_no_pull_credentials() {
+    let directory = tempfile::tempdir().unwrap();
+    let arguments = Arguments::new(Role::Agent, "happy".parse().unwrap());
+    let file = host_path(directory.path(), DATA_DIR)
+        .join(KUBELET)
+        .join(KUBELET_FILE);
+    for (version, is_set) in [("v1.35.0+k3s1", true), ("v1.34.9+k3s1", false)] {
+        let version = KubernetesVersion::parse(version).unwrap();
+        write_kubelet(directory.path(), &arguments, version).unwrap();
+        assert_eq!(
+            fs::read_to_string(&file).unwrap().contains("NeverVerify"),
+            is_set
+        );
+    }
+}

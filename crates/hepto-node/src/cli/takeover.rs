@@ -165,7 +165,7 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
             print(format!("A takeover would be refused now: {}.\n", error.message()).as_bytes())?;
         }
         print(b"This was a dry run: nothing was changed.\n")?;
-        return Ok(match pulled::is_whole(rebuild) {
+        return Ok(match pulled::is_complete(rebuild) {
             true => ExitCode::SUCCESS,
             false => Exit::Failed.into(),
         });

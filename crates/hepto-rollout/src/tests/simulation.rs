@@ -120,6 +120,7 @@ impl World {
 
     pub fn nodes(&self) -> Vec<Node> {
         let node = |(index, machine): (usize, &Machine)| Node {
+            has_etcd: false,
             // Agents come first by name.
             name: format!("{}{index}", if index < self.masters { 'm' } else { 'a' }),
             is_master: index < self.masters,

@@ -147,7 +147,11 @@ impl Client<'_> {
                     continue;
                 };
                 self.send(&Request::Read(index))?;
-                if let Some(data) = self.receive()?.ok().filter(|it| damage.entry.matches(it)) {
+                if let Some(data) = self
+                    .receive()?
+                    .ok()
+                    .filter(|it| damage.entry.is_replacement(it))
+                {
                     let repaired = self.archive.repair(damage, &data);
                     repaired.map_err(self.archive.failed())?;
                 }

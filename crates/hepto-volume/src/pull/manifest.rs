@@ -1,6 +1,6 @@
 //! The list of a copy's files, by which a missing file is noticed, or damage to one that no digest names.
 //!
-//! Each line has a path, and a SHA-256 digest if the file is [`Content::Mutable`]. The last line is the
+//! Each line has a path, a size, and a SHA-256 digest if the file is [`Content::Mutable`]. The last line is the
 //! digest of the others.
 
 use std::path::Path;
@@ -21,23 +21,32 @@ pub(super) struct Entry {
     pub part: String,
     /// Below that.
     pub path: String,
+    /// `None` without a manifest.
+    pub size: Option<u64>,
     digest: Option<Id>,
 }
 
 impl Entry {
     fn parse(line: &str) -> Option<Entry> {
-        let (path, digest) = line.split_once(' ').unwrap_or((line, ""));
-        let (part, path) = path.split_once('/')?;
+        let mut fields = line.split(' ');
+        let (part, path) = fields.next()?.split_once('/')?;
         Content::of(path).filter(|_| !part.starts_with('.') && !part.is_empty())?;
         Some(Entry {
             part: part.into(),
             path: path.into(),
-            digest: digest.parse().ok(),
+            size: fields.next().and_then(|it| it.parse().ok()),
+            digest: fields.next().and_then(|it| it.parse().ok()),
         })
     }
 
     pub(super) fn content(&self) -> Content {
         Content::of(&self.path).expect("the path was checked")
+    }
+
+    /// Returns whether `data` from elsewhere is known to be this file.
+    pub(super) fn is_replacement(&self, data: &[u8]) -> bool {
+        let is_identified = self.digest.is_some() || !matches!(self.content(), Content::Mutable);
+        is_identified && self.matches(data)
     }
 
     pub(super) fn matches(&self, data: &[u8]) -> bool {
@@ -58,12 +67,13 @@ pub(super) fn write(copy: &Path) -> io::Result<()> {
     let mut text = String::new();
     for entry in list(copy)? {
         let path = format!("{}/{}", entry.part, entry.path);
+        let size = copy.join(&path).metadata()?.len();
         text += &match entry.content() {
             Content::Mutable => {
                 let digest = content_id(&fs::read(copy.join(&path))?);
-                format!("{path} {}\n", digest.to_hex())
+                format!("{path} {size} {}\n", digest.to_hex())
             }
-            _ => format!("{path}\n"),
+            _ => format!("{path} {size}\n"),
         };
     }
     text += &content_id(text.as_bytes()).to_hex();

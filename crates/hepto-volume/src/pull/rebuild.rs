@@ -1,4 +1,4 @@
-//! Selects the newest intact backups among the pulled copies, and gives them to a restored master.
+//! Gives the backups in the pulled copies to a restored master.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -7,19 +7,13 @@ use std::{fs, io};
 
 use hepto_base::{Timestamp, atomic_file, plain_text};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_restic::{
-    CatalogEntry, Directory, SnapshotKind, SnapshotPath, VolumeMetadata, decode_catalog,
-    with_depth_resources,
-};
 use zeroize::Zeroizing;
 
 use super::archive::{DAY_SECONDS, FORMAT, failed};
-use super::directory::{files, names, recreate, times};
-use super::protocol::{CATALOG, MASTER, METADATA};
-use super::salvage::Salvage;
-use super::verification::claimed_name;
+use super::directory::{names, recreate, times};
+use super::protocol::{MASTER, METADATA};
+use super::selection::{Candidate, Verified, backups, select};
 use crate::admin::{Admin, api_error};
-use crate::directory_identity::create_private_directory;
 use crate::keys::Keys;
 use crate::model::{Assignment, Lifecycle, Phase, TaskId, VolumeId};
 use crate::system::random;
@@ -28,48 +22,9 @@ use crate::system::random;
 const IMPORTED_MARKER: &str = ".imported";
 /// More epochs and takeovers than the lost cluster can have had since the pull.
 const VERSION_MARGIN: u64 = 1000;
-const MAX_NAMED_PATHS: usize = 50;
 
 /// The copies that a rebuild may use, newest first.
 pub struct Copies(Vec<(Timestamp, PathBuf)>);
-
-/// A repository whose newest backup was read completely.
-pub struct Verified {
-    pub assignment: Assignment,
-    /// Of that backup.
-    pub time: Timestamp,
-    pub directory: PathBuf,
-    /// If the repository is damaged.
-    salvage: Option<Salvage>,
-    /// The disk space for the repository and the restored files.
-    bytes: u64,
-}
-
-impl Verified {
-    /// Returns the files and directories that are unreadable.
-    pub fn lost_paths(&self) -> &[PathBuf] {
-        self.salvage.as_ref().map_or(&[], Salvage::lost_paths)
-    }
-
-    fn copy_to(&self, target: &Path) -> io::Result<()> {
-        let salvage = self.salvage.as_ref();
-        let mut intact = files(&self.directory)?;
-        intact.retain(|file| salvage.is_none_or(|it| it.keeps(&self.directory, file)));
-        copy_files(&self.directory, &intact, target)?;
-        salvage.map_or(Ok(()), |it| {
-            copy_files(it.path(), &files(it.path())?, target)
-        })
-    }
-}
-
-/// Not links: the node must not be able to change the archive.
-fn copy_files(source: &Path, files: &[PathBuf], target: &Path) -> io::Result<()> {
-    for file in files {
-        create_private_directory(atomic_file::folder(&target.join(file)))?;
-        fs::copy(source.join(file), target.join(file))?;
-    }
-    Ok(())
-}
 
 /// What a rebuild restores.
 pub struct Rebuild {
@@ -118,8 +73,7 @@ impl Copies {
         })
     }
 
-    /// Finds each volume's newest backup that is authentic and complete. Without one, it takes what
-    /// is readable of the newest.
+    /// Finds each volume's newest authentic and readable data.
     pub fn select(
         &self,
         cluster_key: Zeroizing<String>,
@@ -132,7 +86,8 @@ impl Copies {
                     continue;
                 };
                 // A later pull may lack the newest backups. A date after the pull is false.
-                let time = newest(&directory).map_or(pulled.0, |entry| entry.time.min(pulled.0));
+                let newest = backups(&directory).pop();
+                let time = newest.map_or(pulled.0, |entry| entry.time.min(pulled.0));
                 candidates
                     .entry(id)
                     .or_default()
@@ -152,137 +107,18 @@ impl Copies {
                 directory,
                 is_in_last_copy: pulled == self.0[0].0,
             });
-            rebuild.add(id, &Vec::from_iter(directories), progress);
+            let selection = select(&rebuild.keys, id, &Vec::from_iter(directories), progress);
+            rebuild.bytes += selection.volume.as_ref().map_or(0, |it| it.bytes);
+            rebuild.volumes.extend(selection.volume);
+            rebuild.warnings.extend(selection.warnings);
+            rebuild.errors.extend(selection.error);
         }
         rebuild.warn_about_mixed_copies();
         Ok(rebuild)
     }
 }
 
-fn newest(repository: &Path) -> Option<CatalogEntry> {
-    let entries = decode_catalog(&fs::read(repository.join(CATALOG)).ok()?);
-    entries
-        .into_iter()
-        .rfind(|entry| entry.kind == SnapshotKind::Regular)
-}
-
-/// A volume's repository in one copy.
-struct Candidate {
-    directory: PathBuf,
-    is_in_last_copy: bool,
-}
-
-fn summarize(paths: &[PathBuf]) -> String {
-    let named = paths.iter().take(MAX_NAMED_PATHS);
-    let named = named.map(|path| plain_text(&path.to_string_lossy()));
-    let text = Vec::from_iter(named).join(", ");
-    match paths.len().saturating_sub(MAX_NAMED_PATHS) {
-        0 => text,
-        more => format!("{text} and {more} more"),
-    }
-}
-
 impl Rebuild {
-    fn add(&mut self, id: VolumeId, candidates: &[Candidate], progress: &mut dyn FnMut(&str)) {
-        let mut names = candidates
-            .iter()
-            .filter_map(|it| claimed_name(&it.directory));
-        let name = names.next().unwrap_or(format!("the volume {id}"));
-        progress(&name);
-        let mut selected: Option<Verified> = None;
-        let mut skipped = Vec::new();
-        for candidate in candidates {
-            let path = candidate.directory.display();
-            let result = self.assignment(id, &candidate.directory).and_then(|it| {
-                let is_deleted = matches!(it.lifecycle, Lifecycle::Deleted(_));
-                if is_deleted && !candidate.is_in_last_copy {
-                    return Ok(None);
-                }
-                // Of several damaged copies, the newest counts.
-                self.read(it, &candidate.directory, selected.is_none())
-                    .map(Some)
-            });
-            let error = match result {
-                Ok(None) => {
-                    let error = "its claim was deleted";
-                    self.warnings
-                        .push(diagnostic!(W_PULL_SKIPPED::volume, name, path, error));
-                    return;
-                }
-                Ok(Some(verified)) if verified.lost_paths().is_empty() => {
-                    self.warnings.append(&mut skipped);
-                    selected = Some(verified);
-                    break;
-                }
-                Ok(Some(verified)) => {
-                    let error = format!("it lacks {}", summarize(verified.lost_paths()));
-                    selected = Some(verified);
-                    error
-                }
-                Err(error) => plain_text(&format!("{:.300}", error.to_string())),
-            };
-            skipped.push(diagnostic!(W_PULL_SKIPPED::volume, name, path, error));
-        }
-        let Some(verified) = selected else {
-            self.warnings.extend(skipped.into_iter().next());
-            self.errors.push(diagnostic!(E_PULL_DAMAGED::volume, name));
-            return;
-        };
-        if !verified.lost_paths().is_empty() {
-            let paths = summarize(verified.lost_paths());
-            self.errors
-                .push(diagnostic!(E_PULL_DAMAGED::files, name, paths));
-        }
-        self.bytes += verified.bytes;
-        self.volumes.push(verified);
-    }
-
-    fn assignment(&self, id: VolumeId, directory: &Path) -> io::Result<Assignment> {
-        let metadata: VolumeMetadata =
-            serde_json::from_slice(&fs::read(directory.join(METADATA))?)?;
-        let assignment: Assignment = serde_json::from_value(metadata.extra)?;
-        if assignment.id() != id || !self.keys.verify(&assignment) {
-            return Err(io::Error::other(
-                "the cluster of this master snapshot has not signed it",
-            ));
-        }
-        Ok(assignment)
-    }
-
-    fn read(
-        &self,
-        assignment: Assignment,
-        directory: &Path,
-        may_salvage: bool,
-    ) -> io::Result<Verified> {
-        let entry = newest(directory).ok_or(io::Error::other("it has no backup"))?;
-        let password = &self.keys.password(assignment.id());
-        let source = SnapshotPath {
-            storage: &Directory::new(directory),
-            password,
-            snapshot: entry.snapshot,
-            path: Path::new(""),
-        };
-        let mut verified = Verified {
-            assignment,
-            time: Timestamp(entry.time),
-            directory: directory.into(),
-            salvage: None,
-            bytes: entry.data_size.unwrap_or(entry.size),
-        };
-        match with_depth_resources(|| source.export(&mut io::sink(), &mut |_| ()))? {
-            Ok(report) => verified.bytes = report.bytes,
-            Err(_) if may_salvage => {
-                verified.salvage = Some(Salvage::new(directory, password, entry)?);
-            }
-            Err(error) => return Err(io::Error::other(error)),
-        }
-        for file in files(directory)? {
-            verified.bytes += directory.join(file).metadata()?.len();
-        }
-        Ok(verified)
-    }
-
     fn warn_about_mixed_copies(&mut self) {
         let mut applications = BTreeMap::<String, Vec<&Path>>::new();
         for Verified {

@@ -20,12 +20,14 @@ use crate::model::Assignment;
 const MAX_REREAD_BYTES: u64 = 16 << 30;
 /// Daily pulls reread a larger one within this many days.
 const SCRUB_DAYS: u64 = 31;
+/// Exists from when damage is found until a verification of everything finds none.
+const DAMAGE_MARKER: &str = ".damaged";
 
 /// Which files to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// All.
-    Whole,
+    /// Every file.
+    All,
     /// Of the files that a digest names, only the share of this day of [`SCRUB_DAYS`].
     Share(u64),
 }
@@ -45,6 +47,8 @@ pub struct Verification {
     pub extent: Extent,
     /// How many copies there are.
     pub copies: usize,
+    /// How many of them have no manifest, since an earlier release pulled them.
+    pub unlisted: usize,
     /// How much was read.
     pub bytes: u64,
     pub(super) damage: Vec<Damage>,
@@ -105,6 +109,14 @@ fn unless_damaged<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
+/// The kernel makes a failing disk read-only.
+fn unless_read_only(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| match error.kind() {
+        ErrorKind::ReadOnlyFilesystem => Ok(()),
+        _ => Err(error),
+    })
+}
+
 impl Archive {
     fn copy(&self, time: Timestamp) -> PathBuf {
         self.root().join(time.to_string())
@@ -112,6 +124,9 @@ impl Archive {
 
     /// Returns what a pull has time to read.
     pub fn routine_extent(&self) -> Result<Extent, Diagnostic> {
+        if self.root().join(DAMAGE_MARKER).exists() {
+            return Ok(Extent::All);
+        }
         let mut inodes = HashSet::new();
         let mut bytes = 0;
         for time in times(self.root()).map_err(self.failed())? {
@@ -125,7 +140,7 @@ impl Archive {
                 }
             }
         }
-        Ok(Extent::Whole)
+        Ok(Extent::All)
     }
 
     /// Reads the copies, and repairs each file that another copy has intact.
@@ -136,12 +151,16 @@ impl Archive {
             let mut files = self.instances_of(&damage.entry).into_iter();
             let intact = files.find_map(|file| {
                 let data = fs::read(file).ok()?;
-                damage.entry.matches(&data).then_some(data)
+                damage.entry.is_replacement(&data).then_some(data)
             });
-            if let Some(data) = intact {
-                self.repair(damage, &data).map_err(self.failed())?;
-            }
+            // A full or read-only disk must not hide the damage, which then remains.
+            let _ = intact.map(|data| self.repair(damage, &data));
         }
+        let marker = self.root().join(DAMAGE_MARKER);
+        let _ = match verification.damage.is_empty() {
+            true => fs::remove_file(marker),
+            false => fs::write(marker, ""),
+        };
         Ok(verification)
     }
 
@@ -155,16 +174,23 @@ impl Archive {
         let times = times(self.root())?;
         let mut damaged = BTreeMap::<Entry, Vec<Timestamp>>::new();
         let mut relisted = Vec::new();
+        let mut unlisted = 0;
         for time in &times {
             let copy = self.copy(*time);
             let listed = manifest::read(&copy);
-            if listed.is_none() && copy.join(manifest::NAME).exists() {
-                manifest::write(&copy)?;
+            if !copy.join(manifest::NAME).exists() {
+                unlisted += 1;
+            } else if listed.is_none() {
+                unless_read_only(manifest::write(&copy))?;
                 relisted.push(copy.clone());
             }
             for entry in listed.map_or_else(|| manifest::list(&copy), Ok)? {
                 let file = copy.join(&entry.part).join(&entry.path);
-                if !reader.check(&file, entry.content(), &|data| entry.matches(data))? {
+                let size = file.metadata().ok().map(|it| it.len());
+                let is_intact =
+                    reader.check(&file, entry.content(), &|data| entry.matches(data))?;
+                let is_resized = entry.size.is_some_and(|expected| Some(expected) != size);
+                if !is_intact || is_resized {
                     damaged.entry(entry).or_default().push(*time);
                 }
             }
@@ -175,7 +201,7 @@ impl Archive {
             if let Ok(content) = name.parse().map(Content::Digest)
                 && !reader.check(&pool.join(&name), content, &|data| content.matches(data))?
             {
-                fs::remove_file(pool.join(name))?;
+                unless_read_only(fs::remove_file(pool.join(name)))?;
             }
         }
         let damage = damaged.into_iter().map(|(entry, copies)| Damage {
@@ -186,6 +212,7 @@ impl Archive {
         Ok(Verification {
             extent,
             copies: times.len(),
+            unlisted,
             bytes: reader.bytes,
             damage: damage.collect(),
             relisted,

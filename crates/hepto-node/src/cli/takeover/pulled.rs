@@ -49,7 +49,7 @@ pub fn print_errors(rebuild: &Rebuild) {
 }
 
 /// Returns whether every volume comes back whole.
-pub fn is_whole(rebuild: Option<&Rebuild>) -> bool {
+pub fn is_complete(rebuild: Option<&Rebuild>) -> bool {
     rebuild.is_none_or(|rebuild| rebuild.errors.is_empty())
 }
 

@@ -102,7 +102,7 @@ pub(super) fn start_and_recover(
     }
     rebuild.into_iter().for_each(pulled::print_errors);
     print(text.as_bytes())?;
-    Ok(match pulled::is_whole(rebuild) {
+    Ok(match pulled::is_complete(rebuild) {
         true => code,
         false => Exit::Failed.into(),
     })

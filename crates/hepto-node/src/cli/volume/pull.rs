@@ -51,7 +51,7 @@ pub fn run(args: &PullArgs) -> anyhow::Result<ExitCode> {
 /// Needs the cluster only for a repair.
 pub fn verify(args: &PullArgs) -> anyhow::Result<ExitCode> {
     let archive = Archive::open(&args.directory, Timestamp::now())?;
-    let verification = read_copies(&archive, Extent::Whole)?;
+    let verification = read_copies(&archive, Extent::All)?;
     let path = args.directory.display();
     anyhow::ensure!(verification.copies > 0, diagnostic!(E_PULL_EMPTY, path));
     if !verification.is_intact() {
@@ -63,6 +63,12 @@ pub fn verify(args: &PullArgs) -> anyhow::Result<ExitCode> {
         "{path}: intact; read {size} in {} dated copies",
         verification.copies
     );
+    if verification.unlisted > 0 {
+        let count = verification.unlisted;
+        println!(
+            "{count} of them have no manifest, so missing files and damaged catalogs would go unnoticed there."
+        );
+    }
     Ok(report(&verification.diagnostics(&archive)))
 }
 
@@ -89,7 +95,7 @@ fn repair_and_pull(
         let received = bytes(pulled.received);
         println!("{}: {state}; received {received}", copy.display());
     }
-    if verification.extent != Extent::Whole {
+    if verification.extent != Extent::All {
         println!("Only a part of the earlier files was read again. `volume verify` reads all.");
     }
     Ok(report(&[pulled.warnings, damage, pulled.errors].concat()))

@@ -16,7 +16,7 @@ use crate::status::format::rfc3339;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// k3s may have to be downloaded first.
 const API_TIMEOUT: Duration = Duration::from_secs(600);
-/// Those that name data which has not come back.
+/// The warnings about data that has not come back.
 const REBUILD_WARNINGS: [Code; 6] = [
     Code::W_VOLUME_LOST,
     Code::W_VOLUME_MISSING,
@@ -65,13 +65,13 @@ pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow:
         let time = rfc3339(time.0);
         println!("{application}: restored from its backup of {time}; later writes are lost");
     }
-    let is_news = |warning: &&Diagnostic| match warning.code() {
+    let needs_action = |warning: &&Diagnostic| match warning.code() {
         Code::W_VOLUME_FAILED_OVER => false,
         // The others follow from having one node, and the command ends with that.
         code if is_rebuild => REBUILD_WARNINGS.contains(&code),
         _ => true,
     };
-    for warning in takeover.warnings.iter().filter(is_news) {
+    for warning in takeover.warnings.iter().filter(needs_action) {
         println!("warning: {warning}");
     }
     for ((application, node), volume) in &takeover.offline {

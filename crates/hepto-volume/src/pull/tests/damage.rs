@@ -73,7 +73,7 @@ fn next_pull_repairs_any_damaged_or_missing_file_in_every_copy() {
             }
         }
     }
-    assert_eq!(verify(&fixture, Extent::Whole), []);
+    assert_eq!(verify(&fixture, Extent::All), []);
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn damage_that_the_cluster_cannot_repair_is_an_error_until_its_copy_expires() {
     fixture.on("pluto").insert(path.clone(), data);
     let copy = fixture.complete_pull();
     flip(&repository(&copy).join(&path));
-    let errors = verify(&fixture, Extent::Whole);
+    let errors = verify(&fixture, Extent::All);
     assert_eq!(codes(&errors), [Code::E_PULL_DAMAGED]);
     let message = errors[0].message();
     assert!(
@@ -102,8 +102,9 @@ fn damage_that_the_cluster_cannot_repair_is_an_error_until_its_copy_expires() {
     fixture.on("pluto").remove(&path);
     fixture.complete_pull();
     assert_eq!(fixture.damage, errors);
+    assert!(fixture.root().join(".damaged").exists());
     fs::remove_dir_all(copy).unwrap();
-    assert_eq!(verify(&fixture, Extent::Whole), []);
+    assert_eq!(verify(&fixture, Extent::All), []);
 }
 
 #[test]
@@ -117,14 +118,49 @@ fn shares_of_a_month_find_what_a_whole_verification_does() {
 }
 
 #[test]
+fn truncated_file_is_found_on_any_day() {
+    let mut fixture = Fixture::new();
+    let index = repository(&fixture.complete_pull()).join("index");
+    let file = index.join(&names(&index).unwrap()[0]);
+    flip(&file);
+    fs::write(file, "").unwrap();
+    assert!((0..31).all(|day| !verify(&fixture, Extent::Share(day)).is_empty()));
+}
+
+#[test]
+fn rebuild_prefers_a_complete_backup_only_if_it_is_recent() {
+    for (days, expected) in [(0, [1, 0]), (7, [2, 1])] {
+        let mut fixture = Fixture::new();
+        let first = read_all(&repository(&fixture.complete_pull()));
+        fixture.now += days * DAY;
+        fixture.back_up("data");
+        let mut packs = fixture.on("pluto").clone();
+        packs.retain(|path, _| path.starts_with("data/") && !first.contains_key(path));
+        // The smaller pack has the new file, and the other one its tree.
+        let (pack, _) = packs
+            .into_iter()
+            .min_by_key(|(_, data)| data.len())
+            .unwrap();
+        fixture.back_up("data");
+        flip(&repository(&fixture.complete_pull()).join(pack));
+        let rebuild = select(&fixture.root());
+        assert_eq!(
+            [imported_files(&rebuild).len(), rebuild.errors.len()],
+            expected
+        );
+        assert_eq!(rebuild.warnings.len() + rebuild.errors.len(), 1);
+    }
+}
+
+#[test]
 fn damaged_manifest_is_reported_once() {
     let mut fixture = Fixture::new();
     flip(&fixture.complete_pull().join("manifest"));
     assert_eq!(
-        codes(&verify(&fixture, Extent::Whole)),
+        codes(&verify(&fixture, Extent::All)),
         [Code::W_PULL_REPAIRED]
     );
-    assert_eq!(verify(&fixture, Extent::Whole), []);
+    assert_eq!(verify(&fixture, Extent::All), []);
 }
 
 #[test]

@@ -18,7 +18,7 @@
   check_mode: false
   when: hepto_is_first
 
-- name: Look for the certificate authorities
+- name: Check for the certificate authorities
   ansible.builtin.command:
     cmd: test -s /etc/ssl/certs/ca-certificates.crt
   register: hepto_roots

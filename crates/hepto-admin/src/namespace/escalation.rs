@@ -1,7 +1,7 @@
 //! Finds the objects through which a namespace's administrators could leave it.
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::rbac::{self, Binding, Power, Rbac};
+use hepto_kube::rbac::{self, Binding, Privilege, Rbac};
 use serde_json::Value;
 
 use super::api::Api;
@@ -21,28 +21,34 @@ const RELEASES: [(&str, &str); 3] = [
 
 /// What the whole cluster has of them.
 #[derive(Default)]
-pub struct Exits {
+pub struct Escalations {
     rbac: Rbac,
     /// A namespace, and an object that takes its input from there as a cluster administrator.
     releases: Vec<(String, String)>,
 }
 
-impl Exits {
-    pub async fn read(api: &Api<'_>) -> Result<Exits, String> {
-        let mut exits = Exits::default();
+impl Escalations {
+    pub async fn read(api: &Api<'_>) -> Result<Escalations, String> {
+        let mut escalations = Escalations::default();
         for path in rbac::ROLES {
             let roles = api.list(&format!("{path}?")).await?;
-            roles.iter().for_each(|role| exits.rbac.add_role(role));
+            roles
+                .iter()
+                .for_each(|role| escalations.rbac.add_role(role));
         }
         for path in rbac::BINDINGS {
             let bindings = api.list(&format!("{path}?")).await?;
-            bindings.iter().for_each(|it| exits.rbac.add_binding(it));
+            bindings
+                .iter()
+                .for_each(|it| escalations.rbac.add_binding(it));
         }
         for (kind, path) in RELEASES {
             let releases = api.list(path).await?;
-            releases.iter().for_each(|it| exits.add_release(kind, it));
+            releases
+                .iter()
+                .for_each(|it| escalations.add_release(kind, it));
         }
-        Ok(exits)
+        Ok(escalations)
     }
 
     /// Helm takes manifests and hooks from its release records, which are Secrets. Flux also reads
@@ -95,12 +101,14 @@ impl Exits {
 fn reaches_outside(binding: &Binding, namespace: &str) -> bool {
     let mut subjects = binding.subjects.iter().map(|it| it.namespace.as_deref());
     if binding.namespace.as_deref() == Some(namespace) {
-        let mut powers = binding.powers.iter();
-        return powers.any(|power| matches!(power, Power::Deploy | Power::Escalate))
+        let mut privileges = binding.privileges.iter();
+        return privileges
+            .any(|privilege| matches!(privilege, Privilege::Deploy | Privilege::Escalate))
             && subjects.any(|owner| owner.is_none_or(|owner| owner == namespace));
     }
-    subjects
-        .any(|owner| owner == Some(namespace) || (owner.is_none() && !binding.powers.is_empty()))
+    subjects.any(|owner| {
+        owner == Some(namespace) || (owner.is_none() && !binding.privileges.is_empty())
+    })
 }
 
 #[cfg(test)]
@@ -110,8 +118,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn binding_is_an_exit_if_it_is_elsewhere_or_lets_an_account_deploy() {
-        for (namespace, group, subject, is_exit) in [
+    fn binding_escalates_if_it_is_elsewhere_or_lets_an_account_deploy() {
+        for (namespace, group, subject, escalates) in [
             (Some("blog"), "*", "system:serviceaccounts:blog", true),
             (
                 Some("blog"),
@@ -130,27 +138,27 @@ mod tests {
             (None, "other.test", "system:authenticated", false),
             (None, "", "system:authenticated", true),
         ] {
-            let mut exits = Exits::default();
+            let mut escalations = Escalations::default();
             let rule = json!({ "apiGroups": [group], "resources": ["*"], "verbs": ["*"] });
-            exits
+            escalations
                 .rbac
                 .add_role(&json!({ "metadata": { "name": "ci" }, "rules": [rule] }));
-            exits.rbac.add_binding(&json!({
+            escalations.rbac.add_binding(&json!({
                 "metadata": { "namespace": namespace, "name": "ci" },
                 "roleRef": { "kind": "ClusterRole", "name": "ci" },
                 "subjects": [{ "kind": "Group", "name": subject }],
             }));
             assert_eq!(
-                exits.check("blog").is_err(),
-                is_exit,
+                escalations.check("blog").is_err(),
+                escalates,
                 "{namespace:?} {group} {subject}"
             );
         }
     }
 
     #[test]
-    fn release_is_an_exit_if_an_administrator_applies_what_the_namespace_can_edit() {
-        for (kind, namespace, spec, is_exit) in [
+    fn release_escalates_if_an_administrator_applies_what_the_namespace_can_edit() {
+        for (kind, namespace, spec, escalates) in [
             (
                 "HelmChart",
                 "kube-system",
@@ -189,12 +197,16 @@ mod tests {
                 true,
             ),
         ] {
-            let mut exits = Exits::default();
-            exits.add_release(
+            let mut escalations = Escalations::default();
+            escalations.add_release(
                 kind,
                 &json!({ "metadata": { "namespace": namespace }, "spec": spec }),
             );
-            assert_eq!(exits.check("blog").is_err(), is_exit, "{kind} {spec}");
+            assert_eq!(
+                escalations.check("blog").is_err(),
+                escalates,
+                "{kind} {spec}"
+            );
         }
     }
 }
