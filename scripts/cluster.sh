@@ -13,6 +13,7 @@
 #                                   and gitea.tar and postgresql.tar for the upstream chart;
 #                                   HEPTO_RELEASED is the hepto-node of d45c194, which backs up only volumes;
 #                                   HEPTO_FLUX is a directory with the binary kustomize-controller and the YAML of its CRD;
+#                                   HEPTO_ARGO is one with argocd, its git-verify-wrapper.sh and the YAML of its CRDs, and needs redis-server;
 #                                   HEPTO_CNPG is a directory with CloudNativePG's binary manager and its manifest cnpg-VERSION.yaml;
 #                                   HEPTO_INCIDENTS, HEPTO_SURVIVAL_ROWS and HEPTO_POSTGRESQL_ROWS select scenarios (see
 #                                   replication/incidents.rs, survival.rs and postgresql.rs in tests/cluster)
@@ -117,7 +118,7 @@ fi
 skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
-    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX HEPTO_CNPG
+    resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX HEPTO_ARGO HEPTO_CNPG
     if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
         mkdir -p "$built/app-images"
         tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"

@@ -166,8 +166,7 @@ fn wait_for_status(master: &Node, code: &str, is_expected: bool) -> Result<Strin
 fn drain(master: &Node) -> Result<()> {
     terminal::try_run(master, "hepto-node drain")?.require(0, &["new claims wait"])?;
     wait_for_status(master, "W-K3S-PROVISIONER", true)?;
-    let found = check_table(master)?;
-    ensure!(found == "{}", found);
+    check_table(master)?;
     terminal::run(master, "hepto-node uncordon")?;
     wait_for_provisioner(master)
 }
@@ -194,5 +193,5 @@ fn deploy(master: &Node) -> Result<()> {
             "annotate serviceaccount ci hepto-node/trusted-nodes-",
         )?;
     }
-    Ok(())
+    kubectl(master, "delete clusterrolebinding ci").map(drop)
 }

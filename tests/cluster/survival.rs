@@ -39,7 +39,7 @@ enum Scenario {
 }
 
 /// The name, the expected result and the scenario of each row.
-const ROWS: [(&str, &str, Scenario); 21] = [
+const ROWS: [(&str, &str, Scenario); 22] = [
     (
         "install",
         "the application is installed and backed up",
@@ -94,7 +94,12 @@ const ROWS: [(&str, &str, Scenario); 21] = [
     (
         "flux",
         "Gitea from Git gets its data back while Flux runs, and a rollback stays",
-        Scenario::All(controllers::from_git),
+        Scenario::All(controllers::with_flux),
+    ),
+    (
+        "argo",
+        "the same with Argo CD",
+        Scenario::All(controllers::with_argo),
     ),
     (
         "pending-upgrade",
@@ -164,16 +169,16 @@ pub fn check(report: &mut Report) {
         let mut kinds = vec![GITEA, WORDPRESS];
         kinds.retain(|kind| only.is_empty() || kind.name == only);
         let found = ROWS.iter().find(|(known, ..)| *known == name);
+        let required = match name {
+            "released" => Some(nodes::RELEASED_ENV),
+            "flux" => Some(controllers::FLUX_ENV),
+            "argo" => Some(controllers::ARGO_ENV),
+            _ => None,
+        };
+        let missing = required.filter(|variable| std::env::var_os(variable).is_none());
         match found.filter(|_| !kinds.is_empty()) {
-            Some((_, what, _))
-                if name == "released" && std::env::var_os(nodes::RELEASED_ENV).is_none() =>
-            {
-                report.skip(what, &format!("{} is not set", nodes::RELEASED_ENV));
-            }
-            Some((_, what, _))
-                if name == "flux" && std::env::var_os(controllers::FLUX_ENV).is_none() =>
-            {
-                report.skip(what, &format!("{} is not set", controllers::FLUX_ENV));
+            Some((_, what, _)) if let Some(variable) = missing => {
+                report.skip(what, &format!("{variable} is not set"));
             }
             Some((_, what, scenario)) => run_row(&mut cluster, kinds, what, *scenario, report),
             None => record(report, &row, || {

@@ -1,4 +1,4 @@
-//! Restores while Flux or Helm deploy the application. It runs the commands that the messages give.
+//! Restores while Flux, Argo CD or Helm deploy the application. It runs the commands that the messages give.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,17 +12,33 @@ use crate::terminal;
 
 /// A directory with the binary `kustomize-controller` and the YAML of its CRD.
 pub const FLUX_ENV: &str = "HEPTO_FLUX";
-const FROM_GIT: Kind = Kind {
-    namespace: "code",
-    ..GITEA
-};
-/// Three of the intervals in `flux.sh`.
+/// A directory with the binary `argocd` and the YAML of its CRDs. `redis-server` must be installed.
+pub const ARGO_ENV: &str = "HEPTO_ARGO";
+/// Three of the intervals in the scripts.
 const RECONCILIATIONS: Duration = Duration::from_secs(30);
 
-fn flux(application: &Application<'_>, action: &str) -> Result<String> {
-    let namespace = application.kind.namespace;
-    let script = format!("NAMESPACE={namespace} bash {SCRIPTS:?}/flux.sh {action}");
-    terminal::run(application.cluster.master(), &script)
+/// Gitea, and the controller that deploys it.
+struct FromGit<'a> {
+    application: Application<'a>,
+    script: &'static str,
+    /// How a refusal names the object that deploys it.
+    manager: &'static str,
+}
+
+impl<'a> FromGit<'a> {
+    fn application(cluster: &'a mut Cluster, namespace: &'static str) -> Application<'a> {
+        let kind = Kind { namespace, ..GITEA };
+        Application { cluster, kind }
+    }
+
+    fn run(&self, action: &str) -> Result<String> {
+        let namespace = self.application.kind.namespace;
+        let script = format!(
+            "NAMESPACE={namespace} bash {SCRIPTS:?}/{} {action}",
+            self.script
+        );
+        terminal::run(self.application.cluster.master(), &script)
+    }
 }
 
 /// Returns the first command in a message that starts with these words.
@@ -32,31 +48,44 @@ fn advised_command<'a>(message: &'a str, start: &str) -> Result<&'a str> {
     rest.split(['`', '\n']).next().context("an empty command")
 }
 
+pub fn with_flux(cluster: &mut Cluster, _: &[Kind]) -> Result<String> {
+    from_git(&FromGit {
+        application: FromGit::application(cluster, "code"),
+        script: "flux.sh",
+        manager: "Kustomization code/gitea",
+    })
+}
+
+pub fn with_argo(cluster: &mut Cluster, _: &[Kind]) -> Result<String> {
+    from_git(&FromGit {
+        application: FromGit::application(cluster, "source"),
+        script: "argo.sh",
+        manager: "Application argocd/gitea",
+    })
+}
+
 /// Gitea from Git is deleted and comes back empty, and then has a migrating upgrade rolled back.
-pub fn from_git(cluster: &mut Cluster, _: &[Kind]) -> Result<String> {
-    let application = &Application {
-        cluster,
-        kind: FROM_GIT,
-    };
-    application
-        .on_first_primary(|| flux(application, "start").and_then(|_| flux(application, "wait")))?;
-    let result = deleted(application).and_then(|restore| {
-        let rollback = rolled_back(application)?;
+fn from_git(git: &FromGit<'_>) -> Result<String> {
+    let application = &git.application;
+    application.on_first_primary(|| git.run("start").and_then(|_| git.run("wait")))?;
+    let result = deleted(git).and_then(|restore| {
+        let rollback = rolled_back(git)?;
         Ok(format!("restore in {restore}, rollback in {rollback}"))
     });
-    flux(application, "stop")?;
+    git.run("stop")?;
     result
 }
 
-fn deleted(application: &Application<'_>) -> Result<String> {
+fn deleted(git: &FromGit<'_>) -> Result<String> {
+    let application = &git.application;
     let saved = application.save()?;
     application.on_first_primary(|| {
         application.delete_namespace()?;
-        flux(application, "wait")
+        git.run("wait")
     })?;
     let took = restore_recreated(application, &saved)?;
     sleep(RECONCILIATIONS);
-    flux(application, "wait")?;
+    git.run("wait")?;
     application.check(&saved)?;
     Ok(took)
 }
@@ -87,18 +116,19 @@ fn restore_recreated(application: &Application<'_>, saved: &State) -> Result<Str
     Ok(took)
 }
 
-fn rolled_back(application: &Application<'_>) -> Result<String> {
+fn rolled_back(git: &FromGit<'_>) -> Result<String> {
+    let application = &git.application;
     let master = application.cluster.master();
     let is_migrated = || -> Result<bool> {
         let (_, directory) = application.locate(application.kind.claims[0])?;
         Ok(directory.join("migrated").exists())
     };
     let saved = application.save()?;
-    flux(application, "commit 2")?;
-    flux(application, "wait")?;
+    git.run("commit 2")?;
+    git.run("wait")?;
     application.write()?;
     let refusal = application.try_volume("restore", "--objects --yes")?;
-    let refusal = refusal.require(1, &["E-OBJECTS-MANAGED", "Kustomization code/gitea"])?;
+    let refusal = refusal.require(1, &["E-OBJECTS-MANAGED", git.manager])?;
     ensure!(is_migrated()?, "version 2 has not migrated the data");
 
     terminal::run(master, advised_command(&refusal, "hepto-node kubectl")?)?;
@@ -109,9 +139,9 @@ fn rolled_back(application: &Application<'_>) -> Result<String> {
     application.check(&saved)?;
     ensure!(!is_migrated()?, "the rollback was undone");
 
-    flux(application, "commit 1")?;
+    git.run("commit 1")?;
     terminal::run(master, advised_command(&report, "hepto-node kubectl")?)?;
-    flux(application, "wait")?;
+    git.run("wait")?;
     application.check(&saved)?;
     ensure!(!is_migrated()?, "version 2 has run again");
     Ok(took)

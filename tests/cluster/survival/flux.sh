@@ -7,19 +7,11 @@
 #   wait         wait until the last commit is applied, and its pods are Ready
 #   stop         delete the application, and stop the controller
 here=$(dirname "$0")
-# shellcheck source=tests/cluster/survival/common.sh
-source "$here/common.sh"
+# shellcheck source=tests/cluster/survival/gitops.sh
+source "$here/gitops.sh"
 
-state=$HOME/flux
 port=18090
 system() { hepto-node kubectl --namespace flux-system "$@"; }
-
-# in_background NAME COMMAND...
-in_background() {
-    # shellcheck disable=SC2016
-    setsid --fork sh -c 'echo $$ >"$0"; exec "$@"' "$state/$1.pid" hepto-node exec --net -- \
-        env --ignore-environment PATH="$PATH" KUBECONFIG="$state/kubeconfig" "${@:2}" >"$state/$1.log" 2>&1 </dev/null
-}
 
 # source_definition KIND PLURAL
 source_definition() {
@@ -54,7 +46,7 @@ END
 
 start() {
     mkdir -p "$state"/{archives,tree/root,tree/gitea}
-    (umask 077; hepto-node exec -- cat /etc/rancher/k3s/k3s.yaml >"$state/kubeconfig")
+    prepare
     {
         cat "$HEPTO_FLUX"/*.yaml
         source_definition GitRepository gitrepositories
@@ -66,13 +58,10 @@ start() {
     system create namespace flux-system
     # As in many clusters, the application's Kustomization is in its namespace, and has a parent.
     {
-        printf 'apiVersion: v1\nkind: Namespace\nmetadata: {name: %s, annotations: {hepto-node/backup-interval: 1d}}\n' "$NAMESPACE"
+        namespace_manifest
         kustomization "$NAMESPACE" gitea
         echo "  targetNamespace: $NAMESPACE"
     } >"$state/tree/root/all.yaml"
-    "${HEPTO_HELM:-helm}" template gitea "$here/chart" --namespace "$NAMESPACE" \
-        --set gitea.admin.username=tester,gitea.admin.password=test-password >"$state/version-1.yaml"
-    sed 's|^\( *\)exec gitea web|\1touch /data/migrated\n&|' "$state/version-1.yaml" >"$state/version-2.yaml"
     in_background server /usr/bin/python3 -m http.server --bind 127.0.0.1 --directory "$state/archives" $port
     in_background controller "$HEPTO_FLUX/kustomize-controller" --metrics-addr=0 --health-addr=0
     kustomization flux-system root >"$work/root"
