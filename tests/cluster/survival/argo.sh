@@ -31,7 +31,7 @@ spec:
   destination: {server: "https://kubernetes.default.svc", namespace: $NAMESPACE}
   syncPolicy:
     automated: {prune: true, selfHeal: true}
-    retry: {limit: -1, backoff: {duration: 5s, maxDuration: 10s}}
+    retry: {limit: 1, backoff: {duration: 5s}}
 END
 }
 
@@ -64,7 +64,11 @@ wait() {
     revision=$(git -C "$state/git" rev-parse HEAD)
     until [ "$(system get application gitea --output 'jsonpath={.status.sync.revision} {.status.sync.status}')" = "$revision Synced" ] &&
         kubectl get deployment/gitea &>/dev/null; do
-        ((SECONDS < 180)) || fail "$(system get application gitea --output 'jsonpath={.status.conditions}'; tail "$state"/*.log | cut -c -400)"
+        ((SECONDS < 180)) || fail "$(system get application gitea --output 'jsonpath={.status.conditions}{.status.operationState.message}'; tail "$state"/*.log | cut -c -400)"
+        # A sync fails while the namespace terminates, and Argo CD then waits for a person.
+        if [[ $(system get application gitea --output 'jsonpath={.operation}{.status.operationState.phase}') =~ ^(Failed|Error)$ ]]; then
+            system patch application gitea --type merge --patch '{"operation": {"sync": {}}}'
+        fi
         sleep 2
     done
     kubectl rollout status deployment/gitea --timeout 10m
@@ -72,7 +76,7 @@ wait() {
 
 stop() {
     for name in controller repository redis; do kill -- "-$(cat "$state/$name.pid")"; done
-    system delete namespace argocd "$NAMESPACE" --timeout=5m
+    system delete namespace argocd "$NAMESPACE" --ignore-not-found --timeout=5m
 }
 
 "$@"
