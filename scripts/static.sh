@@ -28,8 +28,9 @@ CARGO_BUILD_JOBS=${CARGO_BUILD_JOBS:-$(scripts/build-jobs.sh)}
 export CARGO_BUILD_JOBS
 # Folding identical instances of generic functions (ICF) needs lld, which rustup's toolchain has. Packed relocations need musl 1.2.4,
 # which Rust has had since 1.93.
+# -O2 merges the tails of strings. Frame pointers shorten the last crate's unwind tables by more than they add to its code.
 set --
-case "$target" in *-musl) set -- -C linker=rust-lld -C link-arg=--icf=all ;; esac
+case "$target" in *-musl) set -- -C linker=rust-lld -C link-arg=--icf=all -C link-arg=-O2 -C force-frame-pointers=yes ;; esac
 [ "$target" != x86_64-unknown-linux-musl ] || set -- "$@" -C link-arg=-zpack-relative-relocs
 cargo rustc --profile "$profile" --locked --package hepto-node --bin hepto-node --target "$target" -- "$@"
 binary=target/$target/$profile/hepto-node
