@@ -290,7 +290,10 @@ impl Admin {
 
 /// Returns [`View::nodes`] without those that were removed from the cluster.
 pub fn all_nodes(view: &View) -> BTreeSet<&str> {
-    let mut nodes = view.nodes();
+    without_removed(view, view.nodes())
+}
+
+fn without_removed<'a>(view: &View, mut nodes: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
     nodes.retain(|node| !view.cluster.removed.contains(*node));
     nodes
 }

@@ -9,19 +9,18 @@ use std::time::{Duration, Instant};
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_volume::command::Plan;
-use hepto_volume::command::takeover::{
-    Action, LostClaim, lost_claims, lost_nodes, next_action, plan_failover, was_on,
-};
+use hepto_volume::command::takeover::outcome::{LostClaim, lost_claims, outcome};
+use hepto_volume::command::takeover::{Action, lost_nodes, next_action, plan_failover};
 use hepto_volume::core::checks::Pods;
 use hepto_volume::core::placement::World;
 use hepto_volume::core::replicas::may_fail_over;
 use hepto_volume::core::view::View;
 use hepto_volume::history::Selector;
-use hepto_volume::model::{Lifecycle, Step};
+use hepto_volume::model::Step;
 use hepto_volume::status;
 use hepto_volume::system::now;
 
-use crate::{Admin, ObjectMode, all_nodes, api_error};
+use crate::{Admin, ObjectMode, api_error, without_removed};
 
 /// For the nodes to follow the new master. `--force` applies only afterwards.
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -72,10 +71,8 @@ impl Takeover {
         exists: &dyn Fn(&Path) -> bool,
     ) -> Result<Vec<String>, Diagnostic> {
         let view = &admin.view().await?;
-        let mut nodes = all_nodes(view);
-        // The snapshot may be from before any node offered backup space.
-        let names = view.cluster.nodes.keys().map(String::as_str);
-        nodes.extend(names.filter(|name| !view.cluster.removed.contains(*name)));
+        // Not `all_nodes`: the snapshot may be from before any node offered backup space.
+        let mut nodes = without_removed(view, view.known_nodes());
         nodes.insert(master);
         let peers = &admin.reports(nodes).await;
         let now = now();
@@ -121,7 +118,7 @@ impl Takeover {
         }
         self.warnings = status::cluster(view, peers, now).problems;
         if steps.is_empty() {
-            self.report_lost(lost_claims(world, master, exists));
+            self.report_lost(lost_claims(world, master, self.is_rebuild, exists));
         }
         self.offline.clear();
         for (id, found) in &view.found {
@@ -156,15 +153,15 @@ impl Takeover {
         Ok(steps)
     }
 
-    /// Pulled copies that lack a required claim are a failure. Other losses are warnings.
+    /// An application that has already failed keeps that error.
     fn report_lost(&mut self, claims: Vec<LostClaim>) {
         for claim in claims {
             if self.failed.contains_key(&claim.application) {
                 continue;
             }
-            if self.is_rebuild && claim.needs_backup {
+            if claim.is_failure {
                 self.failed.insert(claim.application, claim.diagnostic);
-            } else if claim.was_on_master {
+            } else {
                 self.warnings.push(claim.diagnostic);
             }
         }
@@ -184,7 +181,6 @@ impl Takeover {
             .or_insert((Instant::now(), 0));
         let may_wait = since.elapsed() < NODE_TIMEOUT;
         let record = world.view.records.get(application);
-        let error = record.and_then(|record| record.finished.last()?.error.clone());
         let outdated = self.outdated.remove(application);
         let plan = match next_action(world, master, application, may_wait) {
             Action::AwaitAdoption => {
@@ -219,29 +215,18 @@ impl Takeover {
                     .map(|_| Some("cancelling an operation"));
             }
             Action::Done => {
-                let entries = record.iter().flat_map(|record| record.volumes.values());
-                let own = entries.filter(|entry| was_on(world, master, &entry.assignment));
-                let times = own.filter_map(|entry| match entry.assignment.lifecycle {
-                    Lifecycle::Orphaned if *attempts > 0 => {
-                        Some(world.peers.newest(entry.assignment.id())?.data_time())
-                    }
-                    _ => Some(entry.fork?.1),
-                });
-                if let Some(time) = times.min() {
-                    let failover = record.and_then(|record| record.last_failover.as_ref());
-                    let time = failover.map_or(time, |failover| failover.data_time.min(time));
+                let result = record.map(|record| outcome(world, master, record, *attempts > 0));
+                let result = result.unwrap_or_default();
+                if let Some(time) = result.data_time {
                     self.recovered.insert(application.into(), time);
-                    let is_down =
-                        *attempts > 0 || record.is_some_and(|record| record.unready.is_some());
-                    self.failed.extend(
-                        error
-                            .filter(|_| is_down)
-                            .map(|error| (application.into(), error)),
-                    );
+                }
+                if let Some(error) = result.error {
+                    self.failed.insert(application.into(), error);
                 }
                 return Ok(None);
             }
             _ if *attempts == MAX_ATTEMPTS => {
+                let error = record.and_then(|record| record.finished.last()?.error.clone());
                 let error =
                     error.unwrap_or_else(|| diagnostic!(E_VOLUME_FAILED::unknown, application));
                 self.failed.insert(application.into(), error);

@@ -2,7 +2,7 @@
 //!
 //! Each action follows from the records and the reports, so an interrupted run can be repeated.
 
-use std::path::Path;
+pub mod outcome;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
@@ -10,7 +10,7 @@ use super::{Command, Plan, plan, select};
 use crate::core::checks::{Group, Pods};
 use crate::core::placement::World;
 use crate::core::replicas::may_fail_over;
-use crate::model::{Assignment, Cancel, Lifecycle, Operation, Step};
+use crate::model::{Assignment, Cancel, Entry, Lifecycle, Operation, Step};
 
 /// An older orphan is from an earlier restore, and its application may have been deleted since.
 const MAX_ORPHAN_SECONDS: u64 = 24 * 3600;
@@ -49,6 +49,14 @@ pub fn was_on(world: World, master: &str, volume: &Assignment) -> bool {
         || world.view.attached_to(volume.id()) == Some(master)
 }
 
+/// Returns whether this takeover has found the volume without its claim.
+fn is_recent_orphan(world: World, entry: &Entry) -> bool {
+    let age = entry
+        .orphaned_at
+        .map(|time| time.0.abs_diff(world.now.wall.0));
+    age.is_some_and(|seconds| seconds < MAX_ORPHAN_SECONDS)
+}
+
 /// Returns the Nodes that a recovery from pulled copies must delete first. Until then, their pods
 /// count as running, and may keep others from being scheduled.
 ///
@@ -61,44 +69,6 @@ pub fn lost_nodes<'a>(world: World<'a>, master: &str) -> Result<Vec<&'a str>, Di
     let names = world.view.cluster.nodes.keys().map(String::as_str);
     let lost = names.filter(|name| *name != master && !world.peers.is_reachable(name));
     Ok(lost.collect())
-}
-
-/// A claim that has neither its directory nor a backup.
-pub struct LostClaim {
-    /// Its namespace.
-    pub application: String,
-    /// `W-VOLUME-LOST`.
-    pub diagnostic: Diagnostic,
-    /// False if it is excluded from backups, or belongs to a database's replica.
-    pub needs_backup: bool,
-    /// Otherwise its Node was deleted.
-    pub was_on_master: bool,
-}
-
-/// Returns the lost claims of the master and of deleted Nodes. `exists` checks a directory on the
-/// master.
-pub fn lost_claims(world: World, master: &str, exists: &dyn Fn(&Path) -> bool) -> Vec<LostClaim> {
-    let mut claims = Vec::new();
-    for (id, found) in &world.view.found {
-        let is_lost = match found.node.as_deref() {
-            Some(node) if node == master => !exists(&found.volume.path),
-            Some(node) => !world.view.cluster.nodes.contains_key(node),
-            None => false,
-        };
-        if let Some(claim) = found.volume.claim()
-            && is_lost
-            && world.peers.newest(*id).is_none()
-        {
-            let namespace = found.volume.application();
-            claims.push(LostClaim {
-                diagnostic: diagnostic!(W_VOLUME_LOST, namespace, claim),
-                application: namespace,
-                needs_backup: found.policy.interval.is_some() && may_fail_over(world, *id),
-                was_on_master: found.node.as_deref() == Some(master),
-            });
-        }
-    }
-    claims
 }
 
 /// Returns whether the master has data in an epoch that the record lacks, as after an import of
@@ -189,11 +159,8 @@ pub fn next_action<'a>(
         && orphans
             .clone()
             .all(|volume| volume.primary == master && volume.volume.claim().is_some());
-    let entries = record
-        .into_iter()
-        .flat_map(|record| record.volumes.values());
-    let mut times = entries.filter_map(|entry| entry.orphaned_at);
-    let is_recent = times.any(|time| time.0.abs_diff(world.now.wall.0) < MAX_ORPHAN_SECONDS);
+    let mut entries = record.iter().flat_map(|record| record.volumes.values());
+    let is_recent = entries.any(|entry| is_recent_orphan(world, entry));
     let is_backing_up = |volume: &Assignment| {
         let nodes = volume.backup_nodes.iter();
         let mut reports = nodes.filter_map(|node| peers.volume(node, volume.id()));

@@ -111,9 +111,16 @@ impl View {
 
     /// Returns the nodes that may have a volume or a repository, or could get one.
     pub fn nodes(&self) -> BTreeSet<&str> {
+        let mut nodes = self.known_nodes();
+        nodes.retain(|_| self.is_in_use());
+        nodes
+    }
+
+    /// Returns the Nodes, and the nodes that only an assignment names.
+    pub fn known_nodes(&self) -> BTreeSet<&str> {
         let participants = self.assignments().flat_map(Assignment::participants);
-        let nodes = participants.chain(self.cluster.nodes.keys().map(String::as_str));
-        nodes.filter(|_| self.is_in_use()).collect()
+        let nodes = self.cluster.nodes.keys().map(String::as_str);
+        participants.chain(nodes).collect()
     }
 
     /// Returns whether there can be any backup. Until then, the controller contacts no node.

@@ -1,6 +1,7 @@
 //! Each claim has a StatefulSet, and backups on happy.
 
 mod databases;
+mod takeover;
 
 use std::sync::Arc;
 
@@ -9,7 +10,6 @@ use hepto_kube::storage::{Claim, Cluster, LocalVolume, Pod};
 use serde_json::json;
 
 use super::*;
-use crate::command::takeover::lost_claims;
 use crate::command::{Command, Plan, plan};
 use crate::core::node::{Node, Saved};
 use crate::core::peers::Peers;
@@ -142,6 +142,11 @@ impl Fixture {
     fn report(&mut self, node: &str, claim: &str) -> &mut VolumeReport {
         let report = self.peers.0.get_mut(node).unwrap().report.as_mut().unwrap();
         report.volumes.get_mut(&VolumeId::of_claim(claim)).unwrap()
+    }
+
+    fn lose(&mut self, node: &str) {
+        self.peers.0.get_mut(node).unwrap().failing_since = Some(Duration::ZERO);
+        self.cluster.nodes.get_mut(node).unwrap().is_ready = false;
     }
 
     fn cordon(&mut self, node: &str) {
@@ -315,17 +320,4 @@ fn failover_does_not_start_from_a_backup_that_precedes_the_data() {
         let error = fixture.failover(None).unwrap_err();
         assert!(error.message().contains("before its data"), "{error}");
     }
-}
-
-#[test]
-fn claim_of_the_master_is_lost_without_a_backup_or_a_directory() {
-    let mut fixture = Fixture::new(&[("files", "grumpy", 1)]);
-    fixture.with_world(|world| assert!(lost_claims(world, "grumpy", &|_| false).is_empty()));
-    fixture.report("happy", "files").facts.repository = None;
-    fixture.with_world(|world| {
-        let lost = &lost_claims(world, "grumpy", &|_| false)[0];
-        assert_eq!(lost.diagnostic.code(), Code::W_VOLUME_LOST);
-        assert!(lost.needs_backup && lost.was_on_master);
-        assert!(lost_claims(world, "grumpy", &|_| true).is_empty());
-    });
 }

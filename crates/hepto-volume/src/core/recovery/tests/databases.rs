@@ -5,7 +5,8 @@ use hepto_kube::storage::StoredRecord;
 use super::*;
 use crate::cloudnative_pg::requests::Change;
 use crate::cloudnative_pg::template;
-use crate::command::takeover::{Action, lost_claims, lost_nodes, next_action, plan_failover};
+use crate::command::takeover::outcome::lost_claims;
+use crate::command::takeover::{Action, lost_nodes, next_action, plan_failover};
 use crate::core::controller::{Controller, Effect};
 use crate::keys::Keys;
 use crate::model::{LocalState, Operation, RestorePoint, Step, TaskId};
@@ -36,11 +37,6 @@ impl Fixture {
             self.claim(name).template = template;
             self.claim(name).has_operator = true;
         }
-    }
-
-    fn lose(&mut self, node: &str) {
-        self.peers.0.get_mut(node).unwrap().failing_since = Some(Duration::ZERO);
-        self.cluster.nodes.get_mut(node).unwrap().is_ready = false;
     }
 
     /// Gives the instances pods on these nodes, and forbids two in one zone.
@@ -239,12 +235,14 @@ fn rebuild_needs_only_the_backup_of_the_primary_instance() {
     fixture.with_world(|world| {
         let action = next_action(world, "happy", "blog", false);
         assert_eq!(action, Action::Failover("blog/db-1".into()));
-        let lost = lost_claims(world, "happy", &|_| false);
-        assert!(!lost.iter().any(|claim| claim.needs_backup));
+        assert_eq!(lost_claims(world, "happy", true, &|_| false), []);
     });
     fixture.promote("db-2");
-    let lost = fixture.with_world(|world| lost_claims(world, "happy", &|_| false));
-    assert!(lost.iter().any(|claim| claim.needs_backup));
+    let lost = fixture.with_world(|world| lost_claims(world, "happy", true, &|_| false));
+    assert_eq!(lost.len(), 1);
+    assert_eq!(lost[0].application, "blog");
+    assert_eq!(lost[0].diagnostic.code(), Code::W_VOLUME_LOST);
+    assert!(lost[0].is_failure);
 }
 
 #[test]
