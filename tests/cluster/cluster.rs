@@ -15,7 +15,7 @@ use crate::report::Report;
 use crate::{PROGRAM, TIMEOUT};
 
 /// Absolute path of the `hepto-node` that the nodes run instead of this build, such as a release build.
-const PROGRAM_ENV: &str = "HEPTO_NODE";
+pub const PROGRAM_ENV: &str = "HEPTO_NODE";
 /// Path of the k3s binary.
 const K3S_ENV: &str = "HEPTO_K3S";
 /// Path of another build, to which the nodes are upgraded.

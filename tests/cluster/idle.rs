@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 
 use hepto_tests::{Node, NodeSpec};
 use nix::sys::stat::{major, minor};
+use rustix::fs::{Advice, fadvise};
 use serde_json::Value;
 
 use crate::check::verdict;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PROGRAM_ENV, program_under_test};
 use crate::etcd::EtcdMetrics;
 use crate::masters::observation_period;
 use crate::pods;
@@ -34,6 +35,7 @@ const LEASE_OBSERVATION: Duration = Duration::from_secs(120);
 /// Limits in GB a month, sent and received.
 const MAX_OWN_TRAFFIC: f64 = 0.5;
 const MAX_AGENT_TRAFFIC: f64 = 2.3;
+const MAX_RESIDENT_MIB: f64 = 24.0;
 const MIB: f64 = 1024.0 * 1024.0;
 const OWN_SOURCES: [(Source, &str); 4] = [
     (Source::Rendezvous, "rendezvous and handshakes"),
@@ -72,6 +74,7 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
             spec
         }
     });
+    evict_program_from_page_cache();
     cluster.nodes.iter_mut().for_each(Node::start);
     let meter = Meter::start(&cluster.nodes);
     cluster.wait_for_ready_status();
@@ -110,15 +113,32 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
         });
         let usage = usage[index].since(&usage_before[index]);
         check_traffic(report, name, is_agent, &usage, seconds);
-        let memory = node.memory();
-        let [resident, anonymous] =
-            [memory.resident, memory.anonymous].map(|bytes| bytes as f64 / MIB);
-        report.record(
-            &format!("{name}: hepto-node's memory"),
-            &format!("{resident:.1} MiB resident, of which {anonymous:.1} MiB anonymous"),
-        );
+        check_memory(report, node);
     }
     cluster.stop(report);
+}
+
+/// Makes the nodes read their binary from the disk, as after a reboot. Linux may cache a file that
+/// was just written in large folios, which it maps whole, so unused code would count as resident.
+fn evict_program_from_page_cache() {
+    let program = File::open(program_under_test()).expect("open the binary");
+    program.sync_all().expect("write the binary back");
+    fadvise(&program, 0, None, Advice::DontNeed).expect("evict the binary");
+}
+
+fn check_memory(report: &mut Report, node: &Node) {
+    let memory = node.memory();
+    let resident = memory.resident as f64 / MIB;
+    let anonymous = memory.anonymous as f64 / MIB;
+    let seen = format!("{resident:.1} MiB resident, of which {anonymous:.1} MiB anonymous");
+    let name = node.name();
+    let what = format!("{name}: hepto-node's memory is under {MAX_RESIDENT_MIB} MiB");
+    if std::env::var_os(PROGRAM_ENV).is_some() {
+        report.check(&what, || verdict(resident < MAX_RESIDENT_MIB, seen));
+    } else {
+        let reason = format!("{PROGRAM_ENV} names no release build; the debug build has {seen}");
+        report.skip(&what, &reason);
+    }
 }
 
 /// Records a node's monthly traffic by source, and checks it against the limits.
