@@ -6,6 +6,7 @@ mod commands;
 mod delivery;
 mod gateway;
 mod issuance;
+mod node_checks;
 mod solvers;
 
 use std::time::Duration;

@@ -51,6 +51,9 @@ pub enum Pending {
         /// The number of approved ingress nodes that are Ready.
         wanted: u64,
     },
+    /// This node's last check of its ingress controller has failed.
+    #[display("{_0} to check its ingress controller again")]
+    NodeCheck(String),
     /// cert-manager's pods or its webhook are not ready.
     #[display("cert-manager to start")]
     CertManager,
@@ -81,7 +84,9 @@ impl Pending {
             Pending::JobFailed(chart, _) | Pending::ReleaseFailed(chart, _) => {
                 Pending::Chart(chart.release()).kubectl_arguments()
             }
-            Pending::Traefik { .. } => format!("-n {NAMESPACE} describe pods"),
+            Pending::Traefik { .. } | Pending::NodeCheck(_) => {
+                format!("-n {NAMESPACE} describe pods")
+            }
             Pending::CertManager => "get pods -A -l app.kubernetes.io/component=webhook".into(),
             Pending::Account(_) => format!("describe clusterissuer {}", CLUSTER_ISSUER.name),
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_kube::feature::{CONFLICT, NOT_FOUND, TOO_MANY_REQUESTS, local_client};
 use hepto_kube::{Error, Target};
 use kube::Client;
@@ -25,6 +25,8 @@ use crate::model::setup::{Settings, Setup};
 use crate::rest::is_managed;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A node checks its ingress controller every 10 s, and then updates its Node.
+const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each conflict means that another command has succeeded.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
@@ -48,6 +50,23 @@ pub struct Overview {
     pub approved_agents: Vec<String>,
     /// The hosts of all Ingresses. Empty if ingress is disabled.
     pub hosts: Vec<HostCertificate>,
+}
+
+impl Overview {
+    /// Returns whether the node is a master or an approved agent.
+    pub(crate) fn is_approved(&self, node: &IngressNode) -> bool {
+        node.is_master || self.approved_agents.contains(&node.name)
+    }
+
+    /// Returns a Ready ingress node that reports its controller as down.
+    fn node_without_controller(&self) -> Option<&IngressNode> {
+        self.nodes.iter().find(|node| {
+            let mut codes = node.status.problems.iter().map(|problem| &problem.code);
+            node.is_ready
+                && self.is_approved(node)
+                && codes.any(|code| code == Code::W_INGRESS_CONTROLLER.as_str())
+        })
+    }
 }
 
 impl Admin {
@@ -153,6 +172,28 @@ impl Admin {
             overview.settings = Some(settings);
         }
         Ok(overview)
+    }
+
+    /// Reads the state after [`Admin::enable`]. A node's last check may be from before its
+    /// controller started, so a failed one counts only if it persists.
+    ///
+    /// # Errors
+    /// Those of [`Admin::overview`].
+    pub async fn overview_after_checks(
+        &self,
+        on_wait: &mut dyn FnMut(&Pending),
+    ) -> Result<Overview, Diagnostic> {
+        let start = Instant::now();
+        loop {
+            let overview = self.overview().await?;
+            match overview.node_without_controller() {
+                Some(node) if start.elapsed() < NODE_CHECK_TIMEOUT => {
+                    on_wait(&Pending::NodeCheck(node.name.clone()));
+                }
+                _ => return Ok(overview),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn secret(&self) -> Result<Option<Value>, Error> {

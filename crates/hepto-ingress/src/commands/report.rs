@@ -126,8 +126,7 @@ impl IngressReport {
 
     /// Joins the cluster's state with the DNS records. A name without a record was not looked up.
     fn new(overview: &Overview, records: &Records) -> IngressReport {
-        let is_approved =
-            |node: &IngressNode| node.is_master || overview.approved_agents.contains(&node.name);
+        let is_approved = |node: &IngressNode| overview.is_approved(node);
         let nodes = overview.nodes.iter();
         let nodes = nodes
             .map(|node| Node::new(node, is_approved(node)))

@@ -65,8 +65,9 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
             approvals.apply(&mut setup.settings.approved_nodes);
             options.apply(setup).map_err(usage)
         };
-        let is_changed = admin.enable(&update, args.timeout, &mut progress()).await?;
-        Ok((is_changed, admin.overview().await?))
+        let on_wait = &mut progress();
+        let is_changed = admin.enable(&update, args.timeout, on_wait).await?;
+        Ok((is_changed, admin.overview_after_checks(on_wait).await?))
     })?;
     let report = IngressReport::after_change(&overview, is_changed);
     let text = format!("{}\n{}", report.text(), report.next_steps());
