@@ -1,7 +1,7 @@
 #!/bin/sh
-# Builds the static release binary, and fails unless it is static, small enough, and runs.
+# Builds the static release binary, and fails unless it is static and runs.
 # TARGET=aarch64-unknown-linux-musl builds for another architecture (scripts/cross.sh says what that takes).
-# PROFILE=release-lto builds with LTO, as for a release.
+# PROFILE=release-lto builds with LTO, as for a release, and enforces the size limit.
 set -eu
 profile=${PROFILE:-release}
 limit=32000000 # bytes
@@ -39,8 +39,10 @@ binary=target/$target/$profile/hepto-node
 cp "$binary" target/hepto-node
 
 size=$(stat -c %s target/hepto-node)
-# The limit is for releases. glibc makes a binary larger.
-[ "$size" -le "$limit" ] || [ "${target##*-}" != musl ] || { echo "static: $size bytes, more than $limit" >&2; exit 1; }
+# The limit applies only to the released binary, which uses LTO and musl.
+if [ "$profile" = release-lto ] && [ "${target##*-}" = musl ] && [ "$size" -gt "$limit" ]; then
+    echo "static: $size bytes, more than $limit" >&2; exit 1
+fi
 # A dynamic program names its loader in the program header PT_INTERP.
 if readelf -lW target/hepto-node | grep -q INTERP; then
     echo "static: target/hepto-node asks for a dynamic loader" >&2; exit 1
