@@ -80,7 +80,8 @@ class InstallTest(unittest.TestCase):
 
     def test_unit_uses_prefix_without_destdir(self) -> None:
         self.run_script("install", PREFIX="/opt/hepto/")
-        commands = [line.split()[0] for line in (self.destdir / UNIT).read_text().splitlines() if line.startswith("Exec")]
+        lines = (self.destdir / UNIT).read_text().splitlines()
+        commands = [line.split()[0] for line in lines if line.startswith(("ExecStart=", "ExecReload="))]
         self.assertEqual(commands, ["ExecStart=/opt/hepto/bin/hepto-node", "ExecReload=/opt/hepto/bin/hepto-node"])
         self.assertIn("opt/hepto/bin/hepto-node", self.installed())
 
