@@ -193,6 +193,17 @@ fn owner_settings_are_imported() {
 }
 
 #[test]
+fn volume_settings_are_written_only_if_their_variables_are_set() {
+    let config = |text: &str| valid(text).nodes.remove(0).config;
+    let variables = "[cluster:vars]\nbulk_storage=/mnt/large\nvolume_image=True";
+    let changed = config(&GUIDE.replace("[cluster:vars]", variables));
+    for line in ["\nbulk_storage = \"/mnt/large\"", "\nvolume_image = true"] {
+        assert!(changed.contains(line), "{changed}");
+        assert!(!config(GUIDE).contains(line));
+    }
+}
+
+#[test]
 fn ingress_section_is_written_only_if_its_variable_is_set() {
     let config = |text: &str| valid(text).nodes.remove(0).config;
     assert!(!config(GUIDE).contains("\n[ingress]"));

@@ -42,6 +42,8 @@ pub const VARIABLES: &[(&str, &str, &str, Kind)] = &[
     ("udp_bursts", "network", "udp_bursts", Kind::Text),
     ("host_link", "network", "host_link", Kind::Bool),
     ("storage_base", "node", "storage", Kind::Text),
+    ("bulk_storage", "node", "bulk_storage", Kind::Text),
+    ("volume_image", "node", "volume_image", Kind::Bool),
     ("data", "node", "data", Kind::List),
     ("cluster_name", "cluster", "name", Kind::Text),
     ("master", "cluster", "master", Kind::Text),

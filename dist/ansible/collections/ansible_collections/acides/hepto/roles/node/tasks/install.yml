@@ -49,6 +49,29 @@
     lock_timeout: 300
   when: hepto_is_first and ansible_facts['pkg_mgr'] == 'apt' and hepto_roots.rc != 0
 
+- name: Check for xfsprogs, which the volume image needs
+  ansible.builtin.command:
+    cmd: sh -c "PATH=$PATH:/usr/sbin:/sbin; command -v mkfs.xfs"
+  register: hepto_xfsprogs
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  when: hepto_is_first
+
+- name: Install xfsprogs
+  ansible.builtin.apt:
+    name: xfsprogs
+    update_cache: true
+    cache_valid_time: 3600
+    lock_timeout: 300
+  when: hepto_is_first and hepto_xfsprogs.rc != 0 and ansible_facts['pkg_mgr'] == 'apt'
+
+- name: Install xfsprogs with another package manager
+  ansible.builtin.package:
+    name: xfsprogs
+    state: present
+  when: hepto_is_first and hepto_xfsprogs.rc != 0 and ansible_facts['pkg_mgr'] != 'apt'
+
 - name: Install the package
   ansible.builtin.include_tasks: package.yml
   when: hepto_is_first and hepto_package | length > 0

@@ -12,6 +12,8 @@ hepto_variables:
   - udp_bursts
   - host_link
   - storage_base
+  - bulk_storage
+  - volume_image
   - data
   - cluster_name
   - master
