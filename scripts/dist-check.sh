@@ -14,7 +14,7 @@ fail() { say "$*"; exit 1; }
 [ "${1:-}" = inside ] || scripts/dist_manifest.py verify target/dist
 [ "$(id -u)" = 0 ] || fail "it needs root, for a root of its own to install into; try: sudo -E make dist-check"
 if [ "${1:-}" != inside ]; then
-    scripts/toolchain.sh gpg:gpg gpg-agent:gpg-agent dpkg-scanpackages:dpkg-dev >/dev/null
+    scripts/toolchain.sh gpg:gpg gpg-agent:gpg-agent dpkg-scanpackages:dpkg-dev mkfs.xfs:xfsprogs >/dev/null
     [ "${ONLY:-}" = apt ] || scripts/toolchain.sh lintian:lintian rpm:rpm rpmlint:rpmlint >/dev/null
     exec unshare --mount --net --propagation private "$0" inside
 fi
@@ -31,7 +31,7 @@ node=hepto-node@mars.service
 contains() { grep -qxF -e "$3 $2" "$1" || fail "$(basename "$1") has no $2 with mode $3"; }
 
 contents() {
-    local list doc=/usr/share/doc/hepto-node
+    local list doc=/usr/share/doc/hepto-node data=/usr/share/hepto-node
     dpkg-deb --contents "$deb" | awk '{ sub(/^\./, "", $6); print $1, $6 }' >"$view/deb"
     rpm --query --package --list --verbose "$rpm" 2>/dev/null | awk '{ print $1, $NF }' >"$view/rpm"
     contains "$view/deb" /usr/share/zsh/vendor-completions/_hepto-node -rw-r--r--
@@ -47,12 +47,15 @@ contents() {
         contains "$list" /usr/share/fish/vendor_completions.d/hepto-node.fish -rw-r--r--
         contains "$list" $doc/third-party.gz -rw-r--r--
         contains "$list" $doc/changelog.gz -rw-r--r--
-        contains "$list" $doc/docs/guide/first-cluster.md -rw-r--r--
-        contains "$list" $doc/docs/reference/schema/status.json -rw-r--r--
+        contains "$list" $data/docs/guide/first-cluster.md -rw-r--r--
+        contains "$list" $data/docs/reference/schema/status.json -rw-r--r--
+        contains "$list" $data/examples/wordpress.yaml -rw-r--r--
+        contains "$list" $data/dist/prometheus/hepto.rules.yaml -rw-r--r--
+        contains "$list" $doc/examples/wordpress.yaml -rw-r--r--
         contains "$list" $doc/dist/prometheus/hepto.rules.yaml -rw-r--r--
     done
     dpkg-deb --extract "$deb" "$view/extracted"
-    scripts/pages.py --check "$view/extracted$doc"
+    scripts/pages.py --check "$view/extracted$data"
 }
 
 checkers() {

@@ -120,6 +120,9 @@ run_install() {
     if [ -z "$destdir" ] && ! command -v nft iptables >/dev/null; then
         log "a node needs nft or iptables; install the nftables package"
     fi
+    if [ -z "$destdir" ] && ! command -v mkfs.xfs >/dev/null; then
+        log "a node needs mkfs.xfs for its volume image; install the xfsprogs package"
+    fi
     uses_systemd || return 0
     systemctl daemon-reload
     for node in $(running_nodes); do

@@ -8,7 +8,7 @@ const PAGES: [&str; 2] = ["first-website.md", "add-two-homes.md"];
 /// For each page, including its checks.
 const MAX_COMMANDS: usize = 16;
 /// Where the packages install the files that `scripts/pages.py` lists.
-const DOC_DIR: &str = "/usr/share/doc/hepto-node/";
+const DATA_DIR: &str = "/usr/share/hepto-node/";
 
 fn page(name: &str) -> String {
     read(&root().join("docs/guide").join(name))
@@ -40,12 +40,17 @@ fn tutorials_have_few_commands_and_each_parses() {
 #[test]
 fn tutorial_applies_an_example_that_the_packages_ship() {
     let words = commands(&page(PAGES[0])).concat();
-    let example = words.iter().find_map(|word| word.strip_prefix(DOC_DIR));
+    let example = words.iter().find_map(|word| word.strip_prefix(DATA_DIR));
     let example = example.expect("the tutorial uses an installed file");
     assert!(root().join(example).is_file(), "{example}");
     let (directory, _) = example.split_once('/').expect("a directory");
     let script = read(&root().join("scripts/pages.py"));
     assert!(script.contains(&format!("\"{directory}\"")), "{directory}");
+    // Minimal images skip /usr/share/doc, and whatever an rpm marks as documentation.
+    let manifest = read(&root().join("crates/hepto-node/Cargo.toml"));
+    let assets = manifest.lines().filter(|line| line.contains("/pages/**/*"));
+    let is_data = |line: &&str| line.contains(&DATA_DIR[1..]) && !line.contains("doc = true");
+    assert_eq!(assets.filter(is_data).count(), 2, "the deb and the rpm");
 }
 
 #[test]
