@@ -1,30 +1,19 @@
 //! `volume restore`: one path, in place, and into a new claim.
 
+mod files;
 mod released;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 
-use hepto_tests::{isolated_for, minutes, stdout, until};
+use hepto_tests::{isolated_for, minutes, until};
 use serde_json::{Value, json};
 
+use self::files::{ATTRIBUTE, CREATE_FILES, DESCRIBE_FILES, shell};
 use super::OPERATION_TIMEOUT;
 use super::application::{DATA, assert_consistent, claim_path, journal};
 use super::fixture::{Cluster, text};
-
-/// Creates every kind of entry in the current directory.
-const CREATE_FILES: &str = r#"mkdir -p files/empty && cd files
-echo first >post && chown 1234:5678 post && chmod 4750 post && ln post link
-ln -s /etc/passwd absolute && chown -h 42 absolute && ln -s missing dangling
-mkfifo fifo && echo odd >"$(printf 'caf\351 \n*')"
-truncate -s 64M sparse && echo end >>sparse
-touch -d '2001-02-03 04:05:06.789' post empty"#;
-/// Prints the metadata and the contents of those entries.
-const DESCRIBE_FILES: &str = r#"cd files
-find . -printf '%p %y %m %U:%G %T@ %l\n' -type f -printf '%p %n %s\n' -exec cksum {} \; | sort | cat -v"#;
-const ATTRIBUTE: &str = "user.comment";
 
 #[test]
 fn restore_into_a_new_claim_of_one_path_and_in_place() {
@@ -120,10 +109,4 @@ fn assert_files(directory: &Path, expected: &str) {
     assert_eq!(&value, b"kept");
     let sparse = fs::metadata(directory.join("files/sparse")).expect("the sparse file");
     assert!(sparse.blocks() * 512 < sparse.len() / 8, "{sparse:?}");
-}
-
-fn shell(directory: &Path, script: &str) -> String {
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", script]).env("LC_ALL", "C");
-    stdout(shell.current_dir(directory)).expect("the script succeeds")
 }
