@@ -104,6 +104,33 @@ fn disk_limit_is_applied_and_removed_at_the_next_start() {
 }
 
 #[test]
+fn volume_image_and_bulk_storage_apply_at_the_next_start() {
+    isolated_for(minutes(4), || {
+        let (_lab, mut node) = server();
+        start_ready(&mut node);
+        let write = "mkdir -p ${0%/*} && echo kept >$0";
+        node.exec(&["sh", "-c", write, VOLUME_FILE])
+            .expect("a volume");
+        let bulk = hepto_tests::directory().join("unmounted");
+        let settings = format!("[node]\nvolume_image = true\nbulk_storage = {bulk:?}\n");
+        node.edit_config("[node]\n", &settings);
+        restart(&mut node);
+        assert!(!node_path(&node, "rancher/storage/pvc-1").exists());
+
+        // The new process learns of the mounts from the sandbox that it adopts.
+        node.reload();
+        let problem = || node.problem("W-BULK-STORAGE").ok_or("no such problem");
+        within(TIMEOUT, "status reports the missing disk", problem);
+        assert!(!bulk.exists());
+
+        node.edit_config(&settings, "[node]\n");
+        restart(&mut node);
+        assert!(node_path(&node, "rancher/storage/pvc-1/note").exists());
+        stop_node(node);
+    });
+}
+
+#[test]
 fn full_host_disk_is_reported_without_a_limit() {
     isolated(|| {
         let (_lab, mut node) = server();

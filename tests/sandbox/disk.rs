@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use hepto_sandbox::can_lower_oom_score;
-use hepto_sandbox::disk::{DiskStatus, DiskUsage, Progress, enforce_limit, prepare};
+use hepto_sandbox::disk::{DiskSettings, DiskStatus, DiskUsage, Progress, enforce_limit, prepare};
 use hepto_sandbox::{Sandbox, Status};
 
 use crate::host::{
@@ -36,11 +36,17 @@ fn new_node() -> Result<Node> {
 fn prepare_disk(node: &Node) -> Result<()> {
     let settings = &node.settings;
     fs::create_dir_all(&settings.directory)?;
-    Ok(prepare(
-        &settings.directory,
-        settings.limits.disk,
-        &Progress::default(),
-    )?)
+    prepare_limit(&settings.directory, settings.limits.disk)
+}
+
+fn prepare_limit(directory: &Path, limit: Option<u64>) -> Result<()> {
+    let settings = DiskSettings {
+        directory: directory.into(),
+        limit,
+        ..DiskSettings::default()
+    };
+    prepare(&settings, &Progress::default())?;
+    Ok(())
 }
 
 fn usage(node: &Node) -> Result<DiskUsage> {
@@ -203,7 +209,7 @@ fn mover_process() -> Result<()> {
     let directory = std::env::var("DIRECTORY")?;
     let limit = std::env::var("MEBIBYTES")?.parse::<u64>()? * MIB;
     let limit = (limit > 0).then_some(limit);
-    Ok(prepare(Path::new(&directory), limit, &Progress::default())?)
+    prepare_limit(Path::new(&directory), limit)
 }
 
 #[test]

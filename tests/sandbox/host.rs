@@ -78,6 +78,20 @@ pub fn run(program: &str, arguments: &[&str]) -> Result<String> {
     stdout_of(output).with_context(|| format!("{program} {}", arguments.join(" ")))
 }
 
+/// Runs a script on the host, which must succeed.
+pub fn shell(script: &str) -> Result<String> {
+    run("sh", &["-ec", script])
+}
+
+/// Mounts a new file system of 512 MiB from `/mnt/NAME.img`.
+pub fn mount_disk(name: &str, file_system: &str, point: &str) -> Result<()> {
+    let image = format!("/mnt/{name}.img");
+    shell(&format!(
+        "truncate -s 512M {image}; mkfs.{file_system} -q {image}"
+    ))?;
+    shell(&format!("mkdir -p {point}; mount -o loop {image} {point}")).map(drop)
+}
+
 fn stdout_of(output: Output) -> Result<String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{}: {errors}", output.status);
@@ -110,6 +124,7 @@ impl Node {
             hidden: vec!["/mnt/keys".into()],
             visible: Vec::new(),
             limits: hepto_sandbox::Limits::default(),
+            volumes: Default::default(),
             executable: HEPTO.into(),
             cluster,
         };

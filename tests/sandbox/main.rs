@@ -12,4 +12,6 @@ mod exec;
 mod host;
 mod isolation;
 mod limits;
+mod mount_table;
 mod shutdown;
+mod volumes;

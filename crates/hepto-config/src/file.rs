@@ -61,6 +61,10 @@ pub struct NodeSection {
     pub storage: Option<Text>,
     /// Host directories that are available to pods.
     pub data: Option<Vec<Text>>,
+    /// Whether to keep volumes in an XFS image on a disk without reflinks, for consistent backups.
+    pub volume_image: Option<Spanned<bool>>,
+    /// A directory on a second disk, for claims of the storage class `bulk`.
+    pub bulk_storage: Option<Text>,
 }
 
 /// `[network]`: the node's connection to its home's network.

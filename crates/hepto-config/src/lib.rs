@@ -129,6 +129,10 @@ pub struct Node {
     pub storage: PathBuf,
     /// Existing host directories that pods see at the same path.
     pub data: Vec<PathBuf>,
+    /// Whether volumes are kept in an image where the disk has no reflinks.
+    pub volume_image: bool,
+    /// The parent of [`Config::bulk_directory`]. Its disk may be unmounted.
+    pub bulk_storage: Option<PathBuf>,
 }
 
 /// Settings shared by all nodes.
@@ -319,6 +323,12 @@ pub enum ClusterSecret {
 }
 
 impl Config {
+    /// The node's own directory in `node.bulk_storage`, named `<cluster>.<node>`.
+    pub fn bulk_directory(&self) -> Option<PathBuf> {
+        let name = format!("{}.{}", self.cluster.name, self.node.name);
+        Some(self.node.bulk_storage.as_ref()?.join(name))
+    }
+
     /// Whether this node runs the k3s server.
     pub fn is_master(&self) -> bool {
         self.cluster.masters.contains(&self.node.name)

@@ -26,6 +26,7 @@ pub fn renew(new: &str, path: &Path) -> Result<String, Report> {
 fn is_owner_setting(section: &str, key: &str) -> bool {
     match section {
         "snapshot" | "backup" | "limits" | "metrics" | "ddns" | "ingress" => true,
+        "node" => ["volume_image", "bulk_storage"].contains(&key),
         "network" => ["tune_host", "udp_bursts"].contains(&key),
         "mesh" => ["open_port", "relay"].contains(&key),
         _ => false,

@@ -53,6 +53,9 @@ struct Node {
     name: String,
     storage: PathBuf,
     data: Vec<PathBuf>,
+    volume_image: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bulk_storage: Option<PathBuf>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -218,6 +221,8 @@ impl EffectiveConfig {
                     name: name.to_string(),
                     storage: config.node.storage.clone(),
                     data: config.node.data.clone(),
+                    volume_image: config.node.volume_image,
+                    bulk_storage: config.node.bulk_storage.clone(),
                 },
                 network: network(&config.network),
                 cluster: cluster(&config.cluster),

@@ -135,13 +135,14 @@ pub fn purge_warning(
     is_removed: impl Fn(&Path) -> bool,
 ) -> String {
     let (volumes, lookup_error) = own_volumes(run, directory);
-    let on_host = |path: &Path| sandbox::host_path(directory, path);
+    let on_host = |path: &Path| sandbox::disk::host_location(directory, path);
     let (mut deleted, mut kept): (Volumes, Volumes) =
         volumes.into_iter().partition(|(_, volume)| {
             let path = volume.path.as_deref().and_then(on_host);
             path.is_some_and(|path| is_removed(&path))
         });
-    let storage = on_host(Path::new(sandbox::disk::VOLUMES)).unwrap_or_default();
+    let storage =
+        sandbox::host_path(directory, Path::new(sandbox::disk::VOLUMES)).unwrap_or_default();
     let loss = format!(
         "Their data is DELETED, and no snapshot contains it. Back it up first, or add --keep-data {}",
         quote(&storage)

@@ -69,7 +69,10 @@ impl LimitMonitor {
     }
 
     pub fn problems(&self) -> impl Iterator<Item = Diagnostic> {
-        self.memory.problem().into_iter().chain(self.disk.problem())
+        self.memory
+            .problem()
+            .into_iter()
+            .chain(self.disk.problems())
     }
 
     /// Limits and usage for `status`.

@@ -175,7 +175,8 @@ impl Workload {
         resolv_conf: &str,
     ) {
         let store = Store::of(&config.node.storage);
-        let settings = sandbox_settings(config, &self.run_directory, hosts, resolv_conf);
+        let volumes = self.disk.mounts();
+        let settings = sandbox_settings(config, &self.run_directory, hosts, resolv_conf, volumes);
         let unpacked = async {
             self.disk.check_ready()?;
             store.create_dir()?;
@@ -232,7 +233,8 @@ impl Workload {
         self.disk.check_ready()?;
         // The store is mounted from the start, so a later k3s binary needs no new sandbox.
         Store::of(&config.node.storage).create_dir()?;
-        let settings = sandbox_settings(config, &self.run_directory, hosts, resolv_conf);
+        let volumes = self.disk.mounts();
+        let settings = sandbox_settings(config, &self.run_directory, hosts, resolv_conf, volumes);
         let sandbox = match self.sandbox.take() {
             Some(sandbox) => sandbox,
             None => Sandbox::start_or_adopt(&settings).await?,

@@ -7,11 +7,20 @@
 //!
 //! [`prepare`] creates the image before a sandbox starts, and moves existing data into or out of
 //! it. The node's init mounts it. [`enforce_limit`] maintains it while the node runs.
+//!
+//! Volumes may instead be in an image of their own, or on a second disk: see `disk/volume_layout.rs`.
 
+mod ballast;
+mod bulk;
 mod copy;
 mod image;
 mod loop_device;
+mod private_mount;
 mod quota;
+mod transfer;
+mod volume_image;
+mod volume_layout;
+mod volume_mounts;
 mod volumes;
 
 use std::fs::{self, File};
@@ -22,16 +31,25 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock, statvfs};
 
+pub use crate::volume_error::VolumeError;
+pub use bulk::{BULK_RECORD, check_bulk_disk, last_bulk_directory};
 pub use copy::Progress;
 use copy::{Copier, size};
 pub(super) use image::open_locked;
 pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};
-pub use volumes::volume_directories;
+pub use volume_image::check_reflink_support;
+pub(super) use volume_mounts::ImageMount;
+pub use volume_mounts::{BulkMount, VolumeMounts, is_placeholder};
+pub use volumes::{host_location, volume_directories};
 
 use super::{Error, has_cap_sys_resource, host_path};
 
 /// The volume directory of k3s's local-path provisioner, in the sandbox.
 pub const VOLUMES: &str = "/var/lib/rancher/k3s/storage";
+/// The directory in [`VOLUMES`] for the storage class `bulk`.
+pub const BULK_DIR: &str = "bulk";
+/// The path of [`BULK_DIR`] in the sandbox. `node.bulk_storage` is mounted there.
+pub const BULK_VOLUMES: &str = "/var/lib/rancher/k3s/storage/bulk";
 /// The directory in [`VOLUMES`] that holds the caches and staging files of backups and restores.
 pub const WORK_DIR: &str = ".hepto";
 
@@ -60,6 +78,38 @@ const TEMP_MOUNT_DIR: &str = "disk.mounted";
 /// Space that a copy must leave free on the host's disk.
 const HOST_MARGIN_BYTES: u64 = 256 << 20;
 
+/// Where the owner wants the pods' data.
+#[derive(Debug, Clone, Default)]
+pub struct DiskSettings {
+    /// The node directory, `<storage>/<node>`.
+    pub directory: PathBuf,
+    /// `limits.disk`, in bytes.
+    pub limit: Option<u64>,
+    /// `node.volume_image`.
+    pub volume_image: bool,
+    /// The node's own directory in `node.bulk_storage`.
+    pub bulk: Option<PathBuf>,
+}
+
+impl DiskSettings {
+    /// Whether [`prepare`] has anything to do.
+    pub fn needs_preparation(&self) -> bool {
+        self.limit.is_some()
+            || !is_prepared(&self.directory, None)
+            || volume_layout::is_needed(self)
+    }
+}
+
+/// Returns the host directory of the volumes, or of their image.
+fn volumes_dir(directory: &Path) -> PathBuf {
+    Disk(directory).unmounted_path(VOLUMES)
+}
+
+/// Whether the node's volumes are in an image of their own.
+pub(super) fn has_volume_image(directory: &Path) -> bool {
+    volume_image::is_in_use(&volumes_dir(directory))
+}
+
 /// Returns the path of the image.
 pub(super) fn image(directory: &Path) -> PathBuf {
     directory.join(IMAGE)
@@ -71,23 +121,28 @@ pub fn is_prepared(directory: &Path, limit: Option<u64>) -> bool {
     has_entry(IMAGE) == limit.is_some() && !has_entry(OLD_IMAGE) && !has_entry(TRASH_DIR)
 }
 
-/// Prepares the node directory for a sandbox with this limit. No sandbox may be running.
+/// Prepares the node directory for a sandbox with these settings. No sandbox may be running.
 ///
 /// Moving much data takes long. It is safe to interrupt at any point: the pods' data is always
 /// complete in one location or the other, and the next call resumes.
 ///
 /// # Errors
-/// Fails without changing anything if there is too little space, or if this machine cannot create
+/// Fails without losing anything if there is too little space, or if this machine cannot create
 /// or mount the image.
-pub fn prepare(directory: &Path, limit: Option<u64>, progress: &Progress) -> Result<(), Error> {
-    let disk = Disk(directory);
+pub fn prepare(settings: &DiskSettings, progress: &Progress) -> Result<VolumeMounts, Error> {
+    let disk = Disk(&settings.directory);
     disk.recover()?;
-    match (limit, image(directory).exists()) {
-        (None, false) => Ok(()),
-        (Some(limit), true) => image::check(&image(directory), limit),
-        (Some(limit), false) => disk.move_in(limit, progress),
-        (None, true) => disk.move_out(progress),
+    let image = image(&settings.directory);
+    if image.exists() {
+        image::check(&image, settings.limit.unwrap_or(0))?;
     }
+    let mounts = volume_layout::prepare(settings, progress)?;
+    match (settings.limit, image.exists()) {
+        (Some(limit), false) => disk.move_in(limit, progress)?,
+        (None, true) => disk.move_out(progress)?,
+        _ => {}
+    }
+    Ok(mounts)
 }
 
 /// Returns the image if it holds data that belongs at or below `path` in the node directory. The
@@ -138,10 +193,10 @@ pub fn check_support(dir: &Path) -> Result<(), Error> {
     image::with_mounted(&path, &dir.join(TEMP_MOUNT_DIR), |_| Ok(()))
 }
 
-/// Whether the image is missing or not attached to any loop device.
-pub(super) fn is_released(directory: &Path) -> bool {
+/// Whether an image is missing or not attached to any loop device.
+pub(super) fn is_released(image: &Path) -> bool {
     let is_free = |file| flock(file, FlockOperation::NonBlockingLockShared).is_ok();
-    File::open(image(directory)).map_or(true, is_free)
+    File::open(image).map_or(true, is_free)
 }
 
 /// Mounts the opened image in the sandbox and bind-mounts its [`POD_DIRS`].
@@ -160,6 +215,12 @@ pub(super) fn mount_inside(
     Ok(())
 }
 
+/// Mounts an opened volume image in the sandbox, and returns the directory with its volumes.
+pub(super) fn mount_volume_image(file: &OwnedFd, root: &Path) -> io::Result<PathBuf> {
+    volume_image::mount_at(file, root)?;
+    Ok(root.join(volume_image::CONTENT_DIR))
+}
+
 /// Operations on the pod data in a node directory.
 struct Disk<'a>(&'a Path);
 
@@ -173,10 +234,12 @@ impl Disk<'_> {
         host_path(self.0, Path::new(inside)).expect("every pod directory is under BINDS")
     }
 
-    /// Returns each pod directory's name in the image and its [`Self::unmounted_path`].
+    /// Returns each pod directory's name in the image and its [`Self::unmounted_path`]. A volume
+    /// image stays outside.
     fn dirs(&self) -> impl Iterator<Item = (&'static str, PathBuf)> {
         POD_DIRS
             .iter()
+            .filter(|(_, inside)| *inside != VOLUMES || !has_volume_image(self.0))
             .map(|(name, inside)| (*name, self.unmounted_path(inside)))
     }
 
@@ -243,7 +306,6 @@ impl Disk<'_> {
     fn move_out(&self, progress: &Progress) -> Result<(), Error> {
         let image = self.path(IMAGE);
         let export_dir = self.path(EXPORT_DIR);
-        image::check(&image, 0)?;
         image::with_mounted(&image, &self.path(TEMP_MOUNT_DIR), |root| {
             let bytes = total_size(root, POD_DIRS.iter().map(|(name, _)| root.join(name)))?;
             self.ensure_free_space(bytes)?;
@@ -298,27 +360,29 @@ impl Disk<'_> {
         }
     }
 
-    /// Renames and syncs both parent directories.
     fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
-        let renamed = fs::rename(from, to).and_then(|()| {
-            let dirs = [from.parent(), to.parent()];
-            let mut dirs = dirs.into_iter().flatten();
-            dirs.try_for_each(|dir| File::open(dir)?.sync_all())
-        });
-        renamed.map_err(|error| Error::disk("move", from, error))
+        rename_durably(from, to).map_err(|error| Error::disk("move", from, error))
     }
 
     fn remove(&self, path: &Path) -> Result<(), Error> {
-        let removed = match path.is_dir() {
-            true => fs::remove_dir_all(path),
-            false => fs::remove_file(path),
-        };
-        match removed {
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(Error::disk("remove", path, error))
-            }
-            _ => Ok(()),
-        }
+        remove_tree(path).map_err(|error| Error::disk("remove", path, error))
+    }
+}
+
+/// Renames and syncs both parent directories.
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)?;
+    let mut dirs = [from.parent(), to.parent()].into_iter().flatten();
+    dirs.try_for_each(|dir| File::open(dir)?.sync_all())
+}
+
+/// Removes a file or a directory tree, if it exists.
+fn remove_tree(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(entry) if entry.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
     }
 }
 

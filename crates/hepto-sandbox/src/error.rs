@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use serde::{Deserialize, Serialize};
 
+use crate::volume_error::VolumeError;
+
 /// A failure to create, reach or remove a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Error {
@@ -142,6 +144,8 @@ pub enum Error {
         /// Bytes available.
         free: u64,
     },
+    /// The storage of the volumes is unusable.
+    Volumes(VolumeError),
     /// The node cannot reach any resolver.
     NoResolver {
         /// The host's resolvers that were rejected.
@@ -152,6 +156,12 @@ pub enum Error {
 }
 
 impl_error!(Error);
+
+impl From<VolumeError> for Error {
+    fn from(error: VolumeError) -> Self {
+        Error::Volumes(error)
+    }
+}
 
 /// Converts bytes to MiB, rounding up.
 fn mib(bytes: u64) -> u64 {
@@ -247,6 +257,7 @@ impl Error {
                 needed = mib(*needed),
                 free = mib(*free)
             ),
+            Error::Volumes(error) => error.diagnostic(),
             Error::NoResolver { refused, linkable } => {
                 let resolvers = refused.join(", ");
                 match linkable {

@@ -44,6 +44,14 @@ pub(super) async fn start(settings: &Settings) -> Result<(), Error> {
         let why = text!(sandbox_disk_unprepared);
         return Err(Error::disk("use", &disk::image(&settings.directory), why));
     }
+    if disk::has_volume_image(&settings.directory) != settings.volumes.image.is_some() {
+        let why = text!(sandbox_disk_unprepared);
+        return Err(Error::file(
+            "use the volume image of",
+            &settings.directory,
+            why,
+        ));
+    }
     etc_files::prepare(settings)?;
     let scope = Path::new("/run/systemd/system").is_dir();
     let mut command = if scope {

@@ -33,6 +33,7 @@ mod mountpoint;
 mod network;
 mod node_cgroups;
 mod teardown;
+mod volume_error;
 pub mod wg_folder;
 
 use std::path::{Path, PathBuf};
@@ -111,6 +112,9 @@ pub struct Settings {
     /// Resource limits for the node as a whole.
     #[serde(default)]
     pub limits: Limits,
+    /// The result of [`disk::prepare`].
+    #[serde(default)]
+    pub volumes: disk::VolumeMounts,
     /// The program to re-execute as `sandbox` and `init`: `/proc/self/exe`, except in tests.
     pub executable: PathBuf,
 }

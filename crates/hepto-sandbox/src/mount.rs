@@ -10,6 +10,7 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::{Hierarchy, unified};
+use super::disk::{BULK_VOLUMES, BulkMount, ImageMount, VolumeMounts};
 use super::{BINDS, Error, Settings, disk, etc_files, wg_folder};
 pub(super) use apply::apply;
 pub use apply::{enter_kubectl_view, enter_network};
@@ -17,6 +18,7 @@ pub use remount::Remounts;
 use remount::{fallback_source, own_files};
 
 mod apply;
+mod covered;
 mod remount;
 
 /// The machine-wide sysctls that kubelet sets; the node gets private files in their place.
@@ -155,6 +157,8 @@ pub(super) enum Step {
     },
     /// The pods' disk image, mounted over the directories that pods fill.
     Disk { image: PathBuf },
+    /// An image with volumes.
+    VolumeImage(ImageMount),
     /// A directory in a private tmpfs.
     Dir { path: PathBuf, mode: u32 },
     /// A symlink in a private tmpfs.
@@ -207,6 +211,7 @@ pub(super) fn plan(
     steps.extend(settings.limits.disk.map(|_| Step::Disk {
         image: disk::image(&settings.directory),
     }));
+    steps.extend(volume_mounts(&settings.volumes));
     steps.extend(file_mounts(settings, host));
     steps.extend(host.sysctls.iter().map(|name| Step::Shadow {
         copy: Path::new(SHADOW_DIR).join(name.replace('/', ".")),
@@ -270,6 +275,22 @@ fn directory_mounts(settings: &Settings) -> Vec<Step> {
         target: path.clone(),
         read_only: true,
     }));
+    steps
+}
+
+fn volume_mounts(volumes: &VolumeMounts) -> Vec<Step> {
+    let mut steps: Vec<_> = volumes
+        .images()
+        .into_iter()
+        .map(Step::VolumeImage)
+        .collect();
+    match &volumes.bulk {
+        Some(BulkMount::Directory(dir)) => steps.push(bind(dir.clone(), BULK_VOLUMES)),
+        Some(BulkMount::Unavailable) => {
+            steps.push(mount_fs("tmpfs", BULK_VOLUMES, "ro,mode=700,size=4k"))
+        }
+        Some(BulkMount::Image(_)) | None => {}
+    }
     steps
 }
 

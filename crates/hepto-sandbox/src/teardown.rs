@@ -15,10 +15,12 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::async_fd::wait_for_exit;
 use super::cleanup_record::CleanupRecord;
-use super::{Error, SOCKET, cgroup, disk, etc_files, mountpoint};
+use super::{Error, SOCKET, Settings, cgroup, disk, etc_files, mountpoint};
 
 /// Time allowed for killed processes to exit and for the kernel to release a cgroup.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The exit of init unmounts the images, which writes their dirty pages, possibly to a rotating disk.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// There is no notification when a v1 cgroup becomes empty or another parent's child exits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often frozen pods are killed while init exits.
@@ -46,11 +48,17 @@ pub async fn tear_down(
                 .is_some_and(|parent| parent.ends_with("hepto"))
         })
         .collect();
+    let images = record.settings.as_ref().map(images).unwrap_or_default();
     if let Some(init) = init {
         terminate_pods(&cgroups, deadline).await;
         // ESRCH means that it has just exited.
         let _ = init.signal(Signal::KILL);
-        if !init_exits(&init, &cgroups).await {
+        let timeout = if images.is_empty() {
+            KILL_TIMEOUT
+        } else {
+            UNMOUNT_TIMEOUT
+        };
+        if !init_exits(&init, &cgroups, timeout).await {
             let why = text!(sandbox_init_unkillable).to_string();
             errors.push(Error::Init {
                 socket: run_directory.join(SOCKET),
@@ -62,11 +70,8 @@ pub async fn tear_down(
         errors.extend(kill_and_remove_cgroup(directory).await);
     }
     errors.extend(mountpoint::release(&record.mount_points));
-    if let Some(settings) = record
-        .settings
-        .filter(|settings| settings.limits.disk.is_some())
-    {
-        errors.extend(release_disk(&settings.directory).await);
+    for image in &images {
+        errors.extend(release_image(image).await);
     }
     // Keep hosts and resolv.conf: `exec --net` needs them even without a sandbox.
     for name in [SOCKET, etc_files::HOSTNAME] {
@@ -83,8 +88,8 @@ pub async fn tear_down(
 
 /// Waits for the killed init, which exits only after every process of its PID namespace. A volume's
 /// fence may freeze a pod at any time.
-async fn init_exits(init: &Process, cgroups: &[PathBuf]) -> bool {
-    let deadline = Instant::now() + KILL_TIMEOUT;
+async fn init_exits(init: &Process, cgroups: &[PathBuf], timeout: Duration) -> bool {
+    let deadline = Instant::now() + timeout;
     while Instant::now() < deadline {
         cgroups.iter().for_each(|dir| cgroup::kill_frozen(dir));
         if exits_before(init, Instant::now() + FROZEN_POLL_INTERVAL).await {
@@ -137,13 +142,23 @@ async fn exits_before(process: &Process, deadline: Instant) -> bool {
     )
 }
 
+/// Returns the images that a sandbox has mounted.
+fn images(settings: &Settings) -> Vec<PathBuf> {
+    let volumes = settings.volumes.images().into_iter();
+    let mut images: Vec<_> = volumes.map(|mount| mount.image).collect();
+    if settings.limits.disk.is_some() {
+        images.push(disk::image(&settings.directory));
+    }
+    images
+}
+
 /// Waits until the kernel has flushed the pods' data and released the image.
-async fn release_disk(directory: &Path) -> Option<Error> {
+async fn release_image(image: &Path) -> Option<Error> {
     let deadline = Instant::now() + KILL_TIMEOUT;
-    while !disk::is_released(directory) {
+    while !disk::is_released(image) {
         if Instant::now() > deadline {
             let why = text!(sandbox_disk_busy);
-            return Some(Error::disk("unmount", &disk::image(directory), why));
+            return Some(Error::file("unmount", image, why));
         }
         sleep(POLL_INTERVAL).await;
     }

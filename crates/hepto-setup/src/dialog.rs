@@ -35,9 +35,14 @@ fn backup_line(has_anchors: bool) -> &'static str {
     if has_anchors { "7" } else { "6" }
 }
 
-/// The number of the summary's last line, which shows whether the node accepts visitors.
+/// The number of the summary's line that shows whether the node accepts visitors.
 fn ingress_line(has_anchors: bool) -> &'static str {
     if has_anchors { "8" } else { "7" }
+}
+
+/// The number of the summary's line that shows `node.bulk_storage`.
+fn bulk_line(has_anchors: bool) -> &'static str {
+    if has_anchors { "9" } else { "8" }
 }
 
 /// Describes the plan, with a numbered line for each thing that can be changed.
@@ -78,6 +83,12 @@ pub fn summary(plan: &Plan, node: &str, has_k3s: bool) -> String {
         };
         let number = ingress_line(plan.anchors.is_some());
         let _ = writeln!(text, "  {number}  {:<14}{visitors}", "ingress");
+        let bulk = match &plan.bulk_storage {
+            Some(path) => path.display().to_string(),
+            None => "on the same disk as the other data".to_owned(),
+        };
+        let number = bulk_line(plan.anchors.is_some());
+        let _ = writeln!(text, "  {number}  {:<14}{bulk}", "large volumes");
     }
     if plan.lacks_ipv4_anchor() {
         text += "\nHomes with IPv4 only need this home's public IPv4 address. It is added if your router\n\
@@ -174,6 +185,7 @@ pub fn prompt(
             _ if line == ingress_line(has_anchors) => {
                 "Open TCP ports 80 and 443 to visitors from the Internet? yes or no: "
             }
+            _ if line == bulk_line(has_anchors) => "A folder on a second disk, for large volumes: ",
             _ => {
                 // A number without a unit is a mistyped line number.
                 if (line == "0" || line.ends_with(char::is_alphabetic))
@@ -192,6 +204,7 @@ pub fn prompt(
             _ if value.is_empty() => Ok(Options::default()),
             line if line == backup_line(has_anchors) => parse_offer(&value),
             line if line == ingress_line(has_anchors) => parse_ingress(&value),
+            line if line == bulk_line(has_anchors) => parse_bulk_storage(&value),
             line => parse_change(line, &value),
         };
         match change {
@@ -234,6 +247,16 @@ enum InputError {
 fn parse_offer(size: &str) -> Result<Options, InputError> {
     Ok(Options {
         backup_space: Some(parse_backup_space(size)?),
+        ..Options::default()
+    })
+}
+
+fn parse_bulk_storage(path: &str) -> Result<Options, InputError> {
+    if !path.starts_with('/') {
+        return Err(InputError::RelativePath);
+    }
+    Ok(Options {
+        bulk_storage: Some(path.into()),
         ..Options::default()
     })
 }
@@ -314,6 +337,7 @@ mod tests {
         assert_eq!(changed("3\nauto\n").addresses, [Address::Auto]);
         assert_eq!(changed("1\nwlan0\n").interface.as_deref(), Some("wlan0"));
         assert_eq!(changed("4\n/data\n").storage, Some("/data".into()));
+        assert_eq!(changed("9\n/large\n").bulk_storage, Some("/large".into()));
         assert_eq!(changed("5\n51821\n").port, Some(51821));
         let anchors = changed("6\nmars.example.org, 203.0.113.7\n").anchors;
         assert_eq!(anchors, ["mars.example.org", "203.0.113.7"]);
@@ -351,7 +375,8 @@ mod tests {
     #[test]
     fn invalid_input_prompts_again() {
         for (typed, reason) in [
-            ("9\n\n", "no line 9".to_owned()),
+            ("10\n\n", "no line 10".to_owned()),
+            ("9\nlarge\n\n", InputError::RelativePath.to_string()),
             ("8\nmaybe\n\n", InputError::YesOrNo.to_string()),
             ("7\n200\n\n", units::ParseError::Size.to_string()),
             ("2\nfe80::1\n\n", InputError::WrongFamily.to_string()),

@@ -48,10 +48,21 @@ impl Draft<'_> {
         let plan = self.plan;
         let files = self.files;
         let path = |path: &Path| Value::from(path.display().to_string());
-        let node = vec![
+        let mut node = vec![
             ("name", files.node.as_str().into()),
             ("storage", path(&plan.storage)),
         ];
+        node.extend(
+            plan.bulk_storage
+                .iter()
+                .map(|dir| ("bulk_storage", path(dir))),
+        );
+        if self.settings.is_k3s_enabled() {
+            node.extend(
+                plan.volume_image
+                    .map(|value| ("volume_image", value.into())),
+            );
+        }
         let network = plan.uplink().map(uplink_entries).unwrap_or_default();
         let mut cluster = vec![("name", files.cluster.as_str().into())];
         cluster.extend(list("anchors", plan.anchors.clone().unwrap_or_default()));
@@ -151,6 +162,8 @@ mod tests {
             backup_space: Some("200G".into()),
             snapshot_recipient: Some("age1key".into()),
             ingress: Some(true),
+            bulk_storage: Some("/mnt/large".into()),
+            volume_image: Some(false),
             ..Options::default()
         };
         let plan = draft.plan.resolve(&offer, &host.machine()).expect("a plan");
@@ -165,6 +178,8 @@ mod tests {
         let resumed = resumed.expect("a plan");
         assert_eq!(resumed.backup_space, offer.backup_space);
         assert_eq!(resumed.snapshot_recipient, offer.snapshot_recipient);
+        assert_eq!(resumed.bulk_storage, offer.bulk_storage);
+        assert_eq!(resumed.volume_image, Some(false));
         assert_eq!(resumed.ingress, Some(true));
         assert!(offering.text().ends_with("[ingress]\nenabled = true\n"));
     }

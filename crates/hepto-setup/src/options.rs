@@ -62,6 +62,9 @@ pub struct Options {
     pub gateways: Vec<IpAddr>,
     pub port: Option<u16>,
     pub storage: Option<PathBuf>,
+    pub bulk_storage: Option<PathBuf>,
+    /// `node.volume_image`.
+    pub volume_image: Option<bool>,
     /// This home's public addresses or DNS names; only for `create`.
     pub anchors: Vec<String>,
     pub k3s_binary: Option<PathBuf>,
@@ -105,6 +108,8 @@ impl Options {
             gateways: added(&self.gateways, &earlier.gateways),
             port: changed(&self.port, &earlier.port),
             storage: changed(&self.storage, &earlier.storage),
+            bulk_storage: changed(&self.bulk_storage, &earlier.bulk_storage),
+            volume_image: changed(&self.volume_image, &earlier.volume_image),
             anchors: changed(&self.anchors, &earlier.anchors),
             k3s_binary: changed(&self.k3s_binary, &earlier.k3s_binary),
             backup_space: changed(&self.backup_space, &earlier.backup_space),

@@ -28,6 +28,10 @@ pub struct Plan {
     pub port: u16,
     /// `node.storage`.
     pub storage: PathBuf,
+    /// `node.bulk_storage`.
+    pub bulk_storage: Option<PathBuf>,
+    /// `node.volume_image`; `None` if an existing config does not set it.
+    pub volume_image: Option<bool>,
     /// `k3s.binary`.
     pub k3s_binary: Option<PathBuf>,
     /// `backup.space`.
@@ -51,6 +55,8 @@ impl Plan {
             endpoints: Vec::new(),
             port,
             storage: DEFAULT_STORAGE.into(),
+            bulk_storage: None,
+            volume_image: Some(true),
             k3s_binary: None,
             backup_space: None,
             snapshot_recipient: None,
@@ -78,6 +84,8 @@ impl Plan {
             endpoints: (texts("mesh", "endpoints").filter_map(|it| it.parse().ok())).collect(),
             port: port.unwrap_or(DEFAULT_PORT),
             storage: path("node", "storage").unwrap_or(DEFAULT_STORAGE.into()),
+            bulk_storage: path("node", "bulk_storage"),
+            volume_image: value("node", "volume_image").and_then(Value::as_bool),
             k3s_binary: path("k3s", "binary"),
             backup_space: text("backup", "space"),
             snapshot_recipient: text("snapshot", "recipient"),
@@ -113,6 +121,8 @@ impl Plan {
         let mut plan = Plan {
             port: options.port.unwrap_or(self.port),
             storage: options.storage.as_ref().unwrap_or(&self.storage).clone(),
+            bulk_storage: options.bulk_storage.clone().or(self.bulk_storage.clone()),
+            volume_image: options.volume_image.or(self.volume_image),
             k3s_binary: options.k3s_binary.clone().or(self.k3s_binary.clone()),
             backup_space: options.backup_space.clone().or(self.backup_space.clone()),
             snapshot_recipient: (options.snapshot_recipient.clone())

@@ -90,6 +90,10 @@ pub fn plan(info: &NodeInfo, options: &Options) -> Result<Plan, Diagnostic> {
         let reason = "backup.directory: delete it yourself once its backups are no longer needed";
         plan.kept.push((info.backups.clone(), reason.to_owned()));
     }
+    if let Some(bulk) = disk::last_bulk_directory(&info.directory) {
+        let reason = "node.bulk_storage: delete it yourself once its volumes are no longer needed";
+        plan.kept.push((bulk, reason.to_owned()));
+    }
     if !options.purge {
         let kept = [&info.directory, &info.config];
         let reason = "only --purge removes it";

@@ -70,7 +70,10 @@ fn directory(text: Option<&Text>, node: &Node, checker: &mut Checker<'_>) -> Opt
         ))
     } else {
         let other = in_use.find(|other| overlap(&resolved, &resolve(other)));
-        other.map(|other| {
+        // Backups may share the bulk disk, in a directory of their own.
+        let bulk = node.bulk_storage.as_ref();
+        let bulk = bulk.filter(|bulk| resolve(bulk).starts_with(&resolved));
+        other.or(bulk).map(|other| {
             let path = path.display();
             let directory = other.display();
             diagnostic!(E_BACKUP_DIRECTORY::overlap, path, directory)

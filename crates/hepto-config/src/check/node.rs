@@ -65,11 +65,30 @@ pub(super) fn node(file: &NodeSection, checker: &mut Checker<'_>) -> Option<Node
     let data: Vec<PathBuf> = texts
         .filter_map(|text| data_directory(text, checker))
         .collect();
+    let name = name?;
+    let storage = storage?;
+    let directory = storage.join(name.as_str());
+    let bulk_text = file.bulk_storage.as_ref();
     Some(Node {
-        name: name?,
-        storage: storage?,
+        name,
+        storage,
         data,
+        volume_image: file
+            .volume_image
+            .as_ref()
+            .is_some_and(|value| *value.get_ref()),
+        bulk_storage: bulk_text.and_then(|text| bulk_storage(text, &directory, checker)),
     })
+}
+
+/// The directory need not exist: a node starts without its bulk disk, and reports that.
+fn bulk_storage(text: &Text, node_directory: &Path, checker: &mut Checker<'_>) -> Option<PathBuf> {
+    let path = checker.path(text, "node.bulk_storage")?;
+    let resolved = resolve(&path);
+    if is_system_directory(&resolved) || resolved.starts_with(resolve(node_directory)) {
+        return checker.reject(text, diagnostic!(E_BULK_STORAGE, path = path.display()));
+    }
+    Some(path)
 }
 
 fn storage(text: Option<&Text>, checker: &mut Checker<'_>) -> Option<PathBuf> {

@@ -33,7 +33,10 @@ impl Change {
     /// node's data or the whole cluster depends on the other settings.
     pub fn needs_only_a_restart(&self) -> bool {
         let setting = self.setting.as_str();
-        matches!(setting, "k3s.enabled" | MODE_KEY | "node.data") || setting.ends_with("_key_file")
+        matches!(
+            setting,
+            "k3s.enabled" | MODE_KEY | "node.data" | "node.volume_image" | "node.bulk_storage"
+        ) || setting.ends_with("_key_file")
     }
 }
 
@@ -71,6 +74,11 @@ pub fn immutable(config: &Config) -> Immutable {
         // The sandbox was created with these mounts and masks these directories.
         let data = config.node.data.iter().map(|path| canonical(path));
         fixed.push(("node.data", list(data)));
+        fixed.push(("node.volume_image", config.node.volume_image.to_string()));
+        // Not canonical, because that changes when the disk is mounted.
+        let bulk = config.node.bulk_storage.as_ref();
+        let bulk = bulk.map_or("unset".into(), |path| path.display().to_string());
+        fixed.push(("node.bulk_storage", bulk));
         let keys = &cluster.key_files;
         for (name, file) in [
             ("cluster.overlay_key_file", Some(&keys.overlay)),

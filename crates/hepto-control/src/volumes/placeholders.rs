@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
 use hepto_k3s::{datastore, etcd_snapshot, ha};
-use hepto_sandbox::disk::VOLUMES;
+use hepto_sandbox::disk::{BULK_DIR, VOLUMES};
 
 /// In protobuf, this tag of `HostPathVolumeSource.type` follows the path.
 const TYPE_TAG: u8 = 0x12;
@@ -28,17 +28,20 @@ pub fn block_lost_directories(directory: &Path) -> io::Result<()> {
             Box::new(io::Cursor::new(rows.map_err(io::Error::other)?))
         }
     };
-    let prefix = format!("{VOLUMES}/pvc-");
+    let prefix = format!("{VOLUMES}/");
+    let bulk_prefix = format!("{BULK_DIR}/");
     let mut previous = Vec::new();
     for part in objects.split(TYPE_TAG) {
         let part = part?;
         if part.starts_with(TYPE_VALUE)
-            && let Some((_, name)) = String::from_utf8_lossy(&previous).rsplit_once(&prefix)
+            && let Some((_, relative)) = String::from_utf8_lossy(&previous).rsplit_once(&prefix)
+            && let name = relative.strip_prefix(&bulk_prefix).unwrap_or(relative)
+            && name.starts_with("pvc-")
             && !name.contains(['/', '\0'])
-            && let path = volumes.join(format!("pvc-{name}"))
+            && let path = volumes.join(relative)
             && path.try_exists().is_ok_and(|exists| !exists)
         {
-            fs::create_dir_all(&volumes)?;
+            fs::create_dir_all(path.parent().unwrap_or(&volumes))?;
             File::create(path)?.sync_all()?;
         }
         previous = part;
@@ -61,6 +64,8 @@ mod tests {
             "/pvc-1_blog_db",
             "/pvc-2_blog_kept",
             "/pvc-2_blog_kept/../x",
+            "/bulk/pvc-4_blog_files",
+            "/bulk",
             "",
         ]
         .map(|name| format!("\n\x2b{VOLUMES}{name}\x12\x11DirectoryOrCreate"));
@@ -71,6 +76,7 @@ mod tests {
         }
         assert!(volumes.join("pvc-1_blog_db").is_file());
         assert!(volumes.join("pvc-2_blog_kept").is_dir());
-        assert_eq!(fs::read_dir(volumes).unwrap().count(), 2);
+        assert!(volumes.join("bulk/pvc-4_blog_files").is_file());
+        assert_eq!(fs::read_dir(volumes).unwrap().count(), 3);
     }
 }

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_sandbox as sandbox;
-use hepto_sandbox::disk::{DiskStatus, DiskUsage, enforce_limit, is_prepared};
+use hepto_sandbox::disk::{
+    BulkMount, DiskStatus, DiskUsage, VolumeMounts, enforce_limit, is_prepared,
+};
 use hepto_status::format::bytes;
 use rustix::fs::statvfs;
 
@@ -17,11 +19,17 @@ use super::kubelet_eviction::{self, DEFAULT_RECLAIM_PERCENT, DEFAULT_THRESHOLD_P
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Limits the early warning on a large disk.
 const MAX_WARNING_MARGIN: u64 = 5 << 30;
+/// The share of free space below which the bulk disk is reported as nearly full.
+const BULK_WARNING_PERCENT: u64 = 5;
 
 /// The result of one check.
-type Measurement = (Result<DiskStatus, sandbox::Error>, Option<HostDisk>);
+struct Measurement {
+    status: Result<DiskStatus, sandbox::Error>,
+    host: Option<HostDisk>,
+    volume_problems: Vec<Diagnostic>,
+}
 
-/// The host's file system that holds the node's directory, in bytes.
+/// One of the host's file systems, in bytes.
 #[derive(Debug, Clone, Copy)]
 struct HostDisk {
     size: u64,
@@ -64,6 +72,7 @@ pub struct DiskMonitor {
     has_default_thresholds: bool,
     /// The host's disk, while it is nearly full and pods have no limit.
     host_pressure: Option<HostDisk>,
+    volume_problems: Vec<Diagnostic>,
 }
 
 impl DiskMonitor {
@@ -79,6 +88,7 @@ impl DiskMonitor {
             has_default_thresholds: config.k3s.is_some()
                 && !kubelet_eviction::is_set_by_operator(config, "eviction-"),
             host_pressure: None,
+            volume_problems: Vec::new(),
         }
     }
 
@@ -86,7 +96,12 @@ impl DiskMonitor {
     pub fn poll(&mut self) {
         if let Some(pending) = &self.pending {
             match pending.try_recv() {
-                Ok((status, host)) => {
+                Ok(Measurement {
+                    status,
+                    host,
+                    volume_problems,
+                }) => {
+                    self.volume_problems = volume_problems;
                     self.status = status;
                     let was_under_pressure = self.host_pressure.is_some();
                     self.host_pressure = host.filter(|it| it.is_under_pressure(was_under_pressure));
@@ -102,17 +117,26 @@ impl DiskMonitor {
         }
         self.next_check = Instant::now() + CHECK_INTERVAL;
         let uses_host_disk = self.limit.is_none() && is_prepared(&self.node_directory, None);
-        if uses_host_disk && !self.has_default_thresholds {
-            return;
-        }
+        let watches_host_disk = uses_host_disk && self.has_default_thresholds;
         let (sender, pending) = channel();
         let run_directory = self.run_directory.clone();
         let node_directory = self.node_directory.clone();
         let limit = self.limit;
         let work = move || {
-            let measurement = match uses_host_disk {
-                true => (Ok(DiskStatus::Off), HostDisk::measure(&node_directory)),
-                false => (enforce_limit(&run_directory, &node_directory, limit), None),
+            let status = match uses_host_disk {
+                true => Ok(DiskStatus::Off),
+                false => enforce_limit(&run_directory, &node_directory, limit),
+            };
+            let max_free = match &status {
+                Ok(DiskStatus::Limited(usage)) => Some(usage.free),
+                _ => None,
+            };
+            let measurement = Measurement {
+                status,
+                host: watches_host_disk
+                    .then(|| HostDisk::measure(&node_directory))
+                    .flatten(),
+                volume_problems: check_volume_storage(&run_directory, max_free),
             };
             // The monitor may have been dropped.
             let _ = sender.send(measurement);
@@ -132,8 +156,15 @@ impl DiskMonitor {
         }
     }
 
-    /// The current disk problem, if any.
-    pub fn problem(&self) -> Option<Diagnostic> {
+    /// The current disk problems.
+    pub fn problems(&self) -> impl Iterator<Item = Diagnostic> {
+        self.volume_problems
+            .iter()
+            .cloned()
+            .chain(self.space_problem())
+    }
+
+    fn space_problem(&self) -> Option<Diagnostic> {
         let status = match &self.status {
             Ok(status) => *status,
             Err(error) => return Some(error.diagnostic()),
@@ -151,6 +182,33 @@ impl DiskMonitor {
                 .map(|host| host_is_full(host.free, host.size / 100 * DEFAULT_THRESHOLD_PERCENT)),
         }
     }
+}
+
+/// Keeps the volume images within their disks and `max_free`, and returns the problems of the
+/// volumes' storage.
+fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> Vec<Diagnostic> {
+    let mounts = VolumeMounts::of(run_directory);
+    if let Err(error) = mounts.limit_free_space(run_directory, max_free) {
+        // The volume service reports a failed disk.
+        tracing::debug!(%error, "cannot limit the free space of a volume image");
+    }
+    let mut problems: Vec<_> = mounts
+        .problems
+        .iter()
+        .map(|error| error.diagnostic())
+        .collect();
+    if let Some(BulkMount::Directory(path) | BulkMount::Image(path)) = &mounts.bulk
+        && let Some(disk) = HostDisk::measure(path)
+        && disk.free < disk.size / 100 * BULK_WARNING_PERCENT
+    {
+        let free = bytes(disk.free);
+        problems.push(diagnostic!(
+            W_BULK_STORAGE::full,
+            path = path.display(),
+            free
+        ));
+    }
+    problems
 }
 
 fn host_is_full(free: u64, threshold: u64) -> Diagnostic {

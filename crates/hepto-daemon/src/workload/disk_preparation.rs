@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use hepto_config::Config;
 use hepto_sandbox as sandbox;
 use hepto_sandbox::Error;
-use hepto_sandbox::disk::{self, Progress};
+use hepto_sandbox::disk::{self, DiskSettings, Progress, VolumeMounts};
 use hepto_status::format::bytes;
 use tokio::sync::oneshot;
 
@@ -26,7 +26,7 @@ enum Stage {
 /// A detached thread that creates, checks or moves files. It can be interrupted at any point.
 struct Work {
     progress: Arc<Progress>,
-    done: oneshot::Receiver<Result<(), Error>>,
+    done: oneshot::Receiver<Result<VolumeMounts, Error>>,
 }
 
 impl Drop for Work {
@@ -37,9 +37,9 @@ impl Drop for Work {
 
 /// The disk space for one node's pods.
 pub struct Disk {
-    node_directory: PathBuf,
+    settings: DiskSettings,
     run_directory: PathBuf,
-    limit: Option<u64>,
+    mounts: VolumeMounts,
     stage: Stage,
 }
 
@@ -47,9 +47,14 @@ impl Disk {
     /// Creates the state without starting any work.
     pub fn new(config: &Config, run_directory: &Path) -> Self {
         Disk {
-            node_directory: config.node_directory(),
+            settings: DiskSettings {
+                directory: config.node_directory(),
+                limit: config.limits.disk,
+                volume_image: config.node.volume_image,
+                bulk: config.bulk_directory(),
+            },
             run_directory: run_directory.to_owned(),
-            limit: config.limits.disk,
+            mounts: VolumeMounts::default(),
             stage: Stage::Ready,
         }
     }
@@ -62,19 +67,22 @@ impl Disk {
         if self.is_busy() || in_backoff {
             return;
         }
-        let needs_no_image = self.limit.is_none() && disk::is_prepared(&self.node_directory, None);
-        if needs_no_image || sandbox::is_running(&self.run_directory) {
+        if !self.settings.needs_preparation() {
+            self.stage = Stage::Ready;
+            return;
+        }
+        if sandbox::is_running(&self.run_directory) {
+            self.mounts = VolumeMounts::of(&self.run_directory);
             self.stage = Stage::Ready;
             return;
         }
         let progress = Arc::new(Progress::default());
         let (sender, done) = oneshot::channel();
-        let directory = self.node_directory.clone();
-        let limit = self.limit;
+        let settings = self.settings.clone();
         let thread_progress = Arc::clone(&progress);
         let work = move || {
             // The receiver may have been dropped.
-            let _ = sender.send(disk::prepare(&directory, limit, &thread_progress));
+            let _ = sender.send(disk::prepare(&settings, &thread_progress));
         };
         let thread = std::thread::Builder::new()
             .name("hepto-disk".into())
@@ -89,6 +97,11 @@ impl Disk {
         };
     }
 
+    /// What the next sandbox mounts for the volumes.
+    pub fn mounts(&self) -> &VolumeMounts {
+        &self.mounts
+    }
+
     /// Whether the preparation is in progress.
     pub fn is_busy(&self) -> bool {
         matches!(self.stage, Stage::Busy(_))
@@ -101,12 +114,15 @@ impl Disk {
         };
         let done = (&mut work.done).await.unwrap_or_else(|_| {
             Err(Error::Start {
-                what: "the thread that prepares the limits.disk filesystem".into(),
+                what: "the thread that prepares the pods' storage".into(),
                 why: "it panicked".into(),
             })
         });
         self.stage = match done {
-            Ok(()) => Stage::Ready,
+            Ok(mounts) => {
+                self.mounts = mounts;
+                Stage::Ready
+            }
             Err(error) => Stage::Failed(error, Instant::now()),
         };
     }
@@ -129,11 +145,11 @@ impl Disk {
         };
         let progress_text = match work.progress.bytes() {
             Some((done, all)) => format!(
-                "moving pod data because limits.disk changed: {} of {}",
+                "moving pod data because the storage settings changed: {} of {}",
                 bytes(done),
                 bytes(all)
             ),
-            None => "preparing the limits.disk filesystem".into(),
+            None => "preparing the pods' storage".into(),
         };
         Some(progress_text)
     }

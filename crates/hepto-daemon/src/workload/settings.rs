@@ -10,6 +10,7 @@ use hepto_k3s::{Arguments, Join, Role, Secret};
 use hepto_mesh::key_derivation::{AgentKey, OverlayKey};
 use hepto_rollout::follower::version_override;
 use hepto_sandbox as sandbox;
+use hepto_sandbox::disk::VolumeMounts;
 use zeroize::Zeroizing;
 
 use super::external_addresses;
@@ -49,6 +50,7 @@ pub(super) fn sandbox_settings(
     run_directory: &Path,
     hosts: &str,
     resolv_conf: &str,
+    volumes: &VolumeMounts,
 ) -> sandbox::Settings {
     sandbox::Settings {
         cluster: config.cluster.name.to_string(),
@@ -68,6 +70,7 @@ pub(super) fn sandbox_settings(
             .collect(),
         visible: vec![Store::of(&config.node.storage).dir()],
         limits: limits::sandbox_limits(&config.limits),
+        volumes: volumes.clone(),
         executable: SELF_EXE.into(),
     }
 }

@@ -7,13 +7,11 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::process::{Command, Output};
 
-use nix::sched::{CloneFlags, unshare};
-use rustix::fs::{IFlags, Mode, OFlags, ioctl_getflags, ioctl_setflags, open, syncfs};
-use rustix::mount::{
-    MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount,
-};
+use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, syncfs};
+use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::loop_device;
+use super::private_mount::in_private_namespace;
 use crate::Error;
 
 /// Space reserved for k3s, so that it can still evict pods that have filled the rest. Capped at
@@ -24,20 +22,25 @@ const MAX_RESERVE_PERCENT: f64 = 5.0;
 /// number would do. It is also the user who may (`resuid`), in place of root.
 pub const GROUP: u32 = 2_147_483_647;
 
-/// Creates a sparse image of `size` bytes with an empty file system.
-pub fn create(path: &Path, size: u64) -> Result<(), Error> {
-    let failed = |error: io::Error| Error::disk("make", path, error);
+/// Creates and locks a sparse file for a loop device.
+pub fn create_sparse(path: &Path, size: u64) -> io::Result<OwnedFd> {
     let mut options = OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let file = options.open(path).map_err(failed)?;
+    options.read(true).write(true).create_new(true).mode(0o600);
+    let file = options.open(path)?;
     // Disable copy-on-write: btrfs would relocate every write, and report checksum errors for data
     // that the loop device changes in flight.
     if let Ok(flags) = ioctl_getflags(&file) {
         let _ = ioctl_setflags(&file, flags | IFlags::NOCOW);
     }
-    file.set_len(size).map_err(failed)?;
+    file.set_len(size)?;
     let file = OwnedFd::from(file);
-    loop_device::lock(&file).map_err(failed)?;
+    loop_device::lock(&file)?;
+    Ok(file)
+}
+
+/// Creates a sparse image of `size` bytes with an empty file system.
+pub fn create(path: &Path, size: u64) -> Result<(), Error> {
+    let file = create_sparse(path, size).map_err(|error| Error::disk("make", path, error))?;
     let reserve_percent = (RESERVE_BYTES as f64 * 100.0 / size as f64).min(MAX_RESERVE_PERCENT);
     let arguments = ["-q", "-F", "-L", "hepto", "-E", "nodiscard", "-m"];
     let mkfs = Command::new("mkfs.ext4")
@@ -111,7 +114,8 @@ fn fsck(path: &Path, file: &File, options: &[&str]) -> Result<(), Error> {
     }
 }
 
-fn output_summary(output: &Output) -> String {
+/// Returns what a failed program printed, on one line.
+pub fn output_summary(output: &Output) -> String {
     let text = [&output.stderr, &output.stdout]
         .map(|text| String::from_utf8_lossy(text).trim().replace('\n', "; "));
     let text = text.iter().find(|text| !text.is_empty());
@@ -127,11 +131,7 @@ fn missing_program(program: &str, error: &io::Error) -> Error {
 
 /// Opens and locks the image for use by a loop device.
 pub fn open_locked(path: &Path) -> Result<OwnedFd, Error> {
-    let flags = OFlags::RDWR | OFlags::CLOEXEC;
-    let file =
-        open(path, flags, Mode::empty()).map_err(|error| Error::disk("open", path, error))?;
-    loop_device::lock(&file).map_err(|error| Error::disk("lock", path, error))?;
-    Ok(file)
+    loop_device::open_locked(path).map_err(|error| Error::disk("open", path, error))
 }
 
 /// Mounts a locked image in the caller's mount namespace. The loop device is released with the last
@@ -162,14 +162,6 @@ pub fn with_mounted<T: Send>(
     let file = open_locked(path)?;
     fs::create_dir_all(dir).map_err(|error| Error::disk("mount", path, error))?;
     let mounted = || {
-        // The namespace is private to this thread, so leftover mounts disappear with it.
-        unshare(CloneFlags::CLONE_FS | CloneFlags::CLONE_NEWNS)
-            .map_err(|error| failed(error.into()))?;
-        mount_change(
-            "/",
-            MountPropagationFlags::PRIVATE | MountPropagationFlags::REC,
-        )
-        .map_err(|error| failed(error.into()))?;
         mount_at(&file, dir).map_err(failed)?;
         // The loop device now holds the file and its lock until it is cleared.
         drop(file);
@@ -180,7 +172,7 @@ pub fn with_mounted<T: Send>(
         synced.map_err(failed)?;
         Ok(result)
     };
-    let result = std::thread::scope(|scope| scope.spawn(mounted).join());
+    let result = in_private_namespace(mounted);
     let _ = fs::remove_dir(dir);
-    result.unwrap_or_else(|_| Err(failed(io::Error::other("its thread panicked"))))
+    result.map_err(failed)?
 }

@@ -28,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOOP_SET_FD: u32 = 0x4C00;
 const LOOP_CLR_FD: u32 = 0x4C01;
 const LOOP_SET_STATUS64: u32 = 0x4C04;
+const LOOP_GET_STATUS64: u32 = 0x4C05;
 const LOOP_SET_CAPACITY: u32 = 0x4C07;
 const LOOP_SET_DIRECT_IO: u32 = 0x4C08;
 const LOOP_CONFIGURE: u32 = 0x4C0A;
@@ -37,13 +38,27 @@ const LO_FLAGS_AUTOCLEAR: u32 = 4;
 /// `struct loop_info64`.
 #[repr(C)]
 struct Info {
-    /// Device, inode, rdevice, offset and size limit: not set here.
-    unset: [u64; 5],
+    /// Device and inode, which the kernel fills in.
+    file: [u64; 2],
+    /// Rdevice, offset and size limit: not set here.
+    unset: [u64; 3],
     /// Number, encrypt type and encrypt key size: not set here.
     numbers: [u32; 3],
     flags: u32,
     /// File name, crypt name, encrypt key and init: not set here.
     rest: [u8; 64 + 64 + 32 + 16],
+}
+
+impl Info {
+    fn new(flags: u32) -> Info {
+        Info {
+            file: [0; 2],
+            unset: [0; 3],
+            numbers: [0; 3],
+            flags,
+            rest: [0; 176],
+        }
+    }
 }
 
 /// `struct loop_config`.
@@ -82,6 +97,40 @@ pub fn lock(file: &OwnedFd) -> io::Result<()> {
     }
 }
 
+/// Opens and locks an image.
+///
+/// # Errors
+/// As [`lock`]; also if a person has mounted the image, because mount(8) takes no lock. A second
+/// mount would corrupt the file system.
+pub fn open_locked(path: &Path) -> io::Result<OwnedFd> {
+    let file = OwnedFd::from(open(path)?);
+    lock(&file)?;
+    let image = fs::metadata(path)?;
+    for device in fs::read_dir("/sys/block")?.flatten() {
+        // The listed path may be that of another mount namespace, so only its last part is reliable.
+        let listed = fs::read_to_string(device.path().join("loop/backing_file"));
+        if listed.is_ok_and(|listed| Path::new(listed.trim_end()).file_name() == path.file_name()) {
+            let device = Path::new("/dev").join(device.file_name());
+            if backing_file(&device).is_ok_and(|id| id == [image.dev(), image.ino()]) {
+                let message = format!("it is in use as {}", device.display());
+                return Err(io::Error::new(ErrorKind::ResourceBusy, message));
+            }
+        }
+    }
+    Ok(file)
+}
+
+/// Returns the device and inode numbers of the file behind a loop device.
+fn backing_file(device: &Path) -> io::Result<[u64; 2]> {
+    let mut info = Info::new(0);
+    ioctl(
+        &File::open(device)?,
+        LOOP_GET_STATUS64,
+        (&raw mut info) as _,
+    )?;
+    Ok(info.file)
+}
+
 /// Attaches a locked file to a free device. Returns the device's path and a handle that must stay
 /// open until the device is mounted.
 pub fn attach(file: &OwnedFd) -> io::Result<(PathBuf, File)> {
@@ -110,12 +159,7 @@ fn bind(device: &File, file: &OwnedFd) -> io::Result<()> {
     let config = Config {
         fd: file.as_raw_fd(),
         block_size: 0,
-        info: Info {
-            unset: [0; 5],
-            numbers: [0; 3],
-            flags: LO_FLAGS_AUTOCLEAR,
-            rest: [0; 176],
-        },
+        info: Info::new(LO_FLAGS_AUTOCLEAR),
         reserved: [0; 8],
     };
     match ioctl(device, LOOP_CONFIGURE, (&raw const config) as _) {

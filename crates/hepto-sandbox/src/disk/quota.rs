@@ -8,21 +8,17 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, StatVfs, StatVfsMountFlags, fallocate, statvfs};
+use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
 use rustix::net::sockopt::socket_peercred;
 
-use super::{MOUNT_POINT, can_grow_online, image, loop_device};
+use super::volume_mounts::IMAGE_ROOT;
+use super::{MOUNT_POINT, ballast, can_grow_online, image, loop_device, volume_image};
 use crate::{Error, SOCKET, messages};
 
 /// Space that pods must leave free on the host's disk.
 const HOST_RESERVE_BYTES: u64 = 1 << 30;
-/// Smaller changes of the ballast are not worth a write.
-const MIN_BALLAST_CHANGE_BYTES: u64 = 16 << 20;
-/// Name of the ballast file in the image.
-const BALLAST_FILE: &str = "held";
 /// The maximum of the reserved blocks that counts against the limit; the margin covers rounding and
 /// ext4's own reserve. ext4 keeps the reserve's percentage when it grows, so an image that was once
 /// small reserves far more than k3s needs.
@@ -85,12 +81,19 @@ pub fn enforce_limit(
         return Ok(DiskStatus::Unlimited);
     }
     let image = image(directory);
-    apply_limit(&root, &image, limit)
+    let volumes = path_via_init(run_directory, Path::new(IMAGE_ROOT));
+    let volumes = volumes.and_then(|root| volume_image::used_bytes(&root).ok());
+    apply_limit(&root, &image, limit, volumes.unwrap_or(0))
         .map(DiskStatus::Limited)
         .map_err(|error| Error::disk("measure", &image, error))
 }
 
-fn apply_limit(root: &Path, image: &Path, limit: Option<u64>) -> io::Result<DiskUsage> {
+fn apply_limit(
+    root: &Path,
+    image: &Path,
+    limit: Option<u64>,
+    volumes: u64,
+) -> io::Result<DiskUsage> {
     let size = || Ok::<_, io::Error>(fs::metadata(image)?.len());
     let limit = limit.map_or_else(size, Ok)?;
     if size()? < limit && can_grow_online() {
@@ -98,12 +101,11 @@ fn apply_limit(root: &Path, image: &Path, limit: Option<u64>) -> io::Result<Disk
     }
     let host_free = statvfs(image)?;
     let host_free = host_free.f_bavail * host_free.f_frsize;
-    let stats = FsStats::read(root, size()?)?;
-    let ballast = stats.required_ballast(limit, host_free);
-    if !stats.read_only && ballast.abs_diff(stats.ballast) >= MIN_BALLAST_CHANGE_BYTES {
-        resize_ballast(root, stats.ballast, ballast)?;
+    let stats = FsStats::read(root, size()?, volumes)?;
+    if !stats.read_only {
+        ballast::resize(root, stats.required_ballast(limit, host_free))?;
     }
-    Ok(FsStats::read(root, size()?)?.usage(limit, host_free))
+    Ok(FsStats::read(root, size()?, volumes)?.usage(limit, host_free))
 }
 
 /// Space accounting of the image's file system, in bytes.
@@ -115,15 +117,17 @@ struct FsStats {
     free: u64,
     /// Free for pods.
     available: u64,
-    /// Allocated to [`BALLAST_FILE`].
+    /// Allocated to the ballast.
     ballast: u64,
+    /// Used in the volume image, which shares the limit.
+    volumes: u64,
     /// Taken by the inode tables.
     inode_tables: u64,
     read_only: bool,
 }
 
 impl FsStats {
-    fn read(root: &Path, size: u64) -> io::Result<FsStats> {
+    fn read(root: &Path, size: u64, volumes: u64) -> io::Result<FsStats> {
         let StatVfs {
             f_bfree,
             f_bavail,
@@ -132,13 +136,12 @@ impl FsStats {
             f_flag,
             ..
         } = statvfs(root)?;
-        let ballast =
-            fs::metadata(root.join(BALLAST_FILE)).map_or(0, |ballast| ballast.blocks() * 512);
         Ok(FsStats {
             size,
             free: f_bfree * f_frsize,
             available: f_bavail * f_frsize,
-            ballast,
+            ballast: ballast::size(root),
+            volumes,
             inode_tables: f_files * INODE_SIZE,
             read_only: f_flag.contains(StatVfsMountFlags::RDONLY),
         })
@@ -153,6 +156,7 @@ impl FsStats {
         let unused_tables = u64::try_from(unused_tables).unwrap_or(self.inode_tables);
         self.size
             .saturating_sub(self.free + self.ballast + unused_tables)
+            + self.volumes
     }
 
     /// Returns the ballast size that keeps pods within both the limit and the host's free space.
@@ -180,20 +184,6 @@ impl FsStats {
             read_only: self.read_only,
         }
     }
-}
-
-fn resize_ballast(root: &Path, before: u64, now: u64) -> io::Result<()> {
-    let mut options = OpenOptions::new();
-    let ballast = options
-        .write(true)
-        .create(true)
-        .truncate(false)
-        .open(root.join(BALLAST_FILE))?;
-    if now < before {
-        return ballast.set_len(now);
-    }
-    // The blocks are never written, so they take no space on the host's disk.
-    Ok(fallocate(&ballast, FallocateFlags::empty(), 0, now)?)
 }
 
 /// Grows the image, the loop device and the file system online.
@@ -225,6 +215,7 @@ mod tests {
             free,
             available: free.saturating_sub(GIB / 2),
             ballast,
+            volumes: 0,
             inode_tables: 0,
             read_only: false,
         }

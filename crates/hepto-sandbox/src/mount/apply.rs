@@ -16,6 +16,7 @@ use rustix::mount::{
 
 use super::super::cleanup_record::CleanupRecord;
 use super::super::{BINDS, Error, disk, etc_files, mountpoint, network, wg_folder};
+use super::covered::CoveredMounts;
 use super::{EMPTY_FILE, Step, resolve_symlinks};
 
 /// Applies a plan to the caller's mount namespace, which must not be shared with the host.
@@ -28,9 +29,16 @@ pub fn apply(steps: &[Step]) -> Result<(), Error> {
         .iter()
         .map(open_source)
         .collect::<Result<Vec<_>, _>>()?;
+    let failed = |error| Error::namespace("detach the host's covered mounts", error);
+    let mut covered = CoveredMounts::observe().map_err(failed)?;
     for (step, source) in steps.iter().zip(&mut sources) {
+        if let Step::Mount { target, .. } | Step::Bind { target, .. } | Step::Mask { target } = step
+        {
+            covered.before_covering(target).map_err(failed)?;
+        }
         apply_step(step, source.take())?;
     }
+    covered.detach().map_err(failed)?;
     set_propagation(MountPropagationFlags::SHARED)
 }
 
@@ -45,6 +53,7 @@ fn open_source(step: &Step) -> Result<Option<OwnedFd>, Error> {
         Step::Bind { source, .. } if source == Path::new("/run") => Ok(None),
         Step::Bind { source, .. } => open_path(source).map(Some),
         Step::Disk { image } => disk::open_locked(image).map(Some),
+        Step::VolumeImage(mount) => disk::open_locked(&mount.image).map(Some),
         _ => Ok(None),
     }
 }
@@ -80,11 +89,14 @@ fn apply_step(step: &Step, source: Option<OwnedFd>) -> Result<(), Error> {
         }
         Step::Disk { image } => {
             let file = source.map_or_else(|| disk::open_locked(image), Ok)?;
-            let bind = |dir: &Path, target: &Path| {
-                fs::create_dir_all(target)?;
-                Ok(mount_bind(dir, target)?)
-            };
-            disk::mount_inside(&file, bind).map_err(|error| Error::disk("mount", image, error))
+            disk::mount_inside(&file, bind_dir).map_err(|error| Error::disk("mount", image, error))
+        }
+        Step::VolumeImage(mount) => {
+            let file = source.map_or_else(|| disk::open_locked(&mount.image), Ok)?;
+            let target = Path::new(mount.target);
+            disk::mount_volume_image(&file, Path::new(mount.root))
+                .and_then(|dir| bind_dir(&dir, target))
+                .map_err(|error| mount_error(&mount.image.display().to_string(), target, error))
         }
         Step::Dir { path, mode } => fs::create_dir_all(path)
             .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(*mode)))
@@ -99,6 +111,11 @@ fn apply_step(step: &Step, source: Option<OwnedFd>) -> Result<(), Error> {
             shadow(copy, target).map_err(|error| mount_error("a private copy", target, error))
         }
     }
+}
+
+fn bind_dir(dir: &Path, target: &Path) -> io::Result<()> {
+    fs::create_dir_all(target)?;
+    Ok(mount_bind(dir, target)?)
 }
 
 fn mount_new_fs(kind: &str, target: &Path, data: &str) -> io::Result<()> {

@@ -18,6 +18,7 @@ fn settings() -> Settings {
         hidden: vec!["/etc/hepto".into()],
         visible: vec!["/srv/.hepto/k3s".into(), "/usr/local/bin/k3s".into()],
         limits: Default::default(),
+        volumes: Default::default(),
         executable: "/proc/self/exe".into(),
     }
 }

@@ -60,6 +60,12 @@ pub struct SetupArgs {
     /// The folder in which the node creates a subfolder for its data
     #[arg(long, value_name = "DIR")]
     pub storage: Option<PathBuf>,
+    /// A folder on a second, large disk, for claims of the storage class `bulk`
+    #[arg(long, value_name = "DIR")]
+    pub bulk_storage: Option<PathBuf>,
+    /// Keep volumes in plain folders, even where large databases then get no consistent backups
+    #[arg(long)]
+    pub no_volume_image: bool,
     /// Disk space to offer for backups of volumes in other homes, such as 200G; by default none
     #[arg(long, value_name = "SIZE", value_parser = parse_backup_space)]
     pub backup_space: Option<String>,
@@ -147,6 +153,8 @@ impl NewNode {
             gateways: args.gateway,
             port: args.port,
             storage: args.storage.map(std::path::absolute).transpose()?,
+            bulk_storage: args.bulk_storage.map(std::path::absolute).transpose()?,
+            volume_image: args.no_volume_image.then_some(false),
             anchors: request.anchors,
             k3s_binary: request.k3s_binary,
             backup_space: args.backup_space,

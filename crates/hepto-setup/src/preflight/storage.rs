@@ -44,8 +44,36 @@ pub fn check(config: &Config) -> Vec<CheckResult> {
                 .disk
                 .map(|limit| check_disk_limit(config, limit)),
         );
+        if config.node.volume_image {
+            findings.push(check_reflinks(path));
+        }
+        findings.extend(
+            config
+                .bulk_directory()
+                .map(|bulk| check_bulk(config, &bulk)),
+        );
     }
     findings
+}
+
+fn check_reflinks(path: &Path) -> CheckResult {
+    let check = "storage.reflinks";
+    let dir = match TempDir::with_prefix_in(TEMP_PREFIX, path) {
+        Ok(dir) => dir,
+        Err(error) => return access_error(check, path, &error),
+    };
+    match disk::check_reflink_support(dir.path()) {
+        Ok(()) => CheckResult::ok(check, "large databases get consistent backups"),
+        Err(error) => CheckResult::failed(check, error.diagnostic()),
+    }
+}
+
+fn check_bulk(config: &Config, bulk: &Path) -> CheckResult {
+    let check = "storage.bulk";
+    match disk::check_bulk_disk(&config.node_directory(), bulk) {
+        Ok(()) => CheckResult::ok(check, format!("bulk volumes are in {}", bulk.display())),
+        Err(error) => CheckResult::failed(check, error.diagnostic()),
+    }
 }
 
 fn access_error(check: &'static str, path: &Path, error: &io::Error) -> CheckResult {

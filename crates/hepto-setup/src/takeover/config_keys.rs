@@ -32,6 +32,8 @@ pub const KEYS: &[(&str, Treatment)] = &[
     ("node.name", Chosen),
     ("node.storage", Chosen),
     ("node.data", Dropped),
+    ("node.volume_image", Chosen),
+    ("node.bulk_storage", FromAgentOrDropped),
     ("cluster.name", Chosen),
     ("cluster.master", Inherited),
     ("cluster.masters", Inherited),

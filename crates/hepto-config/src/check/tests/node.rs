@@ -179,3 +179,21 @@ fn master_snapshot_settings_are_parsed() {
     let never = Fixture::new().edit("[mesh]", "[snapshot]\nevery = \"never\"\n[mesh]");
     assert_eq!(never.config().snapshot.every, None);
 }
+
+#[test]
+fn bulk_storage_may_be_unmounted_but_not_overlap_other_data() {
+    let with_bulk = |path: &str| {
+        let lines = format!("[node]\nbulk_storage = \"{path}\"");
+        Fixture::with_section("backup", "directory = \"DIR/usb\"").edit("[node]", &lines)
+    };
+    for (path, expected) in [
+        ("DIR/unmounted", &[][..]),
+        ("/usr", &[Code::E_BULK_STORAGE]),
+        ("DIR/srv/grumpy/large", &[Code::E_BULK_STORAGE]),
+        ("DIR/usb", &[Code::E_BACKUP_DIRECTORY]),
+    ] {
+        let fixture = with_bulk(path);
+        fs::create_dir(fixture.path("usb")).unwrap();
+        assert_eq!(fixture.codes(), expected, "{path}");
+    }
+}
