@@ -97,7 +97,9 @@ pub fn create(dir: &Path) -> Result<(), VolumeError> {
         let file = image::create_sparse(&new, full_size(dir)?)?;
         let mut mkfs = Command::new("mkfs.xfs");
         // With sectors of 4 KiB, the image can move to any disk. The default log takes up to 2 GiB.
-        mkfs.args(["-q", "-m", "reflink=1", "-s", "size=4096", "-l", "size=64m"]);
+        mkfs.args(["-q", "-s", "size=4096", "-l", "size=64m"]);
+        // A write during a backup reserves only its own blocks, which limits fragmentation.
+        mkfs.args(["-m", "reflink=1,rmapbt=0", "-d", "cowextsize=1"]);
         run(mkfs.arg(&new))?;
         let mounted = mount_beside(&file, dir)?;
         add_overhead(mounted.root(), occupied_bytes(mounted.root())?)?;
@@ -155,7 +157,7 @@ pub fn mount_at(file: &OwnedFd, target: &Path) -> io::Result<()> {
     let (device, _device_guard) = loop_device::attach(file)?;
     // `discard` returns freed blocks to the host. `nouuid` allows a copy to be mounted too.
     let options = c"discard,nouuid";
-    Ok(mount(&device, target, "xfs", MountFlags::empty(), options)?)
+    Ok(mount(&device, target, "xfs", MountFlags::NOATIME, options)?)
 }
 
 /// Writes the note, and grows the image if the host's disk has grown.
