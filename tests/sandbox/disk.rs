@@ -247,7 +247,7 @@ fn interrupted_disk_move_loses_no_data() {
             let left: Vec<_> = fs::read_dir(&node.settings.directory)?
                 .flatten()
                 .filter_map(|entry| entry.file_name().into_string().ok())
-                .filter(|name| name.starts_with("disk"))
+                .filter(|name| name.starts_with("disk") && name != "disk.img.txt")
                 .collect();
             ensure!(left.len() == usize::from(limit > 0), "{left:?}");
         }

@@ -184,6 +184,8 @@ fn unmounted_bulk_disk_accepts_no_writes() {
         // Later, it is one on a third disk.
         shell("umount /srv/large; rm /mnt/large; mkdir /mnt/large")?;
         expect_placeholder(&mut node).await?;
+        let without_the_setting = disk::prepare(&settings("image"), &Progress::default())?;
+        assert_eq!(without_the_setting.bulk, Some(disk::BulkMount::Unavailable));
         shell("mount -o loop /mnt/large.img /mnt/large")?;
         verify(&mut node, "image bulk", &sum).await
     });
@@ -309,10 +311,7 @@ fn missing_or_damaged_image_is_not_replaced() {
         let mut node = node_on("ext4")?;
         let sum = populate(&mut node, "image").await?;
         let follow_fix = |program: &str| {
-            let fix = refusal("image")?
-                .diagnostic()
-                .fix()
-                .context("a fix")?;
+            let fix = refusal("image")?.diagnostic().fix().context("a fix")?;
             let command = fix.split('`').find(|part| part.starts_with(program));
             shell(command.context(fix.clone())?)
         };
@@ -327,5 +326,18 @@ fn missing_or_damaged_image_is_not_replaced() {
         fs::write(IMAGE, "")?;
         follow_fix("rm ")?;
         populate(&mut node, "image").await.map(drop)
+    });
+}
+
+#[test]
+fn lost_disk_image_is_recreated_only_if_it_held_no_volumes() {
+    on_host(async {
+        let mut node = Node::new("grumpy")?;
+        let sum = populate(&mut node, "image limit").await?;
+        fs::write("/srv/grumpy/disk.img", "")?;
+        verify(&mut node, "limit", &sum).await?;
+        fs::remove_file("/srv/grumpy/disk.img")?;
+        assert_eq!(refusal("limit")?.code(), Code::E_VOLUME_STORAGE);
+        Ok(())
     });
 }

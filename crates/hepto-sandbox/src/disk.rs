@@ -40,8 +40,9 @@ pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};
 pub use volume_image::check_reflink_support;
 pub(super) use volume_mounts::ImageMount;
 pub use volume_mounts::{BulkMount, VolumeMounts, is_placeholder};
-pub use volumes::{host_location, volume_directories};
+pub use volumes::{conflicting_volumes, host_location, volume_directories};
 
+use super::volume_error::Cause;
 use super::{Error, has_cap_sys_resource, host_path};
 
 /// The volume directory of k3s's local-path provisioner, in the sandbox.
@@ -65,6 +66,8 @@ pub(super) const MOUNT_POINT: &str = "/run/hepto/disk";
 
 /// Name of the image in the node directory.
 const IMAGE: &str = "disk.img";
+/// Beside the image. Without the image, it shows that one was lost.
+const NOTE: &str = "disk.img.txt";
 /// The image while it is being created and filled.
 const NEW_IMAGE: &str = "disk.img.new";
 /// The image after its contents were copied to [`EXPORT_DIR`].
@@ -133,6 +136,17 @@ pub fn prepare(settings: &DiskSettings, progress: &Progress) -> Result<VolumeMou
     let disk = Disk(&settings.directory);
     disk.recover()?;
     let image = image(&settings.directory);
+    if image.metadata().is_ok_and(|file| file.len() == 0) {
+        disk.write_note();
+        disk.remove(&image)?;
+    }
+    if !image.exists() && disk.path(NOTE).exists() {
+        if !has_volume_image(&settings.directory) {
+            return Err(Cause::ImageMissing.at(&image).into());
+        }
+        // It held only what k3s can rebuild.
+        disk.remove(&disk.path(NOTE))?;
+    }
     if image.exists() {
         image::check(&image, settings.limit.unwrap_or(0))?;
     }
@@ -141,6 +155,9 @@ pub fn prepare(settings: &DiskSettings, progress: &Progress) -> Result<VolumeMou
         (Some(limit), false) => disk.move_in(limit, progress)?,
         (None, true) => disk.move_out(progress)?,
         _ => {}
+    }
+    if image.exists() {
+        disk.write_note();
     }
     Ok(mounts)
 }
@@ -152,9 +169,17 @@ pub fn image_containing(directory: &Path, path: &Path) -> Option<PathBuf> {
     Some(image(directory)).filter(|image| image.exists() && Disk(directory).dirs().any(overlaps))
 }
 
-/// Returns the space that the image occupies on the host's disk, or 0 if there is no image.
+/// Returns the space that the images under the limit occupy on the host's disk.
 pub fn allocated_bytes(directory: &Path) -> u64 {
-    fs::metadata(image(directory)).map_or(0, |file| file.blocks() * 512)
+    let images = [
+        image(directory),
+        volume_image::path(&volumes_dir(directory)),
+    ];
+    images
+        .iter()
+        .flat_map(fs::metadata)
+        .map(|file| file.blocks() * 512)
+        .sum()
 }
 
 /// Returns the size of the image's file system in bytes, or `None` if there is no image.
@@ -227,6 +252,12 @@ struct Disk<'a>(&'a Path);
 impl Disk<'_> {
     fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
+    }
+
+    fn write_note(&self) {
+        let text = b"disk.img holds the data of this node's pods. Do not delete it.\n";
+        // A full disk must not prevent the start. The next one tries again.
+        let _ = hepto_base::atomic_file::write(&self.path(NOTE), 0o644, text);
     }
 
     /// Returns the host path of a pod directory when no image is used.
@@ -344,6 +375,7 @@ impl Disk<'_> {
             self.rename(&export_dir.join(name), &dir)?;
         }
         self.remove(&export_dir)?;
+        self.remove(&self.path(NOTE))?;
         self.remove(&self.path(OLD_IMAGE))
     }
 

@@ -17,6 +17,9 @@ pub struct VolumeError {
 pub enum Cause {
     BulkAbsent,
     BulkOnSameDisk,
+    PreviousBulkAbsent {
+        record: PathBuf,
+    },
     ImageUnsupported(String),
     /// No image was created, because the volumes could not be moved into it.
     NotMoved(String),
@@ -54,6 +57,11 @@ impl VolumeError {
         match &self.cause {
             Cause::BulkAbsent => diagnostic!(W_BULK_STORAGE::absent, path),
             Cause::BulkOnSameDisk => diagnostic!(W_BULK_STORAGE::same_disk, path),
+            Cause::PreviousBulkAbsent { record } => diagnostic!(
+                W_BULK_STORAGE::previous_absent,
+                path,
+                record = record.display()
+            ),
             Cause::ImageUnsupported(error) => diagnostic!(W_VOLUME_IMAGE::unsupported, path, error),
             Cause::NotMoved(error) => diagnostic!(W_VOLUME_IMAGE::not_moved, error),
             Cause::ImageMissing => diagnostic!(E_VOLUME_STORAGE::image_missing, path),

@@ -8,7 +8,7 @@ use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_sandbox as sandbox;
 use hepto_sandbox::disk::{
-    BulkMount, DiskStatus, DiskUsage, VolumeMounts, enforce_limit, is_prepared,
+    BulkMount, DiskStatus, DiskUsage, VolumeMounts, conflicting_volumes, enforce_limit, is_prepared,
 };
 use hepto_status::format::bytes;
 use rustix::fs::statvfs;
@@ -197,6 +197,9 @@ fn check_volume_storage(run_directory: &Path, max_free: Option<u64>) -> Vec<Diag
         .iter()
         .map(|error| error.diagnostic())
         .collect();
+    for path in conflicting_volumes(run_directory) {
+        problems.push(diagnostic!(W_VOLUME_CONFLICT, path = path.display()));
+    }
     if let Some(BulkMount::Directory(path) | BulkMount::Image(path)) = &mounts.bulk
         && let Some(disk) = HostDisk::measure(path)
         && disk.free < disk.size / 100 * BULK_WARNING_PERCENT

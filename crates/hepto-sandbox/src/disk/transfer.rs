@@ -14,11 +14,15 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{statvfs, syncfs};
 
 use super::copy::{Copier, Progress, size};
-use super::{BULK_DIR, HOST_MARGIN_BYTES, remove_tree, rename_durably, unix_time, volume_image};
+use super::{
+    BULK_DIR, HOST_MARGIN_BYTES, WORK_DIR, remove_tree, rename_durably, unix_time, volume_image,
+};
 use crate::volume_error::{Cause, VolumeError, io_error};
 
 /// An incomplete copy, or an original that is being deleted.
 const TEMPORARY: &str = ".hepto-transfer";
+/// In the name of a volume that was set aside for another of the same name.
+pub const CONFLICT_MARK: &str = ".conflict-";
 
 /// A directory with volumes.
 #[derive(Clone, PartialEq)]
@@ -71,8 +75,9 @@ fn device(path: &Path) -> io::Result<u64> {
     Ok(fs::metadata(path)?.dev())
 }
 
-/// Checks that the volumes of `from` can be moved to `disk`, and returns their size.
-pub fn check_room(from: &Location, disk: &Path) -> Result<u64, VolumeError> {
+/// Checks that the volumes of `from` can be moved to `disk` with `extra` bytes to spare, and returns
+/// their size.
+pub fn check_room(from: &Location, disk: &Path, extra: u64) -> Result<u64, VolumeError> {
     let sizes = from.sizes()?;
     let Some(largest) = sizes.iter().copied().max() else {
         return Ok(0);
@@ -80,7 +85,7 @@ pub fn check_room(from: &Location, disk: &Path) -> Result<u64, VolumeError> {
     let total = sizes.iter().sum();
     let failed = io_error(disk);
     let is_same_disk = device(&from.disk).map_err(failed)? == device(disk).map_err(failed)?;
-    let needed = HOST_MARGIN_BYTES + if is_same_disk { largest } else { total };
+    let needed = HOST_MARGIN_BYTES + extra + if is_same_disk { largest } else { total };
     let stat = statvfs(disk).map_err(|error| failed(error.into()))?;
     let free = stat.f_bavail * stat.f_frsize;
     if free < needed {
@@ -98,7 +103,7 @@ pub fn move_all(from: &Location, to: &Location, progress: &Progress) -> Result<(
     if is_same_directory(&from.dir, &to.dir) {
         return Ok(());
     }
-    progress.begin(check_room(from, &to.disk)?);
+    progress.begin(check_room(from, &to.disk, 0)?);
     for name in entries(&from.dir).map_err(failed)? {
         move_entry(&from.dir, &to.dir, &name, progress).map_err(failed)?;
     }
@@ -115,27 +120,62 @@ pub fn is_same_directory(one: &Path, other: &Path) -> bool {
 
 fn move_entry(from: &Path, to: &Path, name: &OsStr, progress: &Progress) -> io::Result<()> {
     let source = from.join(name);
-    let mut target = to.join(name);
+    let target = to.join(name);
     create_private_dir(to)?;
     // syncfs reports only the errors that occur after the open.
     let file_system = File::open(to)?;
     if target.symlink_metadata().is_ok() && has_same_content(&source, &target)? {
         syncfs(&file_system)?;
     } else {
-        while target.symlink_metadata().is_ok() {
-            target.add_extension(format!("before-{}", unix_time()));
-            tracing::warn!(kept = ?target.file_name(), "two volumes have one name; keeping both");
-        }
         let copy = to.join(TEMPORARY);
         Copier::new(progress).copy(&source, &copy)?;
         syncfs(&file_system)?;
-        rename_durably(&copy, &target)?;
+        install(&copy, &target)?;
     }
     let original = from.join(TEMPORARY);
     rename_durably(&source, &original)?;
     remove_tree(&original)?;
     // The next volume may need this space.
     Ok(syncfs(File::open(from)?)?)
+}
+
+/// Gives a complete copy its name. It comes from the place that was in use last, so it takes
+/// precedence over a volume that is there already, unless it has no files.
+fn install(copy: &Path, target: &Path) -> io::Result<()> {
+    if target.symlink_metadata().is_err() {
+        return rename_durably(copy, target);
+    }
+    if target.ends_with(WORK_DIR) {
+        return merge_work_directory(copy, target);
+    }
+    let mut aside = target.to_owned();
+    while aside.symlink_metadata().is_ok() {
+        aside
+            .as_mut_os_string()
+            .push(format!("{CONFLICT_MARK}{}", unix_time()));
+    }
+    if !copy.is_dir() || sorted_names(copy)?.is_empty() {
+        return rename_durably(copy, &aside);
+    }
+    rename_durably(target, &aside)?;
+    rename_durably(copy, target)
+}
+
+/// Its subdirectories have records and caches for each volume. Those of other volumes must stay.
+fn merge_work_directory(copy: &Path, target: &Path) -> io::Result<()> {
+    for purpose in sorted_names(copy)? {
+        let from = copy.join(&purpose);
+        let to = target.join(&purpose);
+        if !from.is_dir() || !to.is_dir() {
+            rename_durably(&from, &to)?;
+            continue;
+        }
+        for name in sorted_names(&from)? {
+            remove_tree(&to.join(&name))?;
+            rename_durably(&from.join(&name), &to.join(&name))?;
+        }
+    }
+    remove_tree(copy)
 }
 
 fn has_same_content(one: &Path, other: &Path) -> io::Result<bool> {
@@ -198,12 +238,12 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let from = [
             ("a/f", "same"),
-            ("b/f", "old"),
+            ("b/f", "current"),
             ("c/f", ""),
             ("c/g", "more"),
         ];
         let from = location(temp.path().join("from"), &from);
-        let to = [("a/f", "same"), ("b/f", "new"), ("c/f", "")];
+        let to = [("a/f", "same"), ("b/f", "stale"), ("c/f", "")];
         let to = location(temp.path().join("to"), &to);
         for name in entries(&from.dir).unwrap() {
             move_entry(&from.dir, &to.dir, &name, &Progress::default()).unwrap();
@@ -215,7 +255,24 @@ mod tests {
             .into_iter()
             .map(read)
             .collect();
-        assert_eq!(contents, ["same", "new", "old", "", ""]);
+        assert_eq!(contents, ["same", "current", "stale", "", ""]);
+    }
+
+    #[test]
+    fn placeholder_displaces_no_volume_and_records_are_merged() {
+        let temp = tempfile::tempdir().unwrap();
+        let from = [("a", ""), (".hepto/identity/b", "current")];
+        let from = location(temp.path().join("from"), &from);
+        let to = [
+            ("a/f", "data"),
+            (".hepto/identity/a", "kept"),
+            (".hepto/identity/b", "stale"),
+        ];
+        let to = location(temp.path().join("to"), &to);
+        move_all(&from, &to, &Progress::default()).unwrap();
+        let read = |name| fs::read_to_string(to.dir.join(name)).unwrap();
+        let contents = ["a/f", ".hepto/identity/a", ".hepto/identity/b"].map(read);
+        assert_eq!(contents, ["data", "kept", "current"]);
     }
 
     #[test]

@@ -31,6 +31,8 @@ const NOTE: &str = "volumes.img holds this node's volumes in an XFS file system.
     ls volumes.img.mnt/volumes\n    \
     umount volumes.img.mnt\n";
 
+/// What an empty image occupies on the host, mostly for its log.
+pub const EMPTY_BYTES: u64 = 80 << 20;
 const GIB: u64 = 1 << 30;
 /// Just below the largest file on ext4.
 const MAX_SIZE_BYTES: u64 = (16 << 40) - GIB;

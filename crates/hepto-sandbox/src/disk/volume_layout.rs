@@ -71,7 +71,11 @@ impl VolumeDisk {
         }
         // Moves check the host's free space themselves.
         ballast::resize(image.root(), 0).map_err(io_error(dir))?;
-        create_private_dir(&image.root().join(CONTENT_DIR)).map_err(io_error(dir))
+        let content = image.root().join(CONTENT_DIR);
+        create_private_dir(&content).map_err(io_error(dir))?;
+        // If xfs_repair has salvaged files, they move with the volumes.
+        let _ = fs::rename(image.root().join("lost+found"), content.join("lost+found"));
+        Ok(())
     }
 
     fn in_image(&self) -> Option<Location> {
@@ -172,7 +176,12 @@ impl Preparation<'_> {
         let directory = &self.settings.directory;
         match bulk::last_bulk_directory(directory) {
             Some(last) if !last.is_dir() => {
-                tracing::warn!(path = %last.display(), "the previous bulk directory is missing");
+                // With volumes in the new directory, the disk only has another mount point.
+                let volumes = transfer::entries(&target.dir).map_err(io_error(&target.disk))?;
+                if self.settings.bulk.is_none() || volumes.is_empty() {
+                    let record = directory.join(bulk::BULK_RECORD);
+                    return Err(Cause::PreviousBulkAbsent { record }.at(&last));
+                }
             }
             Some(last) if !transfer::is_same_directory(&last, &target.disk) => {
                 let disk = VolumeDisk::open(&last)?;
@@ -226,7 +235,7 @@ fn create_image_if_needed(plain: &Location, is_limited: bool) -> Result<bool, Vo
         return Ok(false);
     }
     for source in [plain, &plain.bulk()] {
-        transfer::check_room(source, dir)
+        transfer::check_room(source, dir, volume_image::EMPTY_BYTES)
             .map_err(|error| Cause::NotMoved(error.to_string()).at(dir))?;
     }
     volume_image::create(dir)?;

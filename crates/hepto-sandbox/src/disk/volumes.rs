@@ -42,6 +42,17 @@ pub fn volume_directories(
     Ok(names)
 }
 
+/// Returns the paths, in a running sandbox, of the volumes that a move has set aside.
+pub fn conflicting_volumes(run_directory: &Path) -> Vec<PathBuf> {
+    let mounted = path_via_init(run_directory, Path::new(VOLUMES));
+    let names = mounted.and_then(|dir| list(&dir).ok()).unwrap_or_default();
+    names
+        .iter()
+        .filter(|name| name.contains(transfer::CONFLICT_MARK))
+        .map(|name| Path::new(VOLUMES).join(name))
+        .collect()
+}
+
 /// Like [`host_path`], but for a volume on the bulk disk or in the volume image, returns that
 /// directory or file.
 pub fn host_location(directory: &Path, inside: &Path) -> Option<PathBuf> {
