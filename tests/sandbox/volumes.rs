@@ -21,7 +21,8 @@ const BULK: &str = "/mnt/large/acides.grumpy";
 const WRITE: &str = "for volume in pvc-1 pvc-2 bulk/pvc-3; do mkdir -p $volume; \
     head -c 3000000 /dev/urandom >$volume/data; chown 1000:7 $volume/data; ln $volume/data $volume/twin; done; sync -f .; sync -f bulk";
 const SUM: &str = "find . -path '*pvc*' -printf '%p %y %m %U %G %T@\\n' | sort; find . -type f | sort | xargs cksum";
-const CLONE: &str = "for volume in pvc-1 bulk/pvc-3; do cp --reflink=always $volume/data $volume.clone; rm $volume.clone; done";
+const CLONE: &str = "trap 'rm -f clone bulk/clone' EXIT; \
+    cp --reflink=always pvc-1/data clone; cp --reflink=always bulk/pvc-3/data bulk/clone";
 
 /// Parses words such as `image bulk limit`.
 fn settings(layout: &str) -> DiskSettings {
