@@ -1,4 +1,4 @@
-//! A minimal bbolt file with etcd's cluster version in it.
+//! Minimal bbolt files, as etcd and containerd have them.
 
 use std::fs;
 use std::path::Path;
@@ -24,6 +24,50 @@ pub fn write_etcd_database(path: &Path, version: &str) {
         leaf(&[("auth", empty()), ("cluster", bucket(6, Vec::new()))]),
         cluster(version),
     ];
+    write_pages(path, pages);
+}
+
+/// Writes the database and the log that an intact etcd has in its `member` directory.
+///
+/// # Panics
+/// If they cannot be written.
+pub fn write_etcd_member(member: &Path) {
+    write_bolt_database(&member.join("snap/db"), &[]);
+    let initial_crc_record = [4, 0, 0, 0, 0, 0, 0, 0x84, 0x08, 4, 0x10, 0, 0, 0, 0, 0];
+    // Like etcd, create the log's directory atomically.
+    let temporary = member.join("wal.tmp");
+    fs::create_dir_all(&temporary).expect("the directory");
+    fs::write(temporary.join("0.wal"), initial_crc_record).expect("the log");
+    fs::rename(temporary, member.join("wal")).expect("the directory");
+}
+
+/// A value in a bbolt database.
+pub enum BoltValue<'a> {
+    /// Plain data.
+    Bytes(Vec<u8>),
+    /// A nested bucket.
+    Bucket(Vec<(&'a str, BoltValue<'a>)>),
+}
+
+/// Writes a database whose entries fit into one page.
+pub fn write_bolt_database(path: &Path, entries: &[(&str, BoltValue)]) {
+    write_pages(path, [meta(2, 8), meta(2, 9), nested_leaf(entries)]);
+}
+
+fn nested_leaf(entries: &[(&str, BoltValue)]) -> Vec<u8> {
+    let encoded = entries.iter().map(|(key, value)| match value {
+        BoltValue::Bytes(bytes) => (*key, bytes.clone()),
+        BoltValue::Bucket(inner) => (*key, [vec![0; 16], nested_leaf(inner)].concat()),
+    });
+    let mut page = leaf(&encoded.collect::<Vec<_>>());
+    for (index, (_, value)) in entries.iter().enumerate() {
+        let flags = u32::from(matches!(value, BoltValue::Bucket(_)));
+        page[16 + index * 16..][..4].copy_from_slice(&flags.to_ne_bytes());
+    }
+    page
+}
+
+fn write_pages<const N: usize>(path: &Path, pages: [Vec<u8>; N]) {
     let padded = pages.map(|mut page| {
         page.resize(PAGE_SIZE, 0);
         page

@@ -186,7 +186,10 @@ fn held_server_settings(settings: &Settings, etc: &ConfigDir) -> Option<ServerSe
     let arguments = &settings.arguments;
     let directory = &settings.directory;
     let is_master = arguments.role == Role::Server && arguments.is_ha() && was_server(directory);
-    let previous = ServerSettings::parse(&etc.read(CONFIG).filter(|_| is_master)?);
+    let previous = ServerSettings::parse(
+        &etc.read(CONFIG)
+            .filter(|text| is_master && !text.contains('\0'))?,
+    );
     (previous != ServerSettings::of(arguments)).then_some(previous)
 }
 
@@ -208,7 +211,7 @@ const PASSWORD: (&str, &str) = ("/etc/rancher/node", "password");
 fn ensure_password(directory: &Path) -> Result<(), Error> {
     let (dir, name) = PASSWORD;
     let dir = ConfigDir::open(host_path(directory, dir))?;
-    let is_set = |text: String| !text.trim_matches(['\0', '\n', ' ']).is_empty();
+    let is_set = |text: String| !text.trim().is_empty() && !text.contains('\0');
     if dir.read(name).is_some_and(is_set) {
         return Ok(());
     }

@@ -1,6 +1,5 @@
-//! Extra containerd configuration that keeps it from lowering the OOM scores of containers.
+//! Extra containerd configuration: durable image layers, and OOM scores.
 //!
-//! Without CAP_SYS_RESOURCE, runc cannot lower any container's score, and every pod fails.
 //! containerd merges the drop-in files that its configuration imports. A newer k3s imports a
 //! drop-in directory. For an older one, a template adds the `imports` line. A newer one would
 //! reject that line as a duplicate.
@@ -18,8 +17,27 @@ use super::version::KubernetesVersion;
 const CONTAINERD_DIR: &str = "agent/etc/containerd";
 /// Relative to [`CONTAINERD_DIR`].
 const DROP_IN_DIR: &str = "config-v3.toml.d";
-/// Our file in the drop-in directory.
-const DROP_IN_FILE: &str = "hepto-oom-score.toml";
+/// Without CAP_SYS_RESOURCE, runc cannot lower any container's OOM score, and every pod fails.
+const OOM_SCORE_FILE: &str = "hepto-oom-score.toml";
+const OOM_SCORE_CONFIG: &str = "version = 3
+
+[plugins.'io.containerd.cri.v1.runtime']
+  restrict_oom_score_adj = true
+";
+/// Syncs each layer before it is recorded as unpacked. The diff service unpacks imported archives
+/// and local pulls. The transfer service bypasses it and never syncs; the second setting keeps the
+/// kubelet's pulls away from that (`CheckLocalImagePullConfigs` in containerd's internal/cri/config).
+const SYNC_FILE: &str = "hepto-sync.toml";
+const SYNC_CONFIG: &str = "version = 3
+
+[plugins.'io.containerd.service.v1.diff-service']
+  sync_fs = true
+
+[plugins.'io.containerd.cri.v1.images']
+  image_pull_with_sync_fs = true
+";
+/// An owner's template for containerd 1. k3s ignores it if [`TEMPLATE`] exists.
+const LEGACY_TEMPLATE: &str = "config.toml.tmpl";
 /// If this template exists, k3s renders containerd's configuration from it.
 const TEMPLATE: &str = "config-v3.toml.tmpl";
 /// Start of our template. A template without it belongs to the owner.
@@ -32,33 +50,33 @@ pub fn prepare(
     kubernetes: KubernetesVersion,
 ) -> Result<(), Error> {
     let path = host_path(directory, DATA_DIR).join(CONTAINERD_DIR);
-    let drop_in_dir = path.join(DROP_IN_DIR);
-    if can_lower && !path.exists() {
-        return Ok(());
-    }
+    let drop_ins = ConfigDir::open(path.join(DROP_IN_DIR))?;
     let dir = ConfigDir::open(path)?;
-    let template = dir.read(TEMPLATE);
+    let mut template = dir.read(TEMPLATE);
+    if let Some(damaged) = template.take_if(|text| text.is_empty() || text.contains('\0')) {
+        log!(WARN, diagnostic!(W_K3S_REPAIRED, path = TEMPLATE));
+        dir.write(&format!("{TEMPLATE}.damaged"), damaged.as_bytes())?;
+        dir.remove(TEMPLATE)?;
+    }
     let is_ours = |text: &String| text.starts_with(TEMPLATE_HEADER);
-    if can_lower || kubernetes.imports_containerd_drop_ins() {
+    let keeps_legacy_template = can_lower && dir.read(LEGACY_TEMPLATE).is_some();
+    if keeps_legacy_template || kubernetes.imports_containerd_drop_ins() {
         if template.as_ref().is_some_and(is_ours) {
             dir.remove(TEMPLATE)?;
         }
     } else if template.as_ref().is_none_or(is_ours) {
         dir.write(TEMPLATE, template_with_imports().as_bytes())?;
-    } else if template.is_some_and(|text| !text.contains(DROP_IN_DIR)) {
+    } else if !can_lower && template.is_some_and(|text| !text.contains(DROP_IN_DIR)) {
         log!(
             WARN,
             diagnostic!(W_K3S_RANK::template, file = TEMPLATE),
             line = imports()
         );
     }
+    drop_ins.write(SYNC_FILE, SYNC_CONFIG.as_bytes())?;
     match can_lower {
-        true if !drop_in_dir.join(DROP_IN_FILE).exists() => Ok(()),
-        true => ConfigDir::open(drop_in_dir)?.remove(DROP_IN_FILE),
-        false => ConfigDir::open(drop_in_dir)?.write(
-            DROP_IN_FILE,
-            b"version = 3\n\n[plugins.'io.containerd.cri.v1.runtime']\n  restrict_oom_score_adj = true\n",
-        ),
+        true => drop_ins.remove(OOM_SCORE_FILE),
+        false => drop_ins.write(OOM_SCORE_FILE, OOM_SCORE_CONFIG.as_bytes()),
     }
 }
 
@@ -90,7 +108,7 @@ mod tests {
         prepare(root, can_lower, version).unwrap();
         let dir = root.join("rancher").join(CONTAINERD_DIR);
         let drop_in =
-            fs::read_to_string(dir.join(DROP_IN_DIR).join(DROP_IN_FILE)).unwrap_or_default();
+            fs::read_to_string(dir.join(DROP_IN_DIR).join(OOM_SCORE_FILE)).unwrap_or_default();
         let template = fs::read_to_string(dir.join(TEMPLATE)).ok();
         (drop_in.contains("restrict_oom_score_adj = true"), template)
     }
@@ -99,7 +117,6 @@ mod tests {
     fn oom_score_is_restricted_without_capability() {
         let root = tempfile::tempdir().unwrap();
         assert_eq!(prepared(root.path(), true, "v1.36.2+k3s1"), (false, None));
-        assert!(!root.path().join("rancher").exists(), "nothing is created");
         assert_eq!(prepared(root.path(), false, "v1.36.2+k3s1"), (true, None));
         let (drop_in, template) = prepared(root.path(), false, "v1.33.4+k3s1");
         let template = template.expect("an older k3s needs the template");
@@ -115,7 +132,11 @@ mod tests {
             "a newer one would have the line twice"
         );
         prepared(root.path(), false, "v1.33.4+k3s1");
-        assert_eq!(prepared(root.path(), true, "v1.33.4+k3s1"), (false, None));
+        let imports_sync_file = Some(template.clone());
+        assert_eq!(
+            prepared(root.path(), true, "v1.33.4+k3s1"),
+            (false, imports_sync_file)
+        );
     }
 
     #[test]

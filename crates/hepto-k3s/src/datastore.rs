@@ -15,7 +15,8 @@ use std::time::{Duration, Instant};
 use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use rusqlite::backup::{Backup, StepResult};
-use rusqlite::{Connection, OpenFlags};
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::paths::{DATA_DIR, host_path};
 
@@ -102,6 +103,62 @@ pub fn path(directory: &Path) -> PathBuf {
     host_path(directory, &format!("{}/server/db/state.db", DATA_DIR))
 }
 
+/// The reason why k3s cannot continue from a database.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Defect {
+    /// k3s would create a new cluster in it.
+    #[error("it contains no cluster")]
+    Empty,
+    /// Holds SQLite's description.
+    #[error("{0}")]
+    Corrupt(String),
+}
+
+/// Reads a whole database, and changes neither it nor its WAL. An error that does not concern its
+/// content, such as a full disk, is no defect.
+pub fn find_defect(path: &Path) -> Option<Defect> {
+    if is_empty(path) {
+        return Some(Defect::Empty);
+    }
+    inspect(path).unwrap_or_else(|error| match error.sqlite_error_code()? {
+        ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase => {
+            Some(Defect::Corrupt(error.to_string()))
+        }
+        _ => None,
+    })
+}
+
+fn inspect(path: &Path) -> rusqlite::Result<Option<Defect>> {
+    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.busy_timeout(BUSY_TIMEOUT)?;
+    let found: String = connection.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+    if found != "ok" {
+        let detail = found.lines().last().unwrap_or_default();
+        return Ok(Some(Defect::Corrupt(detail.to_owned())));
+    }
+    let query = match connection.table_exists(None, "kine")? {
+        true => "SELECT 1 FROM kine WHERE name = '/registry/namespaces/kube-system'",
+        false => "SELECT 1 FROM sqlite_schema",
+    };
+    let has_content = connection.prepare(query)?.exists([])?;
+    Ok((!has_content).then_some(Defect::Empty))
+}
+
+/// SQLite must not open an empty file: it would delete the WAL, which may be all that is left.
+fn is_empty(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|file| file.len() == 0)
+}
+
+/// Makes the committed transactions durable. kine syncs only at checkpoints.
+pub(crate) fn sync(path: &Path) -> io::Result<()> {
+    // Closing the database file itself would release this process's POSIX locks on it.
+    match File::open(with_suffix(path, "-wal")) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        opened => opened?.sync_all(),
+    }
+}
+
 /// Writes a consistent copy of the datastore `from` to the single file `to`, with mode 0600,
 /// whether or not k3s is running. Returns its length in bytes. On success the copy is verified and
 /// synced; on failure `to` is unchanged. Blocks on disk I/O.
@@ -111,6 +168,12 @@ pub fn path(directory: &Path) -> PathBuf {
 pub fn copy(from: &Path, to: &Path) -> Result<u64, Error> {
     if !fs::symlink_metadata(from).is_ok_and(|found| found.is_file()) {
         return Err(Error::Absent(from.to_owned()));
+    }
+    if is_empty(from) {
+        return Err(Error::Corrupt {
+            path: from.to_owned(),
+            reason: Defect::Empty.to_string(),
+        });
     }
     let temp = with_suffix(to, ".new");
     let copied = remove_temp(&temp)

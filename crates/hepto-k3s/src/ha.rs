@@ -20,13 +20,13 @@ use crate::Role;
 /// etcd's directory, relative to k3s's data directory.
 const ETCD_DIR: &str = "server/db/etcd";
 /// k3s treats etcd as initialized if this exists (`IsInitialized` in its pkg/etcd).
-const WAL_DIR: &str = "server/db/etcd/member/wal";
+pub(crate) const WAL_DIR: &str = "server/db/etcd/member/wal";
 /// An agent receives this certificate when it joins.
 const AGENT_CERTIFICATE: &str = "agent/client-kubelet.crt";
 /// Marker file: k3s was started to bootstrap the cluster. Removed once there is a datastore.
 const BOOTSTRAP_MARKER: &str = "founds-cluster";
 /// Holds the etcd member name, from the first start on.
-const MEMBER_NAME_FILE: &str = "server/db/etcd/name";
+pub(crate) const MEMBER_NAME_FILE: &str = "server/db/etcd/name";
 /// k3s creates this when the member has been removed from etcd.
 const TOMBSTONE: &str = "server/db/etcd/tombstone";
 /// Server-only data: the datastore, keys and manifests.
@@ -66,7 +66,7 @@ fn is_removed(directory: &Path) -> bool {
 }
 
 /// Returns this master's etcd member name.
-fn member_name(directory: &Path) -> String {
+pub(crate) fn member_name(directory: &Path) -> String {
     let name = fs::read_to_string(data(directory, MEMBER_NAME_FILE)).unwrap_or_default();
     name.trim().to_owned()
 }
@@ -165,8 +165,9 @@ pub fn check_datastore(
         return None;
     }
     if masters == 1 {
-        let is_agent =
-            data(directory, AGENT_CERTIFICATE).exists() && !data(directory, SERVER_DIR).exists();
+        let is_agent = data(directory, AGENT_CERTIFICATE).exists()
+            && !data(directory, SERVER_DIR).exists()
+            && !config_files::was_server(directory);
         return is_agent.then(|| diagnostic!(E_K3S_DATASTORE::agent));
     }
     if !has_sqlite(directory) {
@@ -202,7 +203,7 @@ fn etc(directory: &Path) -> PathBuf {
     host_path(directory, CONFIG_DIR)
 }
 
-fn data(directory: &Path, name: &str) -> PathBuf {
+pub(crate) fn data(directory: &Path, name: &str) -> PathBuf {
     host_path(directory, DATA_DIR).join(name)
 }
 

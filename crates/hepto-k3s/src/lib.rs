@@ -8,14 +8,17 @@
 pub mod acquire;
 mod api_request;
 pub mod api_target;
+mod bolt;
 pub mod certificate_expiry;
 pub mod cluster_reset;
 pub mod config_files;
 mod containerd;
 pub mod datastore;
+pub mod datastore_guard;
 pub mod datastore_size;
 pub mod etcd_snapshot;
 pub mod etcd_version;
+mod etcd_wal;
 mod exit_reason;
 pub mod ha;
 mod host_arguments;
@@ -24,6 +27,7 @@ pub mod lifecycle;
 mod no_proxy;
 mod path_overrides;
 pub mod paths;
+mod protobuf;
 mod prune_unpacked;
 pub mod readiness_probe;
 mod repair;
@@ -42,6 +46,7 @@ pub use hepto_k3s_settings::{Role, argument, server_settings};
 
 pub use self::argument::{Arguments, Join};
 pub use self::lifecycle::{Lifecycle, State};
+pub use self::repair::request_image_reset;
 pub use self::settings::{Secret, Settings};
 pub use self::supervisor::{
     Report, Started, Supervisor, cluster_unavailable, ha_conversion_pending, master_unreachable,

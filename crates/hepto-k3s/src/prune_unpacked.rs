@@ -73,7 +73,7 @@ fn digest_in(path: &Path) -> Option<String> {
     parts.find(|part| is_digest(part)).map(str::to_owned)
 }
 
-fn is_digest(name: &str) -> bool {
+pub fn is_digest(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 

@@ -5,6 +5,7 @@
 
 mod coordination;
 mod diagnostics;
+mod preflight;
 mod probe;
 mod ready_tasks;
 mod scheduled_restart;
@@ -12,7 +13,7 @@ mod start;
 
 use std::time::{Duration, Instant};
 
-use hepto_diagnostic::{diagnostic, log, text};
+use hepto_diagnostic::{Diagnostic, diagnostic, log, text};
 use hepto_kube::{Enter, K3sState, Kube, MeshView, Target, Task};
 use hepto_sandbox::{self as sandbox, Sandbox};
 use nix::sys::signal::Signal;
@@ -24,6 +25,7 @@ use self::diagnostics::recent_exit_reason;
 pub use self::diagnostics::{
     cluster_unavailable, ha_conversion_pending, master_unreachable, quorum_lost,
 };
+use self::preflight::Preflight;
 use self::probe::Probe;
 use self::scheduled_restart::Monitor;
 use self::start::DiskWork;
@@ -87,6 +89,10 @@ pub struct Supervisor {
     disk_work: Option<DiskWork>,
     /// Kubernetes version of the k3s that is about to start.
     kubernetes: KubernetesVersion,
+    /// What the last disk work found.
+    preflight: Preflight,
+    /// The reason why the node's files allow no start.
+    preflight_error: Option<Diagnostic>,
     /// The upgrade state as last persisted.
     saved: Option<Attempt>,
     /// Host PID of the last started k3s.
@@ -145,6 +151,8 @@ impl Supervisor {
             probe: None,
             disk_work: None,
             kubernetes: KubernetesVersion::UNKNOWN,
+            preflight: Preflight::default(),
+            preflight_error: None,
             saved: lifecycle.attempt().cloned(),
             host_pid: None,
             log_start: None,

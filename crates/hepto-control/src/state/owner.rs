@@ -26,11 +26,13 @@ fn write(path: &Path, line: &str) -> std::io::Result<()> {
     atomic_file::write(path, 0o644, format!("{line}\n").as_bytes())
 }
 
-/// Whether `found` could be `line` after a power failure: truncated, or padded with zeros.
+/// Whether `found` could be `line` after a power failure: truncated, or zero-filled in any part.
 fn is_truncated(found: &[u8], line: &str) -> bool {
     let zeros = found.iter().rev().take_while(|byte| **byte == 0).count();
     let rest = &found[..found.len() - zeros];
-    !rest.ends_with(b"\n") && line.as_bytes().starts_with(rest)
+    let written = format!("{line}\n");
+    let mut pairs = rest.iter().zip(written.bytes());
+    rest.len() <= written.len() && pairs.all(|(found, written)| [0, written].contains(found))
 }
 
 fn identity_directory(directory: &Path) -> PathBuf {
@@ -126,6 +128,7 @@ fn copy_error(directory: &Path, theirs: &str, ours: &str) -> Diagnostic {
 fn recorded_node_name(directory: &Path) -> Option<String> {
     let written = fs::read_to_string(directory.join(NODE_NAME_FILE)).ok();
     let written = written.and_then(|text| Some(text.strip_suffix('\n')?.to_owned()));
+    let written = written.filter(|name| !name.contains('\0'));
     written.or_else(|| last_node_name(directory))
 }
 
@@ -185,7 +188,7 @@ fn absent_error(config: &Config, saved: &[u8], found: Found) -> Diagnostic {
         saved => saved,
     };
     let recovery = lost_identity_fix(config);
-    match found {
+    let error = match found {
         Found::NoIdentity => diagnostic!(
             E_STORAGE_ABSENT::no_identity,
             directory,
@@ -200,7 +203,8 @@ fn absent_error(config: &Config, saved: &[u8], found: Found) -> Diagnostic {
             fingerprint,
             recovery
         ),
-    }
+    };
+    error.for_node(&config.node.name, &config.path)
 }
 
 /// The fix for a node whose keys are lost. They cannot be recreated, and peers know the node by
@@ -209,17 +213,24 @@ fn lost_identity_fix(config: &Config) -> Text {
     match config.is_master() {
         true if config.cluster.masters.is_ha() => text!(identity_lost_ha_master),
         true => text!(identity_lost_master),
-        false => text!(
-            identity_lost_agent,
-            path = fingerprint_file(&config.path).display()
-        ),
+        false => {
+            let directory = identity_directory(&config.node_directory());
+            let mut files = vec![quote(&fingerprint_file(&config.path))];
+            if let Err(IdentityError::Malformed { path }) = Identity::load(&directory) {
+                files.push(quote(&path));
+            }
+            text!(identity_lost_agent, path = files.join(" "))
+        }
     }
 }
 
 /// Converts an error from loading the identity, with a fix if the keys are corrupt.
 pub fn identity_error(config: &Config, error: IdentityError) -> Diagnostic {
     match error {
-        IdentityError::Malformed { .. } => error.diagnostic().with_fix(lost_identity_fix(config)),
+        IdentityError::Malformed { .. } => error
+            .diagnostic()
+            .with_fix(lost_identity_fix(config))
+            .for_node(&config.node.name, &config.path),
         _ => error.diagnostic(),
     }
 }
@@ -235,13 +246,20 @@ mod tests {
 
     #[test]
     fn truncated_name_is_distinguished_from_another_name() {
-        for truncated in ["", "ac", "acides", "\0\0\0\0\0\0\0", "aci\0\0\0\0"] {
+        for truncated in [
+            "",
+            "ac",
+            "acides",
+            "\0\0\0\0\0\0\0",
+            "aci\0\0\0\0",
+            "a\0\0des\n",
+        ] {
             assert!(
                 is_truncated(truncated.as_bytes(), "acides"),
                 "{truncated:?}"
             );
         }
-        for other in ["ac\n", "other\n", "other", "acidesb", "\n"] {
+        for other in ["ac\n", "other\n", "other", "acidesb", "o\0\0ers\n", "\n"] {
             assert!(!is_truncated(other.as_bytes(), "acides"), "{other:?}");
         }
     }

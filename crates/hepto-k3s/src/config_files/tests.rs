@@ -171,7 +171,7 @@ fn node_password_is_kept_or_regenerated() {
         "{first:?}"
     );
     assert_eq!(text(), first);
-    for content in ["", "\0\0\0\0"] {
+    for content in ["", "\0\0\0\0", "0a\0\0ff\n"] {
         fs::write(&path, content).unwrap();
         let other = text();
         assert_eq!(other.trim_end().len(), 32, "{content:?}");

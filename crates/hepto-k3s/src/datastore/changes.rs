@@ -10,6 +10,8 @@ use std::path::Path;
 use rusqlite::{Connection, OpenFlags};
 use serde_json::Value;
 
+use crate::protobuf::{Field, field, fields};
+
 /// Resources that Kubernetes writes by itself, as directories below `/registry`. k3s writes the
 /// last two for each etcd snapshot, which must not cause the next one.
 const TRANSIENT: &str = "events/ leases/ masterleases/ peerserverleases/ jobs/ services/endpoints/ \
@@ -134,34 +136,6 @@ fn desired_fields(object: &[u8], has_status: bool) -> Option<Vec<(u64, Field<'_>
         !is_status && (outer, inner) != (METADATA, MANAGED_FIELDS)
     });
     Some(desired)
-}
-
-/// The number and the encoded value of a protobuf field.
-type Field<'a> = (u64, &'a [u8]);
-
-fn field(message: &[u8], number: u64) -> Option<&[u8]> {
-    Some(fields(message)?.iter().find(|field| field.0 == number)?.1)
-}
-
-/// Splits a message. Kubernetes uses only the wire types VARINT (0) and LEN (2).
-fn fields(mut message: &[u8]) -> Option<Vec<Field<'_>>> {
-    let mut fields = Vec::new();
-    while !message.is_empty() {
-        let (tag, _) = varint(&mut message)?;
-        let (length, encoded) = varint(&mut message)?;
-        fields.push(match tag & 7 {
-            0 => (tag >> 3, encoded),
-            2 => (tag >> 3, message.split_off(..length.try_into().ok()?)?),
-            _ => return None,
-        });
-    }
-    Some(fields)
-}
-
-fn varint<'a>(input: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
-    let encoded = input.split_off(..input.iter().position(|byte| *byte < 0x80)? + 1)?;
-    let value = (encoded.iter()).rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f));
-    Some((value, encoded))
 }
 
 #[cfg(test)]

@@ -49,6 +49,9 @@ pub fn cluster_unavailable(awaited: &str, since: Duration) -> Option<Diagnostic>
 impl Supervisor {
     /// Returns the diagnostic for the current state of k3s, if any.
     pub(super) fn state_diagnostic(&self, lifecycle: &Lifecycle) -> Option<Diagnostic> {
+        if let Some(error) = &self.preflight_error {
+            return Some(error.clone());
+        }
         let state = lifecycle.state();
         let since = Instant::now().saturating_duration_since(lifecycle.since());
         if !lifecycle.mesh_allows_k3s()
@@ -95,6 +98,9 @@ impl Supervisor {
         let reason = lifecycle.last_error().unwrap_or_default();
         match lifecycle.state() {
             State::Backoff => {
+                if let Some(error) = &self.preflight_error {
+                    return error.log();
+                }
                 let at = lifecycle.retry_at().unwrap_or_else(Instant::now);
                 let wait = at.saturating_duration_since(Instant::now()).as_secs_f32();
                 let backoff = diagnostic!(W_K3S_BACKOFF::scheduled, seconds = format!("{wait:.1}"));

@@ -10,6 +10,7 @@ use crate::certificate_expiry::Certificates;
 use crate::datastore_size::DatastoreSize;
 use crate::last_logged_error;
 use crate::lifecycle::{Event, Lifecycle, State};
+use crate::repair;
 use crate::scheduled_restart::{Conditions, Maintenance, Observation};
 
 /// Interval between reads of the disk. It is also read whenever k3s changes its state.
@@ -104,6 +105,8 @@ impl Supervisor {
             self.state_diagnostic(lifecycle)
                 .filter(|it| !is_explained(it)),
         );
+        let k3s = lifecycle.pid().and(self.host_pid);
+        diagnostics.extend(k3s.and_then(repair::leftovers));
         diagnostics.extend(self.kube.report().problems);
         diagnostics
     }

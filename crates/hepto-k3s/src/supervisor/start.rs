@@ -7,27 +7,32 @@ use hepto_sandbox::{self as sandbox, Program};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
+use super::preflight::Preflight;
 use crate::acquire::{BinaryInfo, History, PROGRAM};
 use crate::host_arguments::Host;
 use crate::lifecycle::{Event, Lifecycle};
-use crate::paths::{CONFIG_DIR, DATA_DIR, host_path};
+use crate::paths::{CONFIG_DIR, host_path};
 use crate::upgrade::{Attempt, Plan, Stage, progress_file};
 use crate::version::{self, KubernetesVersion};
 use crate::{
     Error, Join, LOG_PATH, PROGRAM_ID, Role, Supervisor, argument, cluster_reset, config_files,
-    containerd, ha, last_logged_error, no_proxy, repair,
+    containerd, ha, last_logged_error, no_proxy,
 };
 
 /// The requests of a drain may outlast its timeout by this much, if no API server responds.
 const DRAIN_OVERRUN: Duration = Duration::from_secs(3);
 
 /// A running task that prepares the disk for a start, with its plan.
-pub(super) type DiskWork = (Plan, JoinHandle<Result<KubernetesVersion, Diagnostic>>);
+pub(super) type DiskWork = (Plan, JoinHandle<Result<DiskResult, Diagnostic>>);
+
+/// What the disk task has found.
+pub(super) struct DiskResult {
+    kubernetes: KubernetesVersion,
+    preflight: Preflight,
+}
 
 /// Waits for the disk task, or forever if there is none. Cancel-safe.
-pub(super) async fn disk_done(
-    work: Option<&mut DiskWork>,
-) -> Result<KubernetesVersion, Diagnostic> {
+pub(super) async fn disk_done(work: Option<&mut DiskWork>) -> Result<DiskResult, Diagnostic> {
     match work {
         Some((_, work)) => work
             .await
@@ -52,21 +57,29 @@ impl Supervisor {
         }
         let directory = self.settings.directory.clone();
         let store = self.settings.store.clone();
+        let init = self.sandbox.host_pid(1);
+        let has_datastore = self.has_local_datastore();
         let work = plan.clone();
         let work = move || {
             progress_file::prepare(&directory, &store, &work)?;
             let binary = work.binary();
             let program = store.path(&binary.sha256, PROGRAM);
-            Ok(version::detect(&program, &binary.name))
+            Ok(DiskResult {
+                preflight: Preflight::run(&directory, init, has_datastore),
+                kubernetes: version::detect(&program, &binary.name),
+            })
         };
         self.disk_work = Some((plan, tokio::task::spawn_blocking(work)));
         None
     }
 
     /// Returns the event for the result of the disk task.
-    pub(super) fn on_disk(&mut self, done: Result<KubernetesVersion, Diagnostic>) -> Option<Event> {
+    pub(super) fn on_disk(&mut self, done: Result<DiskResult, Diagnostic>) -> Option<Event> {
         let (plan, _) = self.disk_work.take()?;
-        let result = done.map(|kubernetes| self.kubernetes = kubernetes);
+        let result = done.map(|found| {
+            self.kubernetes = found.kubernetes;
+            self.preflight = found.preflight;
+        });
         Some(Event::DiskDone { plan, result })
     }
 
@@ -86,6 +99,9 @@ impl Supervisor {
             self.settings.arguments.role,
             lifecycle.reset_at(),
         )?;
+        let checked = self.check_preflight(lifecycle.join());
+        self.preflight_error = checked.clone().err();
+        checked?;
         // Persist everything before the start, so that a later supervisor can interpret what it
         // finds.
         let recorded = progress_file::write(&self.settings.directory, lifecycle.attempt());
@@ -94,7 +110,6 @@ impl Supervisor {
         History::update(&self.settings.directory, |history| {
             history.last_started = last_started
         })?;
-        repair::run(&host_path(&self.settings.directory, DATA_DIR))?;
         match self.role == self.settings.arguments.role {
             true => self.write_start_files(self.kubernetes, lifecycle.join()),
             // A leaving master keeps the settings with which it was started.

@@ -1,7 +1,8 @@
-//! `hepto-node k3s`: downloads k3s before a node needs it, and decides who upgrades it.
+//! `hepto-node k3s`: downloads k3s before a node needs it, decides who upgrades it, and resets its
+//! images.
 
 use std::io::IsTerminal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Subcommand;
@@ -23,6 +24,12 @@ pub enum K3sCommand {
         #[arg(long, short, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Pull or import all container images again at the node's next restart, to replace damaged ones
+    ResetImages {
+        /// The node's config file
+        #[arg(long, short, value_name = "FILE")]
+        config: PathBuf,
+    },
     /// Let the administrator upgrade k3s on this node, with `cluster upgrade`
     OptIn(OptInArgs),
     /// Keep the current k3s until you change the config
@@ -33,6 +40,7 @@ pub enum K3sCommand {
 pub fn run(command: K3sCommand) -> anyhow::Result<ExitCode> {
     let config = match command {
         K3sCommand::Fetch { config } => config,
+        K3sCommand::ResetImages { config } => return reset_images(&config),
         K3sCommand::OptIn(args) => return run_upgrades(&args, true),
         K3sCommand::OptOut(args) => return run_upgrades(&args, false),
     };
@@ -52,6 +60,18 @@ pub fn run(command: K3sCommand) -> anyhow::Result<ExitCode> {
     if let Some(images) = &acquired.images {
         eprintln!("its images are present, SHA-256 {}", images.digest);
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn reset_images(config: &Path) -> anyhow::Result<ExitCode> {
+    let Ok((config, _)) = hepto_control::config_file::read(config) else {
+        return Ok(Exit::BadConfig.into());
+    };
+    hepto_k3s::request_image_reset(&config.node_directory()).map_err(Diagnostic::from)?;
+    eprintln!(
+        "at its next restart, the node recreates its containers and images; volumes are kept"
+    );
+    eprintln!("next: systemctl restart hepto-node@{}", config.node.name);
     Ok(ExitCode::SUCCESS)
 }
 

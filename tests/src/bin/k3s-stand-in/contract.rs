@@ -281,9 +281,14 @@ fn containerd(config: &Config, violations: &mut Violations) {
         dir.join("config-v3.toml.d/hepto-oom-score.toml").exists() == lacks,
         "containerd is told to leave OOM scores alone, or is not, and should not",
     );
+    let sync = fs::read_to_string(dir.join("config-v3.toml.d/hepto-sync.toml"));
+    violations.require(
+        sync.is_ok_and(|text| text.contains(" sync_fs = true")),
+        "containerd would not sync the layers that it unpacks",
+    );
     let template = fs::read_to_string(dir.join("config-v3.toml.tmpl")).unwrap_or_default();
     violations.require(
-        template.contains("\nimports = ") == (lacks && crate::version::minor() < 35),
+        template.contains("\nimports = ") == (crate::version::minor() < 35),
         "containerd's configuration would name the folder of further files never, or twice",
     );
 }

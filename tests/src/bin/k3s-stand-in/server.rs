@@ -126,5 +126,9 @@ fn kubeconfig(config: &Config) -> anyhow::Result<()> {
         "contexts": [{ "name": "default", "context": { "cluster": "default", "user": "default" } }],
         "current-context": "default",
     });
+    pki::write(
+        &config.data.join("server/cred/admin.kubeconfig"),
+        &text.to_string(),
+    )?;
     pki::write(crate::kubectl::KUBECONFIG.as_ref(), &text.to_string())
 }

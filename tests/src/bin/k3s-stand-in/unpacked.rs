@@ -27,7 +27,10 @@ pub fn unpack(data: &Path) -> anyhow::Result<()> {
     if own.exists() {
         return Ok(());
     }
-    fs::create_dir_all(own.join("bin"))?;
+    let temporary = own.with_extension("tmp");
+    fs::create_dir_all(temporary.join("bin"))?;
+    fs::write(temporary.join("bin/k3s"), "")?;
+    fs::rename(temporary, &own)?;
     let current = data.join("current");
     let previous = data.join("previous");
     match fs::rename(&current, previous) {

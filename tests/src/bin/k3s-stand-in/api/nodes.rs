@@ -128,7 +128,10 @@ fn object(name: &str, node: &Node, etcd: Option<&Etcd>) -> Value {
         "creationTimestamp": humantime::format_rfc3339_seconds(created).to_string(),
         "labels": node.labels, "annotations": node.annotations,
     });
-    let mut spec = json!({ "podCIDR": "10.42.0.0/24" });
+    // A test assigns another range by writing this file.
+    let assigned = format!("{}/stand-in.pod-cidr-{name}", crate::unpacked::DATA);
+    let cidr = std::fs::read_to_string(assigned).unwrap_or_else(|_| "10.42.0.0/24".into());
+    let mut spec = json!({ "podCIDR": cidr, "podCIDRs": [cidr] });
     if node.unschedulable {
         spec["unschedulable"] = true.into();
         metadata["managedFields"] = json!([

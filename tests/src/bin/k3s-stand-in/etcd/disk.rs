@@ -17,6 +17,10 @@ pub fn read(data: &Path) -> anyhow::Result<Option<State>> {
 
 /// Writes the state atomically: the supervisor and the tests read it concurrently.
 pub fn write(data: &Path, state: &State) -> anyhow::Result<()> {
+    let member = data.join("server/db/etcd/member");
+    if !member.join("wal").exists() {
+        hepto_tests::write_etcd_member(&member);
+    }
     pki::write(&path(data), &serde_json::to_string(state)?)
 }
 
