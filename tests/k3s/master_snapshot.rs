@@ -367,7 +367,8 @@ fn changes_reach_the_agents_in_interim_snapshots() {
                 .expect("write to the datastore")
         };
         execute(
-            "CREATE TABLE kine (id INTEGER PRIMARY KEY, name, created, deleted, prev_revision, value, old_value)",
+            "CREATE TABLE kine (id INTEGER PRIMARY KEY, name, created, deleted, prev_revision, value, old_value);
+             INSERT INTO kine (name, created) VALUES ('/registry/namespaces/kube-system', 1)",
         );
         let scheduled = create_master_snapshot(&mars);
         let interim = || mars.status().expect("the status")["snapshot"]["interim"].take();

@@ -8,8 +8,8 @@ use hepto_age::Recipient;
 use hepto_base::Timestamp;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::{ClusterSecret, Config};
-use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_k3s::{datastore, etcd_snapshot, ha};
+use hepto_diagnostic::{Diagnostic, diagnostic, text};
+use hepto_k3s::{datastore, datastore_guard, etcd_snapshot, ha};
 use hepto_mesh::identity::Identity;
 use zeroize::Zeroizing;
 
@@ -90,6 +90,9 @@ impl Job {
     }
 
     pub(crate) fn create_as(&self, interim: bool) -> Result<MasterSnapshot, Diagnostic> {
+        if !datastore_guard::has_been_ready(&self.directory) {
+            return Err(diagnostic!(E_DATASTORE_ABSENT::never_ready));
+        }
         let store = self.store();
         store
             .create_dir()
@@ -154,13 +157,21 @@ impl Job {
     }
 
     /// Copies the current datastore: etcd, or SQLite until a single master has migrated to it.
-    fn copy_datastore(&self, to: &Path) -> Result<Datastore, datastore::Error> {
+    fn copy_datastore(&self, to: &Path) -> Result<Datastore, Diagnostic> {
         if ha::has_etcd(&self.directory) {
             etcd_snapshot::save(&self.directory, self.node.as_str(), &self.cluster_key, to)?;
             return Ok(Datastore::Etcd);
         }
-        datastore::copy(&datastore::path(&self.directory), to)?;
-        Ok(Datastore::Sqlite)
+        let path = datastore::path(&self.directory);
+        let defect = match datastore::copy(&path, to) {
+            Ok(_) => datastore::find_defect(to),
+            Err(error) => Some(datastore::find_defect(&path).ok_or(error)?),
+        };
+        let Some(reason) = defect else {
+            return Ok(Datastore::Sqlite);
+        };
+        let error = diagnostic!(E_DATASTORE_DAMAGED, path = path.display(), reason);
+        Err(error.with_fix(text!(k3s_fix_restore)))
     }
 
     fn write(

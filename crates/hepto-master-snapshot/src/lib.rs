@@ -77,6 +77,8 @@ struct Shared {
     wakeup: Wakeup,
     members: Members,
     stopping: AtomicBool,
+    /// k3s has been ready since the node started. Until then, snapshots are taken only on request.
+    was_ready: AtomicBool,
 }
 
 #[derive(Default)]
@@ -218,6 +220,12 @@ impl hepto_service::Service for MasterSnapshots {
         "master-snapshot"
     }
 
+    fn tick(&mut self, view: &View) {
+        if let (Some(producer), true) = (&self.producer, view.is_k3s_ready) {
+            producer.shared.was_ready.store(true, Ordering::Relaxed);
+        }
+    }
+
     fn on_members_changed(&self) {
         if let Some(producer) = &self.producer {
             producer.shared.wakeup.wake();
@@ -278,6 +286,7 @@ impl Worker {
                 .map_err(|error| diagnostic!(E_SNAPSHOT_THREAD::eventfd, error))?,
             members,
             stopping: AtomicBool::new(false),
+            was_ready: AtomicBool::new(false),
         });
         let worker_shared = shared.clone();
         let run = move || {
@@ -325,6 +334,10 @@ impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Every update leaves the state consistent, so poisoning can be ignored.
         lock(&self.state)
+    }
+
+    fn was_ready(&self) -> bool {
+        self.was_ready.load(Ordering::Relaxed)
     }
 
     fn stopping(&self) -> bool {

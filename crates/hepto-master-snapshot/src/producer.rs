@@ -10,7 +10,9 @@ use hepto_rpc::Route;
 
 use super::create::Job;
 use super::interim::Changes;
-use super::schedule_and_placement::{Action, CHECK_INTERVAL, CREATE_BACKOFF, Outcome, Schedule};
+use super::schedule_and_placement::{
+    Action, CHECK_INTERVAL, CREATE_BACKOFF, NOT_READY_RETRY, Outcome, Schedule,
+};
 use super::transfer::{self, CopyState, Offer, SendError};
 use super::{Shared, fetch};
 use crate::status::MasterSnapshot;
@@ -72,6 +74,9 @@ pub(super) fn run(
         // Two kinds of copies are each checked half as often, so idle traffic stays the same.
         let delay = CHECK_INTERVAL * u32::from(interim.is_some());
         match (action, interim_action.zip(interim.as_mut()), &mut changes) {
+            (Action::Create, ..) if !shared.was_ready() && shared.lock().requests.is_empty() => {
+                scheduled.schedule.record_outcome(Outcome::NotReady, now);
+            }
             (Action::Create, _, changes) => {
                 let (outcome, _) = create(shared, job, changes.as_mut(), false);
                 scheduled.schedule.record_outcome(outcome, Instant::now());
@@ -111,6 +116,10 @@ fn follow_changes(
     scheduled: &Track,
 ) -> Option<Track> {
     let now = Instant::now();
+    if !shared.was_ready() {
+        changes.next_poll = now + NOT_READY_RETRY;
+        return None;
+    }
     if !changes.is_due(now) || scheduled.latest.is_none() {
         changes.poll(job, now);
         return None;
@@ -166,7 +175,7 @@ fn create(
     set_activity(shared, "creating one".into());
     // Requests that arrive during creation wait for the next snapshot.
     let requests = (!interim).then(|| std::mem::take(&mut shared.lock().requests));
-    if let Some(changes) = &mut changes {
+    if let (Some(changes), true) = (&mut changes, shared.was_ready()) {
         changes.poll(job, Instant::now());
     }
     let result = job.create_as(interim);

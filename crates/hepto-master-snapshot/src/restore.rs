@@ -5,6 +5,8 @@
 //! config. The storage directory is replaced only once all data is on disk, and existing storage is
 //! moved aside, never deleted.
 
+mod in_place;
+
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
@@ -16,11 +18,12 @@ use hepto_config::secret_file::{SystemRandom, quote};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::{cluster_reset, datastore, etcd_snapshot};
-use hepto_mesh::core::{KnownMaster, Succession};
+use hepto_mesh::core::{KnownMaster, Saved, Succession};
 use hepto_mesh::identity::Identity;
 use rand_core::Rng;
 use zeroize::Zeroizing;
 
+pub use self::in_place::latest_own;
 use super::archive::{self, Contents, Datastore};
 use super::store::{MasterSnapshotStore, parse_name};
 use crate::status::MasterSnapshot;
@@ -40,6 +43,17 @@ pub struct Survivors {
     pub peer_store: Option<Zeroizing<Vec<u8>>>,
     /// The number of nodes that responded.
     pub reachable: usize,
+}
+
+/// What a restore does with a node directory that has content.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// The restore fails.
+    Refuse,
+    /// All of it is moved aside.
+    MoveAside,
+    /// Only the cluster's data and the master's credentials are moved aside.
+    Keep,
 }
 
 /// The result of a restore.
@@ -106,8 +120,8 @@ fn read(
     archive::read(file, keys, cluster_key, into).map_err(|error| error.diagnostic(path))
 }
 
-/// Restores the storage of the config's node from a snapshot. With `force`, existing storage is
-/// moved aside, after `lock` has locked that directory against a running node.
+/// Restores the storage of the config's node from a snapshot. Existing storage is changed only
+/// after `lock` has locked that directory against a running node.
 ///
 /// # Errors
 /// The snapshot is invalid or belongs to another node, or storage already exists. Nothing is
@@ -117,7 +131,7 @@ pub fn restore<L>(
     file: &Path,
     keys: &[hepto_age::Identity],
     survivors: &Survivors,
-    force: bool,
+    existing: Existing,
     lock: impl FnOnce(&Path) -> Result<L, Diagnostic>,
 ) -> Result<Restored, Diagnostic> {
     let Some(ClusterSecret::Master(cluster_key)) = config.k3s.as_ref().map(|k3s| &k3s.secret)
@@ -126,23 +140,31 @@ pub fn restore<L>(
         return Err(error.with_exit(Exit::BadConfig));
     };
     let contents = verify(file, keys, Some(cluster_key.expose()))?;
-    restore_verified(config, file, contents, keys, survivors, force, lock)
+    restore_verified(config, file, contents, keys, survivors, existing, lock)
 }
 
 /// Like [`restore`], for a snapshot that the caller has verified with the config's cluster key.
 pub fn restore_verified<L>(
     config: &Config,
     file: &Path,
-    contents: Contents,
+    mut contents: Contents,
     keys: &[hepto_age::Identity],
     survivors: &Survivors,
-    force: bool,
+    existing: Existing,
     lock: impl FnOnce(&Path) -> Result<L, Diagnostic>,
 ) -> Result<Restored, Diagnostic> {
     check_matches_config(config, &contents)?;
     let directory = config.node_directory();
     // Held until the end, so that the old node cannot start while it is moved aside.
-    let _lock = lock_existing(&directory, force, lock)?;
+    let _lock = lock_existing(&directory, existing != Existing::Refuse, lock)?;
+    if existing == Existing::Keep {
+        in_place::check_directory(&directory)?;
+        // The node's own peer store has the later invitations and revocations.
+        let current = Zeroizing::new(fs::read(directory.join(PEER_STORE)).unwrap_or_default());
+        if Saved::decode(&current, &config.cluster.name).is_ok() {
+            contents.peer_store = current;
+        }
+    }
     // k3s outlives its supervisor, and would keep writing to the old storage.
     if hepto_sandbox::is_running(&config.run_directory()) {
         let error = diagnostic!(E_RESTORE_RUNS, node = config.node.name);
@@ -152,8 +174,16 @@ pub fn restore_verified<L>(
         .node
         .storage
         .join(format!(".restore-{}", config.node.name));
-    let restored = stage(config, file, keys, &staging, &contents, survivors)
-        .and_then(|()| swap_into_place(&staging, &directory));
+    let restored =
+        stage(config, file, keys, &staging, &contents, survivors).and_then(|()| match existing {
+            Existing::Keep => {
+                let backup = backup_path(&directory);
+                in_place::replace(&staging, &directory, &backup)
+                    .map_err(|error| write_error(&directory, &error))?;
+                Ok(Some(backup))
+            }
+            Existing::Refuse | Existing::MoveAside => swap_into_place(&staging, &directory),
+        });
     let backup = match restored {
         Ok(backup) => backup,
         Err(error) => {
@@ -295,6 +325,15 @@ fn stage(
             file = file.display()
         ));
     }
+    // Earlier releases took their first snapshot too early.
+    if contents.kind == Datastore::Sqlite
+        && datastore::find_defect(&datastore) == Some(datastore::Defect::Empty)
+    {
+        return Err(diagnostic!(
+            E_RESTORE_FORM::no_cluster,
+            file = file.display()
+        ));
+    }
     let generation = supersede(config, staging, contents, survivors)
         .map_err(|error| write_error(staging, &error))?;
     match contents.kind {
@@ -348,9 +387,7 @@ fn supersede(
 /// Renames the staging directory into place. Returns the new path of the previous storage.
 fn swap_into_place(staging: &Path, directory: &Path) -> Result<Option<PathBuf>, Diagnostic> {
     let occupied = fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
-    let mut backup = directory.as_os_str().to_owned();
-    backup.push(format!(".before-{}", Timestamp::now()));
-    let backup = occupied.then(|| PathBuf::from(backup));
+    let backup = occupied.then(|| backup_path(directory));
     let renamed = || -> io::Result<()> {
         if let Some(backup) = &backup {
             fs::rename(directory, backup)?;
@@ -369,6 +406,18 @@ fn swap_into_place(staging: &Path, directory: &Path) -> Result<Option<PathBuf>, 
     };
     renamed().map_err(|error| write_error(directory, &error))?;
     Ok(backup)
+}
+
+/// Returns an unused path for the previous data.
+fn backup_path(directory: &Path) -> PathBuf {
+    let mut time = Timestamp::now();
+    loop {
+        let path = directory.with_added_extension(format!("before-{time}"));
+        if !path.exists() {
+            return path;
+        }
+        time.0 += 1;
+    }
 }
 
 fn write_error(path: &Path, error: &io::Error) -> Diagnostic {

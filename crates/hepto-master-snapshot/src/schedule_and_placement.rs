@@ -14,8 +14,8 @@ use hepto_base::name::NodeName;
 
 use super::transfer::CopyState;
 
-/// The retry interval while k3s has not yet created its datastore.
-const NOT_READY_RETRY: Duration = Duration::from_secs(5);
+/// The retry interval while k3s is not ready yet.
+pub const NOT_READY_RETRY: Duration = Duration::from_secs(5);
 /// After the creation of a snapshot fails.
 pub const CREATE_BACKOFF: Backoff = Backoff::from_secs(60, 3600);
 /// After a push fails.

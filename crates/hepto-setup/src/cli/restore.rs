@@ -12,18 +12,17 @@ use hepto_control::state::{self, RunRecord};
 use hepto_control::terminal::expect_root;
 use hepto_control::{Client, node_selection};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_master_snapshot::restore;
+use hepto_master_snapshot::restore::{self, Existing};
 use hepto_status::Gossip;
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]
-#[command(group = clap::ArgGroup::new("source").required(true))]
 pub struct RestoreArgs {
     /// The master's config file, adapted to this machine
     #[arg(long, short, value_name = "FILE")]
     pub config: PathBuf,
     /// The snapshot file
-    #[arg(long, value_name = "FILE", group = "source")]
+    #[arg(long, value_name = "FILE", group = "source", required_unless_present_any = ["from_agent", "in_place"])]
     pub from: Option<PathBuf>,
     /// Use the latest snapshot stored by this agent, which must be on this machine
     #[arg(long, value_name = "NODE", group = "source")]
@@ -34,6 +33,10 @@ pub struct RestoreArgs {
     /// Move the node's existing data aside
     #[arg(long)]
     pub force: bool,
+    /// Replace only the cluster's data, and keep the node's volumes; the default snapshot is the
+    /// master's own latest
+    #[arg(long, conflicts_with = "force")]
+    pub in_place: bool,
     /// Extract missing key files from the snapshot without verifying it; use only if you trust the
     /// snapshot
     #[arg(long, conflicts_with = "from_agent")]
@@ -70,7 +73,7 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
         (None, Some(agent)) => {
             restore::latest_on_agent(&config, agent, &agent_directory(&config, agent))?
         }
-        (None, None) => anyhow::bail!("neither --from nor --from-agent"),
+        (None, None) => restore::latest_own(&config)?,
     };
     if !args.old_is_gone
         && let Some(witness) = find_witness(&config)
@@ -78,7 +81,14 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
         return Err(diagnostic!(E_RESTORE_ALIVE, peer = witness, master = config.node.name).into());
     }
     let survivors = restore::Survivors::default();
-    let restored = restore::restore(&config, &file, keys, &survivors, args.force, state::lock)?;
+    let existing = if args.in_place {
+        Existing::Keep
+    } else if args.force {
+        Existing::MoveAside
+    } else {
+        Existing::Refuse
+    };
+    let restored = restore::restore(&config, &file, keys, &survivors, existing, state::lock)?;
     let head = &restored.metadata;
     state::replace_fingerprint(&config, &head.identity);
     eprintln!(
@@ -95,6 +105,10 @@ fn restore_master(args: &RestoreArgs, keys: &[Identity]) -> anyhow::Result<ExitC
         eprintln!(
             "when it starts, the whole cluster rolls back to that time: the other masters move their data aside and join it"
         );
+    }
+    if args.in_place {
+        eprintln!("next: start the node");
+        return Ok(ExitCode::SUCCESS);
     }
     eprintln!(
         "next: make sure that the old machine never starts it again; then enable its systemd unit, or run hepto-node run --config {}",

@@ -110,7 +110,7 @@ impl Takeover {
             snapshot.contents,
             keys,
             &survivors,
-            true,
+            restore::Existing::MoveAside,
             state::lock,
         )?;
         state::replace_fingerprint(&config, &restored.metadata.identity);
