@@ -47,6 +47,7 @@ use crate::mesh_view::MeshViewPublisher;
 use crate::overlay_key_file::KeyFile;
 use crate::path_metrics::PathMetricsWindow;
 use crate::peer_rates::Rates;
+use crate::pod_cidr::PodCidrWatch;
 use crate::port_mapping::PortMapping;
 use crate::reload::Reload;
 use crate::service_manager::{Process, setup_error};
@@ -116,6 +117,7 @@ pub(super) struct EventLoop<'a> {
     reload: Reload,
     watchdog: Watchdog,
     pauses: Pauses,
+    pod_cidr: PodCidrWatch,
     rates: Rates,
     limits: LimitMonitor,
     shaping: Shaping,
@@ -174,6 +176,7 @@ impl<'a> EventLoop<'a> {
             reload: Reload::new(setup.successor.clone()),
             watchdog: Watchdog::new(),
             pauses: Pauses::default(),
+            pod_cidr: PodCidrWatch::new(directory),
             rates: Rates::default(),
             limits: LimitMonitor::new(config, directory),
             shaping: Shaping::new(config, parts.tunnel),
@@ -236,6 +239,7 @@ impl<'a> EventLoop<'a> {
                     for job in jobs {
                         self.run_job(job).await;
                     }
+                    self.check_pod_cidr().await?;
                 }
                 Event::KeyFileRetry => self.key_file.retry(config),
                 Event::Shaping => self.shape().await,

@@ -26,6 +26,7 @@ mod path_metrics;
 pub mod path_probe;
 mod pause;
 mod peer_rates;
+mod pod_cidr;
 pub mod port_mapping;
 mod reload;
 mod reload_guard;

@@ -34,6 +34,16 @@ impl Signals {
         unblocked.map_err(|error| setup_error(error.into()))?;
         Ok(signals)
     }
+
+    /// Whether a SIGTERM or SIGINT has arrived and was not handled yet.
+    pub async fn is_stop_pending(&mut self) -> bool {
+        tokio::select! {
+            biased;
+            _ = self.terminate.recv() => true,
+            _ = self.interrupt.recv() => true,
+            () = tokio::task::yield_now() => false,
+        }
+    }
 }
 
 /// The signals that [`Signals`] handles.

@@ -66,16 +66,21 @@ struct Components {
     workload: Option<Workload>,
 }
 
-/// Errors that always require a teardown: the node has moved to another machine, or its init has an
-/// incompatible version.
-const TEARDOWN_CODES: [Code; 2] = [Code::E_MESH_MOVED, Code::E_SANDBOX_VERSION];
+/// Errors that always require a teardown: the node has moved to another machine, its init has an
+/// incompatible version, or its pod CIDR has changed.
+const TEARDOWN_CODES: [Code; 3] = [
+    Code::E_MESH_MOVED,
+    Code::E_SANDBOX_VERSION,
+    Code::W_K3S_POD_CIDR,
+];
 
 /// Runs the node until SIGTERM, SIGINT or `hepto-node stop`, then tears down everything that it
 /// created. A failure during startup also tears it down.
 ///
-/// This does not return in two cases. A reload executes the installed binary, as described by
-/// `successor`. And a failure while an earlier run's namespace or sandbox exists exits the process,
-/// which leaves them running for the next start.
+/// This does not return in three cases. A reload executes the installed binary, as described by
+/// `successor`, and so does a change of the pod CIDR, after the teardown. And a failure while an
+/// earlier run's namespace or sandbox exists exits the process, which leaves them running for the
+/// next start.
 ///
 /// # Errors
 /// The startup or runtime error if there is one, otherwise the first teardown error.
@@ -98,7 +103,7 @@ pub async fn run(
     crate::log::copy::open(state.run_directory());
     let has_earlier_run = earlier_run_exists(&config, &state);
     let mut components = Components::default();
-    let result = match Setup::new(&config, &state, successor, &process.manager) {
+    let result = match Setup::new(&config, &state, successor.clone(), &process.manager) {
         Ok(mut setup) => {
             setup.rollback_reason = inherited.rollback_reason;
             let missing = MissingOnHost::new(config.text_path.clone(), inherited.missing);
@@ -131,6 +136,13 @@ pub async fn run(
     }
     log_leftovers(&failures);
     match (result, failures.first()) {
+        (Err(reason), None) if reason.code() == Code::W_K3S_POD_CIDR => {
+            if process.signals.is_stop_pending().await {
+                return Ok(());
+            }
+            let Err(error) = successor.restart();
+            Err(anyhow::Error::from(error).context("cannot restart the node"))
+        }
         (Err(error), _) => Err(error.into()),
         (Ok(()), None) => Ok(()),
         (Ok(()), Some(error)) => {

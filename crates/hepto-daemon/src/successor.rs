@@ -125,10 +125,20 @@ impl Successor {
         result
     }
 
-    /// The successor's command line. `lock` is the descriptor of the inherited lock.
-    pub(super) fn arguments(&self, lock: i32) -> Vec<OsString> {
+    /// Executes the successor as a new run, after a complete teardown. Returns only if that fails.
+    pub(super) fn restart(&self) -> io::Result<Infallible> {
+        execute(&self.program, &self.run_arguments())
+    }
+
+    fn run_arguments(&self) -> Vec<OsString> {
         let mut arguments = vec![self.program.clone().into(), "run".into()];
         arguments.extend(self.common_options().map(OsStr::to_owned));
+        arguments
+    }
+
+    /// The successor's command line. `lock` is the descriptor of the inherited lock.
+    pub(super) fn arguments(&self, lock: i32) -> Vec<OsString> {
+        let mut arguments = self.run_arguments();
         arguments.extend(["--lock", &lock.to_string()].map(OsString::from));
         arguments
     }

@@ -24,7 +24,7 @@ use crate::storage::{Offer, Storage};
 use crate::task::Updates;
 use crate::{
     Credentials, K3sState, MeshView, Report, Target, Task, api_server_selection, cache,
-    controllers, election, startup_heartbeat,
+    controllers, election, pod_cidr, startup_heartbeat,
 };
 
 /// Moves the calling thread permanently into the node's network namespace.
@@ -130,6 +130,22 @@ impl Kube {
         let state = &self.context.state;
         state.wait(|state| Report::new(state) != *last).await;
         self.report()
+    }
+
+    /// Returns this node's pod CIDRs, separated by commas, if they are assigned and known.
+    pub fn pod_cidrs(&self) -> Option<String> {
+        self.context.state.read(pod_cidr::assigned)
+    }
+
+    /// Makes the other nodes update their routes to this node's pods when its k3s next starts. The
+    /// only update reports success.
+    pub fn invalidate_pod_routes(&self) -> Task<()> {
+        self.spawn(|context, updates| async move {
+            match pod_cidr::invalidate_routes(&context).await {
+                Ok(()) => updates.send(()),
+                Err(error) => tracing::debug!(%error, "cannot invalidate the routes to the pods"),
+            }
+        })
     }
 
     /// Drains the node before a stop, for at most `timeout`. The only update is the result.

@@ -35,6 +35,7 @@ mod lease;
 mod node;
 pub mod node_local_volumes;
 mod pod;
+mod pod_cidr;
 pub mod rbac;
 mod ready;
 mod reconciler;

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use hepto_diagnostic::Diagnostic;
+
 use super::EventLoop;
 
 impl EventLoop<'_> {
@@ -15,6 +17,17 @@ impl EventLoop<'_> {
             && let Some(metrics) = self.path_metrics.take(self.core.members(), Instant::now())
         {
             self.mesh_view.set_path_metrics(metrics);
+        }
+    }
+
+    /// Fails if the node must restart for another pod CIDR. During probation, that would count as a
+    /// failed reload.
+    pub(super) async fn check_pod_cidr(&mut self) -> Result<(), Diagnostic> {
+        match self.parts.workload.kube() {
+            Some(kube) if !self.process.manager.is_on_probation() => {
+                self.pod_cidr.check(kube).await
+            }
+            _ => Ok(()),
         }
     }
 
