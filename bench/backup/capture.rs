@@ -84,6 +84,10 @@ fn source(store: &str, directory: &str) -> Result<Source> {
         storage: Arc::new(store.write(volume, &password, 1, SnapshotKind::Regular)?),
         password,
         cache,
+        staging: Path::new(directory).with_file_name(".staging"),
+        exclusions: Default::default(),
+        max_data_bytes: None,
+        reread_limit: None,
     })
 }
 
@@ -94,7 +98,6 @@ pub(crate) fn run(store: &str, directories: &[&str]) -> Result<Capture> {
     let sources = directories.iter().map(|directory| source(store, directory));
     let request = CaptureRequest {
         volumes: sources.collect::<Result<_>>()?,
-        staging: caches(store),
         hostname: "bench".to_owned(),
         capture_id: "bench".to_owned(),
         tags: Vec::new(),

@@ -49,6 +49,7 @@ fn commit(store: &Store, volume: &str, snapshot: Id, now: u64) -> Result<Value> 
         size: 0,
         data_size: None,
         files: 0,
+        excluded: Vec::new(),
         damaged: false,
     };
     Ok(json!(store.commit(
@@ -69,6 +70,7 @@ fn restore_newest(command: &str, store: &Store, volume: &str, target: &Path) -> 
         path: None,
         baseline: Some(&baseline),
         reserve: 1,
+        exclusions: None,
     };
     Ok(match command {
         "restore" => json!(restore(&request, &mut drop)?),

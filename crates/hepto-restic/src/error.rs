@@ -73,6 +73,18 @@ pub enum Error {
         /// Its size without holes.
         data_bytes: u64,
     },
+    /// A volume exceeds its [`Source::reread_limit`](crate::Source::reread_limit).
+    #[error("{reread_bytes} bytes of a volume have to be read again")]
+    Reread {
+        /// Its position in the request.
+        index: usize,
+        /// Its size without holes.
+        data_bytes: u64,
+        /// The part that counts against the limit.
+        reread_bytes: u64,
+        /// See [`Snapshot::touched_bytes`](crate::Snapshot::touched_bytes).
+        touched_bytes: u64,
+    },
     /// Some process of a cgroup did not stop or exit in time, usually because it waits for a disk.
     #[error("cannot {action} the cgroup {} within {timeout:?}", path.display())]
     CgroupTimeout {

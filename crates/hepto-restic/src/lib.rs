@@ -20,7 +20,7 @@ mod watch;
 
 pub use capture::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
-    NoFreeze, Round, Slice, Snapshot, Source, capture, capture_shared, is_file_cache,
+    NoFreeze, RereadLimit, Round, Slice, Snapshot, Source, capture, capture_shared, is_file_cache,
     is_index_cache, read_spool, seed,
 };
 pub use depth::{MAX_DEPTH, with_depth_resources};

@@ -4,6 +4,7 @@
 //! need a file that is open for writing. Either that file has been closed, which is an event, or the capture's [`ChangeClient`] finds it.
 //!
 //! The result only selects the files to inspect. Their status decides whether they have changed, as in a full listing.
+//! The exception is a file with the same size and mtime that nothing has opened for writing: a new ctime does not make a capture read it.
 
 mod client;
 mod fanotify;

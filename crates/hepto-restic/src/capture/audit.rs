@@ -1,4 +1,4 @@
-//! Checks the watch against the periodic full scan.
+//! Checks the watch against the periodic full scan, and counts what its absence costs.
 
 use std::path::{Path, PathBuf};
 
@@ -13,6 +13,8 @@ pub(super) struct Audit {
     pub is_due: bool,
     /// An entry that changed without an event.
     pub missed_change: Option<PathBuf>,
+    /// See [`Snapshot::touched_bytes`](super::request::Snapshot::touched_bytes).
+    pub touched_bytes: u64,
     /// These may have changed during the scan. The watch then reports them next.
     unreported: Vec<(u64, PathBuf)>,
 }
@@ -29,6 +31,13 @@ impl Audit {
             && self.unreported.len() < MAX_UNREPORTED
         {
             self.unreported.push((stat.inode, path.to_owned()));
+        }
+    }
+
+    /// Counts a file that has to be read only because of its ctime.
+    pub fn count_touched(&mut self, entry: &Entry, stat: &Stat) {
+        if entry.trusted && entry.stat.shows_no_write(stat) && entry.stat.ctime != stat.ctime {
+            self.touched_bytes += stat.data_bytes();
         }
     }
 

@@ -5,11 +5,15 @@
 
 use std::collections::HashMap;
 use std::fs::File;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Instant;
 
+use rustix::fs::{Advice, fadvise};
+
 use super::entry::{BlobId, FileData, Stat};
 use super::progress::Progress;
+use super::reflink::Reflink;
 use super::writer::Writer;
 use crate::error::{Error, Result};
 use crate::format::{BlobKind, MAX_DATA_BYTES};
@@ -19,7 +23,7 @@ use crate::sparse::{next_data, read_block};
 /// The size of one read. Every chunk size divides it.
 const BLOCK_BYTES: u64 = MAX_CHUNK_BYTES;
 /// Every database's page size, and thus its file size, is a multiple of this.
-const MIN_PAGE_BYTES: u64 = 512;
+pub(super) const MIN_PAGE_BYTES: u64 = 512;
 const UNPAGED_CHUNK_BYTES: u32 = 256 << 10;
 /// A larger file keeps its chunk size, since changing it would upload the file again.
 const MIN_STABLE_BYTES: u64 = 1 << 20;
@@ -27,14 +31,33 @@ const MIN_STABLE_BYTES: u64 = 1 << 20;
 const HOLE_CHUNK_BYTES: u64 = MAX_DATA_BYTES as u64;
 /// A tree cannot list more chunks.
 const MAX_FILE_CHUNKS: usize = 4_000_000;
+/// The disk reads up to two such batches ahead of the hashing. A rotating disk needs four times as long for one as for a seek.
+const READ_AHEAD_BYTES: u64 = 4 << 20;
+/// The kernel truncates a request to the device's limits, which are at least this by default.
+const ADVICE_BYTES: u64 = 128 << 10;
+
+/// Where a file's content is read from.
+pub(super) struct Input<'a> {
+    pub file: &'a File,
+    pub start: u64,
+    pub reflink: Option<Reflink<'a>>,
+}
+
+/// No further file is stored once the time has passed and either number of bytes is reached.
+#[derive(Clone, Copy)]
+pub(super) struct SliceEnd {
+    pub time: Instant,
+    pub uploaded_bytes: u64,
+    pub read_bytes: u64,
+}
 
 pub(super) struct Chunker {
     pub writer: Writer,
     buffer: Vec<u8>,
     /// The IDs of chunks of zeros, by length.
     zero_chunks: HashMap<usize, BlobId>,
-    /// No further file is stored once this time has passed and this many bytes are uploaded.
-    pub slice_end: Option<(Instant, u64)>,
+    read_bytes: u64,
+    pub slice_end: Option<SliceEnd>,
 }
 
 impl Chunker {
@@ -43,22 +66,29 @@ impl Chunker {
             writer,
             buffer: vec![0; BLOCK_BYTES as usize],
             zero_chunks: HashMap::new(),
+            read_bytes: 0,
             slice_end: None,
         }
     }
 
-    /// Stores the file that `stat` describes, whose content is at `start` in `file`. Returns its length, which is less if it was truncated.
+    /// Stores the file that `stat` describes. Returns its length, which is less if it was truncated.
     pub fn store(
         &mut self,
-        file: &File,
-        start: u64,
+        input: Input<'_>,
         path: &Path,
         stat: &Stat,
         data: &mut FileData,
         progress: &mut Progress<'_>,
     ) -> Result<u64> {
-        let uploaded = self.writer.uploaded_bytes;
-        if (self.slice_end).is_some_and(|(time, bytes)| uploaded >= bytes && Instant::now() >= time)
+        let Input {
+            file,
+            start,
+            mut reflink,
+        } = input;
+        if let Some(end) = self.slice_end
+            && Instant::now() >= end.time
+            && (self.writer.uploaded_bytes >= end.uploaded_bytes
+                || self.read_bytes >= end.read_bytes)
         {
             return Err(Error::SliceEnded);
         }
@@ -69,6 +99,7 @@ impl Chunker {
         let mut data_at = next_data(file, start).map_err(Error::io("read", path))?;
         let mut chunks = Vec::new();
         let mut offset = 0;
+        let mut requested = 0;
         let mut unreported = stat.data_bytes();
         while offset < stat.size {
             if chunks.len() > MAX_FILE_CHUNKS {
@@ -91,17 +122,29 @@ impl Chunker {
                     chunks.push(self.store_zeros(chunk_bytes.min(wanted - chunk_start))?);
                 }
             } else {
+                if stat.size > BLOCK_BYTES && requested <= offset + READ_AHEAD_BYTES {
+                    let from = requested.max(offset);
+                    requested = stat.size.min(offset + 2 * READ_AHEAD_BYTES);
+                    read_ahead(file, start + from, start + requested);
+                }
                 length = read_block(file, &mut self.buffer[..wanted], start + offset)
                     .map_err(Error::io("read", path))?;
                 for chunk in self.buffer[..length].chunks(chunk_bytes) {
                     chunks.push(self.writer.add(BlobKind::Data, chunk)?);
                 }
+                self.read_bytes += length as u64;
                 progress.advance(unreported.min(length as u64));
                 unreported = unreported.saturating_sub(length as u64);
             }
             offset += length as u64;
             if length < wanted {
                 break;
+            }
+            if let Some(reflink) = &mut reflink {
+                reflink.release(offset);
+                reflink
+                    .check_space()
+                    .map_err(Error::io("keep the staged copy of", path))?;
             }
         }
         data.chunks = chunks.into();
@@ -116,6 +159,13 @@ impl Chunker {
         let id = self.writer.add(BlobKind::Data, &vec![0; length])?;
         self.zero_chunks.insert(length, id);
         Ok(id)
+    }
+}
+
+fn read_ahead(file: &File, from: u64, to: u64) {
+    for offset in (from..to).step_by(ADVICE_BYTES as usize) {
+        let length = NonZeroU64::new(ADVICE_BYTES.min(to - offset));
+        let _ = fadvise(file, offset, length, Advice::WillNeed);
     }
 }
 

@@ -10,6 +10,9 @@ use crate::repository::{MAX_CHUNK_BYTES, MIN_CHUNK_BYTES};
 
 /// No name, link target or extended attribute is longer.
 const MAX_FIELD_BYTES: u64 = 64 << 10;
+/// The flags of an entry. Earlier releases read a file again unless it has only the first.
+const TRUSTED: u32 = 1;
+const CONTENT_REUSED: u32 = 2;
 
 /// Writes a directory without its children. Zeros stand for a missing record or tree.
 pub(super) fn write_entry(output: &mut Vec<u8>, entry: &Entry) {
@@ -19,8 +22,9 @@ pub(super) fn write_entry(output: &mut Vec<u8>, entry: &Entry) {
     for Time(seconds, nanos) in [stat.mtime, stat.ctime] {
         write_numbers(output, &[seconds.cast_unsigned(), nanos.into()]);
     }
-    let trusted = entry.is_current().into();
-    let numbers = [stat.mode, stat.uid, stat.gid, stat.links, trusted];
+    let flags = u32::from(entry.is_current()) * TRUSTED
+        + u32::from(entry.is_content_reused) * CONTENT_REUSED;
+    let numbers = [stat.mode, stat.uid, stat.gid, stat.links, flags];
     write_numbers(output, &numbers.map(u64::from));
     write_numbers(output, &[entry.xattrs.len() as u64]);
     for xattr in &entry.xattrs {
@@ -62,7 +66,7 @@ pub(super) fn read_entry(input: &mut impl Read) -> io::Result<Entry> {
 pub(super) fn read_common_fields(input: &mut impl Read) -> io::Result<Entry> {
     let name = CString::new(read_bytes(input)?)?;
     let [inode, size, mtime, mtime_nanos, ctime, ctime_nanos] = read_numbers(input)?;
-    let [mode, uid, gid, links, trusted, xattrs] = read_numbers(input)?;
+    let [mode, uid, gid, links, flags, xattrs] = read_numbers(input)?;
     let stat = Stat {
         inode,
         size,
@@ -104,7 +108,8 @@ pub(super) fn read_common_fields(input: &mut impl Read) -> io::Result<Entry> {
         stat,
         xattrs,
         content,
-        trusted: trusted == 1,
+        trusted: flags & u64::from(TRUSTED) != 0,
+        is_content_reused: flags & u64::from(CONTENT_REUSED) != 0,
     })
 }
 

@@ -7,6 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use rustix::fs::{AtFlags, FileType, StatxFlags, StatxTimestamp, makedev, statx};
 
+use crate::watch::Inodes;
+
 /// The SHA-256 digest of a blob's plaintext.
 pub(super) type BlobId = [u8; 32];
 
@@ -84,6 +86,15 @@ impl Stat {
 
     pub fn is_sparse(&self) -> bool {
         self.allocated_bytes < self.size
+    }
+
+    /// Whether both are of one regular file, and show no write. The ctime would, but chown(2) and chmod(2) change it too.
+    pub fn shows_no_write(&self, other: &Self) -> bool {
+        self.kind() == FileType::RegularFile
+            && other.kind() == FileType::RegularFile
+            && self.inode == other.inode
+            && self.size == other.size
+            && self.mtime == other.mtime
     }
 
     /// Ignores the device number, which may change with a reboot, and the allocation, which changes with writeback.
@@ -184,6 +195,8 @@ pub(super) struct Entry {
     /// Whether `xattrs` and `content` were read at `stat`, and any later change will show in the file's status.
     /// Of a directory's children, it covers only the names.
     pub trusted: bool,
+    /// Whether `content` was kept across a change of the ctime, because the watch has reported no write.
+    pub is_content_reused: bool,
 }
 
 impl Entry {
@@ -192,9 +205,34 @@ impl Entry {
         self.trusted && !matches!(&self.content, Content::File(data) if data.staged_at.is_some())
     }
 
-    /// Records the file's present status.
-    pub fn update(&mut self, stat: Stat) {
-        self.trusted &= self.stat.is_same_version(&stat);
+    /// Makes the capture read the entry again, with its content.
+    pub fn invalidate(&mut self) {
+        self.trusted = false;
+        self.is_content_reused = false;
+    }
+
+    /// Returns the status with the size that a read of the entry has to cover.
+    pub fn unread(&self) -> Stat {
+        let size = if self.is_content_reused {
+            0
+        } else {
+            self.stat.size
+        };
+        Stat { size, ..self.stat }
+    }
+
+    /// Records the file's present status. `written` is [`Changes::written`](crate::Changes::written).
+    pub fn update(&mut self, stat: Stat, written: Option<&Inodes>) {
+        let is_written = written.map(|inodes| inodes.contains(stat.inode));
+        if self.is_content_reused && is_written == Some(true) {
+            // The write may have preceded the recorded status, with the mtime set back.
+            self.invalidate();
+        } else if !self.trusted || !self.stat.is_same_version(&stat) {
+            self.is_content_reused = (self.is_current() || self.is_content_reused)
+                && is_written == Some(false)
+                && self.stat.shows_no_write(&stat);
+            self.trusted = false;
+        }
         if self.stat.kind() != stat.kind() {
             self.content = match stat.kind() {
                 FileType::Directory => Content::Directory(Box::default()),
@@ -240,7 +278,7 @@ impl Entry {
     /// Unless the entry is read again, its parent's record is valid while this stays equal.
     pub fn revision(&self) -> impl PartialEq + use<> {
         let below = self.directory().map(|listed| (listed.record, listed.tree));
-        (self.stat, self.is_current(), below)
+        (self.stat, self.is_current(), self.is_content_reused, below)
     }
 
     pub fn file_name(&self) -> &OsStr {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 
 use super::entry::Time;
+use super::failed_copy::FailedCopy;
 use super::request::{Capture, CaptureRequest, Consistency, Snapshot};
 use super::writer::Writer;
 use crate::error::Result;
@@ -27,6 +28,7 @@ pub(super) struct Part {
     pub files: u64,
     pub bytes: u64,
     pub data_bytes: u64,
+    pub touched_bytes: u64,
     pub excluded: Vec<String>,
     pub spool_bytes: u64,
     /// The caches of the other repositories for which the spool is complete, each with the version that it was assumed to have.
@@ -36,6 +38,9 @@ pub(super) struct Part {
 impl Manifest {
     /// Uploads the snapshot files. The writers must have received every blob.
     pub fn upload(mut self, request: &CaptureRequest, mut writers: Vec<Writer>) -> Result<Capture> {
+        if self.capture.consistency == Consistency::Crash {
+            FailedCopy::clear(&request.volumes);
+        }
         let tag = match self.capture.consistency {
             Consistency::Crash => "crash-consistent",
             Consistency::Live => "live",
@@ -65,6 +70,7 @@ impl Manifest {
                 bytes: part.bytes,
                 data_bytes: part.data_bytes,
                 uploaded_bytes: writer.uploaded_bytes,
+                touched_bytes: part.touched_bytes,
                 excluded: part.excluded,
             });
         }

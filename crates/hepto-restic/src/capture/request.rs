@@ -26,10 +26,23 @@ pub struct Source {
     pub password: Password,
     /// A directory for this volume and repository alone. Deleting it only makes the next capture read everything.
     pub cache: PathBuf,
+    /// A directory outside the volume, which holds an unlinked file during the capture. Reflinks need it on the volume's file system.
+    pub staging: PathBuf,
     /// What the snapshot leaves out.
     pub exclusions: Exclusions,
     /// A capture ends with [`Error::Grown`](crate::Error::Grown) once the volume is larger than this, not counting holes.
     pub max_data_bytes: Option<u64>,
+    /// Beyond this, a capture of several volumes ends with [`Error::Reread`](crate::Error::Reread).
+    pub reread_limit: Option<RereadLimit>,
+}
+
+/// Limits how much a capture reads of the files that are probably unchanged.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct RereadLimit {
+    /// The time of the previous backup. The files with an earlier mtime count.
+    pub modified_before: SystemTime,
+    /// Their maximum size without holes.
+    pub bytes: u64,
 }
 
 /// The volumes to capture at the same instant.
@@ -37,8 +50,6 @@ pub struct Source {
 pub struct CaptureRequest {
     /// The volumes.
     pub volumes: Vec<Source>,
-    /// A directory on the volumes' file system, outside the volumes. It holds one unlinked file during the capture.
-    pub staging: PathBuf,
     /// The snapshots' host name.
     pub hostname: String,
     /// Becomes the tag `capture=<id>` of every snapshot.
@@ -159,6 +170,8 @@ pub struct Snapshot {
     pub data_bytes: u64,
     /// The size of all files that this capture created in the repository.
     pub uploaded_bytes: u64,
+    /// The size of the files that were read only because of a new ctime, since no watch could rule out a write.
+    pub touched_bytes: u64,
     /// The excluded patterns, and up to eight of the tagged caches.
     pub excluded: Vec<String>,
 }

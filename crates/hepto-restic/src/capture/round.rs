@@ -142,9 +142,9 @@ fn follow(
         if let Err(error) = link_files(&shared.join(number.to_string()), cache) {
             tracing::info!(%error, "cannot take over the file cache");
         }
-        let records =
+        let mut records =
             Records::open(path.clone(), part.spool_bytes).map_err(Error::io("open", &path))?;
-        writer.add_records(&records, &mut |bytes| progress.advance(bytes))?;
+        writer.add_records(&mut records, &mut |bytes| progress.advance(bytes))?;
         if !is_complete(part, cache, writer) {
             return Ok(None);
         }

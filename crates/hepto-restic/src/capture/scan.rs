@@ -12,12 +12,13 @@ use std::iter::from_fn;
 use std::mem::{MaybeUninit, take};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use rustix::fs::{FileType, Mode, OFlags, RawDir, getxattr, listxattr, open, openat, readlinkat};
 use rustix::io::Errno;
 
 use super::audit::Audit;
+use super::detection::ChangeDetection;
 use super::entry::{Content, Directory, Entry, FileData, Stat, Time, Xattr};
 use super::excluded::{Excluded, Names};
 use super::file_cache::FileCache;
@@ -32,35 +33,6 @@ use crate::watch::{Changes, Inodes};
 const MAX_XATTR_BYTES: usize = 64 << 10;
 /// Loading a smaller directory during the freeze takes about a millisecond.
 const MIN_LARGE_DIRECTORY_ENTRIES: usize = 2000;
-
-/// Decides whether a file's next change is certain to show in its status.
-pub(super) struct ChangeDetection {
-    mapped: HashSet<u64>,
-    cutoff: Time,
-    settle_time: Duration,
-}
-
-impl ChangeDetection {
-    /// `mapped` must have been collected after `start`. A mapping that is created later updates the ctime with its first page fault.
-    pub fn new(start: SystemTime, settle_time: Duration, mapped: HashSet<u64>) -> Self {
-        Self {
-            mapped,
-            cutoff: (start - settle_time).into(),
-            settle_time,
-        }
-    }
-
-    fn is_mapped(&self, stat: &Stat) -> bool {
-        stat.kind() == FileType::RegularFile && self.mapped.contains(&stat.inode)
-    }
-
-    pub fn is_settled(&self, stat: &Stat) -> bool {
-        // A ctime is in the future if the clock was set back. The next change replaces it with a different one.
-        !self.is_mapped(stat)
-            && (stat.ctime < self.cutoff
-                || stat.ctime > (SystemTime::now() + self.settle_time).into())
-    }
-}
 
 /// What one kind of walk does with the entries that changed.
 pub(super) trait Visitor {
@@ -108,6 +80,7 @@ pub(super) fn scan<V: Visitor>(
     visitor: &mut V,
 ) -> Result<(), V::Error> {
     let reported = cache.cursor.and(changes.inodes.as_ref());
+    let written = cache.cursor.and(changes.written.as_ref());
     audit.confirm(reported);
     let is_full = take(&mut audit.is_due) || reported.is_none();
     if is_full {
@@ -118,6 +91,7 @@ pub(super) fn scan<V: Visitor>(
     let ancestors = reported.map(|inodes| cache.parents.ancestors(inodes));
     let mut scan = Scan {
         reported,
+        written,
         ancestors: ancestors.unwrap_or_default(),
         is_full,
         device: root.device,
@@ -151,6 +125,7 @@ struct Scan<'a, V> {
     detection: &'a ChangeDetection,
     visitor: &'a mut V,
     reported: Option<&'a Inodes>,
+    written: Option<&'a Inodes>,
     /// The directories above the reported inodes.
     ancestors: HashSet<u64>,
     /// Whether to visit every entry.
@@ -193,13 +168,15 @@ impl<V: Visitor> Scan<'_, V> {
             _ => {}
         }
         self.update(entry, stat);
-        entry.trusted &= !self.detection.is_mapped(&stat);
-        if !entry.is_current() && self.visitor.should_read(&stat) {
+        if self.detection.is_mapped(&stat) {
+            entry.invalidate();
+        }
+        if !entry.is_current() && self.visitor.should_read(&entry.unread()) {
             return self.leaf(parent, entry);
         }
         if !entry.is_current()
             && stat.kind() == FileType::RegularFile
-            && self.visitor.should_prefetch(&stat)
+            && self.visitor.should_prefetch(&entry.unread())
         {
             self.prefetch(parent, &entry.name)?;
         }
@@ -213,7 +190,10 @@ impl<V: Visitor> Scan<'_, V> {
         {
             self.audit.compare(entry, &stat, reported, &self.path);
         }
-        entry.update(stat);
+        if self.written.is_none() {
+            self.audit.count_touched(entry, &stat);
+        }
+        entry.update(stat, self.written);
     }
 
     fn is_reported(&self, inode: u64) -> bool {
@@ -263,11 +243,12 @@ impl<V: Visitor> Scan<'_, V> {
             self.visitor.check(None)?;
             return Ok(false);
         }
-        entry.update(stat);
+        entry.update(stat, self.written);
         entry.trusted = false;
         self.reads += 1;
         entry.xattrs = self.xattrs(&handle)?;
         match &mut entry.content {
+            Content::File(_) if entry.is_content_reused => {}
             Content::File(data) => {
                 let file = self.open_file(&handle)?;
                 entry.stat.size = self.visitor.read(&file, &self.path, &stat, data)?;
@@ -311,6 +292,7 @@ impl<V: Visitor> Scan<'_, V> {
         if stat.device != self.device {
             self.is_full = true;
             self.reported = None;
+            self.written = None;
             self.parents = None;
         }
         let is_new_parent = self.is_full || entry.stat.inode != stat.inode;
@@ -482,7 +464,7 @@ fn merge(listed: &mut Directory, names: Names, compare_inodes: bool) {
         let found = names.next_if(|(name, _)| *name == child.name);
         let inode = found.map(|(_, inode)| inode);
         if inode.is_none_or(|inode| compare_inodes && inode != child.stat.inode) {
-            child.trusted = false;
+            child.invalidate();
             is_modified = true;
         }
         inode.is_some()

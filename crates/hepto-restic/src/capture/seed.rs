@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use super::chunker::SliceEnd;
 use super::request::{CaptureProgress, CaptureRequest, Freeze, Source};
 use super::{Group, open_writers};
 use crate::error::{Error, Result};
 use crate::id::FileType;
 
-/// One call of [`seed`]. It ends at the first file after both limits are reached, so it advances even if the file cache cannot be saved.
+/// One call of [`seed`]. It ends at the first file after both limits are reached.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Slice {
     /// The time since the volume was listed.
     pub time: Duration,
-    /// The uploaded bytes.
+    /// The bytes that were read. If the file cache cannot be saved, only uploads count, so that every call advances.
     pub bytes: u64,
 }
 
@@ -42,6 +43,27 @@ pub fn seed(
     freeze: &mut dyn Freeze,
     report: &mut dyn FnMut(CaptureProgress),
 ) -> Result<bool> {
+    let mut outcome = store_slice(request, index, slice, slice.bytes, freeze, report)?;
+    if !outcome.is_last && !outcome.has_advanced {
+        outcome = store_slice(request, index, slice, u64::MAX, freeze, report)?;
+    }
+    Ok(outcome.is_last)
+}
+
+struct Outcome {
+    is_last: bool,
+    /// Whether the next slice will end at a later file.
+    has_advanced: bool,
+}
+
+fn store_slice(
+    request: &CaptureRequest,
+    index: usize,
+    slice: Slice,
+    read_bytes: u64,
+    freeze: &mut dyn Freeze,
+    report: &mut dyn FnMut(CaptureProgress),
+) -> Result<Outcome> {
     let source = Source {
         max_data_bytes: None,
         ..request.volumes[index].clone()
@@ -78,9 +100,13 @@ pub fn seed(
     let backlog = group.measure()?;
     size.set(Some(group.volumes[0].data_bytes()));
     group.progress.set_remaining(backlog.allocated_bytes);
-    group.volumes[0].chunker.slice_end = Some((Instant::now() + slice.time, slice.bytes));
+    group.volumes[0].chunker.slice_end = Some(SliceEnd {
+        time: Instant::now() + slice.time,
+        uploaded_bytes: slice.bytes,
+        read_bytes,
+    });
     let result = group.store_files(false);
-    group.volumes[0].save_cache();
+    let is_saved = group.volumes[0].save_cache();
     let is_last = match result {
         Err(Error::SliceEnded) => false,
         result => result.map(|()| true)?,
@@ -88,6 +114,10 @@ pub fn seed(
     let writer = &mut group.volumes[0].chunker.writer;
     writer.flush()?;
     writer.index.save_version(writer.version());
+    let has_advanced = is_saved || writer.uploaded_bytes >= slice.bytes;
     group.progress.report();
-    Ok(is_last)
+    Ok(Outcome {
+        is_last,
+        has_advanced,
+    })
 }

@@ -1,6 +1,7 @@
 //! Holds the blobs of one volume that any repository of a round lacks, until each has received them.
 //!
-//! A record is a blob's key, its length and its plaintext. Only the workers of one round read the file, so it has no version.
+//! A record is a blob's key, its plain and compressed lengths, and a zstd frame.
+//! Only the workers of one round read the file, so it has no version.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -10,12 +11,16 @@ use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::rc::Rc;
 
+use zstd::bulk::{Compressor, Decompressor};
+
+use super::codec::read_array;
 use super::index::Index;
 use super::leader::Leader;
 use crate::format::MAX_TREE_BYTES;
 use crate::id::Id;
 
-pub(super) const HEADER_BYTES: usize = 20;
+pub(super) const HEADER_BYTES: usize = 24;
+const ZSTD_LEVEL: i32 = 1;
 /// What a blob or a file costs besides its content. It bounds their number, and thus memory and seeks.
 const OVERHEAD_BYTES: u64 = 16 << 10;
 
@@ -30,6 +35,7 @@ struct Peer {
 pub(super) struct Spool {
     pub leader: Rc<Leader>,
     pub records: Records,
+    compressor: Compressor<'static>,
     keys: BTreeSet<u128>,
     peers: Vec<Peer>,
 }
@@ -43,7 +49,8 @@ impl Spool {
             allowance: Cell::new(Some(leader.free_bytes() / 2)),
         });
         Ok(Self {
-            records: Records { file, path, end: 0 },
+            records: Records::new(file, path, 0),
+            compressor: Compressor::new(ZSTD_LEVEL)?,
             keys: BTreeSet::new(),
             peers: peers.collect(),
             leader,
@@ -85,57 +92,82 @@ impl Spool {
     pub fn push(&mut self, key: u128, plaintext: &[u8]) -> bool {
         let cost = OVERHEAD_BYTES.max(plaintext.len() as u64);
         !self.keys.insert(key)
-            || self.leader.reserve(cost) && self.records.append(key, plaintext).is_ok()
+            || self.leader.reserve(cost)
+                && self
+                    .records
+                    .append(key, plaintext, &mut self.compressor)
+                    .is_ok()
     }
 }
 
 /// The file of a spool.
 pub(super) struct Records {
     file: File,
+    decompressor: Decompressor<'static>,
     pub path: PathBuf,
     /// The end of the last complete record.
     pub end: u64,
 }
 
 impl Records {
-    pub fn open(path: PathBuf, end: u64) -> io::Result<Self> {
-        File::open(&path).map(|file| Self { file, path, end })
+    fn new(file: File, path: PathBuf, end: u64) -> Self {
+        Self {
+            file,
+            decompressor: Decompressor::default(),
+            path,
+            end,
+        }
     }
 
-    fn append(&mut self, key: u128, plaintext: &[u8]) -> io::Result<()> {
-        let length = plaintext.len() as u32;
-        let start = self.end + HEADER_BYTES as u64;
-        let header = [&key.to_le_bytes()[..], &length.to_le_bytes()].concat();
-        self.file.write_all_at(&header, self.end)?;
-        self.file.write_all_at(plaintext, start)?;
-        self.end = start + u64::from(length);
+    pub fn open(path: PathBuf, end: u64) -> io::Result<Self> {
+        File::open(&path).map(|file| Self::new(file, path, end))
+    }
+
+    fn append(
+        &mut self,
+        key: u128,
+        plaintext: &[u8],
+        compressor: &mut Compressor<'_>,
+    ) -> io::Result<()> {
+        let frame = compressor.compress(plaintext)?;
+        let lengths = [plaintext.len(), frame.len()].map(|length| (length as u32).to_le_bytes());
+        let record = [&key.to_le_bytes()[..], lengths.as_flattened(), &frame].concat();
+        self.file.write_all_at(&record, self.end)?;
+        self.end += record.len() as u64;
         Ok(())
     }
 
-    /// Reads the record at `offset`, and returns its key.
-    pub fn read(&self, offset: u64, plaintext: &mut Vec<u8>) -> io::Result<u128> {
+    /// Reads the record at `offset`, advances that to the next one, and returns the key.
+    pub fn read(&mut self, offset: &mut u64, plaintext: &mut Vec<u8>) -> io::Result<u128> {
         let mut header = [0; HEADER_BYTES];
-        self.file.read_exact_at(&mut header, offset)?;
-        let [key @ .., a, b, c, d] = header;
-        let length = u32::from_le_bytes([a, b, c, d]);
-        let start = offset + HEADER_BYTES as u64;
-        if length > MAX_TREE_BYTES || start + u64::from(length) > self.end {
+        self.file.read_exact_at(&mut header, *offset)?;
+        let fields = &mut header.as_slice();
+        let key = u128::from_le_bytes(read_array(fields)?);
+        let length = u32::from_le_bytes(read_array(fields)?);
+        let frame_length = u32::from_le_bytes(read_array(fields)?);
+        let start = *offset + HEADER_BYTES as u64;
+        *offset = start + u64::from(frame_length);
+        if length.max(frame_length) > MAX_TREE_BYTES || *offset > self.end {
             return Err(ErrorKind::InvalidData.into());
         }
-        plaintext.resize(length as usize, 0);
-        self.file.read_exact_at(plaintext, start)?;
-        Ok(u128::from_le_bytes(key))
+        let mut frame = vec![0; frame_length as usize];
+        self.file.read_exact_at(&mut frame, start)?;
+        plaintext.clear();
+        plaintext.reserve(length as usize);
+        if self.decompressor.decompress_to_buffer(&frame, plaintext)? != length as usize {
+            return Err(ErrorKind::InvalidData.into());
+        }
+        Ok(key)
     }
 }
 
 /// Reads the records in the first `end` bytes of a spool. It is public for the fuzz targets.
 pub fn read_spool(path: PathBuf, end: u64) -> io::Result<()> {
-    let records = Records::open(path, end)?;
+    let mut records = Records::open(path, end)?;
     let mut offset = 0;
     let mut plaintext = Vec::new();
     while offset < end {
-        records.read(offset, &mut plaintext)?;
-        offset += (HEADER_BYTES + plaintext.len()) as u64;
+        records.read(&mut offset, &mut plaintext)?;
     }
     Ok(())
 }

@@ -1,21 +1,27 @@
 //! Holds copies of the files that changed, so that they can be uploaded after the thaw.
 //!
-//! All copies share one unlinked file: nothing is left after a crash, and a short-lived copy never reaches the disk.
+//! The copies in one directory share an unlinked file: nothing is left after a crash, and a short-lived copy never reaches the disk.
 //!
 //! Without reflinks, large files are copied before the freeze. The freeze then only compares each with its copy and rewrites the pages that
 //! differ, so it neither waits for the disk to read cold pages nor is throttled for dirtying new ones.
+//!
+//! With reflinks, large files are written back before the freeze, since a reflink waits for their dirty pages.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::fd::BorrowedFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use rustix::fs::{copy_file_range, fstatvfs, ioctl_ficlone};
+use rustix::fs::{copy_file_range, fstatfs, fstatvfs, ioctl_ficlone};
 use rustix::io::Errno;
 
+use super::chunker::Input;
 use super::entry::Stat;
+use super::extents;
+use super::reflink::Reflink;
 use super::request::LiveReason;
 use crate::error::Error;
 use crate::id::Id;
@@ -25,8 +31,11 @@ use crate::sparse::{next_extent, read_block};
 const STEP_BYTES: u64 = 8 << 20;
 /// A reflink needs offsets that are multiples of the block size.
 const ALIGNMENT: u64 = 64 << 10;
-/// k3s evicts pods when less than 5 % of the disk is free.
-const RESERVED_PERCENT: u64 = 6;
+/// k3s evicts pods when less of the disk is free.
+const EVICTION_PERCENT: u64 = 5;
+const RESERVED_PERCENT: u64 = EVICTION_PERCENT + 1;
+/// Reflinks are dropped when only this much is free, or a quarter of what was free before them.
+const REFLINK_RESERVE_BYTES: u64 = 1 << 30;
 /// Staging may use this much of the reserve, so that a nearly full disk still gets consistent backups of small databases.
 const MIN_BUDGET_BYTES: u64 = 64 << 20;
 /// The copy's speed is extrapolated after this time.
@@ -39,6 +48,14 @@ const MAX_GROWTH: u64 = 2;
 /// Two blocks of this size fit into the processor's cache.
 const COMPARE_BYTES: usize = 128 << 10;
 const PAGE_BYTES: usize = 4 << 10;
+
+/// Beyond this many extents, files are also reflinked before the freeze. XFS then skips the extents that have not changed.
+const MAX_FROZEN_EXTENTS: u64 = if cfg!(test) { 100 } else { 5000 };
+/// Each takes a file descriptor.
+const MAX_ORIGINALS: usize = 512;
+/// From statfs(2).
+const XFS_MAGIC: u32 = 0x5846_5342;
+const BTRFS_MAGIC: u32 = 0x9123_683e;
 
 /// Why an attempt at a crash-consistent capture ended.
 pub(super) enum Abort {
@@ -71,11 +88,18 @@ struct PreStaged {
 }
 
 pub(super) struct Staging {
-    pub file: File,
+    file: File,
+    /// The file's size, a multiple of [`ALIGNMENT`].
     end: u64,
     /// By device and inode. A wrong match only costs time, because every byte is compared.
     pre_staged: HashMap<(u64, u64), PreStaged>,
-    has_reflinks: bool,
+    pub has_reflinks: bool,
+    /// Whether the reflinks are those of XFS, which overwrites unshared blocks in place.
+    is_xfs: bool,
+    /// The number of extents that the freeze will have to share, by inode.
+    extents: HashMap<u64, u64>,
+    /// The files to defragment, by the offset of their copy.
+    originals: HashMap<u64, File>,
     budget_bytes: u64,
     /// The free space that must remain.
     min_free_bytes: u64,
@@ -90,22 +114,33 @@ pub(super) struct Staging {
 
 impl Staging {
     /// Prepares to copy about `expected_bytes`, or fails at once if they cannot fit.
-    pub fn new(directory: &Path, expected_bytes: u64, max_bytes: u64) -> Result<Self, Abort> {
-        let create = || unlinked_file(directory).map_err(Error::io("create a file in", directory));
-        let file = create()?;
-        let has_reflinks = ioctl_ficlone(create()?, &file).is_ok();
+    pub fn new(
+        directory: &Path,
+        has_reflinks: bool,
+        expected_bytes: u64,
+        max_bytes: u64,
+    ) -> Result<Self, Abort> {
+        let file = unlinked_file(directory).map_err(Error::io("create a file in", directory))?;
         let (total, free) = space(&file).map_err(Error::io("inspect", directory))?;
         let budget_bytes = budget(total, free).min(max_bytes);
         if !has_reflinks && expected_bytes > budget_bytes {
             return Err(Abort::Retry(LiveReason::StagingFull));
         }
         Ok(Self {
+            is_xfs: has_reflinks
+                && fstatfs(&file).is_ok_and(|stat| stat.f_type as u32 == XFS_MAGIC),
+            extents: HashMap::new(),
+            originals: HashMap::new(),
             file,
             end: 0,
             pre_staged: HashMap::new(),
             has_reflinks,
             budget_bytes,
-            min_free_bytes: free - budget(total, free),
+            min_free_bytes: if has_reflinks {
+                REFLINK_RESERVE_BYTES.min(free / 4)
+            } else {
+                free - budget(total, free)
+            },
             used_bytes: 0,
             next_check: STEP_BYTES,
             expected_bytes,
@@ -116,31 +151,76 @@ impl Staging {
 
     /// Whether [`Self::pre_stage`] may shorten the freeze.
     pub fn needs_pre_staging(&self) -> bool {
-        !self.has_reflinks && self.expected_bytes >= MIN_PRE_STAGED_BYTES
+        self.expected_bytes >= MIN_PRE_STAGED_BYTES
     }
 
-    /// Whether the file is worth copying before the freeze, and has not been copied through another link.
+    /// Whether the file is worth preparing. It is not copied again through another link.
     pub fn should_pre_stage(&self, stat: &Stat) -> bool {
-        stat.size >= MIN_PRE_STAGED_BYTES
-            && !stat.is_sparse()
-            && !self.pre_staged.contains_key(&(stat.device, stat.inode))
+        let is_copied = self.pre_staged.contains_key(&(stat.device, stat.inode));
+        stat.size >= MIN_PRE_STAGED_BYTES && (self.has_reflinks || !(stat.is_sparse() || is_copied))
     }
 
-    /// Copies a file that may be changing, for [`Self::add`] to update.
+    /// Writes back a file that may be changing, or copies it for [`Self::add`] to update.
     pub fn pre_stage(&mut self, source: &File, path: &Path, stat: &Stat) -> Result<(), Abort> {
         let failed = |error: io::Error| Error::io("stage", path)(error);
-        let start = self.end.next_multiple_of(ALIGNMENT);
+        if self.has_reflinks {
+            // The freeze does the same, and reports any error.
+            let _ = extents::write_back(source);
+            if !self.needs_early_reflink(source, stat) {
+                return Ok(());
+            }
+        }
+        let start = self.end;
         let size = stat.size;
+        self.extend(start + size * MAX_GROWTH).map_err(failed)?;
         for step in (0..size).step_by(STEP_BYTES as usize) {
             let length = (size - step).min(STEP_BYTES);
             self.reserve(length)?;
             copy(source, step, &self.file, start + step, length).map_err(failed)?;
         }
-        self.end = start + size * MAX_GROWTH;
-        self.file.set_len(self.end).map_err(failed)?;
         self.pre_staged
             .insert((stat.device, stat.inode), PreStaged { start, size });
         Ok(())
+    }
+
+    /// Returns true at most once for a file.
+    fn needs_early_reflink(&mut self, source: &File, stat: &Stat) -> bool {
+        if !self.is_xfs || self.extents.contains_key(&stat.inode) {
+            return false;
+        }
+        let count = extents::count(source).unwrap_or(0);
+        let is_needed =
+            !stat.is_sparse() && count + self.extents.values().sum::<u64>() > MAX_FROZEN_EXTENTS;
+        self.extents
+            .insert(stat.inode, if is_needed { 0 } else { count });
+        is_needed
+    }
+
+    /// A reflink beyond the end of the file, or after a partial block, would wait for the disk.
+    fn extend(&mut self, end: u64) -> io::Result<()> {
+        self.end = self.end.max(end.next_multiple_of(ALIGNMENT));
+        self.file.set_len(self.end)
+    }
+
+    /// Returns the copy that [`Self::add`] has made at `start`. It can be read only once.
+    pub fn input(&self, start: u64, stat: &Stat) -> Input<'_> {
+        let reflink = self.is_reflinked(stat).then(|| Reflink {
+            staging: &self.file,
+            min_free_bytes: self.min_free_bytes,
+            original: self.originals.get(&start),
+            start,
+            held: start..start + stat.size / ALIGNMENT * ALIGNMENT,
+        });
+        Input {
+            file: &self.file,
+            start,
+            reflink,
+        }
+    }
+
+    /// Copying a small file in the page cache is faster than writing it back.
+    fn is_reflinked(&self, stat: &Stat) -> bool {
+        self.has_reflinks && stat.size >= MIN_PRE_STAGED_BYTES
     }
 
     /// Copies a file with its holes, and returns the offset of the copy.
@@ -157,9 +237,10 @@ impl Staging {
             .remove(&(stat.device, stat.inode))
             .filter(|it| !stat.is_sparse() && stat.size <= it.size * MAX_GROWTH);
         let PreStaged { start, size } = pre_staged.unwrap_or(PreStaged {
-            start: self.end.next_multiple_of(ALIGNMENT),
+            start: self.end,
             size: 0,
         });
+        self.extend(start + stat.size).map_err(failed)?;
         let mut offset = 0;
         while offset < stat.size {
             let (from, to) = if stat.is_sparse() {
@@ -176,16 +257,27 @@ impl Staging {
                 self.check_deadline(deadline)?;
                 self.reserve((step + length).saturating_sub(size.max(step)))?;
                 let started = Instant::now();
-                let transfer = if step < size { update } else { copy };
+                let transfer = if self.is_reflinked(stat) {
+                    copy
+                } else if self.has_reflinks {
+                    copy_buffered
+                } else if step < size {
+                    update
+                } else {
+                    copy
+                };
                 transfer(source, step, &self.file, start + step, length).map_err(failed)?;
                 self.copy_time += started.elapsed();
                 self.copied_bytes += length;
             }
             offset = to;
         }
-        self.end = self.end.max(start + stat.size);
-        if stat.is_sparse() {
-            self.file.set_len(self.end).map_err(failed)?;
+        if self.is_xfs
+            && self.is_reflinked(stat)
+            && self.originals.len() < MAX_ORIGINALS
+            && let Ok(original) = source.try_clone()
+        {
+            self.originals.insert(start, original);
         }
         Ok(start)
     }
@@ -222,7 +314,25 @@ impl Staging {
     }
 }
 
+/// Whether a file in `directory` can share the blocks of a volume's files.
+pub(super) fn has_reflinks(directory: &Path, volume: BorrowedFd<'_>) -> bool {
+    let probe = || {
+        let file = unlinked_file(directory)?;
+        ioctl_ficlone(unlinked_file(directory)?, &file)?;
+        // Each btrfs subvolume has a device number of its own.
+        let is_btrfs = [fstatfs(&file)?, fstatfs(volume)?]
+            .iter()
+            .all(|stat| stat.f_type as u32 == BTRFS_MAGIC);
+        io::Result::Ok(is_btrfs || Stat::of(&file)?.device == Stat::of(volume)?.device)
+    };
+    probe().unwrap_or(false)
+}
+
 pub(super) fn budget(total_bytes: u64, free_bytes: u64) -> u64 {
+    // There is no threshold left to protect. A volume image with a small `limits.disk` always looks this full.
+    if free_bytes < total_bytes / 100 * EVICTION_PERCENT {
+        return (free_bytes / 4).max(MIN_BUDGET_BYTES).min(free_bytes / 2);
+    }
     free_bytes
         .saturating_sub(total_bytes / 100 * RESERVED_PERCENT)
         .max(MIN_BUDGET_BYTES)
@@ -260,15 +370,20 @@ fn copy(source: &File, mut from: u64, target: &File, mut to: u64, length: u64) -
         // This makes a reflink where the file system can.
         match copy_file_range(source, Some(&mut from), target, Some(&mut to), remaining) {
             Ok(0) | Err(Errno::XDEV | Errno::INVAL | Errno::OPNOTSUPP | Errno::NOSYS) => {
-                let mut buffer = vec![0; remaining];
-                let read = read_block(source, &mut buffer, from)?;
-                return target.write_all_at(&buffer[..read], to);
+                return copy_buffered(source, from, target, to, end - from);
             }
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
+}
+
+/// Like [`copy`], but never makes a reflink.
+fn copy_buffered(source: &File, from: u64, target: &File, to: u64, length: u64) -> io::Result<()> {
+    let mut buffer = vec![0; length as usize];
+    let read = read_block(source, &mut buffer, from)?;
+    target.write_all_at(&buffer[..read], to)
 }
 
 /// Has the result of [`copy`], but writes only the pages of `target` that differ.
@@ -309,7 +424,7 @@ mod tests {
         fs::write(&path, &content).unwrap();
         let source = File::options().read(true).write(true).open(&path).unwrap();
         let stat = Stat::of(&source).unwrap();
-        let mut staging = Staging::new(directory.path(), stat.size, stat.size)
+        let mut staging = Staging::new(directory.path(), false, stat.size, stat.size)
             .ok()
             .unwrap();
         assert!(staging.pre_stage(&source, &path, &stat).is_ok());
@@ -329,7 +444,8 @@ mod tests {
         const GB: u64 = 1_000_000_000;
         assert_eq!(budget(100 * GB, 50 * GB), 25 * GB);
         assert_eq!(budget(100 * GB, 7 * GB), GB);
-        assert_eq!(budget(100 * GB, 2 * GB), MIN_BUDGET_BYTES);
+        assert_eq!(budget(100 * GB, 6 * GB), MIN_BUDGET_BYTES);
+        assert_eq!(budget(500 * GB, 20 * GB), 5 * GB);
         assert_eq!(budget(100 * GB, 1000), 500);
     }
 }

@@ -6,7 +6,9 @@ mod exclusions;
 mod failures;
 mod format;
 mod increments;
+mod reflinks;
 mod released;
+mod rereads;
 mod rounds;
 mod watched;
 
@@ -108,6 +110,8 @@ impl Fixture {
             cache: root.path().join("cache"),
             exclusions: Default::default(),
             max_data_bytes: None,
+            reread_limit: None,
+            staging: root.path().join("staging"),
         };
         fs::create_dir(&source.directory).unwrap();
         create_repository(&*storage, &source.password, 0).unwrap();
@@ -130,7 +134,6 @@ impl Fixture {
     fn request(&self) -> CaptureRequest {
         CaptureRequest {
             volumes: vec![self.source.clone()],
-            staging: self.root.path().join("staging"),
             hostname: "sleepy".into(),
             capture_id: "c1".into(),
             tags: Vec::new(),

@@ -9,16 +9,40 @@ use std::time::{Duration, Instant, SystemTime};
 use rustix::fs::FileType;
 use rustix::time::{ClockId, clock_gettime};
 
-use super::chunker::Chunker;
+use super::chunker::{Chunker, Input, MIN_PAGE_BYTES};
+use super::detection::ChangeDetection;
 use super::entry::{FileData, Stat, Time};
 use super::progress::Progress;
 use super::request::LiveReason;
-use super::scan::{ChangeDetection, Visitor};
+use super::scan::Visitor;
 use super::staging::{Abort, Staging};
 use crate::error::{Error, Result};
 
 /// Longer than one tick of the kernel's coarse clock.
 const MAX_TICK: Duration = Duration::from_millis(50);
+/// A smaller file is cheap to read twice.
+const MIN_DEFERRED_BYTES: u64 = 8 << 20;
+/// Longer than the interval between a database's checkpoints.
+const RECENT_WRITE: Duration = Duration::from_hours(1);
+
+/// Selects the files to read before the freeze. Those that are still changing are left out, so that no intermediate version is uploaded.
+#[derive(Clone, Copy)]
+pub(super) struct PreCopy<'a> {
+    pub detection: &'a ChangeDetection,
+    /// Also leaves out large database files that were written recently: one more write would mean reading them twice.
+    pub defers_databases: bool,
+}
+
+impl PreCopy<'_> {
+    fn includes(&self, stat: &Stat) -> bool {
+        let is_deferred = self.defers_databases
+            && stat.kind() == FileType::RegularFile
+            && stat.size >= MIN_DEFERRED_BYTES
+            && stat.size.is_multiple_of(MIN_PAGE_BYTES)
+            && stat.mtime > (SystemTime::now() - RECENT_WRITE).into();
+        !is_deferred && self.detection.is_settled(stat)
+    }
+}
 
 /// The entries that have to be read.
 #[derive(Debug, Default, Clone, Copy)]
@@ -28,10 +52,13 @@ pub(super) struct Backlog {
     /// The part that can be read before the freeze.
     pub settled_bytes: u64,
     pub settled_entries: u64,
+    /// The part of `allocated_bytes` that is older than the previous backup.
+    pub reread_bytes: u64,
 }
 
 pub(super) struct Measure<'a> {
-    pub detection: &'a ChangeDetection,
+    pub pre_copy: PreCopy<'a>,
+    pub previous_backup: Time,
     pub backlog: Backlog,
 }
 
@@ -48,7 +75,10 @@ impl Visitor for Measure<'_> {
         backlog.allocated_bytes = backlog
             .allocated_bytes
             .saturating_add(bytes.min(stat.allocated_bytes));
-        if self.detection.is_settled(stat) {
+        if stat.mtime < self.previous_backup && !self.pre_copy.detection.is_mapped(stat) {
+            backlog.reread_bytes += bytes.min(stat.allocated_bytes);
+        }
+        if self.pre_copy.includes(stat) {
             backlog.settled_bytes = backlog.settled_bytes.saturating_add(bytes);
             backlog.settled_entries += 1;
         }
@@ -63,24 +93,28 @@ impl Visitor for Measure<'_> {
 pub(super) struct Store<'a, 'p> {
     pub chunker: &'a mut Chunker,
     pub progress: &'a mut Progress<'p>,
-    /// If set, files that are still changing are left for the freeze, so that their intermediate versions are not uploaded.
-    pub only_settled: Option<&'a ChangeDetection>,
+    /// `None` reads all files.
+    pub pre_copy: Option<PreCopy<'a>>,
 }
 
 impl Visitor for Store<'_, '_> {
     type Error = Error;
 
     fn should_read(&mut self, stat: &Stat) -> bool {
-        self.only_settled
-            .is_none_or(|detection| detection.is_settled(stat))
+        self.pre_copy.is_none_or(|pre_copy| pre_copy.includes(stat))
     }
 
     fn read(&mut self, file: &File, path: &Path, stat: &Stat, data: &mut FileData) -> Result<u64> {
-        self.chunker.store(file, 0, path, stat, data, self.progress)
+        let input = Input {
+            file,
+            start: 0,
+            reflink: None,
+        };
+        self.chunker.store(input, path, stat, data, self.progress)
     }
 }
 
-/// Copies the large files that the freeze will have to stage.
+/// Prepares the large files that the freeze will have to stage.
 pub(super) struct PreStage<'a>(pub &'a mut Staging);
 
 impl Visitor for PreStage<'_> {
@@ -105,15 +139,19 @@ impl Visitor for PreStage<'_> {
 
 /// Copies what changed, and verifies that no entry changes between the start of the walk and its visit.
 pub(super) struct Stage<'a> {
-    staging: &'a mut Staging,
+    pub staging: &'a mut Staging,
+    pub period: &'a FreezePeriod,
+}
+
+pub(super) struct FreezePeriod {
     deadline: Instant,
     /// A ctime in this range was set during the freeze.
     frozen: Range<Time>,
 }
 
-impl<'a> Stage<'a> {
+impl FreezePeriod {
     /// Call this once the processes are frozen.
-    pub fn new(staging: &'a mut Staging, deadline: Instant) -> Self {
+    pub fn new(deadline: Instant) -> Self {
         // The kernel takes ctimes from its coarse clock. After the next tick, later writes can be told from earlier ones.
         let now = SystemTime::now();
         let waiting_since = Instant::now();
@@ -122,7 +160,6 @@ impl<'a> Stage<'a> {
         }
         let end = now + deadline.saturating_duration_since(waiting_since) + MAX_TICK;
         Self {
-            staging,
             deadline,
             frozen: coarse_time().max(now.into())..end.into(),
         }
@@ -146,7 +183,7 @@ impl Visitor for Stage<'_> {
         stat: &Stat,
         data: &mut FileData,
     ) -> Result<u64, Abort> {
-        data.staged_at = Some(self.staging.add(file, path, stat, self.deadline)?);
+        data.staged_at = Some(self.staging.add(file, path, stat, self.period.deadline)?);
         // On a file system with coarse timestamps, only the size shows a truncation.
         if Stat::of(file).map_err(Error::io("inspect", path))?.size != stat.size {
             return Err(Abort::Retry(LiveReason::UnfrozenWriter));
@@ -155,9 +192,9 @@ impl Visitor for Stage<'_> {
     }
 
     fn check(&mut self, stat: Option<&Stat>) -> Result<(), Abort> {
-        if Instant::now() >= self.deadline {
+        if Instant::now() >= self.period.deadline {
             Err(Abort::Retry(LiveReason::FreezeTimeout))
-        } else if stat.is_none_or(|stat| self.frozen.contains(&stat.ctime)) {
+        } else if stat.is_none_or(|stat| self.period.frozen.contains(&stat.ctime)) {
             Err(Abort::Retry(LiveReason::UnfrozenWriter))
         } else {
             Ok(())

@@ -13,22 +13,26 @@ use rustix::io::Errno;
 
 use super::audit::Audit;
 use super::chunker::Chunker;
-use super::entry::{BlobId, Content, Directory, Entry, Stat};
+use super::detection::ChangeDetection;
+use super::entry::{BlobId, Content, Directory, Entry, Stat, Time};
 use super::file_cache::FileCache;
 use super::manifest::Part;
 use super::progress::Progress;
 use super::request::Source;
-use super::scan::{ChangeDetection, Visitor, scan};
+use super::scan::{Visitor, scan};
 use super::spool::Spool;
-use super::staging::Staging;
+use super::staging::{Staging, has_reflinks};
 use super::tree;
-use super::visitors::Store;
+use super::visitors::{Backlog, Measure, PreCopy, Store};
 use super::writer::Writer;
 use crate::error::{Error, Result};
 use crate::format::BlobKind;
 use crate::id::Id;
 use crate::repository::SNAPSHOT_ROOT;
 use crate::watch::Changes;
+
+/// Staged files above this size are stored last, so that the reflinks of busy logs and small tables are released early.
+const MAX_EARLY_BYTES: u64 = 64 << 20;
 
 pub(super) struct Volume {
     pub path: PathBuf,
@@ -38,6 +42,13 @@ pub(super) struct Volume {
     /// For the next scan only.
     pub changes: Changes,
     pub audit: Audit,
+    /// The result of the last [`Self::measure`].
+    pub backlog: Backlog,
+    previous_backup: Time,
+    pub staging: PathBuf,
+    pub has_reflinks: bool,
+    /// See [`PreCopy::defers_databases`].
+    pub defers_databases: bool,
     pub chunker: Chunker,
     /// The size without holes of the hard-linked files in the stored trees.
     linked_bytes: u64,
@@ -59,7 +70,16 @@ impl Volume {
             cache.cursor = None;
         }
         cache.root.name = CString::new(SNAPSHOT_ROOT).expect("the constant has no NUL");
+        let has_reflinks = has_reflinks(&source.staging, directory.as_fd());
         Ok(Self {
+            backlog: Backlog::default(),
+            previous_backup: source
+                .reread_limit
+                .map(|limit| limit.modified_before.into())
+                .unwrap_or_default(),
+            staging: source.staging.clone(),
+            has_reflinks,
+            defers_databases: has_reflinks,
             path: source.directory.clone(),
             directory,
             cache,
@@ -88,6 +108,24 @@ impl Volume {
         Ok(self.check_directory()?)
     }
 
+    pub fn measure(&mut self, detection: &ChangeDetection) -> Result<()> {
+        let mut visitor = Measure {
+            pre_copy: self.pre_copy(detection),
+            previous_backup: self.previous_backup,
+            backlog: Backlog::default(),
+        };
+        self.scan(detection, &mut visitor)?;
+        self.backlog = visitor.backlog;
+        Ok(())
+    }
+
+    fn pre_copy<'a>(&self, detection: &'a ChangeDetection) -> PreCopy<'a> {
+        PreCopy {
+            detection,
+            defers_databases: self.defers_databases,
+        }
+    }
+
     /// Whether the last scan found everything as the stored trees have it.
     pub fn is_unchanged(&self) -> bool {
         let root = &self.cache.root;
@@ -108,9 +146,9 @@ impl Volume {
         progress: &mut Progress<'_>,
     ) -> Result<()> {
         let mut visitor = Store {
+            pre_copy: only_settled.then(|| self.pre_copy(detection)),
             chunker: &mut self.chunker,
             progress,
-            only_settled: only_settled.then_some(detection),
         };
         scan(
             self.directory.as_fd(),
@@ -125,16 +163,17 @@ impl Volume {
     }
 
     pub fn store_staged(&mut self, staging: &Staging, progress: &mut Progress<'_>) -> Result<()> {
-        let cache = &mut self.cache;
-        let chunker = &mut self.chunker;
-        cache.walk(
-            &self.path,
-            |listed| listed.is_loaded,
-            &mut |listed, path| {
-                let mut children = listed.children.iter_mut();
-                children.try_for_each(|child| store_staged(child, path, chunker, staging, progress))
-            },
-        )
+        for max_bytes in [MAX_EARLY_BYTES, u64::MAX] {
+            visit_loaded(&mut self.cache.root, &self.path, &mut |entry, parent| {
+                if entry.stat.size > max_bytes {
+                    return Ok(());
+                }
+                store_staged(entry, parent, &mut self.chunker, staging, progress)
+            })?;
+        }
+        // This updates the totals, and unloads the directories.
+        self.cache
+            .walk(&self.path, |listed| listed.is_loaded, &mut |_, _| Ok(()))
     }
 
     /// Stores everything but the snapshot file.
@@ -168,18 +207,21 @@ impl Volume {
             files: totals.files,
             bytes: totals.bytes,
             data_bytes: totals.data_bytes + self.linked_bytes,
+            touched_bytes: self.audit.touched_bytes,
             excluded: self.cache.excluded.paths(),
             spool_bytes: spool.map_or(0, |spool| spool.records.end),
             followers: spool.map(Spool::followers).unwrap_or_default(),
         })
     }
 
-    /// Saves the entries and frees them.
-    pub fn save_cache(&mut self) {
+    /// Saves the entries and frees them. Returns whether they were saved.
+    pub fn save_cache(&mut self) -> bool {
         self.cache.version = *self.chunker.writer.version().as_bytes();
         if let Err(error) = take(&mut self.cache).save(&self.cache_directory) {
             tracing::info!(%error, path = %self.cache_directory.display(), "cannot save the file cache");
+            return false;
         }
+        true
     }
 
     /// A deleted directory looks empty through a descriptor that is still open, and must not be backed up as such.
@@ -208,6 +250,25 @@ fn open_directory(path: &Path) -> Result<OwnedFd> {
     })
 }
 
+/// Passes each child of the loaded directories to `visit`, with its parent's path.
+fn visit_loaded(
+    entry: &mut Entry,
+    path: &Path,
+    visit: &mut dyn FnMut(&mut Entry, &Path) -> Result<()>,
+) -> Result<()> {
+    let Content::Directory(listed) = &mut entry.content else {
+        return Ok(());
+    };
+    for child in &mut listed.children {
+        visit(child, path)?;
+        if child.is_loaded() {
+            let path = path.join(child.file_name());
+            visit_loaded(child, &path, visit)?;
+        }
+    }
+    Ok(())
+}
+
 fn store_staged(
     entry: &mut Entry,
     parent: &Path,
@@ -219,7 +280,8 @@ fn store_staged(
         && let Some(start) = data.staged_at
     {
         let path = parent.join(OsStr::from_bytes(entry.name.as_bytes()));
-        let size = chunker.store(&staging.file, start, &path, &entry.stat, data, progress)?;
+        let input = staging.input(start, &entry.stat);
+        let size = chunker.store(input, &path, &entry.stat, data, progress)?;
         if size != entry.stat.size {
             entry.trusted = false;
             let failed = Error::io("read the staged copy of", &path);
@@ -236,10 +298,10 @@ fn invalidate_missing(cache: &mut FileCache, path: &Path, writer: &Writer) -> Re
         listed.tree.take_if(is_missing);
         for child in &mut listed.children {
             if let Content::File(data) = &child.content
-                && child.trusted
+                && (child.trusted || child.is_content_reused)
                 && !writer.contains_file(&data.chunks, child.stat.size)
             {
-                child.trusted = false;
+                child.invalidate();
                 listed.record = None;
                 listed.tree = None;
             }

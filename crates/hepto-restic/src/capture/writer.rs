@@ -11,7 +11,7 @@ use zstd::bulk::Compressor;
 use super::entry::BlobId;
 use super::index::{COMPRESSED_JSON, Index, key};
 use super::request::Source;
-use super::spool::{HEADER_BYTES, Records, Spool};
+use super::spool::{Records, Spool};
 use crate::cipher::Cipher;
 use crate::error::{Error, Result};
 use crate::format::{Blob, BlobKind, IndexFile, IndexPack};
@@ -110,28 +110,32 @@ impl Writer {
 
     /// Uploads the spool, and all later blobs directly. Unless it was published, the other workers capture for themselves.
     pub fn drain_spool(&mut self, advance: &mut dyn FnMut(u64)) -> Result<()> {
-        let Some(spool) = self.spool.take() else {
+        let Some(mut spool) = self.spool.take() else {
             return Ok(());
         };
         // Nobody may wait for this repository's network.
         spool.leader.resign();
-        self.add_records(&spool.records, advance)
+        self.add_records(&mut spool.records, advance)
     }
 
     /// Stores the blobs of a spool, and verifies them.
-    pub fn add_records(&mut self, records: &Records, advance: &mut dyn FnMut(u64)) -> Result<()> {
-        let failed = |error: io::Error| Error::io("read", &records.path)(error);
+    pub fn add_records(
+        &mut self,
+        records: &mut Records,
+        advance: &mut dyn FnMut(u64),
+    ) -> Result<()> {
+        let path = records.path.clone();
+        let failed = |error: io::Error| Error::io("read", &path)(error);
         let mut offset = 0;
         let mut plaintext = Vec::new();
         while offset < records.end {
-            let expected = records.read(offset, &mut plaintext).map_err(failed)?;
+            let start = offset;
+            let expected = records.read(&mut offset, &mut plaintext).map_err(failed)?;
             let kind = [BlobKind::Data, BlobKind::Tree][(expected & 1) as usize];
             if key(kind, &self.add(kind, &plaintext)?) != expected {
                 return Err(failed(io::ErrorKind::InvalidData.into()));
             }
-            let length = (HEADER_BYTES + plaintext.len()) as u64;
-            offset += length;
-            advance(length);
+            advance(offset - start);
         }
         Ok(())
     }

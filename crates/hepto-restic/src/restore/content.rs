@@ -5,6 +5,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 use std::sync::Arc;
 
+use rustix::fs::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::Attributes;
@@ -23,6 +24,8 @@ const MAX_BATCH_FILES: usize = 256;
 const MAX_BATCH_CHUNKS: usize = 16_384;
 /// The free space is checked before each batch.
 const MAX_BATCH_BYTES: u64 = 256 << 20;
+/// A smaller file is usually complete before its writeback starts.
+const MIN_PREALLOCATED_BYTES: u64 = 8 << 20;
 
 /// How much of a restore is done.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +114,8 @@ impl<'a> Content<'a> {
                 .set_len(size)
                 .map_err(failed("resize", &output.path))?;
         }
+        let is_dense = extent::data_bytes(&extents) == size;
+        let is_preallocated = is_dense && self.preallocate(&output, size);
         let output = Arc::new(output);
         let mut known_offset = 0;
         let mut known_chunks = known.unwrap_or_default().iter().peekable();
@@ -159,7 +164,7 @@ impl<'a> Content<'a> {
                     location,
                 });
                 self.queued_bytes += length;
-                if offset >= output.old_size {
+                if offset >= output.old_size && !is_preallocated {
                     // The stored length leaves out zeros, which become holes.
                     self.growth.add(length.min(location.length.into()), 0);
                 }
@@ -174,6 +179,16 @@ impl<'a> Content<'a> {
         } else {
             Ok(())
         }
+    }
+
+    /// Keeps a large new file contiguous, although its chunks arrive in the order of their packs.
+    fn preallocate(&self, output: &Output, bytes: u64) -> bool {
+        let mut needed = self.growth;
+        needed.add(bytes, 0);
+        output.old_size == 0
+            && bytes >= MIN_PREALLOCATED_BYTES
+            && self.disk.require(needed, Space::default()).is_ok()
+            && fallocate(&output.file, FallocateFlags::empty(), 0, bytes).is_ok()
     }
 
     /// Counts a file that needs no writing.

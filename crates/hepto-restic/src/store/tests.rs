@@ -265,10 +265,11 @@ impl Fixture {
             cache: cache.path().to_owned(),
             exclusions: self.exclusions.clone(),
             max_data_bytes: None,
+            reread_limit: None,
+            staging: self.root.path().join("staging"),
         };
         let request = CaptureRequest {
             volumes: vec![source],
-            staging: self.root.path().join("staging"),
             hostname: "sleepy".into(),
             capture_id: "c1".into(),
             tags: Vec::new(),

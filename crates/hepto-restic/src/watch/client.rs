@@ -15,6 +15,8 @@ pub struct Changes {
     pub cursor: Option<Cursor>,
     /// A superset of the inodes whose status has changed. `None` requires a full listing.
     pub inodes: Option<Inodes>,
+    /// A superset of the inodes whose content has changed, if that is known.
+    pub written: Option<Inodes>,
 }
 
 /// Finds the changes for one capture.
@@ -42,10 +44,8 @@ impl ChangeClient {
                 Err(error) => Some(FullListing::Failed(error.to_string())),
             };
         }
-        let add_open_files = |reported: Inodes| {
-            let open = self.open.iter().map(|inode| (*inode, *inode));
-            Inodes::from_ranges(open.chain(reported.ranges().iter().copied()).collect())
-        };
+        let open: Inodes = self.open.iter().copied().collect();
+        let add_open_files = |reported: Inodes| reported.union(&open);
         let changes = volumes.iter().map(|&(directory, since)| {
             let response = send(&ChangeQuery {
                 directory: directory.to_owned(),
@@ -55,6 +55,7 @@ impl ChangeClient {
             Changes {
                 cursor: response.cursor,
                 inodes: response.inodes.ok().map(add_open_files),
+                written: response.written.map(add_open_files),
             }
         });
         changes.collect()

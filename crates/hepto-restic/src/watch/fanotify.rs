@@ -8,13 +8,13 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 use rustix::io::Errno;
 
+/// After these, an inode number may have other content.
+pub(super) const CONTENT_EVENTS: u64 =
+    libc::FAN_MODIFY | libc::FAN_CLOSE_WRITE | libc::FAN_DELETE_SELF | libc::FAN_ONDIR;
 /// A change of a directory entry reports the directory. Its inode is reported by the `SELF` events, or by `ATTRIB` for the link count.
-const EVENTS: u64 = libc::FAN_MODIFY
-    | libc::FAN_CLOSE_WRITE
-    | libc::FAN_ATTRIB
+pub(super) const METADATA_EVENTS: u64 = libc::FAN_ATTRIB
     | libc::FAN_CREATE
     | libc::FAN_DELETE
-    | libc::FAN_DELETE_SELF
     | libc::FAN_MOVE
     | libc::FAN_MOVE_SELF
     | libc::FAN_ONDIR;
@@ -27,7 +27,7 @@ pub(super) struct Group(pub OwnedFd);
 
 impl Group {
     /// Watches the file system of a directory, through all its mounts in all namespaces.
-    pub fn new(directory: &OwnedFd) -> io::Result<Self> {
+    pub fn new(directory: &OwnedFd, events: u64) -> io::Result<Self> {
         if !FILE_SYSTEMS.contains(&(rustix::fs::fstatfs(directory)?.f_type as u32)) {
             return Err(Errno::OPNOTSUPP.into());
         }
@@ -37,7 +37,7 @@ impl Group {
         let descriptor = check(unsafe { libc::fanotify_init(flags, 0) })?;
         // SAFETY: the descriptor is new, and nothing else owns it.
         let group = Self(unsafe { OwnedFd::from_raw_fd(descriptor) });
-        group.mark(directory, libc::FAN_MARK_ADD, EVENTS)?;
+        group.mark(directory, libc::FAN_MARK_ADD, events)?;
         Ok(group)
     }
 

@@ -20,6 +20,10 @@ impl Inodes {
         Self(ranges)
     }
 
+    pub(super) fn union(&self, other: &Self) -> Self {
+        Self::from_ranges([self.ranges(), other.ranges()].concat())
+    }
+
     /// Returns the sorted, disjoint and inclusive ranges.
     pub fn ranges(&self) -> &[(u64, u64)] {
         &self.0

@@ -87,6 +87,7 @@ impl Journal {
         ChangeResponse {
             cursor: Some(Cursor([self.id[0], self.id[1], root, self.time])),
             inodes,
+            written: None,
         }
     }
 

@@ -28,6 +28,8 @@ pub struct ChangeResponse {
     pub cursor: Option<Cursor>,
     /// A superset of the inodes that had events.
     pub inodes: Result<Inodes, FullListing>,
+    /// A superset of those whose events may have changed their content. It may be known although `inodes` is not.
+    pub written: Option<Inodes>,
 }
 
 /// Why all files of a volume must be listed.
@@ -54,6 +56,7 @@ impl From<FullListing> for ChangeResponse {
         Self {
             cursor: None,
             inodes: Err(reason),
+            written: None,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Keeps a fanotify group, a journal and a thread for each file system that has been queried.
+//! Keeps two fanotify groups, their journals and a thread for each file system that has been queried.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
@@ -12,7 +12,7 @@ use hepto_base::sync::{Wakeup, lock};
 use rustix::fs::{Mode, OFlags, fstat, open};
 use rustix::io::Errno;
 
-use super::fanotify::Group;
+use super::fanotify::{CONTENT_EVENTS, Group, METADATA_EVENTS};
 use super::journal::Journal;
 use super::query::{ChangeQuery, ChangeResponse, FullListing};
 use crate::cipher::random;
@@ -31,9 +31,10 @@ struct Handle(Arc<FileSystem>);
 
 struct FileSystem {
     device: u64,
-    group: Group,
+    /// For content and for metadata. Each has its own queue, so that `chown -R` cannot displace the events of writes.
+    groups: [Group; 2],
     /// Held while events are read, so that each is either queued or recorded when a query starts.
-    journal: Mutex<Journal>,
+    journals: Mutex<[Journal; 2]>,
     started: Instant,
     is_stopping: AtomicBool,
     wakeup: Wakeup,
@@ -56,7 +57,7 @@ impl Watcher {
     /// Stops watching the file systems whose cursors have all expired, or all of them if there are no volumes.
     pub fn stop_unused(&self, has_volumes: bool) {
         lock(&self.0).retain(|Handle(watched)| {
-            has_volumes && !lock(&watched.journal).is_unused(watched.started.elapsed())
+            has_volumes && !lock(&watched.journals)[0].is_unused(watched.started.elapsed())
         });
     }
 
@@ -69,23 +70,40 @@ impl Watcher {
         }
         let root = fstat(&directory)?;
         let watched = self.watch(&directory, root.st_dev)?;
-        let mut journal = lock(&watched.journal);
-        if (0..MAX_BATCHES).all(|_| watched.read(&mut journal)) {
-            journal.record_loss();
+        let mut journals = lock(&watched.journals);
+        for (group, journal) in watched.groups.iter().zip(&mut *journals) {
+            if (0..MAX_BATCHES).all(|_| read(group, journal)) {
+                journal.record_loss();
+            }
         }
-        Ok(journal.query(query, root.st_ino, watched.started.elapsed()))
+        // With one ID and the same query times, the journals have the same cursors.
+        let now = watched.started.elapsed();
+        let [content, metadata] = journals
+            .each_mut()
+            .map(|journal| journal.query(query, root.st_ino, now));
+        Ok(ChangeResponse {
+            cursor: content.cursor,
+            written: content.inodes.clone().ok(),
+            inodes: content
+                .inodes
+                .and_then(|written| Ok(written.union(&metadata.inodes?))),
+        })
     }
 
     fn watch(&self, directory: &OwnedFd, device: u64) -> io::Result<Arc<FileSystem>> {
         let mut handles = lock(&self.0);
-        handles.retain(|Handle(old)| old.device != device || old.group.is_watching(directory));
+        handles.retain(|Handle(old)| old.device != device || old.groups[0].is_watching(directory));
         if let Some(Handle(watched)) = handles.iter().find(|handle| handle.0.device == device) {
             return Ok(watched.clone());
         }
+        let id = [random(), random()].map(u64::from_ne_bytes);
         let watched = Arc::new(FileSystem {
             device,
-            group: Group::new(directory)?,
-            journal: Mutex::new(Journal::new([random(), random()].map(u64::from_ne_bytes))),
+            groups: [
+                Group::new(directory, CONTENT_EVENTS)?,
+                Group::new(directory, METADATA_EVENTS)?,
+            ],
+            journals: Mutex::new([Journal::new(id), Journal::new(id)]),
             started: Instant::now(),
             is_stopping: AtomicBool::new(false),
             wakeup: Wakeup::new()?,
@@ -101,20 +119,25 @@ impl Watcher {
 impl FileSystem {
     fn run(&self) {
         while !self.is_stopping.load(Ordering::SeqCst) {
-            if !self.read(&mut lock(&self.journal)) {
-                self.wakeup.wait(&[self.group.0.as_fd()], None);
+            let mut has_more = false;
+            for (group, journal) in self.groups.iter().zip(&mut *lock(&self.journals)) {
+                has_more |= read(group, journal);
+            }
+            if !has_more {
+                let queues = self.groups.each_ref().map(|group| group.0.as_fd());
+                self.wakeup.wait(&queues, None);
                 thread::sleep(BATCH_INTERVAL);
             }
         }
     }
+}
 
-    /// Returns whether more events may be queued.
-    fn read(&self, journal: &mut Journal) -> bool {
-        self.group.read(&mut |event| match event {
-            Some(inode) => journal.record(inode),
-            None => journal.record_loss(),
-        })
-    }
+/// Returns whether more events may be queued.
+fn read(group: &Group, journal: &mut Journal) -> bool {
+    group.read(&mut |event| match event {
+        Some(inode) => journal.record(inode),
+        None => journal.record_loss(),
+    })
 }
 
 impl Drop for Handle {
@@ -142,7 +165,7 @@ impl Watcher {
     /// Runs `action` while no events are read.
     pub(super) fn while_stalled(&self, action: impl FnOnce()) {
         let handles = lock(&self.0);
-        let _journals = Vec::from_iter(handles.iter().map(|handle| lock(&handle.0.journal)));
+        let _journals = Vec::from_iter(handles.iter().map(|handle| lock(&handle.0.journals)));
         action();
     }
 }

@@ -1,19 +1,26 @@
-//! Serves the workers' queries for changed files, and reports why a volume gets full listings.
+//! Serves the workers' queries for changed files, and reports why a volume gets full listings or
+//! is read again.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
 use hepto_restic::{ChangeQuery, ChangeResponse, FullListing, Watcher};
 use hepto_volume::core::node::Node;
+use hepto_volume::model::VolumeId;
+
+const REREAD_HINT_LIFETIME: Duration = Duration::from_hours(7 * 24);
 
 #[derive(Default)]
 pub struct ChangeTracking {
     pub watcher: Watcher,
     /// The directories whose last query required a full listing.
     reasons: Mutex<BTreeMap<PathBuf, FullListing>>,
+    /// When new ctimes last made a backup read much of a volume again.
+    rereads: Mutex<BTreeMap<VolumeId, Instant>>,
 }
 
 impl ChangeTracking {
@@ -33,6 +40,10 @@ impl ChangeTracking {
         response
     }
 
+    pub fn record_reread(&self, volume: VolumeId) {
+        lock(&self.rereads).insert(volume, Instant::now());
+    }
+
     /// Returns the hints for the volumes whose primary is `name`, and forgets all others.
     pub fn problems(&self, node: &Node, name: &str) -> Vec<Diagnostic> {
         let mut problems = Vec::new();
@@ -44,6 +55,15 @@ impl ChangeTracking {
                 let reason = describe(reason);
                 problems.push(diagnostic!(W_BACKUP_FULL_LISTING, volume, reason));
             }
+            own.is_some()
+        });
+        lock(&self.rereads).retain(|id, time| {
+            let is_recent = time.elapsed() < REREAD_HINT_LIFETIME;
+            let own = node
+                .assignment(*id)
+                .filter(|own| is_recent && own.primary == name);
+            problems
+                .extend(own.map(|own| diagnostic!(W_BACKUP_REREAD, volume = own.volume.name())));
             own.is_some()
         });
         problems

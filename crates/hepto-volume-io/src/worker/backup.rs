@@ -7,7 +7,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use hepto_base::Timestamp;
 use hepto_restic::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Exclusions, FileType,
-    Freeze, LiveReason, Round, Slice, Source, capture, capture_shared, seed,
+    Freeze, LiveReason, RereadLimit, Round, Slice, Source, capture, capture_shared, seed,
 };
 use hepto_rpc::Route;
 use hepto_volume::clock;
@@ -31,7 +31,6 @@ pub struct Backup {
     pub capture_id: String,
     /// Corrects the time of the capture if the system clock is wrong.
     pub agreed_time: Option<Now>,
-    pub staging: PathBuf,
     pub limits: CaptureLimits,
     pub slice: Slice,
     /// Only uploads the next slice of the one volume.
@@ -52,23 +51,37 @@ pub struct BackupVolume {
     /// The record of the directory's identity. A diverged copy has none.
     pub record: Option<PathBuf>,
     pub cache: PathBuf,
+    /// For a claim, this is on its file system.
+    pub staging: PathBuf,
     /// The volume's caches for the nodes that have a backup of it.
     pub other_caches: Vec<PathBuf>,
     /// Whether it may be listed in [`BackupResult::NeedsSeeds`].
     pub may_seed: bool,
     /// Above this size, the result is [`BackupResult::Grown`].
     pub max_data_bytes: Option<u64>,
+    /// Above this, the result is [`BackupResult::Reread`].
+    pub reread_limit: Option<RereadLimit>,
     pub exclusions: Exclusions,
 }
 
 /// The result of a [`Backup`].
 #[derive(Serialize, Deserialize)]
 pub enum BackupResult {
-    Committed(BackupOutput),
+    Committed {
+        backup: BackupOutput,
+        /// [`hepto_restic::Snapshot::touched_bytes`] of each volume.
+        touched_bytes: Vec<u64>,
+    },
     /// Nothing was captured, because the first backups of these volumes would delay the others.
     NeedsSeeds(Vec<(VolumeId, Progress)>),
     /// The same, because of a large import into this volume, which now has that many bytes.
     Grown(VolumeId, u64),
+    /// The same, because much of this volume has to be read again.
+    Reread {
+        volume: VolumeId,
+        progress: Progress,
+        touched_bytes: u64,
+    },
     Slice {
         is_last: bool,
     },
@@ -110,11 +123,31 @@ impl Backup {
             Err(hepto_restic::Error::Grown { index, data_bytes }) => {
                 return Ok(BackupResult::Grown(self.volumes[index].id, data_bytes));
             }
+            Err(hepto_restic::Error::Reread {
+                index,
+                data_bytes,
+                reread_bytes,
+                touched_bytes,
+            }) => {
+                return Ok(BackupResult::Reread {
+                    volume: self.volumes[index].id,
+                    progress: Progress {
+                        done: data_bytes.saturating_sub(reread_bytes),
+                        total: data_bytes,
+                    },
+                    touched_bytes,
+                });
+            }
             result => result?,
         };
+        let snapshots = captured.snapshots.iter();
+        let touched_bytes = snapshots.map(|snapshot| snapshot.touched_bytes).collect();
         self.commit(context, &remotes, captured)
             .inspect_err(|_| request.volumes.iter().for_each(Source::request_full_check))
-            .map(BackupResult::Committed)
+            .map(|backup| BackupResult::Committed {
+                backup,
+                touched_bytes,
+            })
     }
 
     fn open(&self) -> Result<(Vec<Arc<Remote>>, CaptureRequest), Failure> {
@@ -128,7 +161,7 @@ impl Backup {
             };
             let remote = Remote::open(self.route, &open)?;
             // Both only make a capture faster or consistent, so a full disk must not prevent it.
-            let _ = create_private_directory(&self.staging);
+            let _ = create_private_directory(&volume.staging);
             let _ = create_private_directory(&volume.cache);
             let source = Source {
                 directory: hide::locate(&volume.directory),
@@ -137,6 +170,8 @@ impl Backup {
                 cache: volume.cache.clone(),
                 exclusions: volume.exclusions.clone(),
                 max_data_bytes: volume.max_data_bytes,
+                reread_limit: volume.reread_limit,
+                staging: volume.staging.clone(),
             };
             for other in &volume.other_caches {
                 source.inherit_cache(other);
@@ -148,7 +183,6 @@ impl Backup {
         let kind = self.volumes.first().map(|volume| volume.append.kind);
         let request = CaptureRequest {
             volumes: sources,
-            staging: self.staging.clone(),
             hostname: self.hostname.clone(),
             capture_id: self.capture_id.clone(),
             tags: Vec::from_iter(kind.map(|kind| kind.name().to_owned())),

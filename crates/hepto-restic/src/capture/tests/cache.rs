@@ -91,6 +91,34 @@ fn damaged_listings_are_replaced() {
     }
 }
 
+#[test]
+fn empty_or_zeroed_cache_files_are_rebuilt() {
+    for name in ["files", "listings.0", "index"] {
+        for damage in ["empty", "zeroed", "half"] {
+            let watched = Watched::new(&["a/b/file", "c/file"]);
+            let path = watched.fixture.source.cache.join(name);
+            let paths = match fs::read_dir(&path) {
+                Ok(entries) => entries.map(|entry| entry.unwrap().path()).collect(),
+                Err(_) => vec![path],
+            };
+            for path in paths {
+                let mut data = fs::read(&path).unwrap();
+                let half = data.len() / 2;
+                match damage {
+                    "empty" => data.clear(),
+                    "zeroed" => data.fill(0),
+                    _ => data[half..].fill(0),
+                }
+                fs::write(path, data).unwrap();
+            }
+            watched.write("a/b/file", "new");
+            watched.assert_exact();
+            watched.fixture.capture();
+            assert_eq!(watched.fixture.capture().1, 0, "{name}, {damage}");
+        }
+    }
+}
+
 /// A trusted entry without extended attributes, followed by `tail`.
 fn version_1_entry(path: &Path, name: &str, tail: &[u64]) -> Vec<u8> {
     let stat = fs::metadata(path).unwrap();

@@ -250,10 +250,14 @@ fn write_during_the_freeze_is_detected() {
     fixture.write("file", "old");
     let mut volume = Volume::open(&fixture.source, Writer::open(&fixture.source).unwrap()).unwrap();
     let detection = ChangeDetection::new(SystemTime::now(), SETTLE_TIME, HashSet::new());
-    let mut staging = Staging::new(&fixture.request().staging, 0, u64::MAX)
+    let mut staging = Staging::new(&fixture.source.staging, false, 0, u64::MAX)
         .ok()
         .unwrap();
-    let mut visitor = Stage::new(&mut staging, Instant::now() + Duration::from_secs(300));
+    let period = &FreezePeriod::new(Instant::now() + Duration::from_secs(300));
+    let mut visitor = Stage {
+        staging: &mut staging,
+        period,
+    };
     assert!(volume.scan(&detection, &mut visitor).is_ok());
     fixture.write("file", "new");
     assert!(matches!(

@@ -190,13 +190,14 @@ fn as_root_full_disk_is_reported_as_the_reason_for_a_live_copy() {
         "mounted"
     );
     let mut request = fixture.request();
-    request.staging = format!("/proc/{}/root{}", holder.id(), mount_point.display()).into();
+    request.volumes[0].staging =
+        format!("/proc/{}/root{}", holder.id(), mount_point.display()).into();
     request.limits = CaptureLimits {
         attempts: 1,
         settle_time: Duration::from_secs(3600),
         ..request.limits
     };
-    let filler = request.staging.join("filler");
+    let filler = request.volumes[0].staging.join("filler");
 
     // The copy fits; it does not fit, which is known before the freeze; the disk fills up during the freeze.
     for (bytes, filler_bytes, reason, freezes) in [
@@ -215,7 +216,43 @@ fn as_root_full_disk_is_reported_as_the_reason_for_a_live_copy() {
         let result = hooks.capture(&request).unwrap();
         assert_eq!((result.live_reason, hooks.freezes), (reason, freezes));
         assert!(fixture.files(&result.snapshots[0])["file"] == noise(1, bytes));
-        assert_eq!(fs::read_dir(&request.staging).unwrap().count(), 1);
+        assert_eq!(
+            fs::read_dir(&request.volumes[0].staging).unwrap().count(),
+            1
+        );
     }
     holder.wait().unwrap();
+}
+
+#[test]
+fn large_copy_that_timed_out_is_not_repeated_until_the_file_settles() {
+    let fixture = Fixture::new();
+    fixture.write("database", noise(1, MIN_COSTLY_BYTES as usize));
+    let inode = entry::Stat::of(File::open(fixture.path("database")).unwrap())
+        .unwrap()
+        .inode;
+    // No reflink reaches a tmpfs.
+    let staging = tempfile::tempdir_in("/dev/shm").unwrap();
+    let mut request = fixture.request();
+    request.volumes[0].staging = staging.path().into();
+    let count_freezes = || {
+        let mut hooks = Hooks {
+            on_mapped: Box::new(|| [inode].into()),
+            on_thaw: Box::new(|| false),
+            ..Hooks::default()
+        };
+        let result = hooks.capture(&request).unwrap();
+        assert_eq!(result.live_reason, Some(LiveReason::FreezeTimeout));
+        hooks.freezes
+    };
+    assert_eq!(count_freezes(), 1);
+    assert_eq!(count_freezes(), 0);
+    assert_eq!(
+        Hooks::default().capture(&request).unwrap().live_reason,
+        None
+    );
+    assert_eq!(count_freezes(), 1);
+    fs::write(fixture.source.cache.join("failed-copy.json"), [0; 50]).unwrap();
+    assert_eq!(count_freezes(), 1);
+    assert_eq!(count_freezes(), 0);
 }

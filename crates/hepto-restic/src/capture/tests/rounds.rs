@@ -237,6 +237,8 @@ fn seed_continues_its_progress_across_slices_and_without_its_cache() {
     };
     assert_eq!([run(0), run(1)], [(0, 0, false), (0, 4, false)]);
     fs::remove_dir_all(&fixture.source.cache).unwrap();
+    // This slice only reads the first file again.
+    assert_eq!(run(1), (4, 4, false));
     assert_eq!([run(1), run(1)], [(4, 8, false), (8, 12, true)]);
     assert_eq!((hooks.freezes, fixture.snapshot_count()), (0, 0));
     let (snapshot, read_bytes) = fixture.capture();

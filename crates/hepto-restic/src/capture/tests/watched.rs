@@ -38,6 +38,7 @@ impl Watched {
         Changes {
             cursor: Some(Cursor([events.len() as u64; 4])),
             inodes: since.map(|since| events[since.0[0] as usize..].iter().copied().collect()),
+            written: None,
         }
     }
 

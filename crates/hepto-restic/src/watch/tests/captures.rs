@@ -79,16 +79,15 @@ impl Freeze for Tracked<'_> {
     }
 }
 
-fn compare_methods(mount: &str) {
-    let mut pod = Pod::start(mount);
-    let watcher = Watcher::default();
+/// Returns a function that captures the pod's volume with the named cache, and returns the tree and the bytes that it read.
+fn capturer(pod: &Pod) -> impl Fn(&str, &mut dyn Freeze) -> Result<(Id, u64)> + use<> {
     let root = pod.root.path().to_owned();
     let directory = pod.volume.clone();
     let storage = Arc::new(Directory::new(root.join("repository")));
     let password = Password::generate();
     create_repository(&*storage, &password, 0).unwrap();
     let cipher = Cipher::new(&unlock(&*storage, &password).unwrap());
-    let capture_tree = |cache: &str, freeze: &mut dyn Freeze| {
+    move |cache: &str, freeze: &mut dyn Freeze| {
         let request = CaptureRequest {
             volumes: vec![Source {
                 directory: directory.clone(),
@@ -97,8 +96,9 @@ fn compare_methods(mount: &str) {
                 cache: root.join(cache),
                 exclusions: Default::default(),
                 max_data_bytes: None,
+                reread_limit: None,
+                staging: directory.with_file_name("staging"),
             }],
-            staging: root.join("staging"),
             hostname: "sleepy".into(),
             capture_id: "c1".into(),
             tags: Vec::new(),
@@ -108,9 +108,19 @@ fn compare_methods(mount: &str) {
                 ..CaptureLimits::default()
             },
         };
-        let captured = capture(&request, freeze, &mut |_| {})?;
-        Result::Ok(read_snapshot(&*storage, &cipher, &captured.snapshots[0].id).unwrap())
-    };
+        let mut read_bytes = 0;
+        let captured = capture(&request, freeze, &mut |progress| {
+            read_bytes = progress.read_bytes
+        })?;
+        let tree = read_snapshot(&*storage, &cipher, &captured.snapshots[0].id).unwrap();
+        Ok((tree, read_bytes))
+    }
+}
+
+fn compare_methods(mount: &str) {
+    let mut pod = Pod::start(mount);
+    let watcher = Watcher::default();
+    let capture_tree = capturer(&pod);
     // With few files in each directory, the event of one rarely hides a missed change of another.
     pod.run("for a in $(seq 30); do mkdir -p disk/volume/$a/0; seq 15000 >disk/volume/$a/0/0; truncate -s $(getconf PAGESIZE) disk/volume/$a/0/0; done");
     for round in 0..setting("HEPTO_WATCH_ROUNDS", 15) {
@@ -126,15 +136,15 @@ fn compare_methods(mount: &str) {
             full_listings: 0,
             fails: round % 7 == 6,
         };
-        let result: Result<Id> = capture_tree("tracked", &mut tracked);
+        let result = capture_tree("tracked", &mut tracked);
         // Without a freeze, the snapshot is from before the latest writes.
         let is_comparable = !tracked.is_writing && !tracked.fails;
         tracked.stop_writer();
         match result {
             Err(error) => assert!(tracked.fails, "{error}"),
-            Ok(tree) if is_comparable => {
+            Ok((tree, _)) if is_comparable => {
                 let expected = capture_tree(&format!("empty-{round}"), &mut NoFreeze);
-                assert_eq!(tree, expected.unwrap(), "round {round}");
+                assert_eq!(tree, expected.unwrap().0, "round {round}");
             }
             Ok(_) => {}
         }
@@ -155,4 +165,41 @@ fn as_root_both_methods_agree_on_xfs() {
 #[test]
 fn as_root_both_methods_agree_on_btrfs() {
     compare_methods(BTRFS);
+}
+
+#[test]
+fn as_root_recursive_chown_reads_only_the_files_that_were_written() {
+    let mut pod = Pod::start(XFS);
+    let watcher = Watcher::default();
+    let capture_tree = capturer(&pod);
+    let limit = "cat /proc/sys/fs/fanotify/max_queued_events || echo 16384";
+    pod.run(&format!("cd disk/outside; seq 0 $({limit}) | xargs touch"));
+    let steps = [
+        ("mkdir a; printf 1234 >a/kept; printf old >written", 7),
+        ("chgrp -R 0 .", 0),
+        ("chown -R 33:33 .; chmod -R g+rw .", 0),
+        (
+            "touch -r written ../time; printf new >written; touch -r ../time written; chgrp -R 33 .",
+            3,
+        ),
+        // This overflows the queue of the metadata events.
+        ("chgrp -R 34 ..", 0),
+    ];
+    for (round, (command, expected)) in steps.into_iter().enumerate() {
+        watcher.while_stalled(|| pod.run(&format!("cd disk/volume; {command}")));
+        std::thread::sleep(2 * SETTLE_TIME);
+        let mut tracked = Tracked {
+            pod: &mut pod,
+            watcher: &watcher,
+            client: pod_client(),
+            is_writing: false,
+            sent_requests: 0,
+            pending_requests: 0,
+            full_listings: 0,
+            fails: false,
+        };
+        let actual = capture_tree("tracked", &mut tracked).unwrap();
+        let (tree, _) = capture_tree(&format!("empty-{round}"), &mut NoFreeze).unwrap();
+        assert_eq!(actual, (tree, expected), "{command}");
+    }
 }

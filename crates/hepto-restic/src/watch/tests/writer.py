@@ -226,6 +226,17 @@ def change_while_away() -> None:
     away.rename(path.parent)
 
 
+def write_with_old_mtime() -> None:
+    """Write with or without an event, so that only the ctime shows it."""
+    descriptor = held()
+    status = os.fstat(descriptor)
+    if RANDOM.randrange(2):
+        write_aio(descriptor)
+    else:
+        os.pwrite(descriptor, noise(), 0)
+    os.utime(descriptor, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
 RING = Ring()
 OPERATIONS: dict[str, Callable[[], object]] = {
     "aio": lambda: write_aio(held()),
@@ -247,6 +258,7 @@ OPERATIONS: dict[str, Callable[[], object]] = {
     "mmap-again": lambda: [ctypes.memmove(address, noise(), PAGE) for address in mappings],
     "mprotect": write_and_protect,
     "munmap": write_and_unmap,
+    "old-mtime": write_with_old_mtime,
     "recreate": lambda: create_tree(remove()),
     "reflink": lambda: with_file(lambda source: fcntl.ioctl(held(), FICLONE, source)),
     "release": release,

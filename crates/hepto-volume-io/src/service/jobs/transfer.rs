@@ -1,8 +1,8 @@
 //! The jobs that send a backup.
 
-use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
 
-use hepto_restic::{CaptureLimits, TRIGGERED_SUFFIX};
+use hepto_restic::{CaptureLimits, RereadLimit, TRIGGERED_SUFFIX};
 use hepto_volume::clock::{self, boot_time};
 use hepto_volume::core::node::{Capture, CopyId};
 use hepto_volume::model::{FirstBackup, JobError, Phase, Progress, Snapshot, SnapshotKind};
@@ -16,6 +16,9 @@ use crate::service::settings::copy_path;
 use crate::service::state::{Running, Work};
 use crate::worker::Task;
 use crate::worker::backup::{Backup, BackupResult, BackupVolume};
+
+/// A file that was written just before a backup is read by the next one too. That is routine for a database.
+const REREAD_MARGIN: Duration = Duration::from_secs(10);
 
 impl Context<'_> {
     pub(super) fn back_up(
@@ -31,7 +34,6 @@ impl Context<'_> {
         let job = shared.state().running.iter().find(is_own).cloned();
         let job = job.ok_or(Error::Cancelled)?;
         let mut volumes = Vec::new();
-        let mut staging = PathBuf::new();
         for &(id, epoch) in &capture.volumes {
             let (volume, sandbox, paths) = self.locate(id, copy)?;
             let caches = shared.settings.work_directory(&sandbox, CACHE_DIR);
@@ -50,6 +52,14 @@ impl Context<'_> {
             let previous = sent.get(to).filter(|_| may_seed).map(Snapshot::data_bytes);
             let max_data_bytes =
                 previous.map(|bytes| bytes.saturating_add(shared.settings.slice.bytes));
+            let reread_limit = sent
+                .get(to)
+                .filter(|_| may_seed)
+                .map(|previous| RereadLimit {
+                    modified_before: UNIX_EPOCH
+                        + Duration::from_secs(previous.data_time().0).saturating_sub(REREAD_MARGIN),
+                    bytes: shared.settings.slice.bytes,
+                });
             volumes.push(match copy {
                 None => BackupVolume {
                     id,
@@ -67,6 +77,8 @@ impl Context<'_> {
                         .collect(),
                     may_seed,
                     max_data_bytes,
+                    reread_limit,
+                    staging: paths.work,
                     exclusions,
                     cache,
                 },
@@ -79,11 +91,12 @@ impl Context<'_> {
                     other_caches: Vec::new(),
                     may_seed,
                     max_data_bytes: None,
+                    reread_limit: None,
+                    staging: paths.work,
                     exclusions,
                     cache: cache.with_added_extension(copy.to_string()),
                 },
             });
-            staging = paths.work;
         }
         let sandbox = shared.state().sandbox.clone().ok_or(JobError::NoSandbox)?;
         let task = Task::Backup(Backup {
@@ -92,7 +105,6 @@ impl Context<'_> {
             hostname: shared.settings.name.to_string(),
             capture_id: self.capture_id(&job),
             agreed_time: clock::agreed(),
-            staging,
             limits: self.limits(capture, kind),
             slice: shared.settings.slice,
             is_seed: matches!(job.work, Work::Seed(_)),
@@ -108,8 +120,29 @@ impl Context<'_> {
             );
         });
         self.set_first_backup_progress(&job.work, capture, None);
+        let record_touched = |id, bytes: u64| {
+            if bytes > shared.settings.slice.bytes {
+                shared.changes.record_reread(id);
+            }
+        };
         Ok(match result? {
-            BackupResult::Committed(backup) => Output::Backup(backup),
+            BackupResult::Committed {
+                backup,
+                touched_bytes,
+            } => {
+                for ((id, _), bytes) in capture.volumes.iter().zip(touched_bytes) {
+                    record_touched(*id, bytes);
+                }
+                Output::Backup(backup)
+            }
+            BackupResult::Reread {
+                volume,
+                progress,
+                touched_bytes,
+            } => {
+                record_touched(volume, touched_bytes);
+                Output::NeedsSeeds(vec![(volume, progress)])
+            }
             BackupResult::NeedsSeeds(volumes) => {
                 // Their repositories have no snapshot.
                 for (id, _) in &volumes {
@@ -139,7 +172,7 @@ impl Context<'_> {
         let mut assignments = volumes.filter_map(|(id, _)| state.node.assignment(*id));
         let is_stopped = assignments.any(|own| own.version.phase != Phase::Active);
         if is_stopped || kind != SnapshotKind::Regular {
-            limits.full_scan_interval = std::time::Duration::ZERO;
+            limits.full_scan_interval = Duration::ZERO;
         }
         limits
     }

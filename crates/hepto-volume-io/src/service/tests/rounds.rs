@@ -145,6 +145,64 @@ fn large_import_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
     [happy, sleepy].into_iter().for_each(stop);
 }
 
+#[test]
+fn reread_after_a_restart_does_not_delay_the_other_volume_and_is_reported() {
+    let mut cluster = Cluster::new();
+    cluster.slice.bytes = 1000;
+    let directory = cluster.data("sleepy").with_file_name("photos");
+    fs::create_dir(&directory).unwrap();
+    let path = directory.join("photo");
+    fs::write(&path, [1; 2000]).unwrap();
+    let mtime = std::time::SystemTime::now() - Duration::from_secs(3600);
+    fs::File::open(&path).unwrap().set_modified(mtime).unwrap();
+    let [happy, sleepy] = BOTH.map(|node| cluster.start(node));
+    cluster.assignment.interval = Some(Duration::from_secs(1));
+    let mut request = cluster.delivery();
+    request.deliveries.extend(cluster.delivery().deliveries);
+    request.deliveries[1].assignment.volume = fixtures::claim("photos");
+    let photos = request.deliveries[1].assignment.id();
+    for node in BOTH {
+        wait_for("a response", || cluster.call("master", node, &request).ok());
+    }
+    let sent = |node: &Volumes| node.shared.state().facts(photos).sent.get("happy").cloned();
+    wait_for("a backup", || sent(&sleepy));
+    let report = cluster.wait_for_report("sleepy", |report| !report.facts.sent.is_empty());
+    let size = report.facts.sent["happy"].size;
+
+    // A restart ends the watch. No backup may start one before the file has its new ctime.
+    let other = hold_back_seeds(&sleepy);
+    let before = wait_for("no backup runs", || {
+        let mut state = sleepy.shared.state();
+        (state.running.len() == 1).then(|| {
+            sleepy.shared.changes.watcher.stop_unused(false);
+            fs::set_permissions(&path, fs::metadata(&path).unwrap().permissions()).unwrap();
+            state.facts(photos).sent["happy"].clone()
+        })
+    });
+    fs::write(cluster.data("sleepy").join("later"), "123").unwrap();
+    cluster.wait_for_report("sleepy", |report| {
+        report.facts.sent["happy"].size == size + 3
+    });
+    assert_eq!(sent(&sleepy).unwrap().id, before.id);
+    let hints = sleepy
+        .shared
+        .changes
+        .problems(&sleepy.shared.state().node, "sleepy");
+    assert!(
+        hints
+            .iter()
+            .any(|hint| hint.code() == hepto_diagnostic::Code::W_BACKUP_REREAD),
+        "{hints:?}"
+    );
+
+    (sleepy.shared).update(|state| state.running.retain(|job| job.work != other));
+    let after = wait_for("the reread", || {
+        sent(&sleepy).filter(|new| new.id != before.id)
+    });
+    assert!(captures(&cluster, "happy").contains(&after.capture));
+    [happy, sleepy].into_iter().for_each(stop);
+}
+
 /// A node receives one seed at a time, so the returned job holds back the real one.
 fn hold_back_seeds(primary: &Volumes) -> Work {
     let work = Work::Seed(hepto_volume::core::node::Capture {
