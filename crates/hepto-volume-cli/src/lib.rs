@@ -8,6 +8,7 @@ mod browse;
 mod confirm;
 mod history;
 mod list;
+mod live_copies;
 mod names;
 mod progress;
 mod pull;
@@ -54,6 +55,9 @@ pub struct OperationReport {
     /// What the operation leaves undone, such as volumes that now differ in age.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     warnings: Vec<String>,
+    /// After a backup: whether it is crash-consistent; `false` for a live copy.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    consistent: Option<bool>,
 }
 
 /// Runs the subcommand.
@@ -212,7 +216,7 @@ fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
     if !args.operation.no_wait {
         session.wait(&ticket)?;
     }
-    report("cancel", namespace, Vec::new(), &args.operation)
+    report("cancel", namespace, Vec::new(), None, &args.operation)
 }
 
 /// Checks, confirms and starts an operation. `describe` returns `None` if it needs no confirmation.
@@ -276,6 +280,10 @@ fn start(
             })
             .and_then(|()| session.run(session.admin.verify_rollback(&plan, objects)));
     }
+    let mut consistent = None;
+    if result.is_ok() && !args.no_wait && matches!(plan.kind, OperationKind::Backup { .. }) {
+        consistent = live_copies::check(session, &plan, &mut warnings);
+    }
     // A failover is not undone, and a mismatch of the volumes may be why its pods fail. So may an
     // object that a restore has left out.
     let is_restore = matches!(
@@ -288,7 +296,7 @@ fn start(
             .for_each(|warning| eprintln!("warning: {warning}"));
     }
     result?;
-    report(operation, plan.application, warnings, args)
+    report(operation, plan.application, warnings, consistent, args)
 }
 
 /// Prints the result.
@@ -296,15 +304,21 @@ fn report(
     operation: &'static str,
     namespace: String,
     warnings: Vec<String>,
+    consistent: Option<bool>,
     args: &OperationArgs,
 ) -> anyhow::Result<ExitCode> {
     let state = if args.no_wait { "started" } else { "done" };
-    let text = format!("{namespace}: {operation} {state}\n");
+    let note = match consistent {
+        Some(false) => " (live copy)",
+        _ => "",
+    };
+    let text = format!("{namespace}: {operation} {state}{note}\n");
     let report = OperationReport {
         operation,
         namespace,
         state,
         warnings,
+        consistent,
     };
     output(&args.common, &report, text)
 }

@@ -1,8 +1,11 @@
-//! One freeze serves all backup nodes.
+//! One freeze serves all backup nodes. If it fails, the backup is a live copy.
 
-use std::fs;
+use std::os::unix::fs::FileExt;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{fs, thread};
 
-use hepto_tests::{files_under, isolated, until};
+use hepto_tests::{ensure, files_under, isolated, until, within};
 use serde_json::json;
 
 use super::OPERATION_TIMEOUT;
@@ -37,6 +40,35 @@ fn two_backup_nodes_get_the_same_instant_from_one_freeze() {
             Vec::from_iter(files.iter().map(|file| fs::read(file).unwrap()))
         });
         assert!(!mars.is_empty() && mars == pluto);
+        cluster.stop();
+    });
+}
+
+#[test]
+fn backup_command_reports_a_live_copy() {
+    isolated(|| {
+        let cluster = Cluster::start();
+        cluster.deploy(&json!({}), &["data"]);
+        cluster.wait_for_backups(DATA, &["mars", "pluto"]);
+        // No freeze stops this process, which is not in a pod.
+        let file = fs::File::create(cluster.directory(DATA).join("busy")).unwrap();
+        file.write_all_at(&vec![1; 4 << 20], 0).unwrap();
+        let (stop, stopped) = mpsc::channel::<()>();
+        let writer = thread::spawn(move || {
+            while stopped.recv_timeout(Duration::from_micros(100)).is_err() {
+                file.write_all_at(b"x", 0).unwrap();
+            }
+        });
+        let (report, _) = within(OPERATION_TIMEOUT, "a live copy", || {
+            let report = cluster.run("backup blog");
+            ensure(report["consistent"] == false, report.to_string()).map(|()| report)
+        });
+        assert!(report["warnings"].to_string().contains(DATA), "{report}");
+        let status = cluster.node("venus").status().unwrap().to_string();
+        assert!(status.contains("node.volume_image = true"), "{status}");
+        stop.send(()).unwrap();
+        writer.join().unwrap();
+        assert_eq!(cluster.run("backup blog")["consistent"], true);
         cluster.stop();
     });
 }
