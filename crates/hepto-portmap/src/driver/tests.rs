@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+mod port_range;
 mod web;
 
 use super::*;
@@ -44,6 +45,11 @@ enum Behavior {
     SlowMapping,
     /// Its TCP entries were made by hand, and it refuses to add others.
     ManualRules,
+    /// It has this quarter of the ports, and refuses the others with this error code.
+    PortRange {
+        quarter: u16,
+        error: u16,
+    },
     /// Responds with garbage on all ports.
     Garbage,
 }
@@ -98,7 +104,7 @@ impl Router {
                     }
                     Some(
                         format!(
-                            "HTTP/1.1 200 OK\r\nLOCATION: http://192.0.2.1:{}/d\r\n\r\n",
+                            "HTTP/1.1 200 OK\r\nServer: Mock/1\r\nLOCATION: http://192.0.2.1:{}/d\r\n\r\n",
                             at.port()
                         )
                         .into(),
@@ -251,6 +257,12 @@ fn serve_http(mut stream: TcpStream, behavior: Behavior, table: &Table) {
             if behavior == Behavior::InvalidArgument && value("NewLeaseDuration") != "0" =>
         {
             failed(402)
+        }
+        "AddPortMapping"
+            if let Behavior::PortRange { quarter, error } = behavior
+                && external / 16384 != quarter =>
+        {
+            failed(error)
         }
         "AddPortMapping" if behavior == Behavior::Strict => failed(606),
         "AddPortMapping" if behavior == Behavior::Permanent && value("NewLeaseDuration") != "0" => {
@@ -425,6 +437,16 @@ fn next_process_deletes_inherited_mapping() {
     wait_until("the mapping is deleted", || {
         !router.file().exists() && router.table().is_empty()
     });
+}
+
+#[test]
+fn search_returns_the_routers_product() {
+    let route = crate::Route {
+        own: OWN.parse().unwrap(),
+        router: Router::start(59, Behavior::Upnp).address,
+        link: 0,
+    };
+    assert_eq!(crate::router_product(&route).as_deref(), Some("Mock/1"));
 }
 
 #[test]

@@ -9,11 +9,10 @@ use super::soap::{self, Failure, Values};
 use crate::mapping::{Conflict, MapResult, Route, is_public};
 use crate::pcp::seconds;
 use crate::port::Port;
+use crate::port_range;
 use crate::timers::LEASE;
 use crate::udp::Shutdown;
 
-/// Number of external ports to try if other machines hold the preferred ones.
-const MAX_PORT_ATTEMPTS: u16 = 8;
 /// Errors after which a mapping is requested again without expiry. The standard's is 725; routers
 /// also report an invalid argument (402, 600, 601) or a failed action (501).
 const LEASE_ERRORS: [u16; 5] = [725, 402, 501, 600, 601];
@@ -65,7 +64,7 @@ impl ServiceClient<'_> {
         )
     }
 
-    /// Forwards the first external port that no other machine holds to `own`. An existing forward
+    /// Forwards the first external port that is allowed and unused to `own`. An existing forward
     /// that `is_fresh` is only checked. A fixed port has only one candidate. Also returns whether
     /// the lease was renewed.
     pub fn forward(
@@ -103,62 +102,65 @@ impl ServiceClient<'_> {
             }
             _ => refusal(failure),
         };
-        let attempts = if port.is_fixed() {
-            1
-        } else {
-            MAX_PORT_ATTEMPTS
+        let blocks = match port.is_fixed() {
+            true => vec![vec![preferred]],
+            false => port_range::candidates(preferred),
         };
-        for external in (0..attempts).map(|offset| {
-            preferred
-                .checked_add(offset)
-                .unwrap_or_else(|| preferred - offset)
-        }) {
-            let existing = match self.entry(port, external) {
-                Err(_) => return (MapResult::Unsupported, false),
-                // Old routers would overwrite another machine's entry.
-                Ok(Some(entry)) if !entry.is_for(own.into(), port.number, name) => {
-                    if !port.is_fixed() {
-                        continue;
+        let mut first_failure = None;
+        for block in blocks {
+            for external in block {
+                let existing = match self.entry(port, external) {
+                    Err(_) => return (MapResult::Unsupported, false),
+                    // Old routers would overwrite another machine's entry.
+                    Ok(Some(entry)) if !entry.is_for(own.into(), port.number, name) => {
+                        if !port.is_fixed() {
+                            continue;
+                        }
+                        // With this node's name, it is left from a previous address.
+                        if entry.description != name {
+                            return (MapResult::Unavailable(entry.conflict()), false);
+                        }
+                        let _ = self.remove(port, external);
+                        None
                     }
-                    // With this node's name, it is left from a previous address.
-                    if entry.description != name {
-                        return (MapResult::Unavailable(entry.conflict()), false);
+                    // A renewal would turn the owner's rule into one that expires.
+                    Ok(Some(entry)) if port.is_fixed() && entry.is_manual() => {
+                        return (mapped(external, Some(entry)), false);
                     }
-                    let _ = self.remove(port, external);
-                    None
-                }
-                // A renewal would turn the owner's rule into one that expires.
-                Ok(Some(entry)) if port.is_fixed() && entry.is_manual() => {
-                    return (mapped(external, Some(entry)), false);
-                }
-                Ok(Some(entry)) if is_fresh => return (mapped(external, Some(entry)), false),
-                Ok(existing) => existing,
-            };
-            let add = || match self.add(own, port, external, name, LEASE) {
-                Err(Failure::Code(code)) if LEASE_ERRORS.contains(&code) => {
-                    self.add(own, port, external, name, Duration::ZERO)
-                }
-                added => added,
-            };
-            let added = match add() {
-                // Some routers report a conflict with the client's own entry.
-                Err(Failure::Code(718)) if existing.is_some() => {
-                    self.remove(port, external).and_then(|()| add())
-                }
-                added => added,
-            };
-            return match added {
-                // The router may have shortened the lease.
-                Ok(_) => (
-                    mapped(external, self.entry(port, external).ok().flatten()),
-                    true,
-                ),
-                Err(Failure::Code(718 | 729)) => continue,
-                Err(Failure::NoResponse) => (MapResult::Unconfirmed(external), false),
-                Err(failure) => (refused(failure), false),
-            };
+                    Ok(Some(entry)) if is_fresh => return (mapped(external, Some(entry)), false),
+                    Ok(existing) => existing,
+                };
+                let add = || match self.add(own, port, external, name, LEASE) {
+                    Err(Failure::Code(code)) if LEASE_ERRORS.contains(&code) => {
+                        self.add(own, port, external, name, Duration::ZERO)
+                    }
+                    added => added,
+                };
+                let added = match add() {
+                    // Some routers report a conflict with the client's own entry.
+                    Err(Failure::Code(718)) if existing.is_some() => {
+                        self.remove(port, external).and_then(|()| add())
+                    }
+                    added => added,
+                };
+                return match added {
+                    // The router may have shortened the lease.
+                    Ok(_) => (
+                        mapped(external, self.entry(port, external).ok().flatten()),
+                        true,
+                    ),
+                    Err(Failure::Code(718 | 729)) => continue,
+                    Err(Failure::NoResponse) => (MapResult::Unconfirmed(external), false),
+                    // No error code is specified for a port outside the subscriber's range.
+                    Err(failure @ Failure::Code(_)) if existing.is_none() => {
+                        first_failure.get_or_insert(failure);
+                        break;
+                    }
+                    Err(failure) => (refused(failure), false),
+                };
+            }
         }
-        (refused(Failure::Code(718)), false)
+        (refused(first_failure.unwrap_or(Failure::Code(718))), false)
     }
 
     /// Returns the router's entry for an external port; `None` also if the router rejects the

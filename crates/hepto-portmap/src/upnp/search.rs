@@ -39,6 +39,14 @@ pub struct Search {
     pub router: IpAddr,
     /// Port and path of the router's descriptions.
     pub locations: Vec<(u16, String)>,
+    /// The router's `SERVER` header.
+    product: Option<String>,
+}
+
+/// Returns the operating system and product that an IPv4 router names in its search response.
+/// Blocks for 3 s if there is none.
+pub fn router_product(route: &Route) -> Option<String> {
+    Search::run(route, &Shutdown::default()).ok()?.product
 }
 
 impl Search {
@@ -52,6 +60,7 @@ impl Search {
             socket,
             router: route.router,
             locations: Vec::new(),
+            product: None,
         };
         // Send twice: UDP is lossy, and Wi-Fi often drops multicast.
         for _ in 0..2 {
@@ -98,6 +107,9 @@ impl Search {
                 && self.locations.len() < MAX_LOCATIONS
                 && !self.locations.contains(location)
         });
+        if new.is_some() && self.product.is_none() {
+            self.product = header(&response[..length], "server");
+        }
         Ok(new.map(|location| self.locations.push(location)).is_some())
     }
 }
@@ -109,6 +121,11 @@ fn search_request(target: &str) -> String {
 }
 
 pub fn location(response: &[u8]) -> Option<(u16, String)> {
+    resolve(&header(response, "location")?, 80, "/")
+}
+
+/// Returns a header of a successful response.
+fn header(response: &[u8], wanted: &str) -> Option<String> {
     let text = String::from_utf8_lossy(response);
     let mut lines = text.lines();
     let first = lines.next()?;
@@ -116,8 +133,8 @@ pub fn location(response: &[u8]) -> Option<(u16, String)> {
         return None;
     }
     let mut headers = lines.filter_map(|line| line.split_once(':'));
-    let (_, url) = headers.find(|(name, _)| name.trim().eq_ignore_ascii_case("location"))?;
-    resolve(url.trim(), 80, "/")
+    let (_, value) = headers.find(|(name, _)| name.trim().eq_ignore_ascii_case(wanted))?;
+    Some(value.trim().to_owned())
 }
 
 #[cfg(test)]
