@@ -26,7 +26,7 @@ pub const TEST_IMAGES_ENV: &str = "HEPTO_TEST_IMAGES";
 /// Directory with further archives: the images of a real k3s release.
 pub const K3S_IMAGES_ENV: &str = "HEPTO_K3S_IMAGES";
 
-/// A lab network with nodes in its homes.
+/// A lab network with nodes in its homes. Each node's storage is the mount point of a disk.
 pub struct Cluster {
     /// The simulated Internet and its homes.
     pub lab: Lab,
@@ -66,7 +66,7 @@ impl Cluster {
         settings: impl Fn(u8, NodeSpec) -> NodeSpec,
     ) -> Cluster {
         let mut cluster = Cluster {
-            lab: Lab::new(&program_under_test()),
+            lab: Lab::new(&program_under_test()).with_disks(),
             nodes: Vec::new(),
             homes: Vec::new(),
         };
@@ -250,6 +250,8 @@ pub fn install_images(node: &Node) {
     for archive in archives {
         let name = archive.file_name().expect("an archive has a name");
         fs::copy(&archive, images.join(name))
+            // It must survive a power cut.
+            .and_then(|_| fs::File::open(images.join(name))?.sync_all())
             .unwrap_or_else(|error| panic!("{}: {error}", archive.display()));
     }
 }

@@ -1,11 +1,10 @@
 //! kubelet's eviction follows `limits.disk`, not the size of `disk.img`, and containers cannot use
 //! the space reserved for k3s.
 
-use std::process::Command;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use hepto_tests::{Node, ensure};
+use hepto_tests::{Disk, Node, NodeSpec, directory, ensure};
 use nix::sys::statvfs::statvfs;
 use serde_json::Value;
 
@@ -24,13 +23,10 @@ const K3S_WRITES_MIB: u64 = 32;
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    let resized = Command::new("mount")
-        .args(["-o", "remount,size=10G"])
-        .arg(hepto_tests::directory())
-        .status();
-    assert!(resized.expect("mount runs").success());
+    let disk = Disk::with_size(&directory().join("disk"), "10G");
     let mut cluster = Cluster::with_layout(&[(1, "mars")], |_, spec| {
-        spec.with("limits", "disk = \"200G\"")
+        let storage = disk.path().to_owned();
+        NodeSpec { storage, ..spec }.with("limits", "disk = \"200G\"")
     });
     cluster.start(report);
     let node = cluster.master();
@@ -134,7 +130,7 @@ fn writer(node: &Node, name: &str) -> Value {
     pods::one_shot(node, name, &["fill", "/all"])
 }
 
-fn await_eviction(node: &Node, pod: &str) -> Result<Duration, String> {
+pub fn await_eviction(node: &Node, pod: &str) -> Result<Duration, String> {
     let evicted = retry(TIMEOUT, || {
         let status = get(node, &format!("pod {pod}"))?["status"].clone();
         // The reason "Evicted" is set only if the container exits with an error.

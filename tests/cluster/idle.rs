@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -59,12 +58,8 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
         .iter()
         .map(|(_, name)| (*name).to_owned())
         .collect();
-    // Mount before creating the homes, which copy the mount table.
-    let disks = layout.map(|(_, name)| hepto_tests::directory().join(format!("disk-of-{name}")));
-    disks.iter().for_each(|disk| mount_disk(disk));
-    let mut cluster = Cluster::with_layout(&layout, |number, spec| {
+    let mut cluster = Cluster::with_layout(&layout, |_, spec| {
         let spec = NodeSpec {
-            storage: disks[usize::from(number) - 1].clone(),
             masters: names.clone(),
             ..spec
         };
@@ -82,7 +77,7 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
     thread::sleep(SETTLE_TIME - LEASE_OBSERVATION);
     report.check("Lease writes per minute", || lease_writes(cluster.master()));
     let sample = || {
-        let written = disks.each_ref().map(|disk| bytes_written(disk));
+        let written = [0, 1, 2].map(|index| bytes_written(&cluster.nodes[index].spec.storage));
         (written, meter.sample(&cluster.nodes), Instant::now())
     };
     let (written_before, usage_before, start) = sample();
@@ -195,19 +190,6 @@ fn lease_writes(master: &Node) -> Result<String, String> {
     let total: f64 = rates.values().sum();
     let parts = rates.iter().map(|(kind, rate)| format!("{kind} {rate:.1}"));
     Ok(format!("{total:.1}: {}", Vec::from_iter(parts).join(", ")))
-}
-
-/// Mounts a new ext4 image. Its loop device is released with the test's mount namespace.
-fn mount_disk(mount_point: &Path) {
-    let script = r#"mkdir "$1"
-        truncate -s 4G "$1.img"
-        mke2fs -q -t ext4 -b 4096 -E lazy_itable_init=0,lazy_journal_init=0 "$1.img"
-        mount -o loop,noatime "$1.img" "$1""#;
-    let status = Command::new("sh")
-        .args(["-ec", script, "sh"])
-        .arg(mount_point)
-        .status();
-    assert!(status.expect("a shell").success(), "a disk for a node");
 }
 
 /// Returns the bytes written to the device so far. The seventh field counts 512-byte sectors

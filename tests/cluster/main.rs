@@ -13,7 +13,9 @@ mod cordon;
 mod coredns;
 mod damaged_files;
 mod demo;
+mod disk_benchmark;
 mod disk_full;
+mod disk_layouts;
 mod disk_pressure;
 mod etcd;
 mod firewall;
@@ -36,8 +38,10 @@ mod one_address;
 mod owner;
 mod pods;
 mod postgresql;
+mod power_cut;
 mod privileges;
 mod process;
+mod python_lab;
 mod reconcilers;
 mod replicas;
 mod replication;
@@ -256,6 +260,20 @@ fn eviction_follows_the_disk_limit() {
 }
 
 #[test]
+fn kubelet_measures_the_disk_in_every_layout() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("Disk layouts").run(disk_layouts::check);
+    });
+}
+
+#[test]
+fn power_cut_drops_unwritten_data() {
+    isolated_for(TEST_TIMEOUT, || {
+        Report::new("A power cut").run(power_cut::check);
+    });
+}
+
+#[test]
 fn cordons_and_volumes() {
     isolated_for(TEST_TIMEOUT, || {
         Report::new("Cordons and volumes").run(|report| {
@@ -329,6 +347,13 @@ fn volume_of_the_local_path_provisioner() {
 fn volume_pull_with_gitea() {
     isolated_for(2 * TEST_TIMEOUT, || {
         Report::new("A pulled copy rebuilds Gitea").run(replication::pull::check);
+    });
+}
+
+#[test]
+fn volumes_on_two_disks() {
+    isolated_for(2 * TEST_TIMEOUT, || {
+        Report::new("An application on two disks").run(replication::two_disks::check);
     });
 }
 
@@ -463,9 +488,15 @@ fn ingress_after_a_takeover() {
 }
 
 #[test]
+#[ignore = "make bench-disks"]
+fn disk_benchmark() {
+    isolated_for(python_lab::TIMEOUT, disk_benchmark::run);
+}
+
+#[test]
 #[ignore = "make soak"]
 fn soak() {
-    isolated_for(soak::TIMEOUT, || {
+    isolated_for(python_lab::TIMEOUT, || {
         soak::run(&cluster::program_under_test());
     });
 }

@@ -5,13 +5,12 @@ use std::thread;
 
 use anyhow::{Result, ensure};
 use hepto_lab::LAN;
-use hepto_tests::{Laptop, Machine, Node, Outcome, directory};
+use hepto_tests::{Laptop, Machine, Node, Outcome};
 
 use crate::check::eventually;
 use crate::cluster::{Cluster, install_images};
 use crate::node::{data_dir, operator_key};
 use crate::replication::guide::PAGE;
-use crate::replication::homes;
 use crate::terminal::{self, Transcript};
 
 const LAPTOP_HOME: u8 = 9;
@@ -81,7 +80,6 @@ pub fn take_over(
     from: &Path,
     provide: fn(&Node) -> Result<()>,
 ) -> Result<Transcript> {
-    homes::mount_disk(&directory().join("new"));
     let lab = &cluster.lab;
     lab.serve_dns_roots();
     let machine = Machine::new(lab, "new", lab.home(NEW_HOME));

@@ -9,7 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use hepto_tests::{Node, NodeSpec, SlowLink, directory};
+use hepto_tests::{Node, NodeSpec, SlowLink};
 
 use self::database::Database;
 use crate::cluster::{Cluster, K3S_IMAGES_ENV};
@@ -129,10 +129,9 @@ fn create() -> Cluster {
         spec.with("backup", "space = \"8G\"")
     };
     let mut cluster = homes::create(homes::Provisioner::EnabledWithDns, settings);
-    let storage = homes::mount_disk(&directory().join(format!("disk-of-{SPARE}")));
     let spec = settings(cluster.lab.spec(4, SPARE));
     let home = cluster.home(4);
-    cluster.add(&home, NodeSpec { storage, ..spec });
+    cluster.add(&home, spec);
     for node in &cluster.nodes {
         provide_images(node).expect("copy the images");
         // Each packet crosses the uplinks of two homes.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_lab::Home;
 
-use crate::{isolate, shell};
+use crate::{Disk, isolate, shell};
 
 /// The plugin directory that k3s creates in the host's `/usr` by default.
 const PLUGINS: &str = "/usr/libexec/kubernetes";
@@ -79,6 +79,11 @@ fn links(items: &mut BTreeSet<String>) {
 fn mounts(items: &mut BTreeSet<String>) {
     for line in lines("/proc/thread-self/mountinfo") {
         let fields: Vec<&str> = line.split(' ').collect();
+        // The test mounts a node's disk after it has created the home.
+        if fields[3] == "/" && line.contains(" - ext4 ") && Disk::at(Path::new(fields[4])).is_some()
+        {
+            continue;
+        }
         items.insert(format!("mount {} at {}", fields[3], fields[4]));
     }
 }

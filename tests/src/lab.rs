@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs;
 use std::net::IpAddr;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use hepto_lab::{Home, Internet, LAN};
 use ipnet::IpNet;
 
-use crate::{Node, isolate};
+use crate::{Disk, Node, isolate};
 
 /// IPv4 and IPv6 address of the router on the network between the homes.
 pub(crate) const ROUTER: [&str; 2] = ["192.168.77.254", "2001:db8:77::fe"];
@@ -26,6 +26,7 @@ pub struct Lab {
     /// Cluster name, unique to this test.
     pub cluster: String,
     pub(crate) program: PathBuf,
+    has_disks: bool,
 }
 
 impl Lab {
@@ -44,10 +45,38 @@ impl Lab {
             directory: isolate::directory(),
             cluster: isolate::cluster_name(),
             program: program.into(),
+            has_disks: false,
         };
         lab.secret("overlay.key", "0verlayKey0verlayKey0verlayKey01");
         lab.secret("cluster.key", "ClusterKeyClusterKeyClusterKey02");
         lab
+    }
+
+    /// Gives each node and machine a [`Disk`] that is mounted at its storage, unless the test has
+    /// put that on another file system.
+    #[must_use]
+    pub fn with_disks(mut self) -> Lab {
+        self.has_disks = true;
+        self
+    }
+
+    /// Creates a storage directory. It exists if a node is being recreated with other settings.
+    pub(crate) fn create_storage(&self, home: &Home, storage: &Path) {
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o755)
+            .create(storage)
+            .expect("a storage directory");
+        if !self.has_disks {
+            return;
+        }
+        let device = |path: &Path| path.metadata().expect("the directory exists").dev();
+        if device(storage) == device(&self.directory) {
+            Disk::mount(storage);
+        }
+        if let Some(disk) = Disk::at(storage) {
+            disk.attach(home);
+        }
     }
 
     /// Writes a secret file with mode 0600.
@@ -125,12 +154,7 @@ impl Lab {
         } else {
             "macvlan"
         };
-        // The directory exists if the node is being recreated with other settings.
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(&spec.storage)
-            .expect("a storage directory");
+        self.create_storage(home, &spec.storage);
         fs::write(
             &path,
             spec.render(kind, &self.directory.join("cluster.key")),

@@ -210,8 +210,9 @@ impl Lan {
 pub struct Machine<'a> {
     /// Its namespaces.
     pub home: Arc<Home>,
+    /// Contains `etc` for its configs, and `srv` for their storage.
+    pub directory: PathBuf,
     lab: &'a Lab,
-    directory: PathBuf,
 }
 
 impl<'a> Machine<'a> {
@@ -222,11 +223,11 @@ impl<'a> Machine<'a> {
     #[must_use]
     pub fn new(lab: &'a Lab, name: &str, home: Arc<Home>) -> Machine<'a> {
         let directory = lab.directory.join(name);
-        fs::create_dir_all(directory.join("srv")).expect("a directory");
+        lab.create_storage(&home, &directory.join("srv"));
         let machine = Machine {
             home,
-            lab,
             directory,
+            lab,
         };
         machine.set_resolver(DNS_ROOTS[0]);
         let file = machine.directory.join("resolv.conf");

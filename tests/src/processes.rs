@@ -9,7 +9,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::restic::files_under;
-use crate::{Node, inventory, scale_timeout, until};
+use crate::{Disk, Node, inventory, scale_timeout, until};
 
 const KILL_TIMEOUT: Duration = Duration::from_secs(60);
 /// A freeze can be over within tens of milliseconds.
@@ -62,27 +62,62 @@ impl Node {
         self.crash_with_workers();
     }
 
-    /// Simulates a power cut: kills every process of the node, including its pods. The node must be
-    /// the only one in its home.
+    /// Simulates a power cut: kills every process of the node's home, including the pods. Its
+    /// [`Node::disks`] lose their unwritten data, and are mounted again. Any other node in the home
+    /// must have the same storage.
     ///
     /// # Panics
-    /// If the node was not started or a process survives.
+    /// If the node was not started, a process survives, or a disk stays in use.
     pub fn power_off(&mut self) {
         let mounts = |pid: i32| fs::read_link(format!("/proc/{pid}/ns/mnt")).ok();
         let home = mounts(self.pid());
-        let cgroup = format!("{}.{}", self.spec.cluster, self.name());
+        let cgroups = self.cgroups_of_storage();
+        let is_own = |pid: &i32| {
+            let is_member = |cgroup: &String| read(*pid, "cgroup").contains(cgroup);
+            *pid != Pid::this().as_raw()
+                && !read(*pid, "cmdline").is_empty()
+                && (mounts(*pid) == home || cgroups.iter().any(is_member))
+        };
+        let processes = || pids().filter(is_own).collect::<Vec<i32>>();
+        let disks = self.disks();
+        // A running process would see I/O errors, and a killed sandbox would unmount its images
+        // cleanly.
+        signal_all(&processes(), Signal::SIGSTOP);
+        disks.iter().for_each(Disk::shut_down);
         self.crash_with_workers();
         until(KILL_TIMEOUT, "no process of the node is left", || {
-            let is_own = |pid: &i32| {
-                *pid != Pid::this().as_raw()
-                    && !read(*pid, "cmdline").is_empty()
-                    && (mounts(*pid) == home || read(*pid, "cgroup").contains(&cgroup))
-            };
-            let remaining: Vec<i32> = pids().filter(is_own).collect();
+            let remaining = processes();
             signal_all(&remaining, Signal::SIGKILL);
-            inventory::thaw_cgroups(&cgroup);
+            for cgroup in &cgroups {
+                inventory::thaw_cgroups(cgroup);
+            }
             remaining.is_empty()
         });
+        for disk in disks {
+            disk.remount(self.home());
+        }
+    }
+
+    /// Returns the disks that are mounted exactly at `node.storage` and at `node.bulk_storage`.
+    #[must_use]
+    pub fn disks(&self) -> Vec<Disk> {
+        let config = fs::read_to_string(&self.config).unwrap_or_default();
+        let line = config.lines().find(|line| line.starts_with("bulk_storage"));
+        let bulk = line.and_then(|line| line.split('"').nth(1)).map(Path::new);
+        let paths = [Some(self.spec.storage.as_path()), bulk];
+        paths.into_iter().flatten().filter_map(Disk::at).collect()
+    }
+
+    /// Returns the cgroup names of this node and of those that share its disk, as after a takeover.
+    fn cgroups_of_storage(&self) -> Vec<String> {
+        let mut names = vec![self.name().to_owned()];
+        if let Some(disk) = Disk::at(&self.spec.storage) {
+            let entries = fs::read_dir(disk.path()).into_iter().flatten().flatten();
+            let nodes = entries.filter(|entry| entry.path().join("cluster").exists());
+            names.extend(nodes.flat_map(|entry| entry.file_name().into_string()));
+        }
+        let cgroup = |name: &String| format!("{}.{name}", self.spec.cluster);
+        names.iter().map(cgroup).collect()
     }
 
     /// Like [`Node::power_off`], for a node that never starts again to clean up its cgroups.

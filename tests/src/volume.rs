@@ -83,18 +83,35 @@ impl Node {
         self.spec.storage.join(self.name()).join("backups")
     }
 
+    /// Returns a host path for an absolute path in the sandbox. It is valid until k3s exits.
+    ///
+    /// # Errors
+    /// If k3s is not running.
+    pub fn host_path(&self, path: &str) -> Result<PathBuf, String> {
+        let status = self.status()?;
+        let pid = status["k3s"]["pid"].as_u64().ok_or("k3s is not running")?;
+        Ok(format!("/proc/{pid}/root{path}").into())
+    }
+
     /// Returns the host path of a `PersistentVolume`'s directory on this node.
     ///
     /// # Panics
-    /// If it is not a local volume in k3s's data directory.
+    /// If it is not a local volume in k3s's data directory, or if it is mounted only in the sandbox
+    /// and k3s is not running.
     #[must_use]
     pub fn volume_directory(&self, volume: &Value) -> PathBuf {
         let spec = &volume["spec"];
         let path = spec.get("local").unwrap_or(&spec["hostPath"])["path"].as_str();
         let relative = path.and_then(|path| path.strip_prefix(DATA));
         let relative = relative.unwrap_or_else(|| panic!("not a local-path volume: {volume}"));
-        let rancher = format!("{}/rancher{relative}", self.name());
-        self.spec.storage.join(rancher)
+        let directory = self.spec.storage.join(self.name());
+        let has_image = directory.join("rancher/storage/volumes.img").exists();
+        let config = std::fs::read_to_string(&self.config).unwrap_or_default();
+        if has_image || config.contains("\nbulk_storage") {
+            let path = self.host_path(&format!("{DATA}{relative}"));
+            return path.expect("the sandbox is running");
+        }
+        directory.join(format!("rancher{relative}"))
     }
 }
 

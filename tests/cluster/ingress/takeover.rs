@@ -30,7 +30,6 @@ use crate::cluster::{Cluster, install_images};
 use crate::moved::start_replaced_node;
 use crate::node::{data_dir, k3s_pid, parent, sigkill, wait_for_state};
 use crate::process::{spawn_piped, wait};
-use crate::replication::homes::mount_disk;
 use crate::report::{Report, selected_rows};
 
 const ROWS_ENV: &str = "HEPTO_TAKEOVER_ROWS";
@@ -49,9 +48,6 @@ const CHECKSUM: &str = "cat media/* | md5sum";
 pub fn check(report: &mut Report) {
     let mut cluster = Cluster::new(&[]);
     let lab = &cluster.lab;
-    for home in 1..=3 {
-        mount_disk(&lab.directory.join(format!("pc{home}-2")));
-    }
     let tutorial = Tutorial::new(lab);
     let machines = tutorial.homes.machines(lab);
     let mut scenario = Scenario {

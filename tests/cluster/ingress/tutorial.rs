@@ -24,7 +24,6 @@ use crate::check::{retry, seconds_since, verdict, wait_for};
 use crate::cluster::Cluster;
 use crate::node::{run_with_config, stop, wait_for_master_snapshot_copies};
 use crate::process::on_terminal;
-use crate::replication::homes::mount_disk;
 use crate::report::Report;
 
 pub const NODES: [&str; 3] = ["grumpy", "sleepy", "happy"];
@@ -46,9 +45,6 @@ const CONFIRMATION: (&str, &str) = ("[y/N] ", "y");
 pub fn check(report: &mut Report) {
     let cluster = Cluster::new(&[]);
     let lab = &cluster.lab;
-    for machine in ["pc1-2", "pc2-2", "pc3-2", "pc1-3"] {
-        mount_disk(&lab.directory.join(machine));
-    }
     let tutorial = Tutorial::new(lab);
     let machines = tutorial.homes.machines(lab);
     let mut reader = Reader::new(&tutorial, lab, &machines);
@@ -182,7 +178,7 @@ impl Tutorial {
 
     pub fn deploy(&self, master: &Node) -> String {
         let deploy = &self.first.find("kubectl apply").commands;
-        let deploy = deploy.replace("/usr/share/doc/hepto-node", REPOSITORY);
+        let deploy = deploy.replace("/usr/share/hepto-node", REPOSITORY);
         self.shell.run(master.home().space(), &deploy)
     }
 

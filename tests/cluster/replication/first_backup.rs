@@ -60,15 +60,9 @@ pub fn check(report: &mut Report) {
 
 /// Returns the ready nodes mars, pluto and venus, and the router of venus.
 fn start() -> (Cluster, Router) {
-    // Mount before creating the homes, which copy the mount table.
-    let disk = |name: &str| hepto_tests::directory().join(format!("disk-of-{name}"));
-    for name in MASTERS {
-        homes::mount_disk(&disk(name));
-    }
     let as_master = |spec: NodeSpec| {
         let spec = NodeSpec {
             masters: MASTERS.map(str::to_owned).into(),
-            storage: disk(&spec.name),
             ..spec
         };
         spec.with("backup", "space = \"8G\"")

@@ -9,7 +9,7 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use hepto_tests::directory;
+use hepto_tests::{Disk, directory};
 
 use super::homes::{self, Provisioner};
 use crate::check::eventually;
@@ -28,7 +28,8 @@ const UNSAVED: &str = "unsaved";
 
 /// Runs all checks.
 pub fn check(report: &mut Report) {
-    let usb_disk = homes::mount_disk(&directory().join("usb"));
+    let usb_disk = directory().join("usb");
+    Disk::mount(&usb_disk);
     fs::create_dir(usb_disk.join("hepto")).expect("create a directory");
     // The test's directory has the keys, so a node refuses it as data.
     let photos = tempfile::tempdir().expect("create a directory");

@@ -1,9 +1,8 @@
 //! Three homes that offer backup space: the master mars, venus and pluto.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::PathBuf;
 
-use hepto_tests::{Node, NodeSpec, stdout};
+use hepto_tests::{Node, NodeSpec};
 
 use crate::check::retry_or_panic;
 use crate::cluster::{Cluster, K3S_IMAGES_ENV};
@@ -46,12 +45,8 @@ pub fn create(provisioner: Provisioner, settings: impl Fn(NodeSpec) -> NodeSpec)
         Provisioner::EnabledWithDns => UNUSED_ADD_ONS.to_owned(),
         Provisioner::Disabled => format!("{UNUSED_ADD_ONS},coredns,local-storage"),
     };
-    // Mount before creating the homes, which copy the mount table.
-    let directory = hepto_tests::directory();
-    let disks = LAYOUT.map(|(_, name)| mount_disk(&directory.join(format!("disk-of-{name}"))));
     Cluster::with_layout(&LAYOUT, |number, spec| {
-        let storage = disks[usize::from(number) - 1].clone();
-        let spec = settings(NodeSpec { storage, ..spec });
+        let spec = settings(spec);
         let spec = spec.with("snapshot", &recipient);
         let spec = spec.with("snapshot", "every = \"never\"");
         if number == 1 || spec.masters.len() > 1 {
@@ -93,18 +88,4 @@ pub fn locate(
     let node = cluster.nodes.iter().find(|node| name == node.name());
     let node = node.ok_or(format!("the volume is on {name}"))?;
     Ok((node.name().to_owned(), node.volume_directory(&volume)))
-}
-
-/// Mounts an empty ext4, which has no reflinks: a freeze has to copy what has changed. The image is
-/// not in the test's tmpfs, which is too small, and is freed when the test ends.
-pub fn mount_disk(mount_point: &Path) -> PathBuf {
-    let image = tempfile::NamedTempFile::new().expect("a temporary file");
-    let script = r#"mkdir "$1"
-        truncate -s 24G "$2"
-        mke2fs -q -t ext4 -E lazy_itable_init=1,lazy_journal_init=1 "$2"
-        mount -o loop,noatime,noinit_itable "$2" "$1""#;
-    let mut shell = Command::new("sh");
-    shell.args(["-ec", script, "sh"]).arg(mount_point);
-    stdout(shell.arg(image.path())).expect("a disk for a node");
-    mount_point.to_owned()
 }

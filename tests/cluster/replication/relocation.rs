@@ -69,6 +69,7 @@ fn check_failover(shop: &mut Shop, report: &mut Report, primary: &str, target: &
         wait_until_next_backup_is_due(shop)?;
         Ok(seconds(transfer))
     });
+    shop.sync_acknowledged(primary);
     let failure = SystemTime::now();
     shop.node_mut(primary).power_off();
     for directory in directories {

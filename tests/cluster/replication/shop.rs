@@ -152,6 +152,16 @@ impl Shop {
         Transactions::merge(self.cluster.nodes.iter().map(file))
     }
 
+    /// Makes a node's record of the acknowledged transactions survive a power cut.
+    pub fn sync_acknowledged(&self, node: &str) {
+        let directory = data_dir(self.node(node)).join(ACKNOWLEDGED);
+        for database in DATABASES {
+            let file = fs::File::open(directory.join(database.name));
+            file.and_then(|file| file.sync_all())
+                .expect("sync the record");
+        }
+    }
+
     /// Waits until both databases acknowledge another transaction on `node`.
     pub fn wait_for_writes(&self, node: &str) -> Result<(), String> {
         let start = SystemTime::now();
