@@ -113,6 +113,14 @@ class CheckerTest(unittest.TestCase):
         self.scenario.down.add(760)
         self.assert_violates("recovery")
 
+    def test_failover_repairs_a_read_only_disk(self) -> None:
+        self.scenario.fault["kind"] = "read-only-disk"
+        self.scenario.command["repairs"] = None
+        self.scenario.writers = {1: ["venus"], 440: ["mars"]}
+        self.assert_violates()
+        self.scenario.down.update(range(460, 780))
+        self.assert_violates("recovery")
+
     def test_site_has_five_minutes_after_a_fault(self) -> None:
         self.scenario.command["code"] = 1
         self.scenario.down = self.scenario.unhealthy = set(range(100, 1300))
@@ -217,7 +225,7 @@ class CheckerTest(unittest.TestCase):
 
 class ScheduleTest(unittest.TestCase):
     def test_seed_determines_the_faults_and_every_kind_occurs(self) -> None:
-        first, again, other = (list(islice(schedule.episodes(seed, with_upgrade=True), 10)) for seed in (1, 1, 2))
+        first, again, other = (list(islice(schedule.episodes(seed, with_upgrade=True), 11)) for seed in (1, 1, 2))
         self.assertEqual(first, again)
         self.assertNotEqual(first, other)
         self.assertEqual({fault.kind for episode in first for fault in episode}, set(schedule.KINDS) - {"planted-bug"})

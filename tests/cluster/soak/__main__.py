@@ -52,8 +52,8 @@ def stop(lab: Lab) -> None:
         texts = [f"# {script}\n{master.machine.try_run(script, timeout=30).text}" for script in scripts]
         (lab.settings.output / "final-state.txt").write_text("\n".join(texts), encoding="utf-8")
     for machine in lab.machines.values():
-        machine.power_off()
         machine.save_logs()
+        machine.power_off()
 
 
 def main() -> int:

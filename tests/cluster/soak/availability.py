@@ -75,6 +75,12 @@ def failover_due(events: list[Event], fault: Event) -> float:
     return due
 
 
+def is_repair(command: Event, fault: Event) -> bool:
+    # A node with a read-only disk stays online.
+    is_disk_repair = fault["kind"] == "read-only-disk" and command["command"].startswith("volume failover")
+    return is_disk_repair or command["repairs"] in fault["nodes"]
+
+
 def disturbances(events: list[Event]) -> list[Interval]:
     """Returns when the site may be down. A repair ends a fault's excuse, until the machine returns.
 
@@ -88,9 +94,7 @@ def disturbances(events: list[Event]) -> list[Interval]:
         start, end = fault["time"], fault["end"]
         if fault["kind"] in COMMAND_FAULTS:
             end = min(end, start + COMMAND_TIMEOUT)
-        repairs = [
-            command["time"] for command in commands if command["repairs"] in fault["nodes"] and start < command["time"] < end
-        ]
+        repairs = [command["time"] for command in commands if is_repair(command, fault) and start < command["time"] < end]
         if is_automatic and fault["kind"] in HOME_FAULTS:
             repairs.append(min(failover_due(events, fault), end))
         returns = [event["time"] for event in select(events, "replacement", home=fault["home"]) if start < event["time"] < end]

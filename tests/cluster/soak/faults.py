@@ -1,11 +1,9 @@
 """Injects faults, and ends them."""
 
 import itertools
-import os
-import tempfile
 import time
 from collections.abc import Callable
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 
 from . import alerts, processes, provision
 from .administrator import Administrator, run_command
@@ -44,7 +42,7 @@ class Injector:
         if fault.kind == "destroy" and self.administrator.flapping.intersection(nodes):
             log(f"cutting the power instead of {fault}: its notification would take two hours")
             fault = Fault("power-cut", fault.target, LONG[0])
-        with machine.power_lock if fault.kind in ("power-cut", "destroy", "upgrade") else nullcontext():
+        with machine.power_lock if fault.kind in ("power-cut", "read-only-disk", "destroy", "upgrade") else nullcontext():
             fault_id = next(self.ids)
             self.recorder.record("fault", id=fault_id, kind=fault.kind, home=machine.home, nodes=nodes)
             self._apply(fault, machine)
@@ -78,7 +76,13 @@ class Injector:
             case "new-address":
                 self.lab.change_address(machine.home)
             case "full-disk":
-                fill_disk(machine, fault.duration)
+                machine.storage.fill(fault.duration)
+            case "read-only-disk":
+                machine.storage.fail()
+                time.sleep(fault.duration)
+                # The owner resets the machine, and fsck repairs the disk.
+                machine.power_off()
+                machine.power_on()
             case "destroy":
                 self._destroy(machine)
             case "upgrade":
@@ -128,16 +132,3 @@ class Injector:
         require(repairs, "status reports no missing volume")
         result = run_command(self.recorder, master, repairs[0])
         require(result.code == 0, result.text)
-
-
-def fill_disk(machine: Machine, seconds: int) -> None:
-    """Keeps allocating every free block. The blocks are not written, so the disk's image stays sparse."""
-    deadline = time.monotonic() + seconds
-    with tempfile.TemporaryFile(dir=machine.disk) as file:
-        while time.monotonic() < deadline:
-            for size in (1 << 30, 1 << 20, 1 << 12):
-                with suppress(OSError):
-                    while True:
-                        os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, size)
-            time.sleep(1)
-        require(os.statvfs(machine.disk).f_bavail == 0, f"the disk of {machine.home} did not fill")

@@ -30,12 +30,17 @@ def anchor(home: str) -> str:
     return f"{home}.dedyn.io"
 
 
+def read_description() -> dict:
+    """See ../python_lab.rs."""
+    is_inside = "HEPTO_LAB" in os.environ and os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
+    require(is_inside, "this command runs only inside the lab; use make soak or make bench-disks")
+    return json.loads(Path(os.environ["HEPTO_LAB"], "lab.json").read_text())
+
+
 class Lab:
     def __init__(self, settings: Settings) -> None:
-        is_inside = "HEPTO_LAB" in os.environ and os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
-        require(is_inside, "this command runs only inside the lab; use make soak")
+        description = read_description()
         self.settings, self.directory = settings, Path(os.environ["HEPTO_LAB"])
-        description = json.loads((self.directory / "lab.json").read_text())
         self.cluster: str = description["cluster"]
         self.program: str = description["program"]
         self.acme_flags = " ".join(description["acme_flags"])
@@ -43,8 +48,8 @@ class Lab:
         self.internet, self.visitor = Namespaces(os.getpid()), Namespaces(description["visitor"])
         self.routers = dict(zip(HOMES, map(Namespaces, description["routers"]), strict=True))
         self.machines = {
-            home: Machine(home, pid, Path(disk), self.cluster, settings.output)
-            for home, pid, disk in zip(HOMES, description["machines"], description["disks"], strict=True)
+            home: Machine(home, pid, Path(directory), self.cluster, settings.output)
+            for home, pid, directory in zip(HOMES, description["machines"], description["directories"], strict=True)
         }
         # A home occurs once for each fault that separates it from the others.
         self._disconnected: list[str] = []

@@ -4,12 +4,14 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import threading
 from dataclasses import dataclass
 from pathlib import Path
 
 from . import processes
+from .disk import Disk
 from .processes import BIN, Namespaces, read, require, retry
 
 # The restart policy of dist/hepto-node@.service.
@@ -22,16 +24,21 @@ ip -all netns delete; rm -rf /run/hepto"""
 
 
 class Machine(Namespaces):
-    def __init__(self, home: str, pid: int, disk: Path, cluster: str, logs: Path) -> None:
+    def __init__(self, home: str, pid: int, directory: Path, cluster: str, logs: Path) -> None:
         super().__init__(pid)
-        self.home, self.disk, self.cluster, self.logs = home, disk, cluster, logs
+        self.home = home
+        self.directory = directory
+        self.cluster = cluster
+        self.logs = logs
+        self.storage = Disk(directory / "srv", self)
+        self.disks = [self.storage]
         self.is_on = True
         # Held by the faults that switch it off, or need it to stay on.
         self.power_lock = threading.Lock()
 
     def nodes(self) -> list["Node"]:
         """After a takeover, a machine has two."""
-        return [Node(self, config.stem) for config in sorted(self.disk.glob("etc/*.toml"))]
+        return [Node(self, config.stem) for config in sorted(self.directory.glob("etc/*.toml"))]
 
     def install(self, program: str) -> None:
         self.run(f"install -D {shlex.quote(program)} {BIN}/new; mv {BIN}/new {BIN}/hepto-node")
@@ -44,6 +51,7 @@ class Machine(Namespaces):
         self.is_on = True
 
     def power_off(self) -> None:
+        """The disks lose their unwritten data, and are mounted again."""
         self.is_on = False
         nodes, mounts = self.nodes(), processes.mount_namespace(self.pid)
 
@@ -54,17 +62,28 @@ class Machine(Namespaces):
             namespace = processes.mount_namespace(pid)
             return namespace is not None and (namespace == mounts or is_own_cgroup(read(f"/proc/{pid}/cgroup")))
 
+        def own_pids() -> list[int]:
+            return [pid for pid in processes.pids() if pid != self.pid and is_own(pid)]
+
         def kill_all() -> None:
-            victims = [pid for pid in processes.pids() if pid != self.pid and is_own(pid)]
+            victims = own_pids()
             processes.kill(victims)
             require(processes.remove_cgroups(is_own_cgroup) and not victims, f"{self.home} still has processes")
 
+        # A running process would see I/O errors, and a killed sandbox would unmount its images cleanly.
+        processes.send_signal(own_pids(), signal.SIGSTOP)
+        for disk in self.disks:
+            disk.shut_down()
         retry(kill_all, interval=0.2)
         self.run(CLEAR_RUNTIME_STATE)
+        for disk in self.disks:
+            disk.remount()
 
     def erase(self) -> None:
         self.save_logs()
-        self.run(f"cd {self.disk}; rm -rf etc srv; mkdir srv; sync -f .; fstrim . || true")
+        self.run(
+            f"cd {self.directory}; rm -rf etc; find srv -mindepth 1 ! -name lost+found -delete; sync -f srv; fstrim srv || true"
+        )
 
     def save_logs(self) -> None:
         for node in self.nodes():
@@ -80,11 +99,11 @@ class Node:
 
     @property
     def config(self) -> Path:
-        return self.machine.disk / "etc" / f"{self.name}.toml"
+        return self.machine.directory / "etc" / f"{self.name}.toml"
 
     @property
     def directory(self) -> Path:
-        return self.machine.disk / "srv" / self.name
+        return self.machine.directory / "srv" / self.name
 
     def is_master(self) -> bool:
         return "\ncluster_key_file" in read(self.config)
@@ -114,6 +133,8 @@ class Node:
             if not (images / archive.name).exists():
                 # k3s watches the directory.
                 Path(shutil.copy(archive, images.parent)).rename(images / archive.name)
+        # They must survive a power cut. The disk may be full.
+        self.machine.try_run(f"sync --file-system {images}")
 
     def start(self) -> None:
         """Does nothing if the service is active."""

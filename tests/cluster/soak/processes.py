@@ -92,13 +92,17 @@ def mount_namespace(pid: int) -> str | None:
     return None
 
 
+def send_signal(victims: Iterable[int], number: signal.Signals) -> None:
+    for pid in victims:
+        with suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
 def kill(victims: Iterable[int]) -> None:
     """Stops all processes first, so that none reacts to the death of another."""
     victims = list(victims)
-    for number in (signal.SIGSTOP, signal.SIGKILL):
-        for pid in victims:
-            with suppress(ProcessLookupError):
-                os.kill(pid, number)
+    send_signal(victims, signal.SIGSTOP)
+    send_signal(victims, signal.SIGKILL)
 
 
 def is_frozen(pid: int) -> bool:

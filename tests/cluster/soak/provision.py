@@ -45,7 +45,7 @@ def create_nodes(lab: Lab) -> None:
 
 
 def machine_options(machine: Machine) -> str:
-    paths = f"--out {machine.disk}/etc --storage {machine.disk}/srv --k3s {shlex.quote(os.environ['HEPTO_K3S'])}"
+    paths = f"--out {machine.directory}/etc --storage {machine.directory}/srv --k3s {shlex.quote(os.environ['HEPTO_K3S'])}"
     return f"--yes {paths} --backup-space 8G" + (" --ingress" if machine.home in PUBLIC_HOMES else "")
 
 
@@ -177,13 +177,13 @@ def replace_agent(lab: Lab, lost_agents: list[str], replacement: Node) -> None:
 
 
 def back_up_identity(node: Node) -> None:
-    node.machine.run(f"tar -cf {node.name}.tar -C {node.machine.disk} etc srv/{node.name}/identity")
+    node.machine.run(f"tar -cf {node.name}.tar -C {node.machine.directory} etc srv/{node.name}/identity")
 
 
 def replace_master_disk(lab: Lab, node: Node) -> None:
     """See docs/guide/several-masters.md."""
     other = retry(lab.master)
-    node.machine.run(f"tar -xf {node.name}.tar -C {node.machine.disk}")
+    node.machine.run(f"tar -xf {node.name}.tar -C {node.machine.directory}")
     start(node)
     retry(lambda: other.kubectl(f"delete node {node.name} --ignore-not-found"))
     wait_for_nodes(lab)

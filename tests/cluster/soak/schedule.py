@@ -15,6 +15,7 @@ MAIN_FAULTS = [
     ("destroy", INSTANT),
     ("partition", (120, 480)),
     ("full-disk", (90, 240)),
+    ("read-only-disk", LONG),
     ("power-cut", SHORT),
     ("move", INSTANT),
     ("move", INSTANT),
