@@ -27,6 +27,8 @@
 #                                   ingress/takeover.rs in tests/cluster)
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh soak
 #                                   Gitea under random faults; see tests/cluster/soak/README.md
+#   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh disks
+#                                   the benchmark on rotating disks; see docs/benchmarks/disks.md
 #   HEPTO_K3S=... scripts/cluster.sh images
 #                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail
@@ -38,8 +40,9 @@ fail() { say "$*"; exit 1; }
 kind=${1:-}
 target=test-$kind
 [ "$kind" != soak ] || target=soak
+[ "$kind" != disks ] || target=bench-disks
 case $kind in
-k3s | apps | ingress | soak | images)
+k3s | apps | ingress | soak | disks | images)
     page=target/cluster-test-$kind.md
     [ -n "${HEPTO_K3S:-}" ] || fail "HEPTO_K3S names no program; try: HEPTO_K3S=/usr/local/bin/k3s make $target"
     [ -x "$HEPTO_K3S" ] || fail "HEPTO_K3S=$HEPTO_K3S is not a program; install k3s there, executable"
@@ -49,7 +52,7 @@ k3s | apps | ingress | soak | images)
         fail "HEPTO_K3S_NEXT=$HEPTO_K3S_NEXT is not a program; put the next release's k3s there, executable"
     [ -d "${HEPTO_K3S_IMAGES:-/}" ] || fail "HEPTO_K3S_IMAGES=$HEPTO_K3S_IMAGES is not a folder of image archives"
     ;;
-*) fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|images" ;;
+*) fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|disks|images" ;;
 esac
 if [[ $kind =~ ingress|soak ]]; then
     [ -n "${HEPTO_K3S_IMAGES:-}" ] ||
@@ -87,8 +90,21 @@ if [ "$kind" = soak ]; then
     trap 'rm -rf "$images"' EXIT
 fi
 
+disk_benchmark() { PYTHONPATH=tests/cluster python3 -B -m disk_benchmark "$@"; }
+
+if [ "$kind" = disks ]; then
+    [ -n "${HEPTO_K3S_IMAGES:-}" ] || fail "HEPTO_K3S_IMAGES is not set; point it to a directory with the image archives of k3s"
+    resolve_paths HEPTO_NODE HEPTO_K3S_IMAGES
+    HEPTO_BENCH_OUTPUT=$PWD/target/bench-disks/$(date -u +%Y%m%dT%H%M%S)
+    export HEPTO_BENCH_OUTPUT
+    disk_benchmark plan
+fi
+
 # Programs and their Debian packages. k3s brings its own containerd, runc and CNI plugins.
 programs=(gcc:"gcc libc6-dev" iptables:iptables go:golang-go)
+[ "$kind" != disks ] || programs+=(pg_ctlcluster:postgresql)
+# This package has no program to look for.
+[ "$kind" != disks ] || [ -d /usr/include/fuse3 ] || programs+=(libfuse3-dev:libfuse3-dev)
 [ "$kind" != apps ] || programs+=(prometheus:prometheus)
 [ "$kind" != soak ] || programs+=(pg_ctlcluster:postgresql git:git mke2fs:e2fsprogs)
 [[ ! $kind =~ ingress|soak ]] ||
@@ -146,12 +162,25 @@ say "building the test images"
     go run ./archive -out "$images/images.tar" -program "$images/pod" -name /pod -command pause "$pause" hepto.test/pod:1
 )
 [ "$kind" != images ] || exit 0
-if [ "$kind" = soak ]; then
+if [[ $kind =~ soak|disks ]]; then
     HEPTO_HELM=$(find_program HEPTO_HELM helm kubernetes-helm)
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
     export HEPTO_HELM HEPTO_TEST_IMAGES=$images/images.tar HEPTO_APP_IMAGES=$images/app-images
-    mkdir -p "$HEPTO_APP_IMAGES" "$HEPTO_SOAK_OUTPUT"
+    mkdir -p "$HEPTO_APP_IMAGES"
     tests/cluster/survival/images.sh "$HEPTO_GITEA" "$HEPTO_APP_IMAGES"
+fi
+if [ "$kind" = disks ]; then
+    export HEPTO_ROTATING_DISK=$built/rotating-disk
+    gcc -O2 -I/usr/include/fuse3 -o "$HEPTO_ROTATING_DISK" tests/cluster/disk_benchmark/rotating-disk.c -lfuse3
+    cargo build --workspace --bins --test cluster --locked
+    say "the progress is in $HEPTO_BENCH_OUTPUT/benchmark.log"
+    cargo test --workspace --locked --test cluster -- --ignored --exact disk_benchmark >"$HEPTO_BENCH_OUTPUT/lab.log" ||
+        fail "a step has failed; see benchmark.log and lab.log in $HEPTO_BENCH_OUTPUT"
+    disk_benchmark check
+    exit
+fi
+if [ "$kind" = soak ]; then
+    mkdir -p "$HEPTO_SOAK_OUTPUT"
     [ -z "${HEPTO_CNPG:-}" ] || tests/cluster/postgresql/images.sh "$HEPTO_CNPG/manager" "$HEPTO_APP_IMAGES"
     [ -z "${HEPTO_FLUX:-}" ] || go run -C tests/pod-image ./archive -out "$HEPTO_APP_IMAGES/flux.tar" \
         -program "$HEPTO_FLUX/kustomize-controller" -name /kustomize-controller hepto.test/kustomize-controller:1

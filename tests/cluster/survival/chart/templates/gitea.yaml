@@ -33,6 +33,9 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: gitea-shared-storage}
 spec:
+  {{- with .Values.persistence.storageClass }}
+  storageClassName: {{ . }}
+  {{- end }}
   accessModes: [ReadWriteOnce]
   resources:
     requests: {storage: 2Gi}

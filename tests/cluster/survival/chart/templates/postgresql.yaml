@@ -47,11 +47,11 @@ spec:
             - |
               if [ ! -e "$PGDATA" ]; then
                 initdb --username gitea --pwfile <(echo "$POSTGRES_PASSWORD") --auth scram-sha-256 --encoding UTF8 \
-                  --data-checksums --wal-segsize 1 --no-sync
+                  --data-checksums --wal-segsize {{ .Values.postgresql.walSegmentMiB }} --no-sync
                 echo 'host all all all scram-sha-256' >>"$PGDATA/pg_hba.conf"
                 echo 'CREATE DATABASE gitea' | postgres --single postgres
               fi
-              exec postgres -h '*' -k /tmp -c shared_buffers=16MB -c jit=off
+              exec postgres -h '*' -k /tmp {{ .Values.postgresql.options }} -c jit=off
           # The official image also requests a fast shutdown, with its stop signal.
           lifecycle:
             preStop:

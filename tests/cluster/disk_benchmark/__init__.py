@@ -1,0 +1,1 @@
+"""The benchmark of `make bench-disks`; see docs/benchmarks/disks.md."""
