@@ -3,6 +3,8 @@
 //! All files are read relative to a root directory, so that tests can substitute a fake one.
 
 mod board;
+mod modules;
+pub(super) mod router;
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -46,6 +48,7 @@ pub fn check(config: &Config) -> Vec<CheckResult> {
         findings.push(host.memory(config.is_master()));
         findings.push(host.controllers());
         findings.extend(host.cgroup_v1(&k3s.args));
+        findings.extend(host.modules());
         findings.push(host.inotify());
         findings.extend(host.certificate_authorities());
         findings.extend(host.selinux());

@@ -26,6 +26,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::CheckResult;
 use super::leftovers::{NAMESPACE_SUFFIX, interruption};
+use super::machine::router;
 
 /// Neighbour resolution gives up after three attempts, a second apart (`mcast_solicit`, RFC 4861
 /// §10).
@@ -66,6 +67,7 @@ pub async fn check(config: &Config, last_step: impl LastStep) -> Vec<CheckResult
             "the node is running; checking its own network",
         )];
         findings.extend(check_connectivity(config, &entry).await);
+        findings.extend(router::check(config, &entry).await);
         findings.extend(running_port_mappings(config));
         findings.extend(last_step(&entry, &[], &findings).await);
         return findings;
@@ -136,6 +138,7 @@ async fn try_uplink(
             diagnostic!(E_NET_ADDR_DUP::preflight, address, interface),
         ),
     });
+    findings.extend(router::check(config, &network.netns()).await);
     // The mapping stays in place while the anchors dial back.
     let mut port = start_port_mapping(config, network);
     let discovery_deadline = Instant::now() + SLOW_DISCOVERY_TIMEOUT;
