@@ -27,6 +27,7 @@ pub struct PortMapping {
     is_nat: bool,
     /// The web ports to map; empty unless this is an ingress node.
     web_ports: Vec<OpenPort>,
+    web_settings: web::Settings,
     /// The state that was last logged.
     logged: Vec<PortStatus>,
     logged_web_addresses: Vec<IpAddr>,
@@ -79,6 +80,7 @@ impl PortMapping {
             mapper,
             is_nat,
             web_ports,
+            web_settings: web::Settings::new(config),
             logged: Vec::new(),
             logged_web_addresses: Vec::new(),
             logged_web_problems: Vec::new(),
@@ -165,7 +167,7 @@ impl PortMapping {
     /// Why the web ports are not mapped, with the local address concerned. Visitors may get through
     /// anyway, if the owner has opened the ports by hand.
     pub fn web_problems(&self) -> Vec<(IpAddr, Diagnostic)> {
-        web::problems(&self.web_outcomes())
+        web::problems(&self.web_outcomes(), &self.outcomes(), self.web_settings)
     }
 
     /// Logs the results that have changed.

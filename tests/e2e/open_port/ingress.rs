@@ -127,6 +127,21 @@ fn router_that_forbids_low_ports_is_reported_and_still_maps_the_mesh() {
 }
 
 #[test]
+fn port_range_is_reported_and_the_mesh_gets_a_port_in_it() {
+    isolated(|| {
+        let [here, _there] = homes();
+        let rules = "allow 16384-32767 0.0.0.0/0 0-65535\ndeny 0-65535 0.0.0.0/0 0-65535";
+        let _daemon = start_miniupnpd(&here, &format!("enable_upnp=yes\n{rules}"));
+        let mut mars = ingress_node(&here, 1, here.spec(1, "mars"));
+        mars.start();
+        let mapping = wait_for_mapping(&mars, "open", Some("UPnP"));
+        assert_eq!(mapping["endpoint"], "11.0.0.1:19052");
+        mars.wait_for_log("moved the mesh's port to 19052", TIMEOUT);
+        assert_eq!(web_forwards(here.internet.space()), [""; 0]);
+    });
+}
+
+#[test]
 fn router_does_not_publish_a_web_server_of_the_host() {
     isolated(|| {
         let [here, _there] = homes();

@@ -25,6 +25,7 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(30);
 pub struct Ingress {
     service: hepto_ingress::Service,
     rate_limits: RateLimits,
+    web_settings: web::Settings,
     mesh: MeshView,
     members: Vec<Member>,
     reported_at: Option<Instant>,
@@ -46,6 +47,7 @@ impl Ingress {
         Ingress {
             service,
             rate_limits: rate_limits.clone(),
+            web_settings: web::Settings::new(config),
             mesh: MeshView::default(),
             members: Vec::new(),
             reported_at: None,
@@ -91,7 +93,8 @@ impl Service for Ingress {
             // A router that has restarted has lost its mappings.
             mapper.retry_now();
         }
-        self.service.sync(view.kube, web_problems(view));
+        self.service
+            .sync(view.kube, web_problems(view, self.web_settings));
         self.rate_limits.sites.replace(self.service.usage());
     }
 
@@ -106,7 +109,7 @@ impl Service for Ingress {
     }
 
     fn problems(&self, view: &View, _: &MeshReport) -> Vec<Diagnostic> {
-        self.service.problems(web_problems(view))
+        self.service.problems(web_problems(view, self.web_settings))
     }
 }
 
@@ -115,8 +118,9 @@ fn web_outcomes(view: &View) -> Vec<WebOutcome> {
         .map_or_else(Vec::new, PortMapper::web_outcomes)
 }
 
-fn web_problems(view: &View) -> Vec<(IpAddr, Diagnostic)> {
-    web::problems(&web_outcomes(view))
+fn web_problems(view: &View, settings: web::Settings) -> Vec<(IpAddr, Diagnostic)> {
+    let mesh = view.port_mapper.map_or_else(Vec::new, PortMapper::outcomes);
+    web::problems(&web_outcomes(view), &mesh, settings)
 }
 
 fn members(report: &core::Report) -> Vec<Member> {
