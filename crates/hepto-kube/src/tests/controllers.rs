@@ -284,3 +284,26 @@ async fn colocation_policies_are_applied_once_kubernetes_serves_them() {
     pass(600).await;
     assert_eq!(cluster.get(POLICY)["spec"]["failurePolicy"], "Ignore");
 }
+
+#[tokio::test(start_paused = true)]
+async fn bulk_class_is_created_only_for_the_provisioner_of_k3s_and_never_replaced() {
+    const CLASS: &str = "storageclasses/bulk";
+    const DEPLOYMENT: &str = "deployments/local-path-provisioner";
+    let (cluster, _master) = start();
+    cluster.put(DEPLOYMENT, json!({}));
+    pass(120).await;
+    assert_eq!(cluster.count("storageclasses"), 0);
+
+    cluster.put(CLASS, json!({ "provisioner": "nfs" }));
+    let annotations = json!({ "objectset.rio.cattle.io/owner-name": "local-storage" });
+    cluster.patch(
+        DEPLOYMENT,
+        json!({ "metadata": { "annotations": annotations } }),
+    );
+    pass(120).await;
+    assert_eq!(cluster.get(CLASS)["provisioner"], "nfs");
+
+    cluster.delete(CLASS);
+    pass(120).await;
+    assert_eq!(cluster.get(CLASS)["provisioner"], "rancher.io/local-path");
+}
