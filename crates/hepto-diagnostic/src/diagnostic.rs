@@ -39,13 +39,25 @@ struct Parts {
 impl Diagnostic {
     pub(crate) fn new(entry: &'static Entry, arguments: Arguments) -> Diagnostic {
         let text = |template| Text::new(template, arguments.clone());
-        Diagnostic(Box::new(Parts {
+        let diagnostic = Diagnostic(Box::new(Parts {
             code: entry.code,
             message: text(&entry.message),
             why: entry.why.as_ref().map(text),
             fix: entry.fix.as_ref().map(text),
             exit: Exit::Failed,
-        }))
+        }));
+        // The fix of a failed write assumes its usual cause, a full disk.
+        let is_about_space = |fix: String| fix.contains("free ") && fix.contains(" space");
+        if diagnostic.has_disk_error() && diagnostic.fix().is_some_and(is_about_space) {
+            return diagnostic.with_fix(crate::text!(failed_disk_fix));
+        }
+        diagnostic
+    }
+
+    /// Returns whether the message quotes `EIO` or `EROFS`.
+    pub fn has_disk_error(&self) -> bool {
+        let message = self.message();
+        message.contains("(os error 5)") || message.contains("(os error 30)")
     }
 
     /// Rebuilds a diagnostic that another process reported. It has no French text.

@@ -35,6 +35,7 @@ fn home<'a>(
     let is_usable = |node: &&str| {
         let object = world.view.cluster.nodes.get(*node);
         world.peers.is_reachable(node)
+            && world.peers.disk_failure(node, &volume.volume).is_none()
             && object.is_some_and(|node| node.is_ready && !node.is_cordoned)
     };
     existing

@@ -1,6 +1,7 @@
 //! Brings a large deleted application back where its backup is.
 
 use hepto_kube::storage::Storage;
+use hepto_volume::core::checks::Group;
 use hepto_volume::core::images;
 use hepto_volume::core::placement::World;
 use hepto_volume::model::{Assignment, RestorePoints};
@@ -43,7 +44,10 @@ pub async fn find<'a>(
     let is_suitable = size >= MIN_BYTES
         && volumes.iter().all(|volume| volume.primary == first.primary)
         && world.view.may_hold(application, node)
-        && world.peers.report(node)?.available? > size
+        && world.peers.report(node)?.available.is_some()
+        && Group { world, volumes }
+            .check_space_for_copies(node)
+            .is_ok()
         && images::has_all(world, application, node)
         && !export
             .objects

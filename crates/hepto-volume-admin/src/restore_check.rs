@@ -30,7 +30,9 @@ pub async fn run(
         let volume = assignment.volume.name();
         let point = points.get(&assignment.id());
         // Only a restore into a new claim works without the primary, and it stops nothing.
-        let Some(point) = point.filter(|_| world.peers.is_reachable(node)) else {
+        let is_usable = world.peers.is_reachable(node)
+            && world.peers.disk_failure(node, &assignment.volume).is_none();
+        let Some(point) = point.filter(|_| is_usable) else {
             continue;
         };
         let source = match point.source {

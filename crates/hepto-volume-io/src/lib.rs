@@ -9,5 +9,8 @@ mod launcher;
 mod service;
 mod worker;
 
-pub use self::service::{VolumeOffer, Volumes, enforce_fences, inherit_volumes, state_directory};
+pub use self::service::{
+    VolumeOffer, Volumes, drop_errors_of_failed_disk, enforce_fences, inherit_volumes,
+    state_directory,
+};
 pub use self::worker::worker_main;

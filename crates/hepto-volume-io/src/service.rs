@@ -3,12 +3,13 @@
 //!
 //! One thread (`main_loop`) renews leases and starts jobs. Each request and each job has
 //! a thread of its own. All of them are in the node's network namespace and share one `State`. A
-//! node without volumes only waits for requests.
+//! node without volumes only checks its disks and waits for requests.
 
 mod backup_disk;
 mod backup_schedule;
 mod change_tracking;
 mod controller;
+mod disk_health;
 mod error;
 mod exports;
 mod first_backups;
@@ -18,6 +19,7 @@ mod images;
 mod inheritance;
 mod job_queue;
 mod jobs;
+mod live_directory;
 mod main_loop;
 mod offer;
 mod repositories;
@@ -31,6 +33,7 @@ mod state_file;
 mod store_monitor;
 #[cfg(test)]
 mod tests;
+mod volume_disks;
 mod worker_runner;
 
 use std::path::Path;
@@ -43,6 +46,7 @@ use hepto_kube::{Enter, Kube};
 use hepto_rpc::Service;
 use hepto_rpc::access;
 use hepto_service::{Context, MeshReport, Stopping, View};
+use hepto_volume::core::disk_failure;
 use hepto_volume::fence;
 use hepto_volume::model::Report;
 use hepto_volume::sandbox::Sandbox;
@@ -55,6 +59,7 @@ use self::shared::Shared;
 pub use self::inheritance::inherit_volumes;
 pub use self::offer::VolumeOffer;
 pub use self::state_file::state_directory;
+pub use self::volume_disks::drop_errors_of_failed_disk;
 
 /// The time that a stopping node waits for its workers to be killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -166,7 +171,11 @@ impl hepto_service::Service for Volumes {
     }
 
     fn problems(&self, _: &View, _: &MeshReport) -> Vec<Diagnostic> {
-        [self.own_problems(), self.status().problems].concat()
+        // A master whose disk has failed may have no controller that reports it.
+        let disks = disk_failure::problems(&self.shared.settings.name, &self.shared.view().report);
+        let mut volumes = self.status().problems;
+        volumes.retain(|problem| !disks.contains(problem));
+        [disks, self.own_problems(), volumes].concat()
     }
 
     fn has_failed(&self) -> bool {

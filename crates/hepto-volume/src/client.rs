@@ -22,6 +22,7 @@ pub async fn sync(
 ) -> Result<SyncResponse, Error> {
     let sent = clock::boot_time();
     request.time = Some(clock::master_time());
+    request.accepts_unstored = true;
     let response = call(members, node, &request).await?;
     if let Some(time) = response.time {
         clock::record(node, time, sent);

@@ -425,7 +425,9 @@ fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diag
             Some(claim) => {
                 let point = points[&first.id()].clone();
                 // Beside the original, one pod can mount both.
-                let is_usable = peers.is_reachable(&first.primary) && view.is_ready(&first.primary);
+                let is_usable = peers.is_reachable(&first.primary)
+                    && view.is_ready(&first.primary)
+                    && group.check_disks(&first.primary).is_ok();
                 let node = if is_usable {
                     &first.primary
                 } else {

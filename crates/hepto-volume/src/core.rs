@@ -4,6 +4,7 @@
 //! There are never two writers, unless a person forces it, because of these rules:
 //!
 //! - A node never accepts a lower [`crate::model::Version`], and stores one before it reports it.
+//!   If its disk has failed, it counts as unreachable, and its report only confirms its own fence.
 //! - A move switches only after the primary has reported that its directory is closed.
 //! - An automatic failover needs a primary that has confirmed its lease. It revokes the epoch in the
 //!   record and on every backup node, and then waits out the lease.
@@ -14,6 +15,7 @@ pub(crate) mod allowed_nodes;
 pub mod backup_policy;
 pub mod checks;
 pub mod controller;
+pub mod disk_failure;
 pub(crate) mod exclusions;
 mod followers;
 pub mod generations;

@@ -2,7 +2,7 @@
 //!
 //! The identity is the inode number and the birth time. It is recorded in a file outside the
 //! volume, together with the identity of that file's own directory. If the latter has changed, the
-//! whole tree was copied (into `disk.img`, or to another disk), and the copy is accepted.
+//! whole tree was copied (into an image, or to another disk), and the copy is accepted.
 
 use std::fs::DirBuilder;
 use std::io::{self, ErrorKind};
@@ -63,6 +63,15 @@ impl Marked {
             return self.record().map(|()| true);
         }
         Ok(current == record.volume)
+    }
+
+    /// Whether the record is missing or damaged, although the directory has entries.
+    pub fn has_lost_record(&self) -> bool {
+        let record = StateFile::<Record>::new(&self.record).read();
+        matches!(record, Ok(None) | Err(LoadError::Damaged(_)))
+            && hide::locate(&self.directory)
+                .read_dir()
+                .is_ok_and(|mut entries| entries.next().is_some())
     }
 
     fn current(&self) -> io::Result<Option<Identity>> {

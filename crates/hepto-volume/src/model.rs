@@ -4,6 +4,7 @@
 pub(crate) mod any_path;
 mod assignment;
 mod compat;
+mod disk;
 mod export;
 mod fencing_timeouts;
 #[cfg(any(test, feature = "testing"))]
@@ -21,6 +22,7 @@ mod volume;
 pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };
+pub use self::disk::{DiskFailure, DiskFailures, Space};
 pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, Scope, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::lineage::ForkPoint;

@@ -87,11 +87,15 @@ pub struct SyncRequest {
     pub known: Option<u64>,
     /// The client sets it.
     pub time: Option<MasterTime>,
+    /// The master can tell a report whose assignments are not stored. The client sets it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_unstored: bool,
 }
 
 impl Request for SyncRequest {
     const RULE: Rule = access::VOLUME_SYNC;
-    /// Sent only after the assignments are stored durably.
+    /// Sent only after the assignments are stored durably, unless the report says that the disk of
+    /// the node's state has failed.
     type Response = SyncResponse;
 }
 

@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use hepto_sandbox::NodeCgroups;
-use hepto_sandbox::disk::{VOLUMES, path_via_init};
+use hepto_sandbox::disk::{BULK_VOLUMES, VOLUMES, path_via_init};
 use serde::{Deserialize, Serialize};
 
-/// A running sandbox, as seen from the host. With `limits.disk`, volumes are only visible in it.
+/// A running sandbox, as seen from the host. Volumes in an image are only visible in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sandbox {
     /// `/proc/PID` of its init.
@@ -39,18 +39,20 @@ impl Sandbox {
         self.init.join("root").join(relative)
     }
 
-    /// Formats an error with paths that outlast this init: those in the node's storage, or with
-    /// `limits.disk` those in the sandbox.
+    /// Formats an error with paths that outlast this init: those in the node's storage, or for
+    /// an image or the bulk disk those in the sandbox.
     pub fn describe(&self, node_directory: &Path, error: impl Display) -> String {
         let root = format!("{}/root/", self.init.display());
         // By the time a person reads the path, the directory is no longer hidden.
         let mut message = error.to_string().replacen(".fenced/", "/", 1);
-        let via_init = self.host_path(Path::new(VOLUMES));
         let inode = |path: &Path| path.metadata().ok().map(|file| (file.dev(), file.ino()));
-        if let Some(stored) = hepto_sandbox::host_path(node_directory, Path::new(VOLUMES))
-            && inode(&stored) == inode(&via_init)
-        {
-            let [from, to] = [via_init, stored].map(|path| path.join("").display().to_string());
+        // The bulk disk is mounted below the other volumes, but only in the sandbox.
+        for directory in [BULK_VOLUMES, VOLUMES].map(Path::new) {
+            let via_init = self.host_path(directory);
+            let stored = hepto_sandbox::host_path(node_directory, directory);
+            let stored = stored.filter(|stored| inode(stored) == inode(&via_init));
+            let paths = [via_init, stored.unwrap_or_else(|| directory.into())];
+            let [from, to] = paths.map(|path| path.join("").display().to_string());
             message = message.replace(&from, &to);
         }
         message.replace(&root, "/")

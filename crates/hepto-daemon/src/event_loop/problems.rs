@@ -95,6 +95,7 @@ impl EventLoop<'_> {
         let missing = self.host.missing.problems().iter().cloned();
         problems.extend(missing.filter(|problem| !reported.contains(&problem.code())));
         let own_name = config.node.name.as_str();
+        hepto_volume_io::drop_errors_of_failed_disk(own_name, &mut problems);
         let for_node = |problem: Diagnostic| problem.for_node(own_name, &config.path);
         problems.into_iter().map(for_node).collect()
     }

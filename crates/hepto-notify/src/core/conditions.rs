@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_cluster_status::{Node, Problem};
+use hepto_cluster_status::{ClusterStatus, Node, Problem};
 use hepto_diagnostic::{Code, diagnostic};
 
 use super::alerts::{DAY, HOUR, is_failure_of};
@@ -44,8 +44,10 @@ pub struct Conditions {
     pub present: BTreeMap<String, (String, Problem)>,
     /// The keys of the conditions that exist but are muted. They are not in `present`.
     pub muted: BTreeSet<String>,
-    /// Nodes that are offline, paused or recovering, with their applications and sites.
+    /// Nodes that are offline, paused or recovering, with their applications and sites, and the
+    /// applications on failed disks.
     affected: BTreeSet<String>,
+    is_any_node_down: bool,
     is_api_down: bool,
 }
 
@@ -54,9 +56,13 @@ impl Conditions {
         let status = &inputs.status;
         let mut conditions = Conditions::default();
         let down = down_nodes(inputs, downtimes, now);
+        conditions.is_any_node_down = !down.is_empty();
         for node in &down {
             conditions.affected.extend(dependents(status, &node.name));
             conditions.affected.insert(node.name.clone());
+        }
+        for node in &status.nodes {
+            conditions.affected.extend(stopped_by_disk(status, node));
         }
         let masters = status.nodes.iter().filter(|node| node.master).count();
         conditions.is_api_down = 2 * down.iter().filter(|node| node.master).count() >= masters;
@@ -89,7 +95,7 @@ impl Conditions {
         for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
             // The hints of other nodes may be outdated. A paused node still stores backups.
             let is_relevant = (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
-                && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY"))
+                && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY VOLUME-DISK"))
                 && !has_code(problem, &REDUNDANT)
                 // Its monitor reports that.
                 && !is_failure_of(problem, HEARTBEAT)
@@ -102,8 +108,11 @@ impl Conditions {
     }
 
     fn is_consequence(&self, problem: &Problem) -> bool {
+        if has_code(problem, &[Code::E_VOLUME_DISK]) {
+            return false;
+        }
         let is_affected = |name| self.affected.contains(name);
-        (has_code(problem, &CAUSED_BY_ANY_NODE) && !self.affected.is_empty())
+        (has_code(problem, &CAUSED_BY_ANY_NODE) && self.is_any_node_down)
             || (is_listed(problem, CAUSED_BY_API) && self.is_api_down)
             || (is_listed(problem, CAUSED_BY_NAMED) && names(&problem.what).any(is_affected))
     }
@@ -129,6 +138,16 @@ impl Conditions {
         let is_current = !problem.hint || node == inputs.status.node;
         (is_ready && is_current && !self.is_consequence(problem)).then(|| problem.clone())
     }
+}
+
+/// Returns the node's applications that the message about a failed disk names.
+fn stopped_by_disk(status: &ClusterStatus, node: &Node) -> Vec<String> {
+    let problems = node.summary.iter().flat_map(|summary| &summary.problems);
+    let disks = problems.filter(|problem| has_code(problem, &[Code::E_VOLUME_DISK]));
+    let named: Vec<_> = disks.flat_map(|problem| names(&problem.what)).collect();
+    let mut applications = dependents(status, &node.name);
+    applications.retain(|application| named.contains(&application.as_str()));
+    applications
 }
 
 /// Returns the nodes that are offline, paused or recovering. Outages that are too short for an

@@ -1,5 +1,6 @@
 //! Events, and the messages that they cause.
 
+mod failed_disk;
 mod mutes;
 
 use hepto_diagnostic::Code;

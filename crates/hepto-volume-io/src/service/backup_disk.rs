@@ -10,17 +10,17 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use hepto_base::StateFile;
 use hepto_base::state_file::LoadError;
-use hepto_base::{StateFile, mountinfo};
 use hepto_config::secret_file::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::StoreError;
 use hepto_volume::directory_identity::create_private_directory;
 use hepto_volume::model::VolumeId;
 use hepto_volume::system::random;
-use rustix::fs::{StatVfsMountFlags, statvfs};
 use serde::{Deserialize, Serialize};
 
+use super::disk_health::{Mounts, missing_mount, resolve};
 use super::settings::Settings;
 
 const MARKER_FILE: &str = ".hepto-store";
@@ -96,10 +96,11 @@ impl BackupDisk<'_> {
 
     /// Checks that the disk accepts writes. Without `probe`, this does not spin it up.
     pub fn check_writable(&self, probe: bool) -> Result<(), Unavailable> {
-        let disk = statvfs(self.directory());
-        let disk = disk.map_err(|error| unreadable(self.directory(), error))?;
-        if disk.f_flag.contains(StatVfsMountFlags::RDONLY) {
-            return Err(self.unwritable(ErrorKind::ReadOnlyFilesystem));
+        if let Some(error) = Mounts::of_host().error(&resolve(self.directory())) {
+            return Err(match error.kind() {
+                ErrorKind::ReadOnlyFilesystem => self.unwritable(error),
+                _ => unreadable(self.directory(), error),
+            });
         }
         match probe.then(|| self.0.store.open().probe()) {
             None | Some(Ok(()) | Err(StoreError::Full(_))) => Ok(()),
@@ -123,10 +124,7 @@ impl BackupDisk<'_> {
             let _ = self.save(&Record::default());
         }
         let directory = self.directory().canonicalize().map_err(|_| self.absent())?;
-        let is_needed = |point: &PathBuf| {
-            directory.starts_with(point) && !self.0.node_directory.starts_with(point)
-        };
-        if unmounted_points().iter().any(is_needed) {
+        if missing_mount(&directory, &self.0.node_directory).is_some() {
             return Err(self.absent());
         }
         Ok(())
@@ -209,20 +207,4 @@ fn read(path: &Path) -> Result<Option<String>, Unavailable> {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(unreadable(path, error)),
     }
-}
-
-/// Returns the mount points in fstab(5) on which nothing is mounted.
-fn unmounted_points() -> Vec<PathBuf> {
-    let tables = ["/etc/fstab", "/proc/self/mountinfo"].map(|path| read(Path::new(path)));
-    let [Ok(Some(fstab)), Ok(Some(mounts))] = tables else {
-        return Vec::new();
-    };
-    let entries = fstab
-        .lines()
-        .filter(|line| !line.trim_start().starts_with('#'));
-    entries
-        .filter_map(|line| line.split_whitespace().nth(1))
-        .filter_map(|point| mountinfo::unescape(point).canonicalize().ok())
-        .filter(|point| mountinfo::parse(&mounts).all(|mount| mount.point != *point))
-        .collect()
 }

@@ -26,6 +26,8 @@ pub enum Error {
     ForeignPath { path: PathBuf, volumes: PathBuf },
     #[error("{} is not in backup.include", .0.display())]
     NotIncluded(PathBuf),
+    #[error("no disk is mounted at {}, which /etc/fstab lists", .0.display())]
+    NotMounted(PathBuf),
     #[error("{process} still uses the volume")]
     InUse { process: String },
     #[error("{process} does not exit")]

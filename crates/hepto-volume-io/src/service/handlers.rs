@@ -74,6 +74,7 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
         clock::follow(time);
     }
     let known = request.known;
+    let accepts_unstored = request.accepts_unstored;
     let deliveries = request.deliveries.iter();
     let delivered: Vec<_> = deliveries.map(|new| new.assignment.id()).collect();
     shared.update(|state| {
@@ -89,7 +90,11 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
         let _ = repositories::reconcile(shared, volume);
     }
     let mut state = shared.state();
-    if let Some(problem) = state.problems.get(&Subject::Save) {
+    if state.node.facts.disk_failures.affects_state() {
+        if !accepts_unstored {
+            return Err(Reason::Failed.with("the node's disk has failed"));
+        }
+    } else if let Some(problem) = state.problems.get(&Subject::Save) {
         return Err(Reason::Failed.with(problem.message()));
     }
     let request = SyncRequest {

@@ -4,13 +4,15 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use hepto_sandbox::disk::BULK_RECORD;
 use hepto_volume::directory_identity::create_private_directory;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::state_file::{self, Stored, state_directory};
 
-/// Where a node directory has its volumes, without and with `limits.disk`.
-const VOLUME_PATHS: [&str; 2] = ["rancher/storage", "disk.img"];
+/// Where a node directory has its volumes, without and with `limits.disk`. With the record, the next
+/// start fetches those on the bulk disk.
+const VOLUME_PATHS: [&str; 3] = ["rancher/storage", "disk.img", BULK_RECORD];
 
 /// Moves the volumes between two node directories, if `from` has volume state. It never overwrites
 /// a volume, and can be repeated after a crash. Neither node may be running.
@@ -56,6 +58,7 @@ mod tests {
             fs::create_dir_all(directory).unwrap();
         }
         state_file::of(&old).save(&Stored::default()).unwrap();
+        fs::write(old.join(BULK_RECORD), "/mnt/large/acides.old").unwrap();
         let image = new.join("disk.img");
         fs::write(old.join("disk.img"), "old").unwrap();
         fs::write(&image, "new").unwrap();
@@ -65,6 +68,7 @@ mod tests {
         for _ in 0..2 {
             inherit_volumes(&old, &new).unwrap();
             assert_eq!(fs::read(&image).unwrap(), b"old");
+            assert!(new.join(BULK_RECORD).exists());
             assert!(new.join("rancher/storage/a").is_dir());
             assert_eq!(
                 [&old, &new].map(|node| state_file::of(node).path().exists()),

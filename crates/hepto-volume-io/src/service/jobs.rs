@@ -164,6 +164,7 @@ impl Context<'_> {
 
     fn adopt(&self, id: VolumeId) -> Result<()> {
         let (volume, _, paths) = self.volume(id)?;
+        self.0.shared.settings.check_mounted(&volume)?;
         paths.marked.record().map_err(failed("adopt", &volume.path))
     }
 

@@ -20,8 +20,8 @@ use crate::launcher;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while the node has volumes but no sandbox.
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// The interval at which the directories are checked when nothing else happens.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval at which the disks and directories are checked when nothing else happens.
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs until the node stops.
 pub fn run(shared: &Arc<Shared>) {
@@ -60,10 +60,7 @@ fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
     let mut state = shared.state();
     let is_own = |volume: &Assignment| volume.primary == *settings.name;
     let is_primary = state.node.assignments().any(is_own);
-    let has_volumes = state.node.assignments().next().is_some();
-    if has_volumes || state.needs_guard {
-        state.observe(settings);
-    }
+    state.observe(settings);
     // A former primary still backs up its diverged copy.
     let may_back_up = is_primary || !state.running.is_empty();
     shared.changes.watcher.stop_unused(may_back_up);
@@ -76,13 +73,13 @@ fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
     }
     let next_job = queue.start_jobs(shared, &mut state, now);
     let interval = if state.needs_guard || state.is_unsaved || !state.evicting.is_empty() {
-        Some(POLL_INTERVAL)
+        POLL_INTERVAL
     } else if is_primary && state.sandbox.is_none() {
-        Some(SANDBOX_POLL_INTERVAL)
+        SANDBOX_POLL_INTERVAL
     } else {
-        has_volumes.then_some(CHECK_INTERVAL)
+        CHECK_INTERVAL
     };
-    let next_poll = interval.map(|interval| now.boot + interval);
+    let next_poll = Some(now.boot + interval);
     let deadlines = [next_job, next_poll, state.node.next_wakeup(now)];
     deadlines.into_iter().flatten().min()
 }

@@ -5,12 +5,13 @@ use std::path::{Component, Path, PathBuf};
 use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_restic::{CaptureLimits, Slice};
-use hepto_sandbox::disk::{VOLUMES, WORK_DIR};
+use hepto_sandbox::disk::{BULK_DIR, VOLUMES, WORK_DIR};
 use hepto_volume::core::node::CopyId;
 use hepto_volume::directory_identity::Marked;
 use hepto_volume::model::Volume;
 use hepto_volume::sandbox::Sandbox;
 
+use super::disk_health::missing_mount;
 use super::error::{Error, Result};
 use super::state_file::state_directory;
 use crate::launcher::Launcher;
@@ -26,6 +27,10 @@ pub struct Settings {
     pub store: StoreSettings,
     /// local-path's directory, in the sandbox.
     pub volumes: PathBuf,
+    /// `node.bulk_storage`.
+    pub bulk_storage: Option<PathBuf>,
+    /// `limits.disk`.
+    pub disk_limit: Option<u64>,
     /// `node.data`. local-path may be configured to put volumes there.
     pub data: Vec<PathBuf>,
     /// `backup.include`.
@@ -53,6 +58,8 @@ impl Settings {
                 reserve: None,
             },
             volumes: VOLUMES.into(),
+            bulk_storage: config.node.bulk_storage.clone(),
+            disk_limit: config.limits.disk,
             data: config.node.data.clone(),
             include: config.backup.include.clone(),
             eviction_thresholds,
@@ -68,6 +75,25 @@ impl Settings {
         state_directory(&self.node_directory)
     }
 
+    /// Returns the directory of the bulk volumes, in the sandbox.
+    pub fn bulk_volumes(&self) -> PathBuf {
+        self.volumes.join(BULK_DIR)
+    }
+
+    /// Like [`Settings::work_directory`], on the bulk disk.
+    pub fn bulk_work_directory(&self, sandbox: &Sandbox, purpose: &str) -> PathBuf {
+        sandbox.host_path(&self.bulk_volumes().join(WORK_DIR).join(purpose))
+    }
+
+    /// Fails if a volume is a host directory on a disk that fstab(5) lists and that is not mounted.
+    pub fn check_mounted(&self, volume: &Volume) -> Result<()> {
+        if volume.claim().is_some() {
+            return Ok(());
+        }
+        missing_mount(&volume.path, &self.node_directory)
+            .map_or(Ok(()), |point| Err(Error::NotMounted(point)))
+    }
+
     /// Returns the host path of a directory for temporary data, inside `limits.disk`.
     pub fn work_directory(&self, sandbox: &Sandbox, purpose: &str) -> PathBuf {
         sandbox.host_path(&self.volumes.join(WORK_DIR).join(purpose))
@@ -81,7 +107,8 @@ impl Settings {
             let relative = path.strip_prefix(root);
             path != root && relative.is_ok_and(|path| path.components().all(is_plain))
         };
-        if contains(&self.volumes) || self.data.iter().any(contains) {
+        let is_volume = contains(&self.volumes) && path != self.bulk_volumes();
+        if is_volume || self.data.iter().any(contains) {
             return Ok(());
         }
         let path = path.into();

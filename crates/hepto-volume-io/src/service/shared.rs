@@ -15,7 +15,7 @@ use hepto_volume_images::requests::KeepImages;
 
 use super::change_tracking::ChangeTracking;
 use super::settings::Settings;
-use super::state::State;
+use super::state::{State, Subject};
 
 pub struct Shared {
     pub settings: Settings,
@@ -84,12 +84,20 @@ impl Shared {
     /// Applies a change, and publishes the result.
     pub fn apply(&self, state: &mut State) {
         state.apply(&self.settings);
+        // By default, the backups are on the node's own disk, whose failure is reported already.
+        let settings = &self.settings;
+        let is_store_explained = state.node.facts.disk_failures.affects_state()
+            && settings
+                .store
+                .directory
+                .starts_with(&settings.node_directory);
         let view = View {
             report: state.node.report(now()),
             problems: state
                 .problems
-                .values()
-                .cloned()
+                .iter()
+                .filter(|(subject, _)| !(is_store_explained && **subject == Subject::Disk))
+                .map(|(_, problem)| problem.clone())
                 .chain(job_problems(&state.node))
                 .chain(self.changes.problems(&state.node, &self.settings.name))
                 .collect(),

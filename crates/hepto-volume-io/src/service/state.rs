@@ -10,11 +10,11 @@ use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_rpc::Cancel;
-use hepto_volume::core::node::{Access, Capture, Denied, Gate, Job, Node};
+use hepto_volume::core::disk_failure;
+use hepto_volume::core::node::{Access, Capture, Denied, Gate, Job, Node, Saved};
 use hepto_volume::directory_identity::create_private_directory;
 use hepto_volume::fence::{self, Rule, Table, hide};
 use hepto_volume::model::{Lifecycle, Now, Phase, VolumeFacts, VolumeId};
-use hepto_volume::quantity::available_before_eviction;
 use hepto_volume::sandbox::Sandbox;
 use hepto_volume::system::{now, random};
 
@@ -22,9 +22,11 @@ use super::backup_disk::Unavailable;
 use super::backup_schedule::{EMPTY_INTERVAL, Schedule};
 use super::first_backups::{Captures, Seeds};
 use super::first_data::has_data;
+use super::live_directory::inspect;
 use super::round::Round;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
+use super::volume_disks;
 
 /// What a job's thread does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -142,9 +144,14 @@ impl State {
     /// Loads the durable state.
     pub fn load(settings: &Settings) -> State {
         let file = state_file::of(&settings.node_directory);
+        let replacement = Stored {
+            node: Saved::after_loss(now().wall),
+            ..Stored::default()
+        };
         let (stored, error) = match file.load() {
+            Ok(None) if settings.state_directory().exists() => (replacement, None),
             Ok(stored) => (stored.unwrap_or_default(), None),
-            Err(error) => (Stored::default(), Some(error)),
+            Err(error) => (replacement, Some(error)),
         };
         let is_same_boot = !stored.boot_id.is_empty() && stored.boot_id == state_file::boot_id();
         let mut node = Node::new(&settings.name, stored.node, is_same_boot, random());
@@ -219,41 +226,33 @@ impl State {
         self.node.facts.volumes.entry(volume).or_default()
     }
 
-    /// Finds the sandbox, and checks the directories of which this node is the primary.
+    /// Finds the sandbox, and checks the disks and the directories of which this node is the primary.
     pub fn observe(&mut self, settings: &Settings) {
         let find = || Sandbox::find(&settings.run_directory, self.sandbox.take());
         self.sandbox = settings.sandbox.clone().or_else(find);
+        let previous = self.node.facts.disk_failures.clone();
+        volume_disks::observe(settings, self.sandbox.as_ref(), &mut self.node.facts);
+        if self.node.facts.disk_failures != previous {
+            for problem in disk_failure::problems(&settings.name, &self.node.report(now())) {
+                log!(ERROR, problem);
+            }
+        }
         let Some(sandbox) = self.sandbox.clone() else {
             return;
         };
-        let volumes = sandbox.host_path(&settings.volumes);
-        // local-path creates its directory with the first volume.
-        let mut candidates = volumes.ancestors().take(2);
-        let disk = candidates.find_map(|path| rustix::fs::statvfs(path).ok());
-        self.node.facts.available = disk.map(|disk| {
-            let [size, free] =
-                [disk.f_blocks, disk.f_bavail].map(|blocks| blocks.saturating_mul(disk.f_frsize));
-            self.node.facts.capacity = size;
-            available_before_eviction(&settings.eviction_thresholds, size, free)
-        });
-        let check = self.node.assignments().filter_map(|assignment| {
-            if assignment.primary != *settings.name {
-                return Some((assignment.id(), Ok(true)));
-            }
-            let is_intact = match settings.paths(&sandbox, &assignment.volume) {
-                Ok(paths) => paths.marked.is_intact(),
-                Err(_) => Ok(false),
-            };
-            // Such an error is not about the directory, so the last result stays.
-            let is_unknown = is_intact.as_ref().is_err_and(is_resource_exhausted);
-            (!is_unknown).then_some((assignment.id(), is_intact))
-        });
-        let results: Vec<_> = check.collect();
+        let results: Vec<_> = self
+            .node
+            .assignments()
+            .filter_map(|own| {
+                Some((
+                    own.id(),
+                    inspect(settings, &sandbox, &self.node.facts, own)?,
+                ))
+            })
+            .collect();
         if sandbox.is_running() {
-            for (id, is_intact) in results {
-                let facts = self.facts(id);
-                facts.is_unreadable = is_intact.is_err();
-                facts.is_missing = !is_intact.unwrap_or(false);
+            for (id, found) in results {
+                found.record(self.facts(id));
                 self.facts(id).has_unsaved_data = self.has_unsaved_data(settings, &sandbox, id);
             }
         }
@@ -465,12 +464,4 @@ impl State {
         }
         interval
     }
-}
-
-fn is_resource_exhausted(error: &io::Error) -> bool {
-    use rustix::io::Errno;
-    matches!(
-        Errno::from_io_error(error),
-        Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM | Errno::NOSPC | Errno::DQUOT)
-    )
 }

@@ -8,6 +8,7 @@ mod fences;
 mod protection;
 mod released;
 mod rounds;
+mod state_files;
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
@@ -137,6 +138,8 @@ impl Cluster {
                 reserve: Some(0),
             },
             volumes: "/volumes".into(),
+            bulk_storage: None,
+            disk_limit: None,
             data: Vec::new(),
             include: Vec::new(),
             eviction_thresholds: String::new(),

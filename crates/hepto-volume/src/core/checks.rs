@@ -2,6 +2,7 @@
 //! checks them before it prompts, and the controller again before the first step.
 
 mod colocation;
+mod disks;
 mod failover;
 mod pods;
 
@@ -17,7 +18,6 @@ use super::replicas::Member;
 use super::view::Found;
 use crate::model::{Assignment, Lifecycle, OperationKind, RestorePoints, VolumeId};
 
-const MIB: u64 = 1 << 20;
 /// A claim's name is a DNS subdomain (RFC 1123).
 const MAX_CLAIM_NAME: usize = 253;
 
@@ -79,6 +79,9 @@ impl<'a> Group<'a> {
     /// Returns whether the master or a backup node reaches the primary, which has all its data.
     pub fn is_primary_healthy(&self) -> bool {
         let peers = self.world.peers;
+        if self.check_disks(self.primary()).is_err() {
+            return false;
+        }
         if peers.is_reachable(self.primary()) {
             return self
                 .volumes
@@ -110,6 +113,7 @@ impl<'a> Group<'a> {
                 self.check_bound()?;
                 self.check_backup_nodes()?;
                 self.check_reachable(self.primary())?;
+                self.check_disks(self.primary())?;
                 if *force { Ok(()) } else { self.check_intact() }
             }
             OperationKind::Restore { points, path, .. } => {
@@ -119,6 +123,7 @@ impl<'a> Group<'a> {
                     self.check_reachable(&point.node)?;
                 }
                 self.check_reachable(self.primary())?;
+                self.check_disks(self.primary())?;
                 if path.is_some() && self.volumes[0].volume.claim().is_some() {
                     self.check_intact()?;
                 }
@@ -136,7 +141,8 @@ impl<'a> Group<'a> {
                 self.check_claims()?;
                 self.check_new_claim(claim)?;
                 self.check_reachable(&point.node)?;
-                self.check_reachable(node)
+                self.check_reachable(node)?;
+                self.check_disks(node)
             }
             OperationKind::Move { to } => {
                 self.check_bound()?;
@@ -245,10 +251,9 @@ impl<'a> Group<'a> {
 
     /// Fails if the primary has lost the directory of a volume.
     pub fn check_intact(&self) -> Result<(), Diagnostic> {
-        self.check_each(
-            |it| !self.world.peers.is_missing(it),
-            |volume| diagnostic!(E_VOLUME_REFUSED::missing, volume, node = self.primary()),
-        )
+        let peers = self.world.peers;
+        let missing = self.volumes.iter().find(|volume| peers.is_missing(volume));
+        missing.map_or(Ok(()), |volume| Err(peers.missing_directory_error(volume)))
     }
 
     fn check_backup_nodes(&self) -> Result<(), Diagnostic> {
@@ -260,6 +265,7 @@ impl<'a> Group<'a> {
 
     /// Fails if the node does not respond.
     pub fn check_reachable(&self, node: &str) -> Result<(), Diagnostic> {
+        self.world.peers.check_state_disk(node)?;
         let is_reachable = self.world.peers.is_reachable(node);
         require(is_reachable, || {
             diagnostic!(E_VOLUME_REFUSED::unreachable, node)
@@ -289,8 +295,12 @@ impl<'a> Group<'a> {
                 .iter()
                 .filter(|volume| nodes.get(&volume.id()) == Some(node));
             let volumes = &Vec::from_iter(volumes.copied());
-            self.check_destination(node, &Pods::default(), true)?;
-            self.check_space(node, self.world.size(volumes))
+            let part = Group {
+                world: self.world,
+                volumes,
+            };
+            part.check_destination(node, &Pods::default(), true)?;
+            part.check_space_for_copies(node)
         })
     }
 
@@ -381,6 +391,7 @@ impl<'a> Group<'a> {
         pods: &Pods,
         force: bool,
     ) -> Result<(), Diagnostic> {
+        self.check_disks(node)?;
         let object = self.world.view.cluster.nodes.get(node);
         let is_schedulable = object.is_some_and(|it| it.is_ready && !it.is_cordoned);
         require(is_schedulable, || {
@@ -396,21 +407,8 @@ impl<'a> Group<'a> {
 
     fn check_target(&self, node: &str, pods: &Pods, force: bool) -> Result<(), Diagnostic> {
         self.check_destination(node, pods, force)?;
-        self.check_space(node, self.world.size_beyond_standby(node, self.volumes))
-    }
-
-    fn check_space(&self, node: &str, needed: u64) -> Result<(), Diagnostic> {
-        let available = self.world.peers.report(node).and_then(|it| it.available);
-        if let Some(available) = available.filter(|it| *it < needed) {
-            let available = available / MIB;
-            let needed = needed.div_ceil(MIB);
-            return Err(diagnostic!(
-                E_VOLUME_REFUSED::too_small,
-                node,
-                available,
-                needed
-            ));
-        }
-        Ok(())
+        self.check_space(node, |volumes| {
+            self.world.size_beyond_standby(node, volumes)
+        })
     }
 }

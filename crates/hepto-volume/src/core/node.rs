@@ -32,7 +32,7 @@ pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
 use crate::model::{
-    Assignment, Branch, Destination, Facts, JobError, LocalState, Now, Phase, Progress,
+    Assignment, Branch, Destination, Facts, JobError, Lifecycle, LocalState, Now, Phase, Progress,
     RECORD_FORMAT, Report, Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
 };
 use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
@@ -343,13 +343,32 @@ impl Node {
         facts.is_some_and(|facts| facts.is_missing)
     }
 
+    fn has_failed_disk(&self, entry: &Entry) -> bool {
+        self.facts
+            .disk_failures
+            .of(&entry.assignment.volume)
+            .is_some()
+    }
+
+    /// Whether the primary may take the directory at the volume's path. After the loss of its state,
+    /// it recognizes its own, unless a move or a failover may have been about to replace that.
+    fn may_adopt(&self, entry: &Entry) -> bool {
+        let assignment = &entry.assignment;
+        let facts = self.facts.volumes.get(&assignment.id());
+        let is_recognized = facts.is_some_and(|facts| facts.is_verified)
+            && assignment.version.phase == Phase::Active
+            && assignment.lifecycle == Lifecycle::Bound
+            && (assignment.origin.is_none() || assignment.has_backup);
+        assignment.may_adopt || is_recognized
+    }
+
     fn local_state(&self, entry: &Entry, now: Now) -> LocalState {
         let assignment = &entry.assignment;
         let is_missing = !entry.directory.is_live() || self.is_missing(assignment.id());
         match entry.directory {
             Directory::Retiring { .. } | Directory::Installing => LocalState::Changing,
             _ if assignment.primary != self.name => LocalState::None,
-            _ if is_missing && assignment.may_adopt => LocalState::Changing,
+            _ if is_missing && self.may_adopt(entry) => LocalState::Changing,
             _ if is_missing => LocalState::Missing,
             directory if directory.is_closed() => LocalState::Closed,
             _ if self.gate(entry, now) == Gate::Fenced => LocalState::Fenced,
@@ -365,7 +384,12 @@ impl Node {
             record_format: RECORD_FORMAT,
             offered: self.facts.offered,
             used: self.facts.used,
-            available: self.facts.available.map(round_down),
+            available: self.facts.space.map(|space| round_down(space.available)),
+            bulk_available: self
+                .facts
+                .bulk_space
+                .map(|space| round_down(space.available)),
+            disk_failures: self.facts.disk_failures.clone(),
             volumes: volumes.collect(),
             images: Some(self.facts.images.clone()),
         }

@@ -7,7 +7,8 @@ use hepto_base::Timestamp;
 
 use crate::history;
 use crate::model::{
-    Assignment, LocalState, Report, Snapshot, Standby, VolumeFacts, VolumeId, VolumeReport,
+    Assignment, DiskFailure, LocalState, Report, Snapshot, Standby, Volume, VolumeFacts, VolumeId,
+    VolumeReport,
 };
 use crate::requests::{SyncResponse, Token};
 
@@ -16,7 +17,10 @@ use crate::requests::{SyncResponse, Token};
 pub struct Peer {
     /// The last report.
     pub report: Option<Report>,
-    /// The digest of that report.
+    /// The last response, if the node cannot store its state. It counts as a failed request,
+    /// because a restart would make the node forget these assignments.
+    pub unstored: Option<Report>,
+    /// The digest of `report`.
     pub digest: Option<u64>,
     /// From the last response.
     pub token: Option<Token>,
@@ -51,8 +55,17 @@ impl Peers {
         let peer = self.0.entry(node.into()).or_default();
         peer.polled_at = Some(sent);
         peer.is_refusing = result.as_ref().is_err_and(hepto_rpc::Error::is_unsupported);
-        if let Ok(response) = result {
-            peer.token = Some(response.token);
+        let mut response = result.ok();
+        peer.token = response
+            .as_ref()
+            .map(|response| response.token)
+            .or(peer.token);
+        peer.unstored = response.as_mut().and_then(|response| {
+            response
+                .report
+                .take_if(|report| report.disk_failures.affects_state())
+        });
+        if let Some(response) = response.filter(|_| peer.unstored.is_none()) {
             peer.digest = Some(response.digest);
             peer.last_contact = Some(sent);
             peer.failing_since = None;
@@ -105,6 +118,25 @@ impl Peers {
     /// Returns the node's last report.
     pub fn report(&self, node: &str) -> Option<&Report> {
         self.0.get(node)?.report.as_ref()
+    }
+
+    /// Returns [`Peer::unstored`].
+    pub fn unstored(&self, node: &str) -> Option<&Report> {
+        self.0.get(node)?.unstored.as_ref()
+    }
+
+    /// Returns the report of a node that has responded to the last request, stored or not.
+    pub fn current_report(&self, node: &str) -> Option<&Report> {
+        if self.is_failing(node) {
+            self.unstored(node)
+        } else {
+            self.report(node)
+        }
+    }
+
+    /// Returns why the node cannot hold a volume.
+    pub fn disk_failure(&self, node: &str, volume: &Volume) -> Option<&DiskFailure> {
+        self.current_report(node)?.disk_failures.of(volume)
     }
 
     /// Returns what the node has last reported about a volume.

@@ -37,6 +37,9 @@ impl<'a> World<'a> {
             let is_complete = states.clone().all(|state| state.snapshot().is_some());
             let rank = [
                 self.is_lost(node),
+                group
+                    .clone()
+                    .any(|other| self.peers.disk_failure(node, &other.volume).is_some()),
                 states.clone().any(|state| *state == Standby::NoSpace),
                 !is_complete,
                 states.clone().all(|state| *state == Standby::Off),
@@ -83,6 +86,14 @@ impl<'a> World<'a> {
             return Some(diagnostic!(W_VOLUME_STANDBY::no_node, volume));
         };
         let facts = &self.peers.volume(node, assignment.id())?.facts;
+        if let Err(error) = self.peers.check_disk(node, &assignment.volume) {
+            return Some(diagnostic!(
+                W_VOLUME_STANDBY::failed,
+                node,
+                volume,
+                error = error.message()
+            ));
+        }
         if facts.standby == Some(Standby::NoSpace) {
             return Some(diagnostic!(W_VOLUME_STANDBY::no_space, node, volume));
         }

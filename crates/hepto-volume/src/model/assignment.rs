@@ -196,6 +196,11 @@ impl Assignment {
         self.failover_delay.map(lease_time)
     }
 
+    /// Returns whether `node` is the primary of a volume that exists and is not excluded.
+    pub fn is_backed_up_from(&self, node: &str) -> bool {
+        self.primary == node && self.lifecycle == Lifecycle::Bound && self.interval.is_some()
+    }
+
     /// Returns whether `node` is one of the backup nodes.
     pub fn is_backup_node(&self, node: &str) -> bool {
         self.backup_nodes.iter().any(|it| it == node)

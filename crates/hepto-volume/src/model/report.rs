@@ -6,9 +6,10 @@ use hepto_restic::Exclusions;
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
+use super::disk::{DiskFailures, Space};
 use super::image::ImageReport;
 use super::standby::Standby;
-use super::volume::{Epoch, Snapshot, TaskId, VolumeId};
+use super::volume::{Epoch, Snapshot, TaskId, Volume, VolumeId};
 
 /// What the service observes on its node. It should change only when something happens, since an
 /// unchanged report is not sent again.
@@ -18,14 +19,34 @@ pub struct Facts {
     pub offered: u64,
     /// Bytes that the repositories use.
     pub used: u64,
-    /// Bytes available for volumes, if known.
-    pub available: Option<u64>,
-    /// The size of that file system.
-    pub capacity: u64,
+    /// Of the volumes' directory, if known.
+    pub space: Option<Space>,
+    /// Set if bulk volumes have a file system of their own.
+    pub bulk_space: Option<Space>,
+    /// The unusable disks.
+    pub disk_failures: DiskFailures,
     /// By volume.
     pub volumes: BTreeMap<VolumeId, VolumeFacts>,
     /// By application.
     pub images: BTreeMap<String, ImageReport>,
+}
+
+impl Facts {
+    /// Returns whether a volume is on a separate bulk disk.
+    pub fn uses_bulk_disk(&self, volume: &Volume) -> bool {
+        volume.is_bulk() && self.bulk_space.is_some()
+    }
+
+    /// Returns the space on a volume's disk, if that works.
+    pub fn space_for(&self, volume: &Volume) -> Option<Space> {
+        if self.disk_failures.of(volume).is_some() {
+            None
+        } else if self.uses_bulk_disk(volume) {
+            self.bulk_space
+        } else {
+            self.space
+        }
+    }
 }
 
 /// What the service observes about one volume.
@@ -36,6 +57,12 @@ pub struct VolumeFacts {
     pub is_missing: bool,
     /// On the primary: the directory counts as missing because checking it fails, as on a dead disk.
     pub is_unreadable: bool,
+    /// On the primary: the directory matches the record of its identity.
+    #[serde(skip)]
+    pub is_verified: bool,
+    /// On the primary: the path of that record, if it is unusable and the directory has files.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_record: Option<String>,
     /// On the primary: the last snapshot that each backup node has committed.
     pub sent: BTreeMap<String, Snapshot>,
     /// On the primary: why the last backup to a node failed.
@@ -221,6 +248,12 @@ pub struct Report {
     pub used: u64,
     /// Bytes available for volumes, rounded down.
     pub available: Option<u64>,
+    /// The same on a separate bulk disk. Without one, `available` is for all volumes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bulk_available: Option<u64>,
+    /// The unusable disks.
+    #[serde(skip_serializing_if = "DiskFailures::is_empty")]
+    pub disk_failures: DiskFailures,
     /// By volume.
     pub volumes: BTreeMap<VolumeId, VolumeReport>,
     /// By application. `None` from a release that keeps no images.

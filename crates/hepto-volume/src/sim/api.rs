@@ -1,6 +1,7 @@
 //! A model of Kubernetes: the datastore, the scheduler, and a StatefulSet of one pod.
 
 use hepto_kube::storage::{Claim, Cluster, LocalVolume, Node, Offer, Pod, Readiness, StoredRecord};
+use hepto_sandbox::disk::{BULK_VOLUMES, VOLUMES};
 
 use super::{NAMES, World, index};
 use crate::core::checks::Pods;
@@ -112,9 +113,14 @@ impl Api {
     pub fn apply(&mut self, effect: Effect) {
         match effect {
             Effect::Place { manifest, node } => {
+                let directory = if manifest == "files" {
+                    BULK_VOLUMES
+                } else {
+                    VOLUMES
+                };
                 let volume = LocalVolume {
                     node,
-                    path: format!("/storage/{manifest}").into(),
+                    path: format!("{directory}/{manifest}").into(),
                     manifest: manifest.clone(),
                     ..LocalVolume::default()
                 };

@@ -7,7 +7,9 @@ use super::api::{CLAIMS, volume_ids};
 use super::{NAMES, Random, SECOND, World, index};
 use crate::core::controller::Effect;
 use crate::core::node::{CopyId, Gate, Job, Node, Saved};
-use crate::model::{Destination, JobError, Now, Repository, Snapshot, SnapshotKind, VolumeId};
+use crate::model::{
+    Destination, DiskFailures, JobError, Now, Repository, Snapshot, SnapshotKind, Space, VolumeId,
+};
 use crate::requests::{RenewRequest, SyncRequest};
 
 /// The guard freezes the pods this long after the lease has ended.
@@ -56,6 +58,10 @@ pub struct Machine {
     pub used: u64,
     /// Of a disk of 1 GiB.
     pub available: u64,
+    /// Of a second such disk.
+    pub bulk_available: Option<u64>,
+    /// The pod keeps writing, as it could to the other disk.
+    pub disk_failures: DiskFailures,
     pub disks: BTreeMap<VolumeId, Disk>,
     /// For the test that the invariants notice it.
     pub is_guard_broken: bool,
@@ -82,6 +88,8 @@ impl Machine {
             offer: 1 << 30,
             used: 0,
             available: 1 << 30,
+            bulk_available: None,
+            disk_failures: DiskFailures::default(),
             disks: volume_ids().map(|id| (id, Disk::default())).into(),
             is_guard_broken: false,
             pod: None,
@@ -108,17 +116,25 @@ impl Machine {
         };
         node.facts.offered = self.offer;
         node.facts.used = self.used;
-        node.facts.available = Some(self.available);
-        node.facts.capacity = 1 << 30;
+        let space = |available| Space {
+            available,
+            capacity: 1 << 30,
+        };
+        node.facts.space = Some(space(self.available));
+        node.facts.bulk_space = self.bulk_available.map(space);
+        node.facts.disk_failures = self.disk_failures.clone();
         for (id, disk) in &self.disks {
             let of_kind = |kind| {
                 let snapshots = disk.repository.iter().rev().map(|it| &it.0);
                 snapshots.filter(move |it| it.kind == kind).cloned()
             };
+            let failure = node
+                .assignment(*id)
+                .and_then(|own| self.disk_failures.of(&own.volume));
             let facts = node.facts.volumes.entry(*id).or_default();
             facts.is_full = disk.is_full;
-            facts.is_unreadable = disk.is_unreadable;
-            facts.is_missing = disk.live.is_none() || disk.is_unreadable;
+            facts.is_unreadable = disk.is_unreadable || failure.is_some();
+            facts.is_missing = disk.live.is_none() || facts.is_unreadable;
             facts.repository = (!disk.repository.is_empty()).then(|| Repository {
                 size: 1,
                 newest: of_kind(SnapshotKind::Regular).take(4).collect(),
@@ -273,7 +289,9 @@ impl World {
             return;
         };
         node.reconcile_standby();
-        if let Some(saved) = node.take_unsaved() {
+        if !machine.disk_failures.affects_state()
+            && let Some(saved) = node.take_unsaved()
+        {
             machine.saved = saved.clone();
         }
         machine.gates = node.gates(now);

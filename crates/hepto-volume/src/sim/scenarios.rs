@@ -1,6 +1,7 @@
 //! Specific situations. The invariants are checked throughout each.
 
 mod allowed_nodes;
+mod disks;
 mod failover;
 mod placement;
 mod readiness;

@@ -11,7 +11,7 @@ use super::{OperationStatus, Protection, Status, VolumeStatus};
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
-use crate::core::{exclusions, generations, recovery};
+use crate::core::{disk_failure, exclusions, generations, recovery};
 use crate::history::rfc3339;
 use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_pull};
 
@@ -252,6 +252,11 @@ impl<'a> Summary<'a> {
         let is_complete = !backups.is_empty()
             && !assignment.has_only_local_backups()
             && !peers.is_missing(assignment)
+            && !self.is_stopped_by_disk(assignment)
+            && assignment
+                .backup_nodes
+                .iter()
+                .all(|node| peers.unstored(node).is_none())
             && on_nodes
                 .iter()
                 .all(|backup| backup.problem(self.now).is_none());
@@ -299,6 +304,19 @@ impl<'a> Summary<'a> {
         self.status.volumes.push(status);
     }
 
+    /// Returns whether the primary has a volume of the same application on an unusable disk.
+    fn is_stopped_by_disk(&self, assignment: &Assignment) -> bool {
+        let Some(report) = self.peers.current_report(&assignment.primary) else {
+            return false;
+        };
+        let mut others = report.volumes.values().map(|volume| &volume.assignment);
+        others.any(|other| {
+            report.disk_failures.of(&other.volume).is_some()
+                && (other.is_backed_up_from(&assignment.primary) || other.id() == assignment.id())
+                && other.volume.application() == assignment.volume.application()
+        })
+    }
+
     fn add_problems(&mut self, assignment: &Assignment, status: &VolumeStatus, backups: &[Backup]) {
         let volume = &status.name;
         let primary = &status.primary;
@@ -306,13 +324,28 @@ impl<'a> Summary<'a> {
         let diverged = status.diverged.iter();
         let diverged = diverged.map(|node| diagnostic!(W_VOLUME_DIVERGED, volume, node));
         let mut problems: Vec<_> = diverged.collect();
+        // A disk's own problem explains the rest.
+        if assignment.lifecycle == Lifecycle::Bound && self.is_stopped_by_disk(assignment) {
+            return self.status.problems.extend(problems);
+        }
+        let peers = self.peers;
+        let backups = backups
+            .iter()
+            .filter(|backup| peers.unstored(backup.node).is_none());
         let report = self.peers.volume(primary, id);
         let report = report.filter(|it| it.assignment.version.is_same_phase(assignment.version));
         let is_running =
             assignment.lifecycle == Lifecycle::Bound && assignment.version.phase == Phase::Active;
         match report.filter(|_| is_running).map(|it| it.state) {
             Some(LocalState::Missing) => {
-                problems.push(diagnostic!(W_VOLUME_MISSING, volume, node = primary));
+                problems.push(peers.missing_directory(assignment));
+            }
+            // A host directory whose disk has not been mounted since it was included.
+            Some(LocalState::Changing)
+                if assignment.volume.claim().is_none()
+                    && report.is_some_and(|report| report.failure.is_some()) =>
+            {
+                problems.push(peers.missing_directory(assignment));
             }
             Some(LocalState::Fenced) => {
                 problems.push(diagnostic!(W_VOLUME_FENCED, volume, node = primary));
@@ -337,10 +370,10 @@ impl<'a> Summary<'a> {
             _ if status.backups.is_empty() => self.unplaced.push(volume.clone()),
             Protection::Unprotected => {
                 problems.push(diagnostic!(W_VOLUME_NO_BACKUP, volume, node = primary));
-                problems.extend(backups.iter().filter_map(Backup::store_problem));
+                problems.extend(backups.filter_map(Backup::store_problem));
             }
             Protection::Degraded => {
-                problems.extend(backups.iter().filter_map(|backup| backup.problem(self.now)));
+                problems.extend(backups.filter_map(|backup| backup.problem(self.now)));
             }
         }
         self.status.problems.extend(problems);
@@ -349,6 +382,13 @@ impl<'a> Summary<'a> {
     fn finish(mut self) -> Status {
         let order = |it: &VolumeStatus| (it.name.clone(), it.protection == Protection::Deleted);
         self.status.volumes.sort_by_key(order);
+        for node in self.peers.0.keys() {
+            if let Some(report) = self.peers.current_report(node) {
+                self.status
+                    .problems
+                    .splice(..0, disk_failure::problems(node, report));
+            }
+        }
         if !self.unplaced.is_empty() {
             let volumes = abbreviate(self.unplaced);
             self.status

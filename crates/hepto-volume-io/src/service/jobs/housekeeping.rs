@@ -34,9 +34,14 @@ impl Context<'_> {
             return Ok(());
         };
         let list = |purpose| {
-            let directory = settings.work_directory(&sandbox, purpose);
-            let names = names(&directory).into_iter();
-            names.map(move |name| (directory.join(&name), name))
+            let directories = [
+                settings.work_directory(&sandbox, purpose),
+                settings.bulk_work_directory(&sandbox, purpose),
+            ];
+            directories.into_iter().flat_map(|directory| {
+                let names = names(&directory).into_iter();
+                names.map(move |name| (directory.join(&name), name))
+            })
         };
         // Listed first, so that whatever a newer assignment creates is not among them.
         let found: Vec<_> = list(CACHE_DIR).chain(list(NEW_DIR)).collect();

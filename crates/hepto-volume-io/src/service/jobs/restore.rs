@@ -63,7 +63,7 @@ pub fn check_restore(
     let stops_pods = is_live && volume.claim().is_some();
     if check.is_prefetch && stops_pods && create_private_directory(&directory).is_ok() {
         restore.prefetch = Some(directory.clone());
-        restore.reserve = Some(context.background_reserve());
+        restore.reserve = Some(context.background_reserve(&volume));
     }
     let task = Task::CheckRestore(Check {
         restore,
@@ -158,7 +158,7 @@ impl Context<'_> {
             let has_ended = || writer().is_none_or(|current| !current.is_same(&first));
             poll_until(self.0.cancel, || Ok(has_ended().then_some(())))?;
         }
-        let (.., paths) = self.claim(id)?;
+        let (volume, _, paths) = self.claim(id)?;
         let snapshot = shared
             .state()
             .node
@@ -169,7 +169,7 @@ impl Context<'_> {
         let restore = Restore {
             baseline: Some(paths.baseline()),
             is_standby: true,
-            reserve: Some(self.background_reserve()),
+            reserve: Some(self.background_reserve(&volume)),
             ..self.request(id, node, &snapshot.id, None, paths.staging())?
         };
         self.0.run::<u64>(Task::Restore(restore), &mut drop)?;
@@ -177,19 +177,27 @@ impl Context<'_> {
     }
 
     /// Returns the bytes that optional data must leave free, so that it gets no pod evicted.
-    fn background_reserve(&self) -> u64 {
-        let size = self.0.shared.state().node.facts.capacity;
-        let usable =
-            available_before_eviction(&self.0.shared.settings.eviction_thresholds, size, size);
+    fn background_reserve(&self, volume: &Volume) -> u64 {
+        let shared = self.0.shared;
+        let facts = &shared.state().node.facts;
+        let size = facts.space_for(volume).unwrap_or_default().capacity;
+        let usable = if facts.uses_bulk_disk(volume) {
+            size
+        } else {
+            available_before_eviction(&shared.settings.eviction_thresholds, size, size)
+        };
         size - usable + size / 100 * STANDBY_RESERVE_PERCENT
     }
 
     fn prefetch_directory(&self, id: VolumeId) -> Result<PathBuf> {
         let settings = &self.0.shared.settings;
-        let sandbox = self.volume(id)?.1;
-        Ok(settings
-            .work_directory(&sandbox, PREFETCH_DIR)
-            .join(id.to_string()))
+        let (volume, sandbox, _) = self.volume(id)?;
+        let directory = if volume.is_bulk() {
+            settings.bulk_work_directory(&sandbox, PREFETCH_DIR)
+        } else {
+            settings.work_directory(&sandbox, PREFETCH_DIR)
+        };
+        Ok(directory.join(id.to_string()))
     }
 
     fn task_request(&self, id: VolumeId, task: &RestoreTask, target: PathBuf) -> Result<Restore> {
@@ -294,6 +302,15 @@ impl Context<'_> {
         };
         let is_intact = paths.marked.is_intact().map_err(unreadable)?
             && self.0.shared.state().node.has_live_directory(volume.id);
+        // A restore into an empty mount point would fill the system disk.
+        if !is_intact && let Err(error) = self.0.shared.settings.check_mounted(volume) {
+            return Err(diagnostic!(
+                E_BACKUP_RESTORE::disk,
+                volume = volume.name(),
+                node,
+                error
+            ));
+        }
         if !is_intact && path.is_some() {
             return Err(diagnostic!(
                 E_BACKUP_RESTORE::missing,

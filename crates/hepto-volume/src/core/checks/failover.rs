@@ -45,8 +45,9 @@ impl<'a> Group<'a> {
         let application = &self.volumes[0].volume.application();
         let points = self.best_capture(None, force)?;
         let source = points.values().next().map_or("", |(node, _)| node);
-        let is_primary_plausible =
-            self.world.peers.is_reachable(self.primary()) && !self.is_primary_healthy();
+        let is_primary_plausible = self.world.peers.is_reachable(self.primary())
+            && !self.is_primary_healthy()
+            && self.check_disks(self.primary()).is_ok();
         let mut targets = Vec::new();
         let mut errors = Vec::new();
         for node in view.cluster.nodes.keys().map(String::as_str) {
@@ -84,8 +85,9 @@ impl<'a> Group<'a> {
                 !images::has_all(self.world, application, node),
                 // The closer a node is to a backup, the faster it restores.
                 !self.has_standby(node),
+                node != source && !self.volumes[0].is_backup_node(node),
+                self.lacks_bulk_disk(node),
                 node != source,
-                !self.volumes[0].is_backup_node(node),
                 !view.is_same_home(node, source),
             ]
         });

@@ -145,7 +145,9 @@ fn start(context: &mut Context, group: Group, oldest: Timestamp) -> Result<(), D
     };
     group.failover_plan(None, false, pods)?;
     let primary = group.primary();
-    let note = if group.world.peers.is_failing(primary) {
+    let note = if let Err(error) = group.check_disks(primary) {
+        error.message()
+    } else if group.world.peers.is_failing(primary) {
         format!("{primary} is unreachable")
     } else {
         format!("{primary} cannot read a volume's directory")

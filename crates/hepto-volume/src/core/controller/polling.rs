@@ -87,10 +87,12 @@ impl Controller {
 
     /// Returns the assignments that name the node, or of which it still has data.
     fn concerns<'a>(&self, view: &'a View, node: &str) -> Vec<&'a Assignment> {
-        let is_concerned = |it: &&Assignment| match self.peers.volume(node, it.id()) {
-            Some(report) if report.holds_data || it.is_purged() => true,
-            _ => !it.is_purged() && it.participants().any(|it| it == node),
-        };
+        let report = self.peers.unstored(node).or(self.peers.report(node));
+        let is_concerned =
+            |it: &&Assignment| match report.and_then(|report| report.volumes.get(&it.id())) {
+                Some(report) if report.holds_data || it.is_purged() => true,
+                _ => !it.is_purged() && it.participants().any(|it| it == node),
+            };
         view.assignments().filter(is_concerned).collect()
     }
 
@@ -130,7 +132,10 @@ impl Controller {
         let peer = self.peers.0.get(node)?;
         let since = changed_at.max(peer.failing_since.unwrap_or_default());
         let backoff = (last.saturating_sub(since) / 3).max(MIN_INTERVAL);
+        let report = self.peers.current_report(node);
+        let has_failed_disk = report.is_some_and(|report| !report.disk_failures.is_empty());
         let limit = match (concerns.is_empty(), peer.failing_since) {
+            _ if has_failed_disk => Some(MAX_RETRY_INTERVAL),
             (false, Some(_)) if !peer.is_refusing => Some(MAX_RETRY_INTERVAL),
             (true, None) if last > changed_at => None,
             (true, Some(_)) if peer.report.is_some() && !is_needed => None,

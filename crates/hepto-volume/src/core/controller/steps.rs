@@ -322,6 +322,7 @@ impl<'c> Run<'c, '_> {
         if self.peers.downtime(node, self.group.world.now.boot) < UNREACHABLE_TIMEOUT {
             return Ok(());
         }
+        self.peers.check_state_disk(node)?;
         let step = self.operation.step.describe();
         Err(diagnostic!(E_VOLUME_FAILED::unreachable, node, step))
     }
@@ -336,6 +337,14 @@ impl<'c> Run<'c, '_> {
         let is_backup = matches!(self.operation.kind, OperationKind::Backup { .. });
         let max_attempts = if is_backup { 3 } else { 7 };
         for assignment in self.group.volumes {
+            // The node runs no job on such a disk.
+            let worker = assignment
+                .restore
+                .as_ref()
+                .map_or(&assignment.primary, |task| &task.node);
+            if worker == node {
+                self.peers.check_disk(node, &assignment.volume)?;
+            }
             let report = self.peers.confirmed(node, assignment);
             if let Some((attempts, error)) = report.and_then(|it| it.failure.as_ref())
                 && (*attempts >= max_attempts

@@ -52,6 +52,14 @@ impl Node {
                 group.1 = group.1.min(interval);
             }
         }
+        // Backups of the other disk alone would displace the last capture that a failover can use.
+        for entry in self.saved.volumes.values() {
+            let assignment = &entry.assignment;
+            if assignment.is_backed_up_from(&self.name) && self.has_failed_disk(entry) {
+                groups
+                    .retain(|(application, _), _| *application != assignment.volume.application());
+            }
+        }
         let captures = groups.into_iter().map(|(key, (volumes, interval))| {
             let capture = Capture {
                 application: key.0,
@@ -79,9 +87,12 @@ impl Node {
     pub(super) fn pending_jobs(&self, now: Now) -> Vec<Job> {
         let mut jobs = self.backup_jobs();
         for entry in self.saved.volumes.values() {
-            jobs.extend(self.directory_job(entry));
-            jobs.extend(self.restore_job(entry));
-            jobs.extend(self.copy_jobs(entry));
+            // On an unmounted disk, every directory would seem to be gone.
+            if !self.has_failed_disk(entry) {
+                jobs.extend(self.directory_job(entry));
+                jobs.extend(self.restore_job(entry));
+                jobs.extend(self.copy_jobs(entry));
+            }
             let facts = self.facts.volumes.get(&entry.assignment.id());
             if let Some(repository) = facts.and_then(|it| it.repository.as_ref()) {
                 jobs.extend(self.repository_job(&entry.assignment, repository, now));
@@ -101,7 +112,7 @@ impl Node {
             _ if assignment.primary != self.name || assignment.lifecycle != Lifecycle::Bound => {
                 None
             }
-            _ if is_missing && assignment.may_adopt && entry.in_place_task().is_none() => {
+            _ if is_missing && self.may_adopt(entry) && entry.in_place_task().is_none() => {
                 Some(Job::Adopt(id))
             }
             Directory::OPEN if version.phase == Phase::Stopped => {

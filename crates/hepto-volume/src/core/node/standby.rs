@@ -4,7 +4,7 @@
 use super::Node;
 use super::job::Job;
 use super::state::{Entry, Staging};
-use crate::model::{Snapshot, Standby, VolumeId};
+use crate::model::{Snapshot, Space, Standby, VolumeId};
 
 /// The percentage of the disk that a copy leaves free above the kubelet's eviction threshold. By
 /// default, that is more than the store needs.
@@ -52,17 +52,21 @@ impl Node {
         let newest = self
             .standby_source(entry.assignment.id())
             .map(Snapshot::restored_size);
-        match (newest.zip(self.facts.available), entry.staging) {
-            (Some((size, available)), _) if !self.has_room(entry, size, available) => {
-                Standby::NoSpace
-            }
+        let space = self.facts.space_for(&entry.assignment.volume);
+        match (newest.zip(space), entry.staging) {
+            (Some((size, space)), _) if !self.has_room(entry, size, space) => Standby::NoSpace,
             (Some((size, _)), Staging::None) => Standby::Creating(size),
             _ => entry.standby.clone(),
         }
     }
 
-    fn has_room(&self, own: &Entry, size: u64, available: u64) -> bool {
+    fn has_room(&self, own: &Entry, size: u64, space: Space) -> bool {
+        let Space {
+            available,
+            capacity,
+        } = space;
         let facts = &self.facts;
+        let is_bulk = |entry: &Entry| facts.uses_bulk_disk(&entry.assignment.volume);
         let mut total = facts.used.saturating_add(size);
         let mut unwritten = size;
         for (id, entry) in &self.saved.volumes {
@@ -72,11 +76,13 @@ impl Node {
             }
             if let Some(other) = entry.standby.size().filter(|_| *id != own.assignment.id()) {
                 total = total.saturating_add(other);
-                unwritten = unwritten.saturating_add(entry.standby.snapshot().map_or(other, |_| 0));
+                if entry.standby.snapshot().is_none() && is_bulk(entry) == is_bulk(own) {
+                    unwritten = unwritten.saturating_add(other);
+                }
             }
         }
         let offer_reserve = facts.offered / 100 * OFFER_RESERVE_PERCENT;
-        let disk_reserve = facts.capacity / 100 * STANDBY_RESERVE_PERCENT;
+        let disk_reserve = capacity / 100 * STANDBY_RESERVE_PERCENT;
         if own.standby.size().is_some() {
             return total <= facts.offered - offer_reserve && available >= disk_reserve;
         }

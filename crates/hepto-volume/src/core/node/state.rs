@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use hepto_base::Timestamp;
 use hepto_restic::{Exclusions, Password};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,15 @@ pub struct Saved {
 }
 
 impl Saved {
+    /// Replaces a state that was lost. Its copies are still on the disk, so new ones are numbered
+    /// from the current time.
+    pub fn after_loss(now: Timestamp) -> Saved {
+        Saved {
+            last_copy: now.0,
+            ..Saved::default()
+        }
+    }
+
     /// Converts a replaced master's state for the node that gets its directories. Like a former
     /// primary, that node sets them aside, and uploads them as diverged.
     pub fn into_inherited(mut self) -> Saved {

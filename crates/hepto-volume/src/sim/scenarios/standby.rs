@@ -81,8 +81,10 @@ fn target_needs_no_room_for_what_its_copy_holds() {
     let mut world = with_standby("manual", "pluto");
     for machine in &mut world.machines {
         let facts = &mut machine.node.as_mut().unwrap().facts;
-        facts.available = Some(1);
-        facts.capacity = 1;
+        facts.space = Some(crate::model::Space {
+            available: 1,
+            capacity: 1,
+        });
     }
     assert!(refusal(&mut world, &move_to("mars")).contains("MiB"));
     world.command(0, &move_to("pluto"), 0).unwrap();

@@ -50,6 +50,13 @@ impl<'a> Run<'_, 'a> {
         };
         // A primary that has lost only a directory fences itself before it responds.
         let mut is_revoked = peers.is_failing(node) || is_revoked_on(self, node);
+        // So does one that cannot store its state. Its pods may still be writing to another disk.
+        if let Some(report) = peers.unstored(node).filter(|_| !force) {
+            is_revoked = group.volumes.iter().all(|volume| {
+                let known = report.volumes.get(&volume.id());
+                known.is_some_and(|known| known.assignment.version.is_same_phase(volume.version))
+            });
+        }
         for node in group.backup_nodes() {
             let is_skipped = force && peers.is_failing(node);
             if !is_revoked_on(self, node) && !is_skipped {
@@ -181,9 +188,11 @@ impl<'a> Run<'_, 'a> {
         let (_, _, is_automatic) = self.options();
         for task in tasks {
             let reachable = self.wait_for(&task.node).and(self.wait_for(&task.from));
+            let reachable = reachable.and(self.group.check_disks(&task.node));
             // Another capture is no remedy for an outage.
-            let is_online =
-                !self.peers.is_failing(&task.node) && !self.peers.is_failing(&task.from);
+            let is_online = reachable.is_ok()
+                && !self.peers.is_failing(&task.node)
+                && !self.peers.is_failing(&task.from);
             if is_online && self.wait_for_job(&task.node).is_err() && self.fall_back(&task.node) {
                 return Ok(());
             }

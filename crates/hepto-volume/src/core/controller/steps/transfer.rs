@@ -97,7 +97,7 @@ impl Run<'_, '_> {
                     ));
                 }
                 (Some(_), true) => {
-                    return Err(diagnostic!(E_VOLUME_REFUSED::missing, volume, node));
+                    return Err(self.peers.missing_directory_error(assignment));
                 }
                 (_, false) => self.wait_for_job(node)?,
             }

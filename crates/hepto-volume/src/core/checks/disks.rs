@@ -1,0 +1,65 @@
+//! Checks that a node's disks work, and have room for the volumes.
+
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
+use super::Group;
+use crate::model::Assignment;
+
+const MIB: u64 = 1 << 20;
+
+impl Group<'_> {
+    /// Fails if a disk that these volumes need on `node` has failed or is not mounted.
+    pub fn check_disks(&self, node: &str) -> Result<(), Diagnostic> {
+        let mut volumes = self.volumes.iter();
+        volumes.try_for_each(|assignment| self.world.peers.check_disk(node, &assignment.volume))
+    }
+
+    /// Checks that `node` can hold new copies of the volumes.
+    pub fn check_space_for_copies(&self, node: &str) -> Result<(), Diagnostic> {
+        self.check_disks(node)?;
+        self.check_space(node, |volumes| self.world.size(volumes))
+    }
+
+    /// Checks each disk. `size` returns the bytes that some of the volumes add to it.
+    pub(super) fn check_space(
+        &self,
+        node: &str,
+        size: impl Fn(&[&Assignment]) -> u64,
+    ) -> Result<(), Diagnostic> {
+        let Some(report) = self.world.peers.report(node) else {
+            return Ok(());
+        };
+        let is_on_bulk_disk =
+            |own: &&Assignment| own.volume.is_bulk() && report.bulk_available.is_some();
+        let (bulk, main): (Vec<_>, Vec<_>) =
+            self.volumes.iter().copied().partition(is_on_bulk_disk);
+        let shortfall = |available: Option<u64>, needed: u64| {
+            let available = available.filter(|bytes| *bytes < needed)?;
+            Some((available / MIB, needed.div_ceil(MIB)))
+        };
+        if let Some((available, needed)) = shortfall(report.available, size(&main)) {
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::too_small,
+                node,
+                available,
+                needed
+            ));
+        }
+        if let Some((available, needed)) = shortfall(report.bulk_available, size(&bulk)) {
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::bulk_too_small,
+                node,
+                available,
+                needed
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether bulk volumes would take space on the node's only disk.
+    pub(super) fn lacks_bulk_disk(&self, node: &str) -> bool {
+        let report = self.world.peers.report(node);
+        report.is_none_or(|report| report.bulk_available.is_none())
+            && self.volumes.iter().any(|own| own.volume.is_bulk())
+    }
+}
