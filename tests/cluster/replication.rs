@@ -18,3 +18,4 @@ pub mod relocation;
 mod shop;
 pub mod snapshots;
 pub mod standby;
+pub mod two_disks;

@@ -5,6 +5,7 @@ mod application;
 mod browse;
 mod cluster_status;
 mod disaster;
+mod disks;
 mod exclusions;
 mod failover;
 mod faults;

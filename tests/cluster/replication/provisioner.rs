@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use hepto_tests::ensure;
+use hepto_tests::{Node, ensure};
 use serde_json::{Value, json};
 
 use super::homes::{self, Provisioner};
@@ -14,7 +14,7 @@ use crate::objects::kubectl;
 use crate::pods;
 use crate::report::Report;
 
-const NAMESPACE: &str = "notes";
+pub const NAMESPACE: &str = "notes";
 /// The claim that the provisioner creates. Each claim has a Deployment of the same name.
 const ORIGINAL: &str = "original";
 /// The claim that `volume restore --into` creates.
@@ -144,16 +144,8 @@ impl Notes<'_> {
     }
 
     fn deploy(&self, claim: &str) -> Result<(), String> {
-        let query = format!("get -n kube-system configmap/local-path-config -o {HELPER_POD}");
-        let helper = wait_for(|| kubectl(self.0.master(), &query))?;
-        let mut lines = helper.lines();
-        let image = lines.find_map(|line| line.trim().strip_prefix("image: "));
-        let image = image.ok_or(format!("no image in {helper}"))?;
-        pods::apply(
-            self.0.master(),
-            &[deployment(claim, image.trim_matches('"'))],
-        )
-        .map(drop)
+        let image = shell_image(self.0.master())?;
+        pods::apply(self.0.master(), &[deployment(claim, &image)]).map(drop)
     }
 
     fn wait_for_backups(&self, claim: &str, primary: &str) -> Result<(), String> {
@@ -194,6 +186,16 @@ impl Notes<'_> {
     }
 }
 
+/// Returns the image of the provisioner's helper pods.
+pub fn shell_image(master: &Node) -> Result<String, String> {
+    let query = format!("get -n kube-system configmap/local-path-config -o {HELPER_POD}");
+    let helper = wait_for(|| kubectl(master, &query))?;
+    let mut lines = helper.lines();
+    let image = lines.find_map(|line| line.trim().strip_prefix("image: "));
+    let image = image.ok_or(format!("no image in {helper}"))?;
+    Ok(image.trim_matches('"').into())
+}
+
 /// Waits until the parent of `directory` holds no volume, under any name.
 fn wait_until_no_volume_beside(directory: &Path) -> Result<(), String> {
     let parent = directory.parent().ok_or("no parent")?;
@@ -209,7 +211,7 @@ fn wait_until_no_volume_beside(directory: &Path) -> Result<(), String> {
 }
 
 /// Builds a Deployment with the default update strategy, which mounts a claim.
-fn deployment(claim: &str, image: &str) -> Value {
+pub fn deployment(claim: &str, image: &str) -> Value {
     let labels = json!({ "app": claim });
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
