@@ -17,6 +17,9 @@ use super::extents;
 const WINDOW_BYTES: u64 = if cfg!(test) { 4 << 20 } else { 128 << 20 };
 /// A larger extent takes about as long to read as to seek to.
 const MAX_MOVED_BYTES: u64 = 512 << 10;
+/// Each pass returns the pages that moved during the one before. After a small one, hardly any are left.
+const MAX_PASSES: u32 = 4;
+const SMALL_PASS_EXTENTS: usize = 16;
 
 /// One file's copy in the staging file.
 pub(super) struct Reflink<'a> {
@@ -60,12 +63,22 @@ impl Reflink<'_> {
     }
 
     fn defragment(&self, original: &File, range: Range<u64>) -> io::Result<()> {
+        for _ in 0..MAX_PASSES {
+            if self.return_blocks(original, range.clone())? <= SMALL_PASS_EXTENTS {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the number of extents that had moved.
+    fn return_blocks(&self, original: &File, range: Range<u64>) -> io::Result<usize> {
         // A page moves only when it is written back.
         extents::write_back(original)?;
         let mut moved = extents::unshared(self.staging, range)?;
         moved.retain(|extent| extent.end - extent.start <= MAX_MOVED_BYTES);
         if moved.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
         for extent in &moved {
             let mut content = vec![0; (extent.end - extent.start) as usize];
@@ -77,6 +90,6 @@ impl Reflink<'_> {
         for extent in &moved {
             extents::deduplicate(self.staging, extent, original, extent.start - self.start)?;
         }
-        Ok(())
+        Ok(moved.len())
     }
 }
