@@ -200,6 +200,8 @@ fn unmounted_bulk_disk_is_no_empty_volume() {
 fn read_only_disk_is_one_problem_whose_failover_works() {
     isolated_for(minutes(6), || {
         let (mut cluster, [main, _]) = start(false);
+        // The pod does not sync its acknowledgements, which must survive the power cut.
+        Outcome::of(Command::new("sync").arg("-f").arg(main.path())).success();
         main.fail();
         fail_over(&cluster, &main);
         cluster.node_mut("venus").power_off();
@@ -285,16 +287,22 @@ fn first_fix_for_an_included_directory_is_to_mount_its_disk() {
         });
         let name = format!("venus:{}", photos.display());
         cluster.wait_for_state(&name, "protected");
-        cluster.node_mut("venus").shut_down();
         unmount(cluster.node("venus"), &disk);
-        cluster.restart("venus");
         let problem = wait_for_code(cluster.node("venus"), "W-VOLUME-MISSING");
         let fix = text(&problem, "fix");
         assert!(
             fix.starts_with("mount its disk") && !fix.contains("failover"),
             "{fix}"
         );
+        cluster.node_mut("venus").shut_down();
+        cluster.restart("venus");
+        let problem = wait_for_code(cluster.node("venus"), "E-DATA-ABSENT");
+        assert!(
+            text(&problem, "fix").starts_with("mount its disk"),
+            "{problem}"
+        );
         disk.attach(cluster.node("venus").home());
+        cluster.wait_until_ready();
         cluster.run(&format!("backup {name}"));
         cluster.stop();
         Outcome::of(Command::new("umount").arg(disk.path())).success();

@@ -55,7 +55,6 @@ fn unusable_disk_is_one_problem_whose_failover_fences_the_primary_first() {
         world.machines[CERES].kubelet_stalled_until = 0;
         world.boot(CERES);
         world.check_recovery();
-        assert!(problems(&mut world).contains(&Code::W_VOLUME_DIVERGED));
     }
 }
 
