@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{StatVfs, StatVfsMountFlags, statvfs};
 use rustix::net::sockopt::socket_peercred;
 
-use super::volume_mounts::IMAGE_ROOT;
+use super::volume_image::IMAGE_ROOT;
 use super::{MOUNT_POINT, ballast, can_grow_online, image, loop_device, volume_image};
 use crate::{Error, SOCKET, messages};
 

@@ -20,6 +20,8 @@ use crate::volume_error::{Cause, VolumeError, io_error};
 
 /// The names of its other files start with this too.
 const NAME: &str = "volumes.img";
+/// Mount point of the whole volume image, in the sandbox.
+pub const IMAGE_ROOT: &str = "/run/hepto/volumes";
 /// The directory in the image that holds the volumes.
 pub const CONTENT_DIR: &str = "volumes";
 /// A file in the image with the bytes that XFS reports as used when it is empty.

@@ -7,6 +7,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use hepto_diagnostic::log;
+
 use super::private_mount::{Mounted, in_private_namespace};
 use super::transfer::{self, Location, create_private_dir};
 use super::volume_image::{self, CONTENT_DIR};
@@ -67,7 +69,7 @@ impl VolumeDisk {
         let dir = &self.plain.disk;
         let image = self.image.insert(volume_image::mount_privately(dir)?);
         if let Err(error) = volume_image::maintain(dir, image.root()) {
-            tracing::warn!(%error, dir = %dir.display(), "cannot maintain the volume image");
+            log!(WARN, io_error(dir)(error).diagnostic());
         }
         // Moves check the host's free space themselves.
         ballast::resize(image.root(), 0).map_err(io_error(dir))?;

@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{StatVfsMountFlags, statfs, statvfs};
 use serde::{Deserialize, Serialize};
 
+use super::volume_image::IMAGE_ROOT;
 use super::{BULK_VOLUMES, VOLUMES, path_via_init, volume_image};
 use crate::cleanup_record::CleanupRecord;
 use crate::volume_error::VolumeError;
 
-/// Mount point of the whole volume image, in the sandbox.
-pub const IMAGE_ROOT: &str = "/run/hepto/volumes";
-/// The same for the image on the bulk disk.
+/// Like [`IMAGE_ROOT`], for the image on the bulk disk.
 const BULK_IMAGE_ROOT: &str = "/run/hepto/bulk";
 
 /// The result of [`prepare`](super::prepare). By default, volumes need no mount of their own.

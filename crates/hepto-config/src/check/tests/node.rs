@@ -196,4 +196,6 @@ fn bulk_storage_may_be_unmounted_but_not_overlap_other_data() {
         fs::create_dir(fixture.path("usb")).unwrap();
         assert_eq!(fixture.codes(), expected, "{path}");
     }
+    let edit = ("[node]", "[node]\nbulk_storage = \"/usr\"");
+    insta::assert_snapshot!("bulk_storage", output_after(&[edit]));
 }
