@@ -129,7 +129,7 @@ fn failed_start_is_rolled_back() {
         node.settings = good.clone();
         // Only init detects this, after everything except the mounts has been created.
         node.settings.data = vec!["/srv/unmounted".into()];
-        expect_start_error(&node, Code::E_SANDBOX_FILE).await?;
+        expect_start_error(&node, Code::E_DATA_ABSENT).await?;
         node.settings = good.clone();
         node.settings.executable = "/bin/false".into();
         expect_start_error(&node, Code::E_SANDBOX_START).await?;

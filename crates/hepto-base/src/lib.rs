@@ -14,6 +14,7 @@ mod plain_text;
 pub mod process;
 pub mod secret_patterns;
 pub mod shared_dir;
+pub mod shell;
 mod spelling;
 pub mod state_file;
 pub mod sync;

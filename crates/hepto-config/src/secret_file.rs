@@ -6,6 +6,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use hepto_base::atomic_file;
+pub use hepto_base::shell::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
 use rand_core::{TryCryptoRng, TryRng};
 use rustix::fs::OFlags;
@@ -227,17 +228,6 @@ fn write_and_sync(mut file: File, path: &Path, secret: &str) -> io::Result<()> {
     file.write_all(line.as_bytes())?;
     file.sync_all()?;
     File::open(atomic_file::folder(path))?.sync_all()
-}
-
-/// Quotes a path for a POSIX shell.
-pub fn quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@,".contains(c);
-    if text.chars().all(plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
 }
 
 /// The kernel's random number generator (getrandom(2)), for keys and identities.

@@ -144,6 +144,8 @@ pub enum Error {
         /// Bytes available.
         free: u64,
     },
+    /// A directory of `node.data` that has to be mounted does not exist.
+    DataAbsent(PathBuf),
     /// The storage of the volumes is unusable.
     Volumes(VolumeError),
     /// The node cannot reach any resolver.
@@ -257,6 +259,10 @@ impl Error {
                 needed = mib(*needed),
                 free = mib(*free)
             ),
+            Error::DataAbsent(path) => {
+                let directory = hepto_base::shell::quote(path);
+                diagnostic!(E_DATA_ABSENT, path = path.display(), directory)
+            }
             Error::Volumes(error) => error.diagnostic(),
             Error::NoResolver { refused, linkable } => {
                 let resolvers = refused.join(", ");

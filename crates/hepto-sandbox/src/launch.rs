@@ -171,6 +171,10 @@ fn create(request: LaunchRequest) -> Result<(), Error> {
     let node = format!("{}.{}", settings.cluster, settings.node);
     let hierarchies = cgroup::discover(&node, scope)?;
     mount::plan(&settings, &host, &hierarchies)?;
+    let is_absent = |path: &&PathBuf| mount::is_private(&settings, path) && !path.exists();
+    if let Some(path) = settings.data.iter().find(is_absent) {
+        return Err(Error::DataAbsent(path.clone()));
+    }
     let recorded = Settings {
         hosts: String::new(),
         resolv_conf: String::new(),

@@ -290,7 +290,7 @@ fn invalid_command_lines_are_detected() {
         "hepto-node run",
         "hepto-node run --config",
         "hepto-node node revoke --config a.toml",
-        "hepto-node restore --config a.toml --identity key",
+        "hepto-node restore --config a.toml --from a.age",
         "hepto-node exec --net",
         "hepto-node status \\\n  --jsno",
         "cd /srv && sudo hepto-node stats",

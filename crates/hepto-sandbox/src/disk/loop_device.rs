@@ -145,6 +145,8 @@ pub fn attach(file: &OwnedFd) -> io::Result<(PathBuf, File)> {
         }
         // Avoids caching each page twice. Not every file system supports it.
         let _ = ioctl(&device, LOOP_SET_DIRECT_IO, 1);
+        // Writeback throttling expects an SSD's latency here, and the host's disk has its own.
+        let _ = fs::write(format!("/sys/block/loop{number}/queue/wbt_lat_usec"), "0");
         return Ok((path, device));
     }
     Err(io::Error::other(
