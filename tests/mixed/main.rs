@@ -6,6 +6,8 @@
 mod application;
 mod cluster;
 mod cluster_status;
+#[path = "../k3s/backups/restore/files.rs"]
+mod files;
 #[path = "../k3s/backups/fixture.rs"]
 #[allow(dead_code, reason = "tests/k3s uses the rest")]
 mod fixture;
@@ -13,7 +15,9 @@ mod fixture;
 mod k3s_node;
 mod master_snapshots;
 mod membership;
+mod recorder;
 mod restored_master;
+mod speed;
 mod volumes;
 
 use std::fs;
@@ -41,8 +45,10 @@ fn released_binary() -> Vec<u8> {
     fs::read(&path).unwrap_or_else(|error| panic!("HEPTO_RELEASED={}: {error}", path.display()))
 }
 
+/// Reads the binary in `HEPTO_NODE`, or else the debug build.
 fn current_binary() -> Vec<u8> {
-    fs::read(PROGRAM).expect("the program under test")
+    let path = std::env::var_os("HEPTO_NODE").unwrap_or_else(|| PROGRAM.into());
+    fs::read(path).expect("the program under test")
 }
 
 /// Whether the earlier release enforces revocations and accepts rotated keys. The first release did
