@@ -70,3 +70,25 @@ fn directory_of_a_release_accepts_the_next_pull() {
         assert!(read_all(root.path()) == before);
     }
 }
+
+/// A manifest that cannot be read is ignored, so no other test would notice.
+#[test]
+fn manifest_of_a_release_lists_and_identifies_every_file() {
+    let mut checked = 0;
+    for root in archives() {
+        let copies = fs::read_dir(root.path()).unwrap();
+        let mut copies = copies.map(|entry| entry.unwrap().path());
+        let Some(copy) = copies.find(|path| path.join("manifest").exists()) else {
+            continue;
+        };
+        let entries = crate::manifest::read(&copy).unwrap();
+        assert_eq!(entries.len() + 1, hepto_tests::files_under(&copy).len());
+        for entry in entries {
+            let data = fs::read(copy.join(&entry.part).join(&entry.path)).unwrap();
+            assert_eq!(entry.size, Some(data.len() as u64), "{entry:?}");
+            assert!(entry.is_replacement(&data), "{entry:?}");
+        }
+        checked += 1;
+    }
+    assert!(checked > 0, "no release has a manifest");
+}
