@@ -21,12 +21,12 @@ def enter_mount_namespace() -> None:
     subprocess.run(["mount", "--make-rprivate", "/"], check=True)
 
 
-def mount(path: Path) -> None:
+def mount(path: Path, options: str = "defaults") -> None:
     """Direct I/O keeps the image out of the page cache."""
     attach = ["losetup", "--find", "--show", "--nooverlap", "--direct-io=on", f"{path}.img"]
     device = subprocess.check_output(attach, text=True).strip()
     try:
-        subprocess.run(["mount", device, path], check=True)
+        subprocess.run(["mount", "-o", options, device, path], check=True)
     finally:
         # This takes effect at the unmount.
         subprocess.run(["losetup", "--detach", device], check=True)
