@@ -10,14 +10,17 @@ use super::files::{
 use crate::Error;
 
 /// The directories with certificates and keys, relative to the data directory.
-const CREDENTIAL_DIRS: [&str; 6] = [
+const CREDENTIAL_DIRS: [&str; 7] = [
     "agent",
     "server/cred",
     "server/tls",
     "server/tls/etcd",
     "server/tls/kube-controller-manager",
     "server/tls/kube-scheduler",
+    LOOPBACK_DIR,
 ];
+/// The API server's self-signed loopback certificate. It exits if only the key is missing.
+const LOOPBACK_DIR: &str = "server/tls/temporary-certs";
 
 /// A server writes each kubeconfig only when it issues the matching client certificate
 /// (`genClientCerts` in k3s's pkg/daemons/control/deps).
@@ -38,6 +41,11 @@ pub fn run(data: &Path) -> Result<(), Error> {
                 log_damage(&file);
                 rename(&file, ".damaged")?;
             }
+        }
+    }
+    for file in entries(&data.join(LOOPBACK_DIR), FileType::is_file) {
+        if file.extension() == Some("crt".as_ref()) && !file.with_extension("key").exists() {
+            rename(&file, ".damaged")?;
         }
     }
     for (name, certificate) in KUBECONFIGS {
@@ -121,6 +129,15 @@ mod tests {
         ] {
             assert!(keeps_first(&[file]), "{file:?}");
         }
+    }
+
+    #[test]
+    fn loopback_certificate_needs_its_key() {
+        let certificate = ("server/tls/temporary-certs/loopback.crt", PEM);
+        let key = "server/tls/temporary-certs/loopback.key";
+        assert!(keeps_first(&[certificate, (key, PEM)]));
+        assert!(!keeps_first(&[certificate, (key, "")]));
+        assert!(!keeps_first(&[certificate]));
     }
 
     #[test]
