@@ -17,10 +17,10 @@ const CREDENTIAL_DIRS: [&str; 7] = [
     "server/tls/etcd",
     "server/tls/kube-controller-manager",
     "server/tls/kube-scheduler",
-    LOOPBACK_DIR,
+    "server/tls/temporary-certs",
 ];
-/// The API server's self-signed loopback certificate. It exits if only the key is missing.
-const LOOPBACK_DIR: &str = "server/tls/temporary-certs";
+/// A component's self-signed certificate. The component exits if only its key is missing.
+const LOOPBACK_CERTIFICATE: &str = "apiserver-loopback-client__.crt";
 
 /// A server writes each kubeconfig only when it issues the matching client certificate
 /// (`genClientCerts` in k3s's pkg/daemons/control/deps).
@@ -42,10 +42,9 @@ pub fn run(data: &Path) -> Result<(), Error> {
                 rename(&file, ".damaged")?;
             }
         }
-    }
-    for file in entries(&data.join(LOOPBACK_DIR), FileType::is_file) {
-        if file.extension() == Some("crt".as_ref()) && !file.with_extension("key").exists() {
-            rename(&file, ".damaged")?;
+        let loopback = data.join(directory).join(LOOPBACK_CERTIFICATE);
+        if loopback.exists() && !loopback.with_extension("key").exists() {
+            rename(&loopback, ".damaged")?;
         }
     }
     for (name, certificate) in KUBECONFIGS {
@@ -133,8 +132,11 @@ mod tests {
 
     #[test]
     fn loopback_certificate_needs_its_key() {
-        let certificate = ("server/tls/temporary-certs/loopback.crt", PEM);
-        let key = "server/tls/temporary-certs/loopback.key";
+        let certificate = (
+            "server/tls/temporary-certs/apiserver-loopback-client__.crt",
+            PEM,
+        );
+        let key = "server/tls/temporary-certs/apiserver-loopback-client__.key";
         assert!(keeps_first(&[certificate, (key, PEM)]));
         assert!(!keeps_first(&[certificate, (key, "")]));
         assert!(!keeps_first(&[certificate]));
