@@ -52,9 +52,7 @@ def main() -> int:
         case ["run"]:
             return run(settings)
         case ["stop"]:
-            for node in Homes(settings).nodes:
-                node.machine.save_logs()
-                node.machine.power_off()
+            Homes(settings).stop()
         case ["check"]:
             results = (settings.output / "results.md").read_text()
             print(results, end="")

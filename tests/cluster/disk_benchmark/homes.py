@@ -23,6 +23,9 @@ SECTOR_BYTES = 512
 # Fields of /sys/block/DEVICE/stat; see block/stat.rst in the kernel documentation.
 SECTORS_READ = 2
 SECTORS_WRITTEN = 6
+# The kernel's latency target for writeback throttling on rotating disks. A loop device has that of an SSD.
+ROTATING_WBT_MICROSECONDS = 75_000
+DEFAULT_WBT = -1
 
 
 class Homes:
@@ -54,8 +57,20 @@ class Homes:
             model.touch()
             with tempfile.NamedTemporaryFile(dir=self.settings.output) as image:
                 image.truncate(DISK_BYTES)
-                subprocess.run([os.environ["HEPTO_ROTATING_DISK"], image.name, model, self.no_delay_file], check=True)
+                # A real disk does not wait for a CPU.
+                subprocess.run(
+                    ["nice", "-n", "-15", os.environ["HEPTO_ROTATING_DISK"], image.name, model, self.no_delay_file], check=True
+                )
             disk.format(model)
+            set_writeback_latency(disk, ROTATING_WBT_MICROSECONDS)
+
+    def stop(self) -> None:
+        for node in self.nodes:
+            for disk in node.machine.disks:
+                # A loop device keeps this setting for its next user.
+                set_writeback_latency(disk, DEFAULT_WBT)
+            node.machine.save_logs()
+            node.machine.power_off()
 
     def create_cluster(self) -> None:
         for node in self.nodes:
@@ -85,6 +100,12 @@ class Homes:
         text = re.sub(r"^memory = .*\n", "", node.config.read_text(), flags=re.MULTILINE)
         before, _, after = text.partition("\n[limits]\n")
         node.config.write_text(f"{before}\n[limits]\n{limit}\n{after}")
+
+
+def set_writeback_latency(disk: Disk, microseconds: int) -> None:
+    setting = Path("/sys/block", disk.device().name, "queue/wbt_lat_usec")
+    if setting.exists():
+        setting.write_text(str(microseconds))
 
 
 def transferred_bytes(node: Node, field: int) -> int:
