@@ -127,9 +127,12 @@ fn failed_start_is_rolled_back() {
         node.settings.hidden.push("/var/lib".into());
         expect_start_error(&node, Code::E_SANDBOX_HIDDEN).await?;
         node.settings = good.clone();
-        // Only init detects this, after everything except the mounts has been created.
         node.settings.data = vec!["/srv/unmounted".into()];
         expect_start_error(&node, Code::E_DATA_ABSENT).await?;
+        node.settings = good.clone();
+        // Only init detects this, after everything except the mounts has been created.
+        node.settings.visible = vec!["/srv/missing".into()];
+        expect_start_error(&node, Code::E_SANDBOX_FILE).await?;
         node.settings = good.clone();
         node.settings.executable = "/bin/false".into();
         expect_start_error(&node, Code::E_SANDBOX_START).await?;
