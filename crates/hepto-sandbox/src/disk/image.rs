@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags, syncfs};
-use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
+use rustix::mount::{MountFlags, mount};
 
 use super::loop_device;
-use super::private_mount::in_private_namespace;
+use super::private_mount::{Mounted, in_private_namespace};
 use crate::Error;
 
 /// Space reserved for k3s, so that it can still evict pods that have filled the rest. Capped at
@@ -163,11 +163,11 @@ pub fn with_mounted<T: Send>(
     fs::create_dir_all(dir).map_err(|error| Error::disk("mount", path, error))?;
     let mounted = || {
         mount_at(&file, dir).map_err(failed)?;
+        let _mounted = Mounted(dir.into());
         // The loop device now holds the file and its lock until it is cleared.
         drop(file);
         let result = work(dir);
         let synced = File::open(dir).and_then(|root| Ok(syncfs(root)?));
-        unmount(dir, UnmountFlags::empty()).map_err(|error| failed(error.into()))?;
         let result = result?;
         synced.map_err(failed)?;
         Ok(result)

@@ -29,7 +29,8 @@ impl Mounted {
 
 impl Drop for Mounted {
     fn drop(&mut self) {
-        // If this fails, the mount is released with the namespace.
-        let _ = unmount(&self.0, UnmountFlags::empty());
+        // Lazily, because a child that another thread has forked holds our open files until its exec.
+        // The next mount waits for the image's lock.
+        let _ = unmount(&self.0, UnmountFlags::DETACH);
     }
 }
