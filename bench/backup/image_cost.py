@@ -28,7 +28,7 @@ MEMORY_SHARE = 0.4
 REWRITTEN_SHARE = 0.0025
 # The kernel's default for a rotating disk.
 ROTATING_LATENCY_MICROSECONDS = 75_000
-HEADER = "volumes on | transactions/s | relative | extents | clone, ms"
+HEADER = "volumes on | transactions/s | on ext4 | relative | extents | clone, ms"
 BACKUP_HEADER = "backup | freeze, ms | time, s | plain read, s | read, MB | extents"
 
 
@@ -189,6 +189,8 @@ def back_up_under_load(bench: Bench, data: Path, report: Report) -> None:
             read_bytes = sum(capture.read_bytes for capture in captures)
             report.row(BACKUP_HEADER, number, freeze_ms, seconds, plain, read_bytes // MB, count_extents(data))
             report.require(f"the freeze of backup {number} in ms", freeze_ms, 1000)
+        load.terminate()
+        bench.no_delay.touch()
         run(*postgres("pg_amcheck", "-h", bench.work, "--install-missing"))
 
 
@@ -211,14 +213,15 @@ def main() -> None:
     with ExitStack() as stack:
         bench = Bench(stack, options)
         bench.create_databases()
-        plain = bench.transactions_per_second(bench.ext4 / "data")
-        report.row(HEADER, "ext4", plain, 1.0, count_extents(bench.ext4 / "data"), "")
         data = bench.xfs / "data"
 
         def measure(name: str) -> None:
-            rate = bench.transactions_per_second(data)
+            # This order cancels a steady change of the machine's load.
+            rates = [bench.transactions_per_second(root / "data") for root in (bench.ext4, bench.xfs, bench.xfs, bench.ext4)]
+            plain = (rates[0] + rates[3]) / 2
+            rate = (rates[1] + rates[2]) / 2
             with cloned(data) as seconds:
-                report.row(HEADER, name, rate, rate / plain, count_extents(data), round(seconds * 1000))
+                report.row(HEADER, name, rate, plain, rate / plain, count_extents(data), round(seconds * 1000))
             report.require(f"the slowdown of {name}", 1 - rate / plain, 0.2)
 
         measure("the new image")
