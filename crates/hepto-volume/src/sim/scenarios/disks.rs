@@ -39,7 +39,14 @@ fn unusable_disk_is_one_problem_whose_failover_fences_the_primary_first() {
                 .fix_or_default()
                 .contains("`hepto-node volume failover blog`")
         );
-        for command in [move_to("venus"), restore(&mut world, None)] {
+        let mut points = std::iter::repeat_with(|| world.restore_points(CLAIMS.len())).flatten();
+        let restore_all = Command::Restore {
+            name: NAMESPACE.into(),
+            points: points.next().unwrap(),
+            path: None,
+            into: None,
+        };
+        for command in [move_to("venus"), restore_all] {
             assert_eq!(world.command(0, &command, 0), Err(problem.clone()));
         }
 
