@@ -16,7 +16,7 @@ use crate::uplink::{FamilyConfig, NatReason, Uplink};
 #[derive(Debug)]
 pub enum Reply {
     Accept,
-    Change(Options),
+    Change(Box<Options>),
     Cancel,
 }
 
@@ -162,12 +162,12 @@ pub fn prompt(
         let question = match line.as_str() {
             "" => return Ok(Reply::Accept),
             "q" => return Ok(Reply::Cancel),
-            "ingress" => return Ok(Reply::Change(ingress_options(true))),
+            "ingress" => return Ok(Reply::Change(ingress_options(true).into())),
             "upgrades" => {
-                return Ok(Reply::Change(Options {
+                return Ok(Reply::Change(Box::new(Options {
                     cluster_upgrades: Some(true),
                     ..Options::default()
-                }));
+                })));
             }
             "1" if interfaces.is_empty() => "The interface that leads to your router: ",
             "1" => &format!(
@@ -191,7 +191,7 @@ pub fn prompt(
                 if (line == "0" || line.ends_with(char::is_alphabetic))
                     && let Ok(options) = parse_offer(&line)
                 {
-                    return Ok(Reply::Change(options));
+                    return Ok(Reply::Change(options.into()));
                 }
                 writeln!(output, "There is no line {line}.")?;
                 continue;
@@ -208,7 +208,7 @@ pub fn prompt(
             line => parse_change(line, &value),
         };
         match change {
-            Ok(options) => return Ok(Reply::Change(options)),
+            Ok(options) => return Ok(Reply::Change(options.into())),
             Err(reason) => writeln!(output, "That is not valid: {reason}.")?,
         }
     }
@@ -316,7 +316,7 @@ mod tests {
 
     fn changed(typed: &str) -> Options {
         match reply(typed).0 {
-            Reply::Change(options) => options,
+            Reply::Change(options) => *options,
             other => panic!("{typed:?}: {other:?}"),
         }
     }

@@ -39,13 +39,15 @@ fn start(has_images: bool) -> (Cluster, [Disk; 2]) {
         .into();
     volume["spec"]["storageClassName"] = "bulk".into();
     claim["spec"]["storageClassName"] = "bulk".into();
-    fs::create_dir(cluster.node("venus").volume_directory(&volume)).unwrap();
+    fs::create_dir(cluster.node("venus").volume_directory(&volume)).expect("a directory");
     for (path, object) in [
         ("/api/v1/namespaces/blog/persistentvolumeclaims", claim),
         ("/api/v1/persistentvolumes", volume),
         (STATEFUL_SETS, stateful_set("writer", &["media", "data"])),
     ] {
-        cluster.api("POST", path, &object).unwrap();
+        cluster
+            .api("POST", path, &object)
+            .expect("the object is created");
     }
     cluster.wait_for_write("venus");
     for name in [DATA, MEDIA] {
@@ -56,7 +58,7 @@ fn start(has_images: bool) -> (Cluster, [Disk; 2]) {
 }
 
 fn problems(node: &Node) -> Vec<Value> {
-    node.problems_about("").unwrap()
+    node.problems_about("").expect("a status")
 }
 
 /// Waits until a node has exactly one problem with this code, and returns it.
@@ -94,7 +96,7 @@ fn fail_over(cluster: &Cluster, disk: &Disk) -> Value {
     let problem = wait_for_code(cluster.master(), FAILED_DISK);
     assert_eq!(wait_for_code(cluster.node("venus"), FAILED_DISK), problem);
     assert!(
-        text(&problem, "what").contains(disk.path().to_str().unwrap()),
+        text(&problem, "what").contains(disk.path().to_str().expect("UTF-8")),
         "{problem}"
     );
     assert!(
@@ -115,7 +117,7 @@ fn fail_over(cluster: &Cluster, disk: &Disk) -> Value {
     let [data, media] = [DATA, MEDIA].map(|name| {
         journal(&cluster.directory(name))
             .last_on("venus")
-            .unwrap()
+            .expect("a journal entry")
             .number
     });
     assert!(media == data || media == data + 1, "{media} and {data}");

@@ -313,7 +313,7 @@ impl NewNode {
             match self.reply()? {
                 Reply::Accept => break,
                 Reply::Cancel => return Ok(false),
-                Reply::Change(options) => self.options = options,
+                Reply::Change(options) => self.options = *options,
             }
         }
         self.files.make_storage(&self.plan.storage)?;
