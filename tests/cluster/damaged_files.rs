@@ -119,6 +119,14 @@ fn check_pods_connect(master: &Node) -> Result<(), String> {
     Ok(())
 }
 
+/// Waits until ranges are allocated. A Node without a machine may be deleted before that.
+fn wait_for_pod_cidr(master: &Node) {
+    let condition = "--for=jsonpath={.spec.podCIDR}";
+    retry_or_panic("the master has a pod CIDR", || {
+        master.kubectl(&["wait", condition, "node/mars"])
+    });
+}
+
 #[test]
 fn empty_datastore_is_restored_and_a_later_node_changes_its_pod_cidr() {
     isolated_for(TEST_TIMEOUT, || {
@@ -134,6 +142,7 @@ fn empty_datastore_is_restored_and_a_later_node_changes_its_pod_cidr() {
             let first = master.field("/snapshot/last");
             let first = data_dir(master).with_file_name("snapshots").join(first.as_str().expect("a name"));
             let id = cluster_id(std::slice::from_ref(master)).unwrap();
+            wait_for_pod_cidr(master);
             // It takes the range that venus gets after the restore.
             let other = serde_json::json!({ "apiVersion": "v1", "kind": "Node", "metadata": { "name": "pluto" } });
             pods::create(master, &[other]);

@@ -47,7 +47,8 @@ impl ConfigDir {
         if self.0.join(CREATED_BY_HEPTO_MARKER).exists() {
             return Ok(true);
         }
-        let created_by_hepto = !data.join("server/db").exists();
+        let db = data.join("server/db");
+        let created_by_hepto = !db.exists() || db.join(CREATED_BY_HEPTO_MARKER).exists();
         if created_by_hepto {
             self.write(CREATED_BY_HEPTO_MARKER, b"")?;
         }
@@ -89,6 +90,16 @@ impl ConfigDir {
 /// Removes a file if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     atomic_file::remove(path).map_err(|source| Error::file("remove", path, source))
+}
+
+/// Copies [`CREATED_BY_HEPTO_MARKER`] beside the datastore, whose Secrets are unreadable without it.
+pub(crate) fn copy_creation_marker(directory: &Path) -> Result<(), Error> {
+    let marker = host_path(directory, CONFIG_DIR).join(CREATED_BY_HEPTO_MARKER);
+    let db = host_path(directory, DATA_DIR).join("server/db");
+    if !marker.exists() || !db.exists() || db.join(CREATED_BY_HEPTO_MARKER).exists() {
+        return Ok(());
+    }
+    ConfigDir(db).write(CREATED_BY_HEPTO_MARKER, b"")
 }
 
 /// Holds the digest of the settings with which k3s was last started.

@@ -57,6 +57,18 @@ fn created_by_hepto_is_decided_at_first_start() {
 }
 
 #[test]
+fn lost_creation_marker_is_recovered_from_its_copy() {
+    let node = tempfile::tempdir().unwrap();
+    let data = host_path(node.path(), DATA_DIR);
+    let config = ConfigDir::open(host_path(node.path(), CONFIG_DIR)).unwrap();
+    assert!(config.created_by_hepto(&data).unwrap());
+    fs::create_dir_all(data.join("server/db")).unwrap();
+    copy_creation_marker(node.path()).unwrap();
+    fs::remove_file(config.0.join(CREATED_BY_HEPTO_MARKER)).unwrap();
+    assert!(config.created_by_hepto(&data).unwrap());
+}
+
+#[test]
 fn debug_output_hides_secrets() {
     let secret = Secret::Agent {
         token: Zeroizing::new("hunter2".to_owned()),

@@ -3,12 +3,15 @@
 use hepto_diagnostic::{diagnostic, log, text};
 
 use crate::lifecycle::Lifecycle;
-use crate::{Join, Supervisor, datastore_guard, ha, prune_unpacked};
+use crate::{Join, Supervisor, config_files, datastore_guard, ha, prune_unpacked};
 
 impl Supervisor {
     /// Starts the tasks that follow each transition to READY.
     pub(super) fn on_ready(&mut self, lifecycle: &Lifecycle) {
         if let Err(error) = datastore_guard::record_ready(&self.settings.directory) {
+            log!(WARN, error.diagnostic());
+        }
+        if let Err(error) = config_files::copy_creation_marker(&self.settings.directory) {
             log!(WARN, error.diagnostic());
         }
         self.record_good(lifecycle.running());
