@@ -10,6 +10,7 @@ mod freezer;
 mod id;
 mod key;
 mod password;
+mod read_ahead;
 mod repository;
 mod restore;
 mod salvage;
@@ -29,6 +30,7 @@ pub use exclusions::Exclusions;
 pub use freezer::{Cgroup, freeze_all, mapped_inodes, thaw_all};
 pub use id::{FileType, Id};
 pub use password::Password;
+pub use read_ahead::read_ahead;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
 pub use restore::{
     Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, SnapshotPath,

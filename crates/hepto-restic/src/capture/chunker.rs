@@ -5,11 +5,8 @@
 
 use std::collections::HashMap;
 use std::fs::File;
-use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Instant;
-
-use rustix::fs::{Advice, fadvise};
 
 use super::entry::{BlobId, FileData, Stat};
 use super::progress::Progress;
@@ -17,6 +14,7 @@ use super::reflink::Reflink;
 use super::writer::Writer;
 use crate::error::{Error, Result};
 use crate::format::{BlobKind, MAX_DATA_BYTES};
+use crate::read_ahead::read_ahead;
 use crate::repository::MAX_CHUNK_BYTES;
 use crate::sparse::{next_data, read_block};
 
@@ -33,8 +31,6 @@ const HOLE_CHUNK_BYTES: u64 = MAX_DATA_BYTES as u64;
 const MAX_FILE_CHUNKS: usize = 4_000_000;
 /// The disk reads up to two such batches ahead of the hashing. A rotating disk needs four times as long for one as for a seek.
 const READ_AHEAD_BYTES: u64 = 4 << 20;
-/// The kernel truncates a request to the device's limits, which are at least this by default.
-const ADVICE_BYTES: u64 = 128 << 10;
 
 /// Where a file's content is read from.
 pub(super) struct Input<'a> {
@@ -125,7 +121,7 @@ impl Chunker {
                 if stat.size > BLOCK_BYTES && requested <= offset + READ_AHEAD_BYTES {
                     let from = requested.max(offset);
                     requested = stat.size.min(offset + 2 * READ_AHEAD_BYTES);
-                    read_ahead(file, start + from, start + requested);
+                    read_ahead(file, start + from..start + requested);
                 }
                 length = read_block(file, &mut self.buffer[..wanted], start + offset)
                     .map_err(Error::io("read", path))?;
@@ -159,13 +155,6 @@ impl Chunker {
         let id = self.writer.add(BlobKind::Data, &vec![0; length])?;
         self.zero_chunks.insert(length, id);
         Ok(id)
-    }
-}
-
-fn read_ahead(file: &File, from: u64, to: u64) {
-    for offset in (from..to).step_by(ADVICE_BYTES as usize) {
-        let length = NonZeroU64::new(ADVICE_BYTES.min(to - offset));
-        let _ = fadvise(file, offset, length, Advice::WillNeed);
     }
 }
 

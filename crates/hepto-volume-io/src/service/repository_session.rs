@@ -7,7 +7,7 @@ use std::net::Shutdown;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::diagnostic;
-use hepto_restic::{CatalogEntry, FileType, Id, Storage, StoreError, WriteSession};
+use hepto_restic::{CatalogEntry, FileType, Id, Storage, StoreError, WriteSession, read_ahead};
 use hepto_rpc::{Call, Connection, Error, Reason, Rejection};
 use hepto_volume::core::node::Access;
 use hepto_volume::model::{Snapshot, SnapshotKind};
@@ -116,6 +116,8 @@ fn send_file(
         if offset + length > size {
             return Err(io::Error::other("the range exceeds the file"));
         }
+        // A restore has several sessions, whose small reads would alternate on the disk.
+        read_ahead(&file, offset..offset + length);
         file.seek(SeekFrom::Start(offset))?;
         Ok((file, length))
     });
