@@ -26,6 +26,8 @@ BYTES_PER_SCALE = 15 << 20
 MEMORY_SHARE = 0.4
 # 25 pages per second during a backup of 5 GB that takes a minute.
 REWRITTEN_SHARE = 0.0025
+# Transactions per second during the backups: more than the disk sustains with its delays.
+MAX_RATE = 100
 # The kernel's default for a rotating disk.
 ROTATING_LATENCY_MICROSECONDS = 75_000
 HEADER = "volumes on | transactions/s | on ext4 | relative | extents | clone, ms"
@@ -76,7 +78,7 @@ class Bench:
         device.touch()
         run("truncate", "--size=40G", disk)
         run("mkfs.ext4", "-q", "-E", "lazy_itable_init=0", disk)
-        run(self.options.model.resolve(), disk, device)
+        run(self.options.model.resolve(), disk, device, self.no_delay)
         stack.callback(run, "umount", "--lazy", device)
         self.ext4.mkdir()
         run("mount", "-o", "loop", device, self.ext4)
@@ -167,7 +169,10 @@ def plain_read_seconds(data: Path) -> float:
 
 
 def back_up_under_load(bench: Bench, data: Path, report: Report) -> None:
-    """Runs the engine beside pgbench. The two repositories and the caches are on the machine's own disk."""
+    """Runs the engine beside pgbench. The two repositories and the caches are on the machine's own disk.
+
+    Only the first and the last backup are measured. The others age the image, without the disk's delays.
+    """
     options = bench.options
     with ExitStack() as stack:
         watcher = stack.enter_context(running_watcher(options.driver, bench.work / "watch"))
@@ -177,9 +182,15 @@ def back_up_under_load(bench: Bench, data: Path, report: Report) -> None:
         stack.enter_context(bench.server(data))
         bench.warm_up()
         command = postgres("pgbench", "-h", bench.work, "--no-vacuum", f"--client={options.clients}", "--time=86400")
+        command.append(f"--rate={MAX_RATE}")
         load = stack.enter_context(subprocess.Popen(command, cwd="/", stdout=subprocess.DEVNULL))
         stack.callback(load.terminate)
         for number in range(1, options.backups + 1):
+            if number not in (1, options.backups):
+                bench.no_delay.touch()
+                tools.commit([data], tools.capture([data], stores=2))
+                continue
+            bench.no_delay.unlink(missing_ok=True)
             plain = plain_read_seconds(data)
             captures = tools.capture([data], stores=2)
             tools.commit([data], captures)
@@ -196,7 +207,7 @@ def back_up_under_load(bench: Bench, data: Path, report: Report) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("model", type=Path, help="the compiled rotating-disk.c")
+    parser.add_argument("model", type=Path, help="the compiled tests/cluster/disk_benchmark/rotating-disk.c")
     parser.add_argument("--scale", type=int, default=30, help="pgbench's scale factor")
     parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--seconds", type=int, default=60, help="the duration of each measurement")
