@@ -69,6 +69,8 @@ fn missing_storage_does_not_create_a_new_identity() {
         let status = nodes[1].wait_for_exit(TIMEOUT);
         assert!(!status.success());
         nodes[1].wait_for_log("E-STORAGE-ABSENT", TIMEOUT);
+        let status = nodes[1].run(&["status"]);
+        status.assert(3, &["E-STORAGE-ABSENT", "E-NOT-RUNNING"]);
         assert_eq!(public_key(&nodes[0], "venus"), key);
     });
 }

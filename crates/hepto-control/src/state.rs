@@ -22,7 +22,10 @@ use serde::{Deserialize, Serialize};
 
 pub use immutable::{Change, Immutable, MASTERS_KEY, MODE_KEY, changes, immutable};
 pub use lock::take as lock;
-pub use owner::{check_or_save_fingerprint, fingerprint_file, identity_error, replace_fingerprint};
+pub use owner::{
+    check_identity, check_or_save_fingerprint, fingerprint_file, identity_error,
+    replace_fingerprint,
+};
 
 /// File in the run directory that records what the node created, so that `stop` can clean up after
 /// a crash.

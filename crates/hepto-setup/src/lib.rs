@@ -19,6 +19,7 @@ mod local_nodes;
 mod options;
 mod plan;
 pub mod preflight;
+pub mod start_errors;
 mod systemd;
 mod takeover;
 pub mod uninstall;

@@ -3,13 +3,20 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use hepto_config::{DEFAULT_PORT, Mode, is_same_file, read_table};
 use hepto_control::node_selection;
 use hepto_control::state::RunRecord;
 use ipnet::IpNet;
 use toml::{Table, Value};
+
+/// Lists the TOML files in `folder`.
+pub fn config_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == "toml"))
+}
 
 /// The configs of the machine's other nodes, whether they run or not.
 #[derive(Debug, Default)]
@@ -18,14 +25,11 @@ pub struct LocalNodes(Vec<Table>);
 impl LocalNodes {
     /// Reads the configs in `folder` and those of running nodes, except `own` and unreadable ones.
     pub fn read(folder: &Path, own: &Path) -> LocalNodes {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        let here = entries.map(|entry| entry.path());
-        let here = here.filter(|path| path.extension().is_some_and(|found| found == "toml"));
         let runs = node_selection::running_nodes()
             .unwrap_or_default()
             .into_iter();
         let running = runs.filter_map(|run| Some(RunRecord::read(&run.path)?.config));
-        let others: BTreeSet<_> = here.chain(running).collect();
+        let others: BTreeSet<_> = config_files(folder).chain(running).collect();
         let others = others.into_iter().filter(|path| !is_same_file(path, own));
         LocalNodes(others.filter_map(|path| read_table(&path).ok()).collect())
     }

@@ -142,6 +142,18 @@ pub(super) fn check_storage_present(config: &Config) -> Result<(), Diagnostic> {
     }
 }
 
+/// Checks, without changing anything, that a node which has run still has its identity.
+///
+/// # Errors
+/// The one with which it would fail to start.
+pub fn check_identity(config: &Config) -> Result<(), Diagnostic> {
+    check_storage_present(config)?;
+    let identity = Identity::load(&identity_directory(&config.node_directory()));
+    identity
+        .map(drop)
+        .map_err(|error| identity_error(config, error))
+}
+
 /// Compares the fingerprint with the one saved next to the config file, or saves it if there is
 /// none.
 ///

@@ -10,6 +10,7 @@ use hepto_control::Client;
 use hepto_control::node_selection::{self, Target, request_with_retry};
 use hepto_control::terminal::{ReportArgs, print, print_report};
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
+use hepto_setup::start_errors::start_errors;
 use hepto_status::{LimitsStatus, Status, VolumeState, peers_text};
 
 /// Refresh interval of `status --watch`.
@@ -39,10 +40,21 @@ pub fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
     if args.watch {
         return watch(&args.target);
     }
-    let status = request_with_retry(&args.target, Client::status)?;
+    let status = request_with_retry(&args.target, Client::status)
+        .inspect_err(|error| explain_stopped_node(&args.target, error))?;
     print_report(args.json, &status, || status.text())?;
     let failure = check(&status, args.strict).filter(|_| args.check);
     Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
+}
+
+/// A node that cannot start has no status in which to report why.
+fn explain_stopped_node(target: &Target, error: &anyhow::Error) {
+    let is_stopped = error.downcast_ref().map(Diagnostic::exit) == Some(Exit::NotReady);
+    if is_stopped && rustix::process::geteuid().is_root() {
+        for cause in start_errors(target) {
+            eprintln!("error: {cause}");
+        }
+    }
 }
 
 /// Returns the exit code of a failed `--check`.
