@@ -11,6 +11,8 @@ use crate::crash_loop::CrashLoops;
 use crate::object::{condition, identifier, items, text, workload};
 
 const MAX_QUOTE_CHARS: usize = 300;
+/// runc's exit code if it cannot execute the container's program.
+const EXEC_FAILURE: i32 = 255;
 const START_ERRORS: [&str; 6] = [
     "ErrImagePull",
     "ErrImageNeverPull",
@@ -49,16 +51,30 @@ pub fn crash(object: &Value, crash_loops: &mut CrashLoops) -> Option<Diagnostic>
                 reason
             ));
         } else if is_looping {
-            let reason = exit_reason(&status["lastState"]["terminated"]);
+            let exit = &status["lastState"]["terminated"];
+            let reason = exit_reason(exit);
             let container = identifier(text(status, "/name"));
-            crash.get_or_insert(diagnostic!(
-                W_WORKLOAD_CRASHING::exits,
-                namespace,
-                workload,
-                pod,
-                container,
-                reason
-            ));
+            crash.get_or_insert(if exit["exitCode"] == EXEC_FAILURE {
+                let node = text(object, "/spec/nodeName");
+                diagnostic!(
+                    W_WORKLOAD_CRASHING::cannot_execute,
+                    namespace,
+                    workload,
+                    pod,
+                    container,
+                    reason,
+                    node
+                )
+            } else {
+                diagnostic!(
+                    W_WORKLOAD_CRASHING::exits,
+                    namespace,
+                    workload,
+                    pod,
+                    container,
+                    reason
+                )
+            });
         }
     }
     crash

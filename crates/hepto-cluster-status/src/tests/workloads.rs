@@ -319,6 +319,24 @@ fn crash_loop_of_a_pod_without_a_job_is_reported() {
 }
 
 #[test]
+fn only_a_failed_exec_suggests_resetting_the_images() {
+    for (code, is_suggested) in [(1, false), (255, true)] {
+        let exit = json!({ "startedAt": START, "finishedAt": START, "exitCode": code });
+        let container = json!({ "lastState": { "terminated": exit }, "restartCount": 5 });
+        let pod = object(
+            "web",
+            json!({}),
+            json!({ "containerStatuses": [container] }),
+        );
+        let problem = crate::cause::crash(&pod, &mut Default::default()).unwrap();
+        assert_eq!(
+            problem.fix_or_default().contains("reset-images"),
+            is_suggested
+        );
+    }
+}
+
+#[test]
 fn database_is_quiet_while_its_job_copies_an_instance() {
     let job = object("db-2-join", json!({}), json!({ "active": 1 }));
     let mut cluster = Cluster::with(&[

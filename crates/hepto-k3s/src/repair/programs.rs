@@ -8,13 +8,15 @@ use super::files::{entries, has_digest, is_damaged_text, log_damage, remove_tree
 use crate::Error;
 use crate::prune_unpacked::is_digest;
 
-/// Removes the damaged versions, which k3s then unpacks again. Hashing takes seconds, so without
-/// `hash_all` only missing and emptied programs are found.
-pub fn run(data: &Path, hash_all: bool) -> Result<(), Error> {
+/// Removes the damaged versions, which k3s then unpacks again. Hashing takes seconds, so except
+/// at boot only missing and emptied programs are found.
+pub fn run(data: &Path, is_boot: bool) -> Result<(), Error> {
     for version in entries(&data.join("data"), FileType::is_dir) {
         // k3s may be unpacking into a directory with another name now.
         let is_unpacked = is_digest(&version.file_name().unwrap_or_default().to_string_lossy());
-        if is_unpacked && !is_intact(&version.join("bin"), hash_all) {
+        let bin = version.join("bin");
+        let lacks_links = is_boot && !has_cni_links(data, &version);
+        if is_unpacked && (lacks_links || !is_intact(&bin, is_boot)) {
             log_damage(&version);
             let trash = version.with_extension("damaged");
             remove_tree(&trash)?;
@@ -23,6 +25,21 @@ pub fn run(data: &Path, hash_all: bool) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+/// k3s links the CNI plugins into `data/cni` only right after it has unpacked the `current` version.
+/// Releases before October 2024 have no such directory, and are unpacked again at each boot.
+fn has_cni_links(data: &Path, version: &Path) -> bool {
+    let current = fs::read_link(data.join("data/current")).unwrap_or_default();
+    if current.file_name() != version.file_name() {
+        return true;
+    }
+    let links = entries(&version.join("bin"), FileType::is_symlink);
+    links
+        .iter()
+        .filter(|link| fs::read_link(link).is_ok_and(|target| target == Path::new("cni")))
+        .filter_map(|plugin| plugin.file_name())
+        .all(|name| data.join("data/cni").join(name).symlink_metadata().is_ok())
 }
 
 fn is_intact(bin: &Path, hash_all: bool) -> bool {
@@ -47,11 +64,30 @@ fn is_intact(bin: &Path, hash_all: bool) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::symlink;
+
     use hepto_tests::Damage;
 
     use super::*;
     use crate::acquire::Digest;
     use crate::repair::files::directory_with;
+
+    #[test]
+    fn current_version_without_its_cni_links_is_unpacked_again() {
+        let version = format!("data/{}", Digest::of(&b"version"[..]).unwrap());
+        let data = directory_with(&[
+            (&format!("{version}/bin/k3s"), "ELF"),
+            ("data/cni/bridge", "ELF"),
+        ]);
+        let version = data.path().join(version);
+        symlink("cni", version.join("bin/bridge")).unwrap();
+        symlink(&version, data.path().join("data/current")).unwrap();
+        run(data.path(), true).unwrap();
+        assert!(version.exists());
+        fs::remove_file(data.path().join("data/cni/bridge")).unwrap();
+        run(data.path(), true).unwrap();
+        assert!(!version.exists());
+    }
 
     #[test]
     fn version_with_a_damaged_file_is_unpacked_again() {
