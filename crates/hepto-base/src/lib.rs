@@ -4,6 +4,7 @@
 pub mod atomic_file;
 mod backoff;
 mod byte_reader;
+pub mod deletion;
 pub mod helper_process;
 pub mod host_name;
 pub mod mountinfo;
