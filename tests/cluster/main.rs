@@ -12,6 +12,7 @@ mod cluster;
 mod cordon;
 mod coredns;
 mod damaged_files;
+mod data_safety;
 mod demo;
 mod disk_benchmark;
 mod disk_full;
@@ -383,6 +384,13 @@ fn volume_incidents_with_gitea() {
 fn whole_applications_survive() {
     isolated_for(survival::TIMEOUT, || {
         Report::new("Whole applications survive").run(survival::check);
+    });
+}
+
+#[test]
+fn data_safety() {
+    isolated_for(data_safety::TIMEOUT, || {
+        Report::new("Data safety").run(data_safety::check);
     });
 }
 

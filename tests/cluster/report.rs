@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::time::Instant;
 
@@ -61,6 +62,14 @@ impl Report {
         self.check(what, || {
             run().map_err(|error| format!("{error:#}"))?;
             Ok(seconds_since(start))
+        });
+    }
+
+    /// Like [`Report::check`], for a scenario that may also panic.
+    pub fn scenario(&mut self, what: &str, run: impl FnOnce() -> anyhow::Result<String>) {
+        self.check(what, || match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(result) => result.map_err(|error| format!("{error:#}")),
+            Err(_) => Err("panicked".to_owned()),
         });
     }
 

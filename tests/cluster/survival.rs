@@ -11,10 +11,9 @@ mod rehearsal;
 mod restore;
 mod scheduling;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail};
+use anyhow::{Result, bail};
 
 use self::application::{Application, GITEA, IMAGES_ENV, Kind, WORDPRESS};
 use crate::cluster::Cluster;
@@ -186,7 +185,7 @@ pub fn check(report: &mut Report) {
                 report.skip(what, &format!("{variable} is not set"));
             }
             Some((_, what, scenario)) => run_row(&mut cluster, kinds, what, *scenario, report),
-            None => record(report, &row, || {
+            None => report.scenario(&row, || {
                 bail!("{ROWS_ENV}: expected one of {names}, optionally with :gitea or :wordpress")
             }),
         }
@@ -213,20 +212,12 @@ fn run_row(
     match scenario {
         Scenario::Each(run) | Scenario::Gitea(run) => {
             for kind in kinds {
-                record(report, &format!("{}: {what}", kind.name), || {
+                report.scenario(&format!("{}: {what}", kind.name), || {
                     run(&Application::installed(cluster, kind)?)
                 });
             }
         }
         Scenario::All(_) if kinds.is_empty() => {}
-        Scenario::All(run) => record(report, what, || run(cluster, &kinds)),
+        Scenario::All(run) => report.scenario(what, || run(cluster, &kinds)),
     }
-}
-
-fn record(report: &mut Report, what: &str, run: impl FnOnce() -> Result<String>) {
-    report.check(what, || {
-        let result =
-            catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err(anyhow!("panicked")));
-        result.map_err(|error| format!("{error:#}"))
-    });
 }

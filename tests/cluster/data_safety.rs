@@ -1,0 +1,44 @@
+//! No command destroys the only copy of a file, and every prediction is true.
+//!
+//! The rows share three homes with the local-path provisioner: the master mars, venus and pluto.
+//! Each row uses its own namespaces, and leaves all nodes online with their original settings.
+
+mod application;
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::cluster::Cluster;
+use crate::replication::homes::{self, Provisioner};
+use crate::report::{Report, selected_rows};
+
+/// Selects names from [`ROWS`]; see [`selected_rows`].
+const ROWS_ENV: &str = "HEPTO_DATA_SAFETY_ROWS";
+/// Timeout for all rows together.
+pub const TIMEOUT: Duration = Duration::from_secs(2 * 3600);
+
+struct Row {
+    name: &'static str,
+    expected: &'static str,
+    /// Returns its observation.
+    run: fn(&mut Cluster) -> Result<String>,
+}
+
+const ROWS: &[Row] = &[];
+
+/// Runs the selected rows. The cluster outlives a row that fails.
+pub fn check(report: &mut Report) {
+    let mut cluster = homes::start(Provisioner::EnabledWithDns);
+    homes::wait_until_ready(&cluster);
+    let names: Vec<_> = ROWS.iter().map(|row| row.name).collect();
+    let names = names.join(",");
+    for name in selected_rows(ROWS_ENV, &names) {
+        let row = ROWS.iter().find(|row| row.name == name);
+        report.scenario(row.map_or(name.as_str(), |row| row.expected), || {
+            let row = row.with_context(|| format!("{ROWS_ENV}: expected one of {names}"))?;
+            (row.run)(&mut cluster)
+        });
+    }
+    cluster.stop(report);
+}
