@@ -7,6 +7,7 @@ mod persistent_volume;
 mod pods;
 mod record;
 mod resources;
+mod rewind;
 mod scheduling;
 mod view;
 
@@ -176,6 +177,11 @@ impl Storage {
     pub async fn release_directory(&self, claim: NewClaim) -> Result<(), Error> {
         self.run(|client| persistent_volume::release(client, claim))
             .await
+    }
+
+    /// Sets the ID from which the namespace's pods learn that their data was rewound.
+    pub async fn write_rewind_id(&self, namespace: &str, id: &str) -> Result<(), Error> {
+        rewind::write(&self.json, namespace, id).await
     }
 
     /// Logs a change, and records it as an Event on a claim. Does not wait for the API server.

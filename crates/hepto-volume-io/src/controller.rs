@@ -319,6 +319,14 @@ impl Driver<'_> {
             let result = Box::pin(self.restore_objects(application, task)).await;
             self.core.borrow_mut().restored_objects(application, result);
         }
+        if let Some(id) = plan.rewind
+            && self.is_current(view, application).await?
+        {
+            let result = storage.write_rewind_id(application, &id.to_string()).await;
+            let result = result.map_err(|error| error.to_string());
+            self.core.borrow_mut().published_rewind(application, result);
+            self.changed.notify_one();
+        }
         if let Some(record) = plan.record {
             let version = view.version(application).map(str::to_owned);
             let json = (!record.volumes.is_empty()).then(|| record.to_json());

@@ -15,6 +15,7 @@ mod lineage;
 mod record;
 pub mod rehearsal;
 mod report;
+mod rewind;
 mod standby;
 mod unused_retention;
 mod volume;
@@ -34,6 +35,7 @@ pub use self::report::{
     Facts, FirstBackup, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts,
     VolumeReport,
 };
+pub use self::rewind::Rewind;
 pub use self::standby::Standby;
 pub use self::unused_retention::UNUSED_RETENTION;
 pub use self::volume::{

@@ -53,6 +53,8 @@ pub struct Pod {
     pub claims: BTreeSet<String>,
     /// The colocation policies keep it on one node with the rest of its application.
     pub is_colocated: bool,
+    /// It references the ConfigMap that has the ID of the last rewind.
+    pub reads_rewind_id: bool,
     /// It is being deleted.
     pub is_terminating: bool,
     /// One of its containers has run.
@@ -179,6 +181,7 @@ fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option
         pinned_to: pinned_to.map(str::to_owned),
         claims: claims.collect(),
         is_colocated: object.labels().contains_key("hepto-node/colocated"),
+        reads_rewind_id: super::rewind::is_read_by(spec),
         is_terminating: object.metadata.deletion_timestamp.is_some(),
         has_started: has_run || phase == Some("Running"),
         readiness,

@@ -11,6 +11,7 @@ mod operation;
 mod polling;
 mod record_size;
 mod repair;
+mod rewind;
 mod steady;
 mod steps;
 #[cfg(test)]
@@ -92,7 +93,7 @@ impl Controller {
         };
         // Each change is written before the next one builds on it.
         let adopted = adoption::run(&mut context, &self.keys);
-        if context.record == *old {
+        if context.record == *old && !rewind::run(&mut context) {
             match &old.operation {
                 Some(current) => steps::run(&mut context, current),
                 None => steady::run(&mut context, self.recipient.as_deref()),
@@ -122,6 +123,12 @@ impl Controller {
     /// Records the result of a plan's [`ObjectTask`].
     pub fn restored_objects(&mut self, application: &str, result: Result<(), Diagnostic>) {
         self.timers.entry(application.into()).or_default().objects = Some(result);
+    }
+
+    /// Records the result of [`Plan::rewind`].
+    pub fn published_rewind(&mut self, application: &str, result: Result<(), String>) {
+        let timers = self.timers.entry(application.into()).or_default();
+        timers.rewind.result = Some(result);
     }
 
     /// Records whether the application's objects are on its backup nodes.

@@ -12,6 +12,7 @@ use super::assignment::Assignment;
 use super::export::ObjectRestore;
 use super::image::Images;
 use super::lineage::ForkPoint;
+use super::rewind::Rewind;
 use super::volume::{Branch, Epoch, TaskId, VolumeId};
 
 /// A controller leaves a record with a higher format alone. See `Record::lowest_format`.
@@ -48,6 +49,9 @@ pub struct Record {
     /// The images that its nodes keep.
     #[serde(default, skip_serializing_if = "Images::is_empty")]
     pub images: Images,
+    /// Set until the application has been notified of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rewind: Option<Rewind>,
 }
 
 /// A failover that has switched the primary.
@@ -86,6 +90,7 @@ impl Default for Record {
             last_failover: None,
             export_error: None,
             images: Images::new(),
+            rewind: None,
         }
     }
 }
@@ -101,7 +106,7 @@ impl Record {
         serde_json::to_string(&record).expect("a record has no value that JSON rejects")
     }
 
-    /// Returns the problems for `status`. They are out of date during an operation.
+    /// Returns the problems for `status`. Most are out of date during an operation.
     pub(crate) fn problems(&self, application: &str) -> Vec<Diagnostic> {
         let unready = self.unready.iter().map(
             |UnreadyPods {
@@ -113,8 +118,12 @@ impl Record {
             let fix = problem.fix_or_default();
             diagnostic!(W_VOLUME_FAILOVER::summary, application, cause, fix)
         });
-        let all = unready.chain(failover);
-        all.filter(|_| self.operation.is_none()).collect()
+        let rewind = self.rewind.iter();
+        let mut all: Vec<_> = rewind.filter_map(|rewind| rewind.problem.clone()).collect();
+        if self.operation.is_none() {
+            all.extend(unready.chain(failover));
+        }
+        all
     }
 
     /// Returns the assignments of all volumes.

@@ -104,6 +104,10 @@ impl World {
             if plan.needs_pods {
                 plan = core.reconcile(&view, NAMESPACE, Some(&self.api.pods()), now);
             }
+            if plan.rewind.is_some() {
+                core.published_rewind(NAMESPACE, Ok(()));
+                master.wake_at = 0;
+            }
             let remaining = Remaining {
                 term: master.term,
                 version: view.version(NAMESPACE).map(String::from),

@@ -23,6 +23,8 @@ pub struct Plan {
     pub effects: Vec<Effect>,
     /// Then run it, and report the result to the controller.
     pub objects: Option<ObjectTask>,
+    /// Publish this ID of a rewind, and report the result to the controller.
+    pub rewind: Option<TaskId>,
     /// Write it with compare-and-swap, or delete the record if it has no volumes.
     pub record: Option<Record>,
     /// Have their directories deleted once the record is written.
@@ -107,6 +109,7 @@ pub struct Timers {
     pub objects: Option<Result<(), Diagnostic>>,
     /// The UIDs of the pods that existed when that task had reverted the objects.
     pub outdated_pods: Option<BTreeSet<String>>,
+    pub rewind: RewindProgress,
     /// The last result of exporting the objects.
     pub export: Option<Result<(), Diagnostic>>,
     /// The overall state of the pods that the current step waits for, and since when.
@@ -119,6 +122,20 @@ pub struct Timers {
     pub alive_at: BTreeMap<String, Duration>,
     /// By primary.
     pub target_checks: BTreeMap<String, TargetCheck>,
+}
+
+/// How far this controller has got with [`Record::rewind`].
+#[derive(Debug, Default)]
+pub struct RewindProgress {
+    pub id: Option<TaskId>,
+    /// Of the last attempt to publish the ID. An error is removed once it is counted.
+    pub result: Option<Result<(), String>>,
+    pub failures: u32,
+    pub retry_at: Duration,
+    /// The UIDs of the pods that may have read an earlier ID.
+    pub outdated_pods: Option<BTreeSet<String>>,
+    /// When those were selected.
+    pub stopping_since: Option<Duration>,
 }
 
 /// Whether another node could run a primary's pods. It is cached, because it reads all pods.

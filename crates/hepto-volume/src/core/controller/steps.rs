@@ -10,6 +10,7 @@ mod failover;
 mod objects;
 mod ready;
 mod restore;
+mod rewind;
 mod transfer;
 
 use std::collections::BTreeSet;
@@ -97,6 +98,7 @@ pub fn run<'a>(context: &mut Context<'a>, operation: &'a Operation) {
     {
         run.abort(error);
     }
+    run.record_rewind();
     if context.plan.needs_pods {
         context.record.clone_from(old);
     }

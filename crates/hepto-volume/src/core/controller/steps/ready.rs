@@ -132,9 +132,9 @@ impl Run<'_, '_> {
     /// Returns whether it deletes a pod. They are selected once, since a replacement may not fit
     /// on the volumes' node either.
     fn restart_followers(&mut self, pods: &[Pod]) -> bool {
-        if self.operation.moved_from.is_none() {
-            return false;
-        }
+        // A restore replaces the readers of its rewind ID while no pod with a claim attracts them.
+        let has_moved = self.operation.moved_from.is_some();
+        let candidates = pods.iter().filter(|pod| has_moved || pod.reads_rewind_id);
         let namespaces = &self.group.world.view.cluster.namespaces;
         let annotations = namespaces.get(self.context.application);
         let setting = annotations.and_then(|annotations| annotations.get("hepto-node/colocate"));
@@ -146,7 +146,7 @@ impl Run<'_, '_> {
         let selected = &mut self.context.timers.outdated_pods;
         *selected = selected.take().or(misplaced);
         let uids = selected.clone().unwrap_or_default();
-        self.delete_pods(pods.iter().filter(|pod| uids.contains(&pod.uid)), false);
+        self.delete_pods(candidates.filter(|pod| uids.contains(&pod.uid)), false);
         !self.context.plan.effects.is_empty()
     }
 
