@@ -20,7 +20,7 @@ pub fn start_errors(target: &Target) -> Vec<Diagnostic> {
         .collect()
 }
 
-/// An installed config is `NODE.toml` or `CLUSTER.NODE.toml`.
+/// A name is `NODE` or `CLUSTER.NODE`, and an installed config is named after its node.
 fn is_named(path: &Path, name: &str) -> bool {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     stem.rsplit('.').next() == name.rsplit('.').next()
