@@ -1,6 +1,6 @@
 //! Which contents of a volume are left out of its snapshots.
 
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr};
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -54,10 +54,20 @@ impl Exclusions {
         })
     }
 
+    /// Returns whether anything may be excluded below a directory at this depth. The root has depth 0.
+    pub(crate) fn reaches_below(&self, depth: usize) -> bool {
+        let is_deeper = |pattern: &String| pattern.split('/').count() > depth;
+        self.excludes_caches || self.patterns.iter().any(is_deeper)
+    }
+
     /// Returns whether the open directory is a cache to exclude. A tag that cannot be read is none.
     pub(crate) fn is_cache(&self, directory: BorrowedFd<'_>) -> bool {
         self.excludes_caches && read_signature(directory).as_ref() == Some(CACHE_TAG_SIGNATURE)
     }
+}
+
+pub(crate) fn is_cache_tag(name: &OsStr) -> bool {
+    name.as_bytes() == CACHE_TAG.to_bytes()
 }
 
 fn normalize(pattern: &str) -> Option<String> {

@@ -22,6 +22,6 @@ pub use pack::decode_pack_header;
 pub(crate) use pack::{PackBuilder, verify_pack};
 pub(crate) use reader::{Location, Reader, read_range};
 pub use snapshot::decode_snapshot;
-pub(crate) use snapshot::{read_patterns, read_snapshot};
+pub(crate) use snapshot::{read_exclusions, read_snapshot};
 pub(crate) use tree::{LinkKey, MAX_TREE_DEPTH, find_node};
 pub use tree::{Node, NodeKind, Xattr, decode_tree};

@@ -33,8 +33,8 @@ pub use password::Password;
 pub use read_ahead::read_ahead;
 pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_key};
 pub use restore::{
-    Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest, SnapshotPath,
-    check_restore, check_snapshot, prefetch, read_prefetched, remove_tree, restore,
+    FormerDirectory, Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest,
+    SnapshotPath, check_restore, check_snapshot, prefetch, read_prefetched, remove_tree, restore,
     restore_prefetched, update_copy,
 };
 pub use salvage::{Salvaged, salvage};

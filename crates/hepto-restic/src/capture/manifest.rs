@@ -63,6 +63,9 @@ impl Manifest {
             if !source.exclusions.patterns.is_empty() {
                 file["excludes"] = source.exclusions.patterns.clone().into();
             }
+            if !source.exclusions.excludes_caches {
+                file["includes_caches"] = true.into();
+            }
             let id = writer.upload_snapshot(&file)?;
             self.capture.snapshots.push(Snapshot {
                 id,

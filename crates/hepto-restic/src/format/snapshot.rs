@@ -9,7 +9,7 @@ use crate::exclusions::Exclusions;
 use crate::id::{FileType, Id};
 use crate::storage::Storage;
 
-/// Only the tree and the patterns are used. The other fields are decoded to reject a file in which restic would find a wrong type.
+/// Only the tree and the exclusions are used. The other fields are decoded to reject a file in which restic would find a wrong type.
 #[derive(Deserialize)]
 #[expect(dead_code)]
 struct SnapshotFile {
@@ -24,6 +24,9 @@ struct SnapshotFile {
     gid: Option<u32>,
     tags: Option<Vec<String>>,
     excludes: Option<Vec<String>>,
+    /// Not a field of restic. Earlier releases omit it, and left out caches by default.
+    #[serde(default)]
+    includes_caches: bool,
     program_version: Option<String>,
 }
 
@@ -45,13 +48,16 @@ pub(crate) fn read_snapshot(storage: &dyn Storage, cipher: &Cipher, id: &Id) -> 
     decode_snapshot(&read_file(storage, cipher, FileType::Snapshot, id)?)
 }
 
-/// Returns the patterns that a snapshot has excluded. Invalid ones count as none.
-pub(crate) fn read_patterns(
+/// Returns what a snapshot may have left out. Invalid patterns count as none.
+pub(crate) fn read_exclusions(
     storage: &dyn Storage,
     cipher: &Cipher,
     id: &Id,
-) -> Result<Vec<String>> {
+) -> Result<Exclusions> {
     let snapshot = decode(&read_file(storage, cipher, FileType::Snapshot, id)?)?;
     let text = snapshot.excludes.unwrap_or_default().join(",");
-    Ok(Exclusions::parse_patterns(&text).unwrap_or_default())
+    Ok(Exclusions {
+        patterns: Exclusions::parse_patterns(&text).unwrap_or_default(),
+        excludes_caches: !snapshot.includes_caches,
+    })
 }

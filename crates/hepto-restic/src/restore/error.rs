@@ -58,6 +58,9 @@ pub enum Lock {
     /// Writing there could destroy data outside the volume.
     #[error("a mount point")]
     Mount,
+    /// The safety backup lacks some of its files.
+    #[error("wholly or partly excluded from backups, so its present files would be lost")]
+    Excluded,
     /// The whole file system is.
     #[error("on a read-only file system")]
     ReadOnly,

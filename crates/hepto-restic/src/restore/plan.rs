@@ -4,10 +4,8 @@
 //! alone. So it never fails a restore halfway, nor the rollback to a backup that was just taken.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FileType, OFlags, Stat};
@@ -22,7 +20,7 @@ use super::probe::Probe;
 use super::scope::Scope;
 use super::space::Space;
 use crate::error::Error;
-use crate::exclusions::CACHE_TAG;
+use crate::exclusions::is_cache_tag;
 use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, Reader, find_node};
 
 /// How much a check reads only to find out whether the restore would change nothing.
@@ -162,7 +160,7 @@ impl<'a, 'r> Planner<'a, 'r> {
                 self.create_last(path, chain)?;
             }
             (Some(root), [volume]) => self.directory(root, path, volume, held, 0)?,
-            (Some(root), _) => self.ancestor(root, path, &chain[1..], held)?,
+            (Some(root), _) => self.ancestor(root, path, &chain[1..], held, false)?,
         }
         Ok(self.plan)
     }
@@ -174,6 +172,7 @@ impl<'a, 'r> Planner<'a, 'r> {
         path: &Path,
         chain: &[Node],
         held: Held<'_>,
+        is_below_excluded: bool,
     ) -> Result<()> {
         let name = &chain[0].name;
         let path = &path.join(&chain[0].name);
@@ -182,13 +181,21 @@ impl<'a, 'r> Planner<'a, 'r> {
             name,
             path,
         };
+        let is_excluded = is_below_excluded || self.excluded.matches(entry);
         match (entry.stat()?, chain) {
+            (Some(_), [node]) if is_excluded => self.excluded_target(entry, node),
             (existing, [node]) => self.entry(entry, existing, node, held, 0),
             (None, _) => refuse(held).and_then(|()| self.create_last(path, chain)),
             (Some(stat), _) if file_type(&stat).is_dir() => {
                 let held = self.lock(entry, &stat, held)?;
                 refuse(held.filter(|(lock, _)| *lock == Lock::Mount))?;
-                self.ancestor(entry.open_directory()?.as_fd(), path, &chain[1..], held)
+                self.ancestor(
+                    entry.open_directory()?.as_fd(),
+                    path,
+                    &chain[1..],
+                    held,
+                    is_excluded,
+                )
             }
             (Some(_), _) => Err(RestoreError::ParentReplaced(path.clone())),
         }
@@ -225,6 +232,10 @@ impl<'a, 'r> Planner<'a, 'r> {
         depth: usize,
     ) -> Result<()> {
         let nodes = self.children(node, path, depth)?;
+        if self.excluded.is_omitted_cache(path, &nodes) {
+            self.plan.excluded.insert(path.to_owned());
+            return Ok(());
+        }
         let mut listed = 0;
         let mut found = 0;
         for name in names(directory, path)? {
@@ -322,16 +333,18 @@ impl<'a, 'r> Planner<'a, 'r> {
         parent: Held<'_>,
         depth: usize,
     ) -> Result<()> {
+        if self.excluded.would_exclude_parent(entry)
+            || (existing.is_some() && self.excluded.matches(entry))
+        {
+            self.plan.excluded.insert(entry.path.to_owned());
+            return Ok(());
+        }
         let Some(stat) = existing else {
             if node.kind == NodeKind::Other {
                 return Ok(());
             }
             return refuse(parent).and_then(|()| self.create(entry.path, node, depth));
         };
-        if self.is_excluded(entry, node, depth)? {
-            self.plan.excluded.insert(entry.path.to_owned());
-            return Ok(());
-        }
         let held = self.lock(entry, &stat, parent)?;
         if file_type(&stat).is_dir() && node.subtree().is_some() {
             if inherited(held).is_some() {
@@ -357,6 +370,9 @@ impl<'a, 'r> Planner<'a, 'r> {
                 self.plan.may_change = true;
                 refuse(held)?;
             }
+            Change::Replace if self.excluded.has_descendant(entry, depth)? => {
+                return refuse(Some((Lock::Excluded, entry.path)));
+            }
             Change::Replace => {
                 self.remove(entry, parent, depth)?;
                 return self.create(entry.path, node, depth);
@@ -375,14 +391,14 @@ impl<'a, 'r> Planner<'a, 'r> {
         Ok(())
     }
 
-    /// A tag that is newer than the snapshot must not prevent the restore of a directory's data.
-    fn is_excluded(&mut self, entry: Entry<'_>, node: &Node, depth: usize) -> Result<bool> {
-        if node.subtree().is_none() || !self.excluded.is_cache(entry) {
-            return Ok(self.excluded.matches_pattern(entry));
+    /// The requested path exists and must stay. That is an error if the snapshot has data for it.
+    fn excluded_target(&mut self, entry: Entry<'_>, node: &Node) -> Result<()> {
+        let children = self.children(node, entry.path, 0)?;
+        if node.subtree().is_none() || children.iter().any(|child| !is_cache_tag(&child.name)) {
+            return refuse(Some((Lock::Excluded, entry.path)));
         }
-        let children = self.children(node, entry.path, depth)?;
-        let was_cache = find_node(&children, OsStr::from_bytes(CACHE_TAG.to_bytes())).is_some();
-        Ok(was_cache || self.excluded.matches_pattern(entry))
+        self.plan.excluded.insert(entry.path.to_owned());
+        Ok(())
     }
 
     /// Unless `is_exact`, a file with the snapshot's size and time may count as unchanged without being read. Such a

@@ -178,6 +178,9 @@ impl Check {
             RestoreError::Locked(_, Lock::Mount) => {
                 diagnostic!(E_BACKUP_RESTORE::mount, volume, node, error)
             }
+            RestoreError::Locked(_, Lock::Excluded) => {
+                diagnostic!(E_BACKUP_RESTORE::excluded, volume, node, error)
+            }
             RestoreError::NoSpace { .. } => {
                 diagnostic!(E_BACKUP_RESTORE::space, volume, node, error)
             }

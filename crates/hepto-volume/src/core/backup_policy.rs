@@ -112,7 +112,7 @@ impl Policy {
         Policy {
             exclusions: Exclusions {
                 patterns: patterns.unwrap_or_default(),
-                excludes_caches: includes_caches != Some(true),
+                excludes_caches: includes_caches == Some(false),
             },
             interval: is_enabled.then_some(interval),
             failover_max_age: parser.duration(MAX_AGE, DELAYS).unwrap_or(default_age),
