@@ -35,7 +35,7 @@ pub enum VolumeCommand {
     Failover(FailoverArgs),
     /// Cancel the operation in progress on a namespace (on a master)
     Cancel(CancelArgs),
-    /// Delete a volume's diverged copies, or the backups of a deleted claim (on a master)
+    /// Delete a volume's diverged copies and left-behind paths, or the backups of a deleted claim (on a master)
     Discard(DiscardArgs),
     /// Keep an incremental, encrypted copy of all backups (on a computer that is not a node)
     Pull(PullArgs),

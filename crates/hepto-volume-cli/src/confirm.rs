@@ -166,18 +166,26 @@ pub fn failover(
     )
 }
 
-/// Describes a discard.
-pub fn discard(volume: &VolumeStatus) -> String {
+/// Describes a discard. `excluded` names the excluded paths that former primaries keep.
+pub fn discard(volume: &VolumeStatus, excluded: Option<&str>) -> String {
     let name = &volume.name;
-    match volume.state {
-        VolumeState::Deleted if volume.diverged.is_empty() => {
-            format!("ALL backups of the deleted claim {name} are DELETED.")
-        }
-        _ => format!(
+    let mut lines = Vec::new();
+    if !volume.diverged.is_empty() {
+        lines.push(format!(
             "The diverged copy of {name} from {} is DELETED, with the writes that only it \
              contains.\nTo keep them, first run: hepto-node volume restore {name} --snapshot ID \
              --into CLAIM",
             volume.diverged.join(", ")
-        ),
+        ));
+    } else if volume.state == VolumeState::Deleted {
+        lines.push(format!(
+            "ALL backups of the deleted claim {name} are DELETED."
+        ));
     }
+    if let Some(paths) = excluded {
+        lines.push(format!(
+            "These excluded paths of {name}, which are in NO backup, are DELETED: {paths}."
+        ));
+    }
+    lines.join("\n")
 }

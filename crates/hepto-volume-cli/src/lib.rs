@@ -189,8 +189,8 @@ fn discard(args: &DiscardArgs) -> anyhow::Result<ExitCode> {
     let command = Command::Discard {
         volume: names::selector(volume),
     };
-    execute(&session, command, &args.operation, |_| {
-        Some(confirm::discard(volume))
+    execute(&session, command, &args.operation, |plan| {
+        Some(confirm::discard(volume, plan.excluded.as_deref()))
     })
 }
 

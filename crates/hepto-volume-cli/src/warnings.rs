@@ -65,6 +65,11 @@ pub fn of(plan: &Plan) -> Vec<String> {
         OperationKind::Restore { .. } => Some(format!(
             "These paths are excluded from backups, and stay as they are: {paths}."
         )),
+        OperationKind::Move { .. } => Some(format!(
+            "These paths are excluded from backups, and start EMPTY: {paths}. Each node keeps its own \
+             files in them until `volume discard`, and puts them back when the volumes return to it. To \
+             move them too, first remove hepto-node/backup-exclude and hepto-node/backup-caches."
+        )),
         _ => Some(format!(
             "These paths are excluded from backups, and start EMPTY: {paths}."
         )),

@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hepto_base::helper_process::Channel;
-use hepto_restic::{ChangeQuery, remove_tree, with_depth_resources};
+use hepto_restic::{ChangeQuery, FormerDirectory, remove_tree, with_depth_resources};
 use hepto_volume::fence;
 use hepto_volume::model::{JobError, Progress};
 use hepto_volume::sandbox::Sandbox;
@@ -63,6 +63,10 @@ pub struct Settings {
 pub enum Task {
     Backup(backup::Backup),
     Restore(restore::Restore),
+    /// Its output is whether excluded files remain.
+    Trim(FormerDirectory),
+    /// Moves the excluded files into this directory.
+    ReturnExcluded(FormerDirectory, PathBuf),
     CheckRestore(restore::Check),
     Store(store::StoreTask),
     /// Deletes files and directories.
@@ -179,6 +183,8 @@ fn run_task(context: &Context, task: &Task) -> Result<serde_json::Value, Failure
         Task::Store(task) => task.run(),
         Task::Restore(restore) => Ok(restore.run(context)?.into()),
         Task::CheckRestore(check) => Ok(serde_json::to_value(check.run(context)?)?),
+        Task::Trim(former) => Ok(former.trim()?.into()),
+        Task::ReturnExcluded(former, live) => Ok(former.return_to(live)?.into()),
         Task::Remove(paths) => Ok(paths.iter().try_for_each(|path| remove_tree(path))?.into()),
     }
 }

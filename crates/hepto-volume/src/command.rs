@@ -84,7 +84,7 @@ pub struct Plan {
     pub others: Vec<OtherVolume>,
     /// The names of the volumes whose directories are missing.
     pub missing: Vec<String>,
-    /// The paths in the volumes that backups leave out, as text.
+    /// The paths in the volumes that backups leave out, as text. For a discard, those that it deletes.
     pub excluded: Option<String>,
     /// For a restore in place: the data already equals the backup.
     pub is_unchanged: bool,
@@ -360,7 +360,12 @@ pub fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagno
         remaining_replicas: databases.remaining,
         instances: databases.instances,
         missing: missing.map(|assignment| assignment.volume.name()).collect(),
-        excluded: exclusions::describe(world, volumes.iter().copied()),
+        excluded: match kind {
+            OperationKind::Discard { .. } => {
+                exclusions::describe_left_behind(world.peers, volumes[0])
+            }
+            _ => exclusions::describe(world, volumes.iter().copied()),
+        },
         is_unchanged: false,
         objects: None,
         unready: readiness::count(users.filter(|pod| !pod.is_ready() && !pod.is_terminating)),
@@ -443,10 +448,10 @@ fn operation_kind(group: Group, command: &Command) -> Result<OperationKind, Diag
             }
         },
         Command::Discard { volume } => {
-            if first.diverged.is_empty() && first.lifecycle == Lifecycle::Bound {
+            let branches = exclusions::discardable(peers, first);
+            if branches.is_empty() && first.lifecycle == Lifecycle::Bound {
                 return Err(diagnostic!(E_VOLUME_REFUSED::nothing_to_discard, volume));
             }
-            let branches = first.diverged.clone();
             OperationKind::Discard { branches }
         }
     })

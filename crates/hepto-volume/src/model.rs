@@ -32,8 +32,8 @@ pub use self::record::{
     Record, RestorePoint, RestorePoints, Step, UnreadyPods,
 };
 pub use self::report::{
-    Facts, FirstBackup, JobError, LocalState, Progress, Report, Repository, TaskState, VolumeFacts,
-    VolumeReport,
+    Facts, FirstBackup, JobError, LeftBehind, LocalState, Progress, Report, Repository, TaskState,
+    VolumeFacts, VolumeReport,
 };
 pub use self::rewind::Rewind;
 pub use self::standby::Standby;

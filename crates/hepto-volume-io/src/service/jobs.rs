@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use hepto_restic::Password;
+use hepto_restic::{FormerDirectory, Password};
 use hepto_volume::core::node::{Capture, CopyId, Job, Outcome};
 use hepto_volume::fence::{self, hide, pods};
 use hepto_volume::model::{Branch, JobError, Progress, SnapshotKind, Volume, VolumeId};
@@ -102,8 +102,13 @@ impl Context<'_> {
                 return self.restore(job, *volume, task).map(Output::Outcome);
             }
             Job::UpdateStandby(volume) => return self.update_standby(*volume).map(Output::Outcome),
-            Job::Install(volume) => self.install(*volume)?,
-            Job::DeleteCopy(volume, copy) => self.delete_copy(*volume, *copy)?,
+            Job::Install(volume) => {
+                self.install(*volume)?;
+                self.return_excluded(*volume)?;
+            }
+            Job::DeleteCopy(volume, copy) => {
+                return self.delete_copy(*volume, *copy).map(Output::Outcome);
+            }
             Job::DeleteStaging(volume) => {
                 let (.., paths) = self.claim(*volume)?;
                 self.remove(vec![paths.baseline(), paths.staging()])?;
@@ -227,10 +232,33 @@ impl Context<'_> {
         install().map_err(failed("install", &volume.path))
     }
 
-    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<()> {
+    /// It follows the installation, since a staging directory may be deleted at any time.
+    fn return_excluded(&self, id: VolumeId) -> Result<()> {
+        let (.., paths) = self.claim(id)?;
+        let copies = self.0.shared.state().node.copies_with_kept_paths(id);
+        for copy in copies {
+            let live = hide::locate(&paths.marked.directory);
+            let task = Task::ReturnExcluded(self.former_directory(id, copy)?, live);
+            self.0.run::<()>(task, &mut drop)?;
+        }
+        Ok(())
+    }
+
+    fn former_directory(&self, id: VolumeId, copy: CopyId) -> Result<FormerDirectory> {
+        let (.., paths) = self.locate(id, Some(copy))?;
+        Ok(FormerDirectory {
+            path: copy_path(&paths.marked.directory, copy),
+            exclusions: self.0.shared.state().node.kept_paths(id, copy),
+        })
+    }
+
+    fn delete_copy(&self, id: VolumeId, copy: CopyId) -> Result<Outcome> {
         let (volume, sandbox, paths) = self.locate(id, Some(copy))?;
         let directory = &paths.marked.directory;
-        self.remove(vec![copy_path(directory, copy)])?;
+        let task = Task::Trim(self.former_directory(id, copy)?);
+        if self.0.run::<bool>(task, &mut drop)? {
+            return Ok(Outcome::Kept);
+        }
         tracing::info!(
             volume = volume.name(),
             "deleted the volume's former directory"
@@ -240,7 +268,7 @@ impl Context<'_> {
             // The placeholder. It does no harm if it stays.
             let _ = fs::remove_file(directory);
         }
-        require_running(&sandbox)
+        require_running(&sandbox).map(|()| Outcome::Done)
     }
 
     fn discard(&self, volume: VolumeId, branch: &Branch) -> Result<()> {

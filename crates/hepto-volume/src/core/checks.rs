@@ -13,6 +13,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 pub use self::colocation::{Affinity, is_replica_component};
 pub use self::failover::{Candidates, Points};
 pub use self::pods::Pods;
+use super::exclusions;
 use super::placement::World;
 use super::replicas::Member;
 use super::view::Found;
@@ -132,6 +133,7 @@ impl<'a> Group<'a> {
                 if let Some(node) = nodes.find(|node| self.world.peers.precedes_format_4(node)) {
                     return Err(diagnostic!(E_VOLUME_REFUSED::old_node, node));
                 }
+                exclusions::check_release(self.world, self.primary(), self.volumes)?;
                 self.safety_node(points)?;
                 self.check_restart(pods)
             }
@@ -153,6 +155,9 @@ impl<'a> Group<'a> {
                 })?;
                 self.check_reachable(self.primary())?;
                 self.check_intact()?;
+                exclusions::check_release(self.world, self.primary(), self.volumes)?;
+                // The move may have to be undone.
+                exclusions::check_release(self.world, to, self.volumes)?;
                 self.source(to)?;
                 self.check_target(to, pods, false)
             }

@@ -10,6 +10,7 @@
 //!
 //! It repeats steps 2 and 4 at [`Node::next_wakeup`], and sends [`Node::renewal_requests`].
 
+mod copies;
 mod failures;
 mod job;
 mod lease_renewal;
@@ -155,14 +156,6 @@ impl Node {
             .is_some_and(|entry| entry.directory.is_live())
     }
 
-    /// Returns the newest copy that a move has left behind. All of its data is in a backup.
-    pub fn superseded_copy(&self, volume: VolumeId) -> Option<CopyId> {
-        let mut copies = self.saved.volumes.get(&volume)?.copies.iter();
-        copies
-            .rfind(|(_, copy)| copy.is_superseded)
-            .map(|(id, _)| *id)
-    }
-
     /// Returns the path that the volume had when a copy was made, if that has changed since.
     pub fn former_path(&self, volume: VolumeId, copy: CopyId) -> Option<&Path> {
         self.saved
@@ -278,7 +271,7 @@ impl Node {
             self.passwords.extend(password.map(|it| (id, it)));
         }
         if let Some(exclusions) = delivery.exclusions {
-            entry.exclusions = exclusions;
+            entry.set_exclusions(exclusions);
         }
         let source = entry.source(&self.name).zip(delivery.source_password);
         self.source_passwords.extend(source);
@@ -406,7 +399,7 @@ impl Node {
         let failures = self.failures.iter();
         let failures = failures.filter(|it| it.job.is_task() && it.job.volumes().contains(&id));
         let failure = failures.max_by_key(|failure| (failure.error.is_permanent(), failure.count));
-        let diverged = entry.copies.values().filter(|copy| !copy.is_superseded);
+        let diverged = entry.copies.values().filter(|copy| copy.is_diverged());
         VolumeReport {
             assignment: assignment.clone(),
             state: self.local_state(entry, now),
@@ -417,6 +410,7 @@ impl Node {
             failure: failure.map(|failure| (failure.count, failure.describe())),
             is_failure_permanent: failure.is_some_and(|failure| failure.error.is_permanent()),
             diverged: diverged.map(|copy| copy.epoch).collect(),
+            left_behind: Some(self.left_behind(entry)),
             holds_data: entry.has_directories() || facts.repository.is_some(),
             exclusions: entry.exclusions.clone(),
             facts,

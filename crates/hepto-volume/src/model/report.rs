@@ -194,6 +194,19 @@ impl JobError {
     }
 }
 
+/// The excluded paths in a former directory of a volume. No backup has them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftBehind {
+    /// The number in the directory's name.
+    pub copy: u64,
+    /// The last epoch in which the directory was in use.
+    pub epoch: Epoch,
+    /// What its backups have left out.
+    pub paths: Exclusions,
+    /// The node has found files in these paths, and has deleted the rest of the directory.
+    pub is_trimmed: bool,
+}
+
 /// One volume on one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeReport {
@@ -214,6 +227,9 @@ pub struct VolumeReport {
     pub is_failure_permanent: bool,
     /// The epochs of the diverged directories on this node.
     pub diverged: BTreeSet<Epoch>,
+    /// `None` from a release that may delete excluded paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub left_behind: Option<Vec<LeftBehind>>,
     /// The node has a directory or a repository of the volume.
     pub holds_data: bool,
     /// What the node leaves out of its backups.

@@ -226,6 +226,9 @@ impl<'a> Summary<'a> {
             return;
         }
         let peers = self.peers;
+        self.status
+            .problems
+            .extend(exclusions::problems(peers, assignment));
         let id = assignment.id();
         let on_nodes = assignment.backup_nodes.iter().map(|node| Backup {
             peers,

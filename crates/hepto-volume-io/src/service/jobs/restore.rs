@@ -107,7 +107,18 @@ impl Context<'_> {
                     let _ = hide::hide(directory);
                 }
                 let target = self.in_place_target(&volume, &paths, task.path.as_deref());
-                let Some(target) = target.map_err(Error::RestoreRefused)? else {
+                let mut target = target.map_err(Error::RestoreRefused)?;
+                // The directory was missing at the time of the safety backup, and may have returned.
+                if volume.claim().is_some() && !shared.state().node.may_overwrite(id) {
+                    if task.path.is_some() {
+                        let node = &shared.settings.name;
+                        let refusal =
+                            diagnostic!(E_BACKUP_RESTORE::missing, volume = volume.name(), node);
+                        return Err(Error::RestoreRefused(refusal));
+                    }
+                    target = None;
+                }
+                let Some(target) = target else {
                     self.run_restore(request(paths.staging())?, progress)?;
                     // An empty directory, as the kubelet creates it, is not worth keeping.
                     let _ = fs::remove_dir(hide::locate(directory));

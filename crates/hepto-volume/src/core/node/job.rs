@@ -53,6 +53,7 @@ pub enum Job {
     /// outcome is [`Outcome::Absent`] if neither exists.
     SetAside(VolumeId, CopyId),
     /// Renames the staging directory, if it still exists, to the volume's, and records its identity.
+    /// Moves the [`super::Node::kept_paths`] of the copies into it.
     Install(VolumeId),
     /// Backs up a copy as a diverged snapshot.
     UploadDiverged {
@@ -65,7 +66,7 @@ pub enum Job {
         /// The backup node.
         to: String,
     },
-    /// Deletes a copy.
+    /// Deletes a copy, except for its [`super::Node::kept_paths`].
     DeleteCopy(VolumeId, CopyId),
     /// Deletes the staging directory.
     DeleteStaging(VolumeId),
@@ -102,7 +103,9 @@ pub enum Outcome {
     Done,
     /// There was no directory to set aside.
     Absent,
-    /// A restore in place found the directory missing or replaced, and filled the staging directory.
+    /// The copy has excluded files, which were not deleted.
+    Kept,
+    /// A restore in place found a directory without a safety backup, or none, and filled the staging directory.
     Staged,
     /// The standby copy now equals this snapshot.
     Updated(Snapshot),

@@ -177,34 +177,6 @@ impl Node {
         is_due.then(|| Job::Restore(id, task.clone()))
     }
 
-    fn copy_jobs(&self, entry: &Entry) -> Vec<Job> {
-        let assignment = &entry.assignment;
-        let volume = entry.assignment.id();
-        let mut jobs = Vec::new();
-        for (&copy, old) in &entry.copies {
-            let node = self.name.clone();
-            let epoch = old.epoch;
-            let branch = Branch { node, epoch };
-            let is_obsolete = match old.is_superseded {
-                true => assignment.has_backup || assignment.is_purged(),
-                false => assignment.discarded.contains(&branch),
-            };
-            if is_obsolete {
-                jobs.push(Job::DeleteCopy(volume, copy));
-            } else if assignment.diverged.contains(&branch) && entry.password.is_some() {
-                let nodes = assignment.backup_nodes.iter();
-                let nodes = nodes.filter(|node| !old.uploaded_to.contains(node));
-                jobs.extend(nodes.cloned().map(|to| Job::UploadDiverged {
-                    volume,
-                    copy,
-                    epoch,
-                    to,
-                }));
-            }
-        }
-        jobs
-    }
-
     fn repository_job(
         &self,
         assignment: &Assignment,
@@ -292,6 +264,10 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
             return true;
         }
         Job::Install(_) => {
+            // The next deletion finds out whether any excluded file has stayed.
+            for old in entry.copies.values_mut() {
+                old.is_trimmed = false;
+            }
             let staged = std::mem::replace(&mut entry.staging, Staging::None);
             entry.directory = Directory::OPEN;
             if let Some(task) = entry
@@ -345,6 +321,12 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
                 copy.uploaded_to.push(to.clone());
             }
         }
+        Job::DeleteCopy(_, copy) if *outcome == Outcome::Kept => {
+            entry
+                .copies
+                .entry(*copy)
+                .and_modify(|old| old.is_trimmed = true);
+        }
         Job::DeleteCopy(_, copy) => drop(entry.copies.remove(copy)),
         Job::DeleteStaging(_) => entry.staging = Staging::None,
         Job::DiscardSnapshots(..) | Job::DeleteRepository(_) => {}
@@ -360,9 +342,13 @@ fn set_aside(entry: &mut Entry, node: &str, outcome: &Outcome) {
     } = entry.directory
         && *outcome != Outcome::Absent
     {
+        let is_handed_over = final_backup.is_some() && final_backup == entry.assignment.handover;
         let old = OldCopy {
             epoch,
-            is_superseded: final_backup.is_some() && final_backup == entry.assignment.handover,
+            is_superseded: is_handed_over && entry.exclusions.is_empty(),
+            is_handed_over,
+            exclusions: Some(entry.exclusions.clone()),
+            is_trimmed: false,
             uploaded_to: Vec::new(),
             former_path: None,
         };

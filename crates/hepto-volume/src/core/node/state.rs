@@ -128,13 +128,28 @@ pub(super) enum Staging {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OldCopy {
     pub epoch: Epoch,
-    /// The new primary started from exactly this data. Otherwise it has diverged.
+    /// The new primary started from exactly this data. Earlier releases keep any other copy as diverged.
     pub is_superseded: bool,
+    /// The new primary started from this data, apart from the excluded paths.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_handed_over: bool,
+    /// What its last backup has left out. Earlier releases do not record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exclusions: Option<Exclusions>,
+    /// It has excluded files, and nothing else.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_trimmed: bool,
     /// The backup nodes that have it as a diverged snapshot.
     pub uploaded_to: Vec<String>,
     /// The volume's path when the copy was made, if that has changed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_path: Option<PathBuf>,
+}
+
+impl OldCopy {
+    pub fn is_diverged(&self) -> bool {
+        !self.is_superseded && !self.is_handed_over
+    }
 }
 
 impl Entry {
@@ -193,7 +208,7 @@ impl Entry {
     pub fn stores_password(&self, node: &str) -> bool {
         self.assignment.primary == node
             || matches!(self.directory, Directory::Retiring { .. })
-            || self.copies.values().any(|copy| !copy.is_superseded)
+            || self.copies.values().any(OldCopy::is_diverged)
     }
 
     /// Returns whether `node` needs the password for restores.
@@ -204,6 +219,31 @@ impl Entry {
     /// Returns the earlier claim from whose repository `node` must restore.
     pub fn source(&self, node: &str) -> Option<VolumeId> {
         self.assignment.restore_on(node)?.source
+    }
+
+    /// Returns what the last backup of a copy has left out.
+    pub fn omitted_from<'a>(&'a self, old: &'a OldCopy) -> &'a Exclusions {
+        old.exclusions.as_ref().unwrap_or(&self.exclusions)
+    }
+
+    /// Has no effect from a directory's final backup until it is reopened or set aside: a restore or
+    /// a deletion must spare what that backup has left out. The master repeats the change.
+    pub fn set_exclusions(&mut self, exclusions: Exclusions) {
+        let is_handing_over = matches!(
+            self.directory,
+            Directory::Retiring {
+                final_backup: Some(_),
+                ..
+            }
+        );
+        if self.directory.is_closed() || is_handing_over {
+            return;
+        }
+        for old in self.copies.values_mut() {
+            old.exclusions
+                .get_or_insert_with(|| self.exclusions.clone());
+        }
+        self.exclusions = exclusions;
     }
 
     pub fn has_directories(&self) -> bool {

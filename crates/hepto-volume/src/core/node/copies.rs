@@ -1,0 +1,122 @@
+//! Decides what a node may delete or overwrite in a volume's present and former directories.
+
+use hepto_base::deletion::{DataCopy, Deletion};
+use hepto_restic::Exclusions;
+
+use super::Node;
+use super::job::Job;
+use super::state::{CopyId, Directory, Entry, OldCopy};
+use crate::model::{Branch, LeftBehind, VolumeId};
+
+impl Node {
+    /// Returns whether a restore may write into a claim's directory, apart from its excluded paths.
+    /// That needs a safety backup from after its last write.
+    pub fn may_overwrite(&self, volume: VolumeId) -> bool {
+        let entry = self.saved.volumes.get(&volume);
+        let backup = entry.and_then(|entry| match entry.directory {
+            Directory::Live {
+                is_closed,
+                final_backup,
+            } => Some(DataCopy {
+                version: (),
+                is_complete: is_closed,
+                is_verified: final_backup.is_some(),
+            }),
+            _ => None,
+        });
+        Deletion::automatic(()).is_allowed(backup)
+    }
+
+    /// Returns the newest copy that a move has left behind, if all of its data is in a backup.
+    pub fn superseded_copy(&self, volume: VolumeId) -> Option<CopyId> {
+        let entry = self.saved.volumes.get(&volume)?;
+        let mut copies = entry.copies.iter();
+        let found =
+            copies.rfind(|(_, old)| old.is_superseded && entry.omitted_from(old).is_empty());
+        found.map(|(copy, _)| *copy)
+    }
+
+    /// Returns the paths that [`Job::DeleteCopy`] spares, and [`Job::Install`] takes back.
+    pub fn kept_paths(&self, volume: VolumeId, copy: CopyId) -> Exclusions {
+        if let Some(entry) = self.saved.volumes.get(&volume)
+            && let Some(old) = entry.copies.get(&copy)
+            && !self.deletion(entry, old).is_requested
+        {
+            return entry.omitted_from(old).clone();
+        }
+        Exclusions::default()
+    }
+
+    /// Returns the copies that have [`Node::kept_paths`], the newest first.
+    pub fn copies_with_kept_paths(&self, volume: VolumeId) -> Vec<CopyId> {
+        let entry = self.saved.volumes.get(&volume).into_iter();
+        let copies = entry.flat_map(|entry| entry.copies.keys().rev().copied());
+        copies
+            .filter(|copy| !self.kept_paths(volume, *copy).is_empty())
+            .collect()
+    }
+
+    pub(super) fn left_behind(&self, entry: &Entry) -> Vec<LeftBehind> {
+        let copies = self.copies_with_kept_paths(entry.assignment.id());
+        let describe = |copy: CopyId| {
+            let old = &entry.copies[&copy];
+            LeftBehind {
+                copy,
+                epoch: old.epoch,
+                paths: entry.omitted_from(old).clone(),
+                is_trimmed: old.is_trimmed,
+            }
+        };
+        copies.into_iter().map(describe).collect()
+    }
+
+    fn branch(&self, old: &OldCopy) -> Branch {
+        Branch {
+            node: self.name.clone(),
+            epoch: old.epoch,
+        }
+    }
+
+    /// Deleting a claim also requests the deletion of what its moves have left behind.
+    fn deletion(&self, entry: &Entry, old: &OldCopy) -> Deletion<()> {
+        let assignment = &entry.assignment;
+        Deletion {
+            version: (),
+            is_requested: assignment.discarded.contains(&self.branch(old))
+                || (assignment.is_purged() && !old.is_diverged()),
+        }
+    }
+
+    pub(super) fn copy_jobs(&self, entry: &Entry) -> Vec<Job> {
+        let assignment = &entry.assignment;
+        let volume = assignment.id();
+        let mut jobs = Vec::new();
+        for (&copy, old) in &entry.copies {
+            let new_primary = DataCopy {
+                version: (),
+                // Only excluded paths are left of a trimmed copy.
+                is_complete: !old.is_diverged() && !old.is_trimmed,
+                is_verified: assignment.has_backup,
+            };
+            if self.deletion(entry, old).is_allowed([new_primary]) {
+                // An installation is taking files out of it.
+                if entry.directory != Directory::Installing {
+                    jobs.push(Job::DeleteCopy(volume, copy));
+                }
+            } else if old.is_diverged()
+                && assignment.diverged.contains(&self.branch(old))
+                && entry.password.is_some()
+            {
+                let nodes = assignment.backup_nodes.iter();
+                let nodes = nodes.filter(|node| !old.uploaded_to.contains(node));
+                jobs.extend(nodes.cloned().map(|to| Job::UploadDiverged {
+                    volume,
+                    copy,
+                    epoch: old.epoch,
+                    to,
+                }));
+            }
+        }
+        jobs
+    }
+}
