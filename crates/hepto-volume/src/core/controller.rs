@@ -27,6 +27,7 @@ use self::context::{Context, Ids, Timers};
 pub use self::context::{Effect, ObjectTask, Plan};
 pub use self::polling::Poll;
 use self::polling::Schedule;
+pub use self::record_size::check_record_size;
 use super::checks::Pods;
 use super::peers::Peers;
 use super::placement::World;

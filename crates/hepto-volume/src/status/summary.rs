@@ -8,6 +8,7 @@ use hepto_diagnostic::diagnostic;
 
 use super::backup::Backup;
 use super::{OperationStatus, Protection, Status, VolumeStatus};
+use crate::core::controller::check_record_size;
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
@@ -71,6 +72,7 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     }
     for (application, record) in &view.records {
         problems.extend(record.problems(application));
+        problems.extend(check_record_size(record, application).err());
         if let Some(last) = &record.last_failover
             && last.time.0.abs_diff(now.wall.0) < FAILOVER_REPORT_PERIOD
         {

@@ -1,6 +1,8 @@
-//! Limits the deleted claims in a record, which must fit into a ConfigMap of 1 MiB.
+//! Limits the deleted claims in a record, which must fit into a ConfigMap of 1 MiB. Whoever can
+//! create claims must not be able to displace a history, so a full record takes no new claim instead.
 
-use crate::core::generations::predecessors;
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
 use crate::core::placement::World;
 use crate::model::{Assignment, Lifecycle, Record};
 
@@ -9,11 +11,23 @@ pub(super) const MAX_DELETED: usize = 128;
 /// In seconds. A claim may only seem deleted while its watch lags, and a purge is final.
 const GRACE_PERIOD: u64 = 60;
 
-/// Purges the deleted claims without a backup, and the oldest ones above [`MAX_DELETED`].
-pub fn purge(record: &mut Record, world: World, application: &str) {
-    // A controller that keeps reinstalling an application must not displace its last real data.
-    let predecessors = predecessors(world, application);
-    let mut kept = Vec::new();
+/// Fails if the record has no room for another claim.
+pub fn check_record_size(record: &Record, application: &str) -> Result<(), Diagnostic> {
+    let is_deleted = |volume: &&Assignment| matches!(volume.lifecycle, Lifecycle::Deleted(_));
+    let count = record.assignments().filter(is_deleted).count();
+    if count > MAX_DELETED {
+        return Err(diagnostic!(
+            W_VOLUME_DELETED_LIMIT,
+            application,
+            count,
+            limit = MAX_DELETED
+        ));
+    }
+    Ok(())
+}
+
+/// Purges the deleted claims without a backup.
+pub fn purge(record: &mut Record, world: World) {
     for entry in record.volumes.values_mut() {
         let assignment = &mut entry.assignment;
         let Lifecycle::Deleted(time) = assignment.lifecycle else {
@@ -22,20 +36,11 @@ pub fn purge(record: &mut Record, world: World, application: &str) {
         if time.until(world.now.wall) < GRACE_PERIOD || !assignment.diverged.is_empty() {
             continue;
         }
-        let has_history = has_history(assignment, world);
         let is_confirmed = |node| world.peers.confirmed(node, assignment).is_some();
-        if !has_history && assignment.participants().all(is_confirmed) {
+        if !has_history(assignment, world) && assignment.participants().all(is_confirmed) {
             // Unlike `Discarded`, this spares a snapshot that was committed after the last report.
             assignment.lifecycle = Lifecycle::Expired;
-        } else {
-            let is_predecessor = predecessors.iter().any(|it| it.id() == assignment.id());
-            kept.push(((has_history, is_predecessor, time), assignment));
         }
-    }
-    kept.sort_by_key(|(key, _)| *key);
-    let excess = kept.len().saturating_sub(MAX_DELETED);
-    for (_, assignment) in kept.into_iter().take(excess) {
-        assignment.lifecycle = Lifecycle::Discarded;
     }
 }
 

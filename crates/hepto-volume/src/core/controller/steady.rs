@@ -24,7 +24,9 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
     if context.plan.needs_pods {
         return;
     }
-    add_volumes(context);
+    if record_size::check_record_size(&context.record, context.application).is_ok() {
+        add_volumes(context);
+    }
     let world = context.world;
     let before = context.record.clone();
     let is_included = |it: &&Assignment| {
@@ -57,7 +59,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
             assignment.recipient = recipient.map(str::to_owned);
         }
     }
-    record_size::purge(&mut context.record, world, context.application);
+    record_size::purge(&mut context.record, world);
     let is_gone = |it: &Assignment| it.is_purged() && world.peers.holders(it.id()).next().is_none();
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);
     context.record.volumes.retain(|id, entry| {

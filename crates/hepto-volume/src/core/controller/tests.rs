@@ -187,13 +187,13 @@ fn deleted_claim_expires_early_only_if_it_certainly_has_no_backup() {
 }
 
 #[test]
-fn oldest_deleted_claim_above_the_limit_is_discarded() {
+fn deleted_claims_above_the_limit_keep_their_history() {
     let ages = (0..=record_size::MAX_DELETED as u64).map(|index| 600 + 600 * index);
     let entries = ages.map(|age| deleted_entry(&age.to_string(), age, true));
     let entries: Vec<_> = entries.collect();
-    let oldest = entries.last().unwrap().assignment.volume.name();
     let record = reconcile_steady(Cluster::default(), entries);
-    assert_eq!(purged(&record), [(oldest, Lifecycle::Discarded)]);
+    assert!(purged(&record).is_empty());
+    record_size::check_record_size(&record, "blog").unwrap_err();
 }
 
 #[test]
