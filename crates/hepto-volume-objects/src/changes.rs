@@ -5,6 +5,7 @@ use hepto_volume::object::{CLAIM, Object};
 use hepto_volume::object_rules::Rules;
 use serde_json::Value;
 
+use crate::claim_safety::owns_claim;
 use crate::clean::{clean, content, is_excluded};
 use crate::export::Export;
 use crate::live::Live;
@@ -38,14 +39,9 @@ pub fn is_equal(saved: &Value, current: &Value) -> bool {
 
 /// Deleting a claim, a custom resource or the owner of a claim could delete data.
 pub fn may_delete(object: &Value, live: &Live) -> bool {
-    let claims = live
-        .objects
-        .iter()
-        .filter(|other| other.built_in_kind() == CLAIM);
-    let mut owners = claims.flat_map(Object::owners);
     !matches!(object.built_in_kind(), "" | CLAIM)
         && object.owners().is_empty()
-        && !owners.any(|owner| owner["uid"] == object["metadata"]["uid"])
+        && !owns_claim(object, &live.objects)
 }
 
 /// Kubernetes creates this account in every new namespace, before a restore can.

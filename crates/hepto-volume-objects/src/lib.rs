@@ -7,6 +7,7 @@
 pub mod apply;
 mod changes;
 mod churn;
+mod claim_safety;
 mod clean;
 mod cluster_scoped;
 pub mod discovery;

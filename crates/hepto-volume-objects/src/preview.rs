@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::apply::{Restore, rejected, versioned_kind};
 use crate::changes::{Action, pending_release};
+use crate::claim_safety::check_revert;
 use crate::cluster_scoped;
 use crate::managers::{Manager, Managers, check_suspended};
 
@@ -79,6 +80,9 @@ impl Restore<'_> {
             .iter()
             .any(|(action, object)| *action == Action::Create && object.is_workload());
         for (action, object) in changes {
+            if action == Action::Revert {
+                check_revert(object, &self.live.objects)?;
+            }
             let list = match action {
                 Action::Create => &mut preview.created,
                 Action::Revert => &mut preview.reverted,
