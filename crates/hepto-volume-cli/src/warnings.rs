@@ -104,6 +104,10 @@ pub fn about_objects(objects: &Preview) -> Vec<String> {
             &objects.empty_claims,
         ),
         (
+            "These claims have no data in the backup. They are bound to their former PersistentVolumes, whose data stays as it is",
+            &objects.rebound_claims,
+        ),
+        (
             "These objects are NOT restored, because the cluster does not serve their kinds now. Install or repair their operator before you restore, or apply their manifests afterwards",
             &objects.skipped,
         ),
@@ -128,8 +132,14 @@ pub fn about_objects(objects: &Preview) -> Vec<String> {
             &objects.released_volumes,
         ),
     ]);
+    warnings.extend(objects.losses.iter().map(|loss| not_restored(loss)));
     warnings.extend(objects.managers.iter().map(|it| it.advice.clone()));
     warnings
+}
+
+/// Takes an entry of [`Preview::losses`].
+pub fn not_restored(loss: &str) -> String {
+    format!("NOT restored as it was: {loss}.")
 }
 
 fn differ_in_age(older: &str, newer: &str) -> String {

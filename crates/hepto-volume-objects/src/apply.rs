@@ -11,13 +11,17 @@ use hepto_volume::object::{CLAIM, Object, items_mut};
 use hepto_volume::object_rules::Rules;
 use serde_json::{Value, json};
 
+use crate::addresses::{self, Allocations, SavedService};
+use crate::bindings::{self, Binding};
 use crate::changes::{Action, is_equal, may_delete, outdated_replica_sets, plan};
-use crate::clean::content;
-use crate::discovery::Resources;
+use crate::clean::{TOKEN_KEYS, content, is_token};
+use crate::discovery::{Resources, unreadable};
+use crate::explicit;
 use crate::export::Export;
 use crate::live::{Live, Purpose, is_of_kind};
 use crate::suspension;
 
+const SERVICES: &str = "/api/v1/services";
 const INVALID: Option<u16> = Some(422);
 /// How long controllers usually take to see a change.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -55,6 +59,10 @@ pub struct Restore<'a> {
     pub(super) rules: Rules<'a>,
     pub(super) resources: Resources,
     pub(super) live: Live,
+    /// Those of the whole cluster, if a Service changes.
+    pub(super) allocations: Allocations,
+    /// All PersistentVolumes, if a claim is missing.
+    volumes: Vec<Value>,
 }
 
 impl<'a> Restore<'a> {
@@ -91,16 +99,73 @@ impl<'a> Restore<'a> {
                 ));
             }
         }
-        let restore = Restore {
+        let mut restore = Restore {
             storage,
             export,
             rules,
             resources,
             live,
+            allocations: Allocations::default(),
+            volumes: Vec::new(),
         };
         let unserved = restore.unserved().into_iter();
         refuse_kinds(unserved.filter(|object| restore.owns_claim(object)))?;
+        if restore.writes("Service") {
+            restore.read_allocations().await?;
+        }
+        if restore.writes(CLAIM) {
+            let path = bindings::VOLUMES;
+            restore.volumes = storage.json.list(path).await.map_err(unreadable(path))?;
+        }
         Ok(restore)
+    }
+
+    fn writes(&self, kind: &str) -> bool {
+        self.changes().iter().any(|(action, object)| {
+            matches!(action, Action::Create | Action::Revert) && object.built_in_kind() == kind
+        })
+    }
+
+    pub(super) async fn read_allocations(&mut self) -> Result<(), Diagnostic> {
+        let mut allocations = Allocations::default();
+        let mut add = |mut service: Value| {
+            service["kind"] = "Service".into();
+            allocations.add(&service);
+        };
+        self.storage
+            .json
+            .visit(SERVICES, &mut add)
+            .await
+            .map_err(unreadable(SERVICES))?;
+        for (action, object) in self.changes() {
+            if action == Action::Delete && object.built_in_kind() == "Service" {
+                allocations.release(object);
+            }
+        }
+        self.allocations = allocations;
+        Ok(())
+    }
+
+    pub(super) fn binding(&self, claim: &Value) -> Binding<'_> {
+        let id = self.export.claims.get(claim.name());
+        Binding::of(claim, id, &self.volumes, &self.export.volumes)
+    }
+
+    /// Returns the UID that the owner has now, if it exists.
+    pub(super) async fn owner_uid(&self, reference: &Value) -> Result<Option<Value>, Error> {
+        if let Some(owner) = self.live.all().find(|object| object.is_named_by(reference)) {
+            return Ok(Some(owner["metadata"]["uid"].clone()));
+        }
+        // Pods and cluster-scoped objects are not listed.
+        let path = self
+            .resources
+            .owner_path(reference, self.export.namespace.name());
+        let owner = match path {
+            Some(path) if self.live.is_readable(reference) => self.storage.json.get(&path).await?,
+            _ => None,
+        };
+        let owner = owner.filter(|owner| !owner.is_terminating());
+        Ok(owner.map(|owner| owner["metadata"]["uid"].clone()))
     }
 
     fn owns_claim(&self, object: &Value) -> bool {
@@ -157,6 +222,7 @@ impl<'a> Restore<'a> {
                 .patch(&format!("{collection}/{}", saved.name()), &namespace)
                 .await
         } else {
+            namespace["metadata"]["finalizers"] = explicit::finalizers(saved).into();
             self.storage.json.create(collection, &namespace).await
         };
         result.map(drop).map_err(rejected(saved))
@@ -242,6 +308,10 @@ impl<'a> Restore<'a> {
 
     /// A rollback lifts no suspension, and starts no controller that would undo it.
     fn desired(&self, saved: &Value) -> Value {
+        let service = SavedService::of(saved, &self.export.cluster_ips);
+        let service =
+            service.map(|service| service.desired(self.live.find(saved), &self.allocations));
+        let saved = service.as_ref().unwrap_or(saved);
         if let Some(current) = self.live.find(saved) {
             return suspension::keep(saved, current);
         }
@@ -274,6 +344,13 @@ impl<'a> Restore<'a> {
                 for field in ["resourceVersion", "finalizers", "ownerReferences"] {
                     body["metadata"][field] = fresh["metadata"][field].clone();
                 }
+                for key in TOKEN_KEYS {
+                    if is_token(object)
+                        && let Some(value) = fresh["data"].get(key)
+                    {
+                        body["data"][key] = value.clone();
+                    }
+                }
                 match storage.json.replace(&format!("{path}{query}"), &body).await {
                     // An immutable field differs.
                     Err(error) if error.status() == INVALID && may_delete(current, &self.live) => {}
@@ -293,20 +370,23 @@ impl<'a> Restore<'a> {
     async fn create(&self, object: &Value, query: &str) -> Result<(), Error> {
         let collection = self.collection(object) + query;
         let mut body = content(object);
-        match self.storage.json.create(&collection, &body).await {
-            // Another Service has taken a node port.
-            Err(error) if error.status() == INVALID && object.built_in_kind() == "Service" => {
-                body.remove("/spec", &["healthCheckNodePort"]);
-                for port in items_mut(&mut body, "/spec/ports") {
-                    port.remove("", &["nodePort"]);
-                }
-                self.storage.json.create(&collection, &body).await.map(drop)
+        let kind = object.built_in_kind();
+        if kind == CLAIM && query.is_empty() {
+            self.binding(object)
+                .prepare(self.storage, &mut body)
+                .await?;
+        }
+        loop {
+            let Err(error) = self.storage.json.create(&collection, &body).await else {
+                return Ok(());
+            };
+            if kind != "Service" || !addresses::remove_rejected(&mut body, &error.to_string()) {
+                return Err(error);
             }
-            result => result.map(drop),
         }
     }
 
-    /// Gives a restored object its former owners and field managers.
+    /// Gives a restored object its former owners, finalizers and field managers.
     async fn hand_back(&self, saved: &Value) -> Result<(), Error> {
         // The operator of a database adopts only claims without an owner, whenever it gets to them.
         let Some(current) = self
@@ -323,24 +403,36 @@ impl<'a> Restore<'a> {
                 .any(|entry| entry["manager"] == FIELD_MANAGER)
         };
         let is_claim = saved.built_in_kind() == CLAIM;
+        // These may have got another volume or port.
+        let may_differ = is_claim || saved.built_in_kind() == "Service";
         if !is_ours(current)
             || is_ours(saved)
-            || !(is_claim || self.rules.reverts(saved) || is_equal(saved, current))
+            || !(may_differ || self.rules.reverts(saved) || is_equal(saved, current))
         {
             return Ok(());
         }
         let path = self.path(current);
         let mut metadata = saved["metadata"].clone();
-        let owners = saved.owners().iter().filter_map(|reference| {
-            let owner = self.live.all().find(|it| it.is_named_by(reference));
-            let mut reference = reference.clone();
-            reference["uid"] = owner?["metadata"]["uid"].clone();
-            Some(reference)
-        });
+        let mut owners = Vec::new();
+        for reference in saved.owners() {
+            if let Some(uid) = self.owner_uid(reference).await? {
+                let mut reference = reference.clone();
+                reference["uid"] = uid;
+                owners.push(reference);
+            }
+        }
+        let mut finalizers = explicit::finalizers(saved);
+        let present = current.items("/metadata/finalizers");
+        finalizers.retain(|finalizer| !present.contains(finalizer));
+        if !finalizers.is_empty() {
+            finalizers.extend_from_slice(present);
+            let patch = json!({ "metadata": { "finalizers": finalizers } });
+            self.storage.json.patch(&path, &patch).await?;
+        }
         // A claim was created from the record, which has only a part of its metadata.
         if is_claim || !saved.owners().is_empty() {
             let mut patch = json!({ "metadata": content(saved)["metadata"] });
-            patch["metadata"]["ownerReferences"] = owners.collect();
+            patch["metadata"]["ownerReferences"] = owners.into();
             self.storage.json.patch(&path, &patch).await?;
         }
         let now = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();

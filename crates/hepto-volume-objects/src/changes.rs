@@ -5,6 +5,7 @@ use hepto_volume::object::{CLAIM, Object};
 use hepto_volume::object_rules::Rules;
 use serde_json::Value;
 
+use crate::addresses::SavedService;
 use crate::claim_safety::owns_claim;
 use crate::clean::{clean, content, is_excluded};
 use crate::export::Export;
@@ -85,10 +86,17 @@ pub fn plan<'a>(export: &'a Export, live: &'a Live, rules: Rules) -> Vec<(Action
     };
     for saved in objects.filter(|saved| rules.includes(saved)) {
         let reverts = rules.reverts(saved);
+        let service = SavedService::of(saved, &export.cluster_ips);
+        let is_unchanged = |current: &Value| {
+            is_equal(saved, current)
+                && !service
+                    .as_ref()
+                    .is_some_and(|service| service.has_other_ip(current))
+        };
         let action = match live.find(saved) {
             None if !reverts && release(saved).is_some_and(has_moved_on) => continue,
             None => Action::Create,
-            Some(current) if is_equal(saved, current) || is_excluded(current) => continue,
+            Some(current) if is_unchanged(current) || is_excluded(current) => continue,
             Some(_) if matches!(saved.built_in_kind(), CLAIM | "Pod") => continue,
             Some(current) if reverts || is_untouched_account(current) => Action::Revert,
             Some(_) => Action::Keep,

@@ -42,8 +42,8 @@ impl Churn {
         let mut previous = std::mem::take(&mut self.objects);
         let mut is_urgent = false;
         let mut size = OVERHEAD_BYTES;
-        let omitted = serde_json::json!(export.omitted);
-        for object in export.objects.iter().chain([&export.namespace, &omitted]) {
+        let rest = serde_json::json!([export.omitted, export.cluster_ips, export.volumes]);
+        for object in export.objects.iter().chain([&export.namespace, &rest]) {
             let key = hash(&object.key());
             let json = object.to_string();
             let hash = hash(&json);

@@ -6,6 +6,8 @@ use hepto_volume::cloudnative_pg::requests::{
 use hepto_volume::object::{CLAIM, Object, items_mut};
 use serde_json::Value;
 
+use crate::explicit;
+
 /// The prefixes of the annotations that controllers maintain.
 const RUNTIME_ANNOTATIONS: [&str; 13] = [
     PAUSE_ANNOTATION,
@@ -30,11 +32,19 @@ const KEPT_METADATA: [&str; 6] = [
     "ownerReferences",
     "managedFields",
 ];
+/// The scheduler sets it, unless a person has chosen the node of a claim.
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// What Kubernetes generates in the Secret of a ServiceAccount's token.
+pub const TOKEN_KEYS: [&str; 3] = ["ca.crt", "namespace", "token"];
 const JOB_UID_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 
 /// Returns whether a person has excluded the object.
 pub fn is_excluded(object: &Value) -> bool {
     object["metadata"]["labels"]["hepto-node/backup"] == "false" && object.built_in_kind() != CLAIM
+}
+
+pub fn is_token(object: &Value) -> bool {
+    object.built_in_kind() == "Secret" && object["type"] == "kubernetes.io/service-account-token"
 }
 
 pub fn is_finished_job(object: &Value) -> bool {
@@ -56,7 +66,7 @@ pub fn is_exported(object: &Value, all: &[Value]) -> bool {
         _ if object.is_terminating() => false,
         // An operator would generate another password than the one in the restored data.
         "Secret" => true,
-        _ if !object.owners().is_empty() => false,
+        _ if !object.owners().is_empty() && !explicit::is_authored(object) => false,
         "ConfigMap" => name != "kube-root-ca.crt",
         "Service" | "Endpoints" | "EndpointSlice" if is_api_server => false,
         "Endpoints" => !all.iter().any(|other| {
@@ -77,27 +87,40 @@ pub fn clean(object: &Value) -> Value {
         "Service" if object["spec"]["clusterIP"] != "None" => {
             clean.remove("/spec", &["clusterIP", "clusterIPs"]);
         }
-        "Secret" if object["type"] == "kubernetes.io/service-account-token" => {
-            clean.remove("", &["data"])
+        "Secret" if is_token(object) => {
+            clean.remove("/data", &TOKEN_KEYS);
+            if clean["data"].as_object().is_none_or(|data| data.is_empty()) {
+                clean.remove("", &["data"]);
+            }
         }
-        "Pod" => clean.remove("/spec", &["nodeName", "priority", "ephemeralContainers"]),
+        "Pod" => {
+            clean.remove("/spec", &["priority", "ephemeralContainers"]);
+            if !explicit::has_spec_field(object, "nodeName") {
+                clean.remove("/spec", &["nodeName"]);
+            }
+        }
         "Job" if object["spec"]["manualSelector"] != true => {
             clean.remove("/spec", &["selector"]);
             clean.remove("/metadata/labels", &JOB_UID_LABELS);
             clean.remove("/spec/template/metadata/labels", &JOB_UID_LABELS);
         }
         // A volume with another name was made by hand, and outlives the claim.
-        CLAIM if object.text("/spec/volumeName").starts_with("pvc-") => {
+        CLAIM
+            if object.text("/spec/volumeName").starts_with("pvc-")
+                && !explicit::has_volume_name(object) =>
+        {
             clean.remove("/spec", &["volumeName"])
         }
         _ => {}
     }
     clean.remove("", &["status"]);
     if let Some(Value::Object(annotations)) = clean.pointer_mut("/metadata/annotations") {
+        let chosen = explicit::metadata_entries(object, "annotations");
         annotations.retain(|name, _| {
-            !RUNTIME_ANNOTATIONS
+            let is_runtime = RUNTIME_ANNOTATIONS
                 .iter()
-                .any(|prefix| name.starts_with(prefix))
+                .any(|prefix| name.starts_with(prefix));
+            !is_runtime || (name == SELECTED_NODE && chosen.contains(&SELECTED_NODE))
         });
     }
     // Server-side apply, which Helm 4 uses, refuses to change the fields of another manager.

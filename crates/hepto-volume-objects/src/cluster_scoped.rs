@@ -8,10 +8,11 @@ use hepto_kube::storage::Storage;
 use hepto_volume::object::Object;
 use serde_json::Value;
 
-use crate::discovery::unreadable;
+use crate::discovery::{object_path, unreadable};
 
 const CLUSTER_ROLES: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 const INGRESS_CLASSES: &str = "/apis/networking.k8s.io/v1/ingressclasses";
+const NODES: &str = "/api/v1/nodes";
 const PRIORITY_CLASSES: &str = "/apis/scheduling.k8s.io/v1/priorityclasses";
 const RUNTIME_CLASSES: &str = "/apis/node.k8s.io/v1/runtimeclasses";
 const STORAGE_CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
@@ -30,7 +31,19 @@ const COLLECTIONS: [&str; 9] = [
 ];
 
 /// The fields that name cluster-scoped objects, and the collections of those.
-const REFERENCES: [(&str, &str); 6] = [
+const REFERENCES: [(&str, &str); 12] = [
+    (
+        "/spec/jobTemplate/spec/template/spec/priorityClassName",
+        PRIORITY_CLASSES,
+    ),
+    (
+        "/spec/jobTemplate/spec/template/spec/runtimeClassName",
+        RUNTIME_CLASSES,
+    ),
+    ("/spec/nodeName", NODES),
+    ("/spec/priorityClassName", PRIORITY_CLASSES),
+    ("/spec/runtimeClassName", RUNTIME_CLASSES),
+    ("/spec/template/spec/nodeName", NODES),
     ("/spec/template/spec/priorityClassName", PRIORITY_CLASSES),
     ("/spec/template/spec/runtimeClassName", RUNTIME_CLASSES),
     ("/spec/ingressClassName", INGRESS_CLASSES),
@@ -74,10 +87,9 @@ pub fn references(object: &Value) -> Vec<String> {
     if object.built_in_kind().is_empty() || object["roleRef"]["kind"] == "Role" {
         return Vec::new();
     }
-    let paths = REFERENCES.into_iter().filter_map(|(field, collection)| {
-        let name = object.text(field);
-        (!name.is_empty()).then(|| format!("{collection}/{name}"))
-    });
+    let paths = REFERENCES
+        .into_iter()
+        .filter_map(|(field, collection)| object_path(collection, object.text(field)));
     paths.collect()
 }
 

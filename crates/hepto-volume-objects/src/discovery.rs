@@ -47,8 +47,18 @@ impl Resource {
 #[derive(Default)]
 pub struct Resources {
     all: Vec<Resource>,
+    /// Their objects can be owners.
+    cluster_scoped: Vec<Resource>,
     /// The groups whose extension API server does not respond, so that their kinds are unknown.
     pub unavailable_groups: Vec<String>,
+}
+
+/// Returns `None` for a name that is not safe in a URL. Kubernetes does not validate those in references.
+pub fn object_path(collection: &str, name: &str) -> Option<String> {
+    let is_plain = name
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || b"-.:_".contains(&byte));
+    (is_plain && !matches!(name, "" | "." | "..")).then(|| format!("{collection}/{name}"))
 }
 
 /// Returns the conversion for an error of a request to this path.
@@ -90,21 +100,33 @@ impl Resources {
                 let kind = resource.text("/responseKind/kind");
                 let has_verb = |verb: &str| resource.items("/verbs").contains(&verb.into());
                 let is_restorable = has_verb("list") && has_verb("create");
-                if resource["scope"] == "Namespaced"
-                    && is_restorable
-                    && !TRANSIENT.contains(&(group, kind))
-                {
-                    let is_known = |other: &Resource| other.group == group && other.kind == kind;
-                    self.all.push(Resource {
-                        api_version: api_version.trim_start_matches('/').into(),
-                        kind: kind.into(),
-                        group: group.into(),
-                        plural: resource.text("/resource").into(),
-                        is_preferred: !self.all.iter().any(is_known),
-                    });
+                let is_known = |other: &Resource| other.group == group && other.kind == kind;
+                let entry = Resource {
+                    api_version: api_version.trim_start_matches('/').into(),
+                    kind: kind.into(),
+                    group: group.into(),
+                    plural: resource.text("/resource").into(),
+                    is_preferred: !self.all.iter().any(is_known),
+                };
+                if resource["scope"] != "Namespaced" {
+                    self.cluster_scoped.push(entry);
+                } else if is_restorable && !TRANSIENT.contains(&(group, kind)) {
+                    self.all.push(entry);
                 }
             }
         }
+    }
+
+    /// Returns the path of the object that an owner reference in this namespace names.
+    pub fn owner_path(&self, reference: &Value, namespace: &str) -> Option<String> {
+        let is_match = |resource: &&Resource| {
+            reference.group() == resource.group && reference["kind"] == resource.kind
+        };
+        let collection = match self.all.iter().find(is_match) {
+            Some(resource) => resource.path(Some(namespace)),
+            None => self.cluster_scoped.iter().find(is_match)?.path(None),
+        };
+        object_path(&collection, reference.text("/name"))
     }
 
     /// Returns each kind once.

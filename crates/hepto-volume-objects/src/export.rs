@@ -8,6 +8,7 @@ use hepto_volume::object::{CLAIM, Object};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::addresses::{ClusterIps, cluster_ips};
 use crate::clean::{clean, content, creation_order};
 use crate::live::{Live, Omitted, is_of_kind};
 
@@ -23,6 +24,12 @@ pub struct Export {
     /// Empty in the exports of `51c0771`.
     #[serde(default, skip_serializing_if = "Omitted::is_empty")]
     pub(crate) omitted: Omitted,
+    /// They are not in `objects`, where an earlier release or a copy would insist on them.
+    #[serde(default, skip_serializing_if = "ClusterIps::is_empty")]
+    pub(crate) cluster_ips: ClusterIps,
+    /// The static PersistentVolumes of its claims.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) volumes: Vec<Value>,
 }
 
 impl Export {
@@ -34,11 +41,16 @@ impl Export {
             let volume = VolumeId::of_claim(claim.text("/metadata/uid"));
             (claim.name().into(), volume)
         });
+        let addresses = live
+            .exported()
+            .map(|object| (object.name().to_owned(), cluster_ips(object)));
         let mut export = Export {
             namespace: clean(&live.namespace),
             objects: live.exported().map(clean).collect(),
             claims: claims.collect(),
             omitted: live.omitted.clone(),
+            cluster_ips: addresses.filter(|(_, list)| !list.is_empty()).collect(),
+            volumes: live.static_volumes.clone(),
         };
         export.sort();
         export

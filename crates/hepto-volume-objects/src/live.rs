@@ -12,13 +12,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::clean::{is_excluded, is_exported, is_finished_job};
-use crate::cluster_scoped;
 use crate::discovery::{Resource, Resources, unreadable};
+use crate::{bindings, cluster_scoped, explicit};
 
 /// Where a HelmChart for another namespace usually is.
 pub const CHART_NAMESPACE: &str = "kube-system";
 /// A program may leave thousands of finished Jobs behind.
 const MAX_FINISHED_JOBS: usize = 20;
+const MAX_EDITED_OBJECTS: usize = 20;
 /// The query that reads from the API server's cache.
 const CACHED: &str = "?resourceVersion=0";
 
@@ -43,6 +44,9 @@ pub struct Omitted {
     pub cluster_objects: BTreeSet<String>,
     /// The kinds that could not be listed. Their objects are from an earlier export, or missing.
     pub unreadable_kinds: BTreeSet<String>,
+    /// The objects of controllers that a person has changed, as `KIND/NAME`.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub edited_objects: BTreeSet<String>,
 }
 
 impl Omitted {
@@ -61,6 +65,8 @@ pub struct Live {
     pub objects: Vec<Value>,
     /// In a restore, the names and UIDs of the others, except pods.
     pub others: Vec<Value>,
+    /// In an export, the static PersistentVolumes of the claims.
+    pub static_volumes: Vec<Value>,
     /// What an export leaves out.
     pub omitted: Omitted,
     /// The error for each custom kind that could not be listed; see [`is_of_kind`].
@@ -82,6 +88,16 @@ fn is_relevant(object: &Value) -> bool {
         "ReplicaSet" if object["spec"]["replicas"] != 0 => true,
         _ => object.is_workload() || object["kind"] == "HelmChart" || is_exported(object, &[]),
     }
+}
+
+/// Returns whether a controller would recreate the object without a person's changes. Those of a pod
+/// or a Job are not meant to last.
+fn has_unsaved_edit(object: &Value) -> bool {
+    !object.owners().is_empty()
+        && !matches!(object.built_in_kind(), "Pod" | "Job")
+        && explicit::is_edited(object)
+        && !is_excluded(object)
+        && !is_exported(object, &[])
 }
 
 /// Collects the objects, and keeps its memory within the limit of an export.
@@ -144,6 +160,10 @@ impl Reader<'_> {
         if is_finished_job(&object) && object.owners().is_empty() && !is_excluded(&object) {
             jobs.extend((jobs.len() < MAX_FINISHED_JOBS).then(|| object.title()));
         }
+        let edited = &mut self.live.omitted.edited_objects;
+        if edited.len() < MAX_EDITED_OBJECTS && has_unsaved_edit(&object) {
+            edited.insert(object.title());
+        }
         if is_relevant(&object) || self.saved.contains(&object.key()) {
             self.size += object.to_string().len();
             if self.size <= MAX_EXPORT_BYTES {
@@ -189,6 +209,10 @@ impl Live {
         if reader.size > MAX_EXPORT_BYTES {
             let limit = MAX_EXPORT_BYTES >> 20;
             return Err(diagnostic!(E_OBJECTS_EXPORT::too_large, application, limit));
+        }
+        if !matches!(purpose, Purpose::Restore(_)) {
+            reader.live.static_volumes =
+                bindings::static_volumes(storage, &reader.live.objects).await?;
         }
         // Last, so that it shows whether a deletion of the namespace has removed any object.
         let path = format!("/api/v1/namespaces/{application}{}", reader.query());

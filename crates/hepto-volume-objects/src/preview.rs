@@ -8,9 +8,11 @@ use hepto_volume::object::{CLAIM, Object};
 use serde_json::Value;
 
 use crate::apply::{Restore, rejected, versioned_kind};
+use crate::bindings::Binding;
 use crate::changes::{Action, pending_release};
 use crate::claim_safety::check_revert;
 use crate::cluster_scoped;
+use crate::created::CreatedObject;
 use crate::managers::{Manager, Managers, check_suspended};
 
 /// What a restore would do. Objects are named as `KIND/NAME`.
@@ -18,6 +20,12 @@ use crate::managers::{Manager, Managers, check_suspended};
 pub struct Preview {
     /// They are missing.
     pub created: Vec<String>,
+    /// The same without the Namespace, as an undo needs them.
+    pub created_objects: Vec<CreatedObject>,
+    /// The claims without a backup that get their former PersistentVolumes again.
+    pub rebound_claims: Vec<String>,
+    /// What a person has set and does not come back, each with its object and the reason.
+    pub losses: Vec<String>,
     /// They return to their state in the backup.
     pub reverted: Vec<String>,
     /// They are newer than the backup.
@@ -90,15 +98,20 @@ impl Restore<'_> {
                 Action::Keep => &mut preview.kept,
             };
             list.push(object.title());
+            if action == Action::Create {
+                preview
+                    .created_objects
+                    .push(CreatedObject::of(object, self.export, &self.live));
+            }
             let kind = object.built_in_kind();
             let has_data = kind == CLAIM && restored_claims.contains(&object.name());
             if has_data || matches!(action, Action::Keep | Action::Delete) {
                 continue;
             }
-            if kind == CLAIM {
-                preview.empty_claims.push(object.name().into());
+            // The class of a static volume need not exist.
+            if kind != CLAIM || !self.add_binding(object, &mut preview) {
+                needed.extend(cluster_scoped::references(object));
             }
-            needed.extend(cluster_scoped::references(object));
             // A pod is admitted only once its ServiceAccount exists, and a renamed object may
             // conflict with its successor until that is deleted.
             let has_successor = preview
@@ -121,8 +134,27 @@ impl Restore<'_> {
             }
         }
         preview.unresolved = cluster_scoped::missing(self.storage, &needed).await?;
+        preview.losses = self.losses(restored_claims).await?;
         self.add_omissions(&mut preview);
         Ok(preview)
+    }
+
+    /// Returns whether the PersistentVolume of a claim without a backup is known.
+    fn add_binding(&self, claim: &Value, preview: &mut Preview) -> bool {
+        let binding = self.binding(claim);
+        match binding {
+            Binding::Unknown => preview.empty_claims.push(claim.name().into()),
+            Binding::Existing(volume) | Binding::Deleted(volume) => {
+                preview
+                    .rebound_claims
+                    .push(format!("{} ({})", claim.name(), volume.name()));
+            }
+            Binding::Unavailable(_) => {}
+        }
+        if let Binding::Deleted(volume) = binding {
+            preview.created.push(volume.title());
+        }
+        !matches!(binding, Binding::Unknown)
     }
 
     /// Returns what has applied the objects that a rollback changes, or is created by it.
@@ -183,7 +215,12 @@ impl Restore<'_> {
             return;
         }
         let omitted = &self.export.omitted;
-        let is_gone = |job: &&String| self.live.all().all(|object| object.title() != **job);
+        let is_gone = |title: &&String| self.live.all().all(|object| object.title() != **title);
+        for title in omitted.edited_objects.iter().filter(is_gone) {
+            preview.losses.push(format!(
+                "{title}: its controller recreates it without the changes that were made by hand"
+            ));
+        }
         let jobs = omitted.finished_jobs.iter().filter(is_gone);
         preview.finished_jobs = jobs.cloned().collect();
         preview.unreadable_kinds = omitted.unreadable_kinds.iter().cloned().collect();

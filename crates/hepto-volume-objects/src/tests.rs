@@ -99,7 +99,7 @@ fn export_has_what_no_controller_recreates_in_order_of_creation() {
         titles,
         "Endpoints/external Secret/generated Service/headless Service/web Job/db Deployment/web"
     );
-    let text = json!(export).to_string();
+    let text = json!(export.objects).to_string();
     assert!(text.contains("None"));
     for assigned in ["10.43.0.9", "uid-", "status"] {
         assert!(!text.contains(assigned), "{assigned}: {text}");

@@ -20,6 +20,7 @@ const BINDING_PREFIXES: [&str; 3] = [
 ];
 /// The templates of a namespace's claims, deleted ones too, must fit into one ConfigMap.
 const MAX_TEMPLATE_BYTES: usize = 3072;
+const MAX_FIELD_BYTES: usize = 512;
 
 /// The annotations whose names start with `hepto-node/`.
 pub type Annotations = BTreeMap<String, String>;
@@ -115,6 +116,9 @@ pub struct ClaimTemplate {
     pub annotations: BTreeMap<String, String>,
     /// Immutable, so a manifest applies only if they match. Empty stands for `ReadWriteOnce`.
     pub access_modes: Vec<String>,
+    /// The other immutable fields of its spec that few claims have.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub spec: BTreeMap<String, serde_json::Value>,
 }
 
 /// A claim to create for an existing directory.
@@ -201,6 +205,7 @@ impl ClaimTemplate {
             labels: take(claim.labels()),
             annotations: take(claim.annotations()),
             access_modes: modes.unwrap_or_default(),
+            spec: optional_fields(claim),
         }
     }
 
@@ -212,6 +217,20 @@ impl ClaimTemplate {
             .retain(|name, _| name.starts_with(ANNOTATION_PREFIX));
         self
     }
+}
+
+/// A manifest no longer applies to a claim that has lost one of these.
+fn optional_fields(claim: &core::PersistentVolumeClaim) -> BTreeMap<String, serde_json::Value> {
+    let spec = serde_json::json!(claim.spec);
+    let mut fields = BTreeMap::new();
+    for name in ["dataSource", "dataSourceRef", "selector"] {
+        if let Some(value) = spec.get(name)
+            && value.to_string().len() <= MAX_FIELD_BYTES
+        {
+            fields.insert(name.into(), value.clone());
+        }
+    }
+    fields
 }
 
 pub(crate) fn own_annotations(object: &impl ResourceExt) -> Annotations {

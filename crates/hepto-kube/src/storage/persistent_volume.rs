@@ -230,7 +230,7 @@ fn new_objects(new: &NewClaim) -> Result<(PersistentVolume, PersistentVolumeClai
             "storageClassName": new.class,
         },
     });
-    let claim = json!({
+    let mut claim = json!({
         "metadata": {
             "namespace": new.namespace,
             "name": new.name,
@@ -244,6 +244,10 @@ fn new_objects(new: &NewClaim) -> Result<(PersistentVolume, PersistentVolumeClai
             "volumeName": new.volume_name,
         },
     });
+    // They have no effect on a claim for which its volume is reserved.
+    for (field, value) in &new.template.spec {
+        claim["spec"][field] = value.clone();
+    }
     let volume = pin(from_value(volume).map_err(malformed)?, Some(&new.node))?;
     Ok((volume, from_value(claim).map_err(malformed)?))
 }
