@@ -41,8 +41,9 @@ pub use salvage::{Salvaged, salvage};
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
     CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,
-    MaintenanceReport, ReadSession, RepositoryInfo, SnapshotKind, Store, StoreError, StoreProgress,
-    StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession, decode_catalog, ordered_times,
+    MaintenanceReport, ReadSession, RepositoryInfo, Share, SnapshotKind, Store, StoreError,
+    StoreProgress, StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession, decode_catalog,
+    ordered_times, store_has_room,
 };
 pub use watch::{
     ChangeClient, ChangeQuery, ChangeResponse, Changes, Cursor, FullListing, Inodes, Watcher,

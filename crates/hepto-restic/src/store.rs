@@ -45,6 +45,7 @@ pub use self::maintenance::MaintenanceReport;
 pub use self::session::{ReadSession, WriteSession};
 pub(crate) use self::space::BOOT_ID;
 use self::space::{Purpose, Space};
+pub use self::space::{Share, store_has_room};
 pub use self::timeline::{CLOCK_TOLERANCE, MAX_CLOCK_LEAD, ordered_times};
 use self::writer::Unlocked;
 use crate::cipher::Cipher;

@@ -51,27 +51,60 @@ pub(super) enum Purpose {
 }
 
 /// One repository's part in the division of the offer.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Share {
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Share {
+    /// The bytes that it uses.
     pub used: u64,
+    /// The capacity of its claim, or zero.
     pub claim: u64,
+    /// A limit for this repository alone.
     pub quota: Option<u64>,
+}
+
+/// Returns whether a store can take the `added` repositories with room to grow by a tenth, without
+/// taking most of that room from the `existing` ones.
+pub fn store_has_room(offered: u64, existing: &[Share], added: &[Share]) -> bool {
+    let all = [added, existing].concat();
+    if all
+        .iter()
+        .map(|share| share.used)
+        .fold(0, u64::saturating_add)
+        >= offered
+    {
+        return false;
+    }
+    let growth = |shares: &[Share], index: usize| {
+        let mut others = shares.to_vec();
+        let own = others.swap_remove(index);
+        upload_allowance(offered, own, &others)
+            .0
+            .min(own.used / 10 + 1)
+    };
+    (0..added.len()).all(|index| growth(&all, index) > added[index].used / 10)
+        && (0..existing.len())
+            .all(|index| growth(&all, added.len() + index) >= growth(existing, index) / 2)
 }
 
 /// Returns how many more bytes a volume may upload, and the limit that determines this.
 ///
 /// Other volumes keep room to reach twice their size, up to an equal share of the offer, and to grow by a tenth.
-/// Within twice its claim and an equal share, a volume is limited only by the offer.
+/// Within twice its claim and an equal share, a volume is limited only by the offer. Within twice its claim, it may
+/// also use nine tenths of the room that others have only claimed, so that a new claim does not end its backups.
 pub(super) fn upload_allowance(offered: u64, own: Share, others: &[Share]) -> (u64, Limit) {
     let usable = offered - working_space(offered);
     let equal_share = usable / (others.len() as u64 + 1);
     let guaranteed = |size: u64| size.saturating_mul(2).min(equal_share);
-    let reserved =
-        |other: &Share| guaranteed(other.claim.max(other.used)).max(other.used + other.used / 10);
+    let for_data = |other: &Share| guaranteed(other.used).max(other.used + other.used / 10);
+    let reserved = |other: &Share| for_data(other).max(guaranteed(other.claim));
+    let min_reserved = |other: &Share| for_data(other).max(guaranteed(other.claim) / 10);
+    let within_claim = usable
+        .saturating_sub(others.iter().map(min_reserved).sum())
+        .min(own.claim.saturating_mul(2));
     let free = usable.saturating_sub(own.used + others.iter().map(|other| other.used).sum::<u64>());
     let ceiling = usable
         .saturating_sub(others.iter().map(reserved).sum())
-        .max(guaranteed(own.claim));
+        .max(guaranteed(own.claim))
+        .max(within_claim);
     let share = ceiling
         .min(own.quota.unwrap_or(u64::MAX))
         .saturating_sub(own.used);

@@ -100,6 +100,11 @@ fn allowance_follows_claims_usage_and_quota() {
         ),
         (49, Limit::Share)
     );
+    // A new, empty claim does not end the backups of a volume above the equal share.
+    assert_eq!(
+        allowance(share(60, 80), &[share(0, 80)]),
+        (33, Limit::Share)
+    );
     // A large volume keeps room to grow by a tenth.
     assert_eq!(allowance(share(1, 1), &[share(80, 1)]), (9, Limit::Share));
     // That room does not lock out a volume that is within its claim.
