@@ -76,6 +76,8 @@ pub struct Plan {
     pub target: Option<String>,
     /// The same, if the namespace restricts its backup nodes to others.
     pub unlisted_target: Option<String>,
+    /// For a move after which fewer homes have backups.
+    pub fewer_backups: Option<Diagnostic>,
     /// For a failover: the oldest capture and the newest arrival of the snapshots that it would restore.
     pub backup_times: Option<(Timestamp, Timestamp)>,
     /// The operation.
@@ -355,6 +357,10 @@ pub fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagno
         unlisted_target: target
             .clone()
             .filter(|node| !world.view.may_hold(&volumes[0].volume.application(), node)),
+        fewer_backups: match &kind {
+            OperationKind::Move { to } => world.move_warning(to, volumes),
+            _ => None,
+        },
         others: others.collect(),
         replaced: databases.replaced,
         remaining_replicas: databases.remaining,

@@ -5,4 +5,5 @@ pub mod client;
 pub mod message;
 pub mod metadata;
 
+pub(crate) use self::metadata::claimed_bytes;
 pub use self::metadata::metadata;

@@ -240,7 +240,12 @@ pub fn refresh(shared: &Shared, volume: VolumeId) {
                 repository.is_some_and(|found| !found.newest.is_empty()),
             );
         }
-        state.node.facts.used = usage.map_or(state.node.facts.used, |usage| usage.used);
+        if let Ok(usage) = usage {
+            // Masters stop polling a node without repositories, and would keep an outdated limit.
+            let is_limited_by_disk = usage.used > 0 && usage.used + usage.free < usage.offered;
+            state.node.facts.used = usage.used;
+            state.node.facts.backup_available = is_limited_by_disk.then_some(usage.free);
+        }
         let lost_at = state
             .histories
             .get(&volume)
@@ -302,6 +307,11 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
     Ok(Contents {
         repository: Some(Repository {
             size: info.used,
+            oldest: good
+                .clone()
+                .next_back()
+                .map(|entry| snapshot(entry).data_time()),
+            has_safety_backup: of_kind(SnapshotKind::Safety).next().is_some(),
             newest: good.map(snapshot).take(NEWEST).collect(),
             diverged: of_kind(SnapshotKind::Diverged).map(snapshot).collect(),
         }),

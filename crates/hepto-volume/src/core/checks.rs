@@ -60,6 +60,15 @@ impl<'a> Group<'a> {
         nodes.map(String::as_str)
     }
 
+    /// Returns those other than the primary, on which a failover depends.
+    pub fn remote_backup_nodes(&self) -> impl Iterator<Item = &'a str> + Clone + use<'a> {
+        let nodes = self
+            .volumes
+            .iter()
+            .flat_map(|volume| volume.remote_backup_nodes());
+        nodes.map(String::as_str)
+    }
+
     /// Returns one group for each primary.
     pub fn parts(self) -> impl Iterator<Item = Group<'a>> + Clone {
         let chunks = self
@@ -184,7 +193,10 @@ impl<'a> Group<'a> {
         self.check_gone(force)?;
         self.check_no_instance_alive()?;
         let peers = self.world.peers;
-        match self.backup_nodes().find(|it| !peers.is_reachable(it)) {
+        match self
+            .remote_backup_nodes()
+            .find(|node| !peers.is_reachable(node))
+        {
             Some(node) if !force => Err(diagnostic!(E_VOLUME_REFUSED::backup_node_offline, node)),
             _ => Ok(()),
         }
@@ -373,7 +385,8 @@ impl<'a> Group<'a> {
         let usable = self.backup_nodes().filter(is_common);
         // An excluded claim keeps its backup nodes, even if they are no longer allowed.
         let application = &self.volumes[0].volume.application();
-        let is_allowed = |node: &&str| view.allows_backups(application, node);
+        let is_allowed =
+            |node: &&str| *node == self.primary() || view.allows_backups(application, node);
         let usable = usable.filter(|node| peers.is_reachable(node) && is_allowed(node));
         let closest = usable.min_by_key(|other| {
             (

@@ -30,7 +30,7 @@ use self::polling::Schedule;
 pub use self::record_size::check_record_size;
 use super::checks::Pods;
 use super::peers::Peers;
-use super::placement::World;
+use super::placement::{self, World};
 use super::view::View;
 use crate::keys::Keys;
 use crate::model::{Now, Record};
@@ -112,6 +112,7 @@ impl Controller {
                 self.keys.sign(&mut entry.assignment);
             }
         }
+        placement::reserve(&mut self.peers, old, &record, now);
         plan.record = (record != *old).then_some(record);
         plan
     }

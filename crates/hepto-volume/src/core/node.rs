@@ -377,6 +377,7 @@ impl Node {
             record_format: RECORD_FORMAT,
             offered: self.facts.offered,
             used: self.facts.used,
+            backup_available: self.facts.backup_available.map(round_down),
             available: self.facts.space.map(|space| round_down(space.available)),
             bulk_available: self
                 .facts

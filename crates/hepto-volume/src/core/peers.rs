@@ -36,8 +36,10 @@ pub struct Peer {
     pub is_refusing: bool,
     /// Since when the node has reported each of these directories as unreadable.
     pub unreadable_since: BTreeMap<VolumeId, Duration>,
-    /// Since when the node has reported that it has no room for each of these volumes.
+    /// Since when the node has reported that it has no room, or no disk, for each of these volumes.
     pub full_since: BTreeMap<VolumeId, Duration>,
+    /// Until when each of these volumes counts as assigned to the node, whatever the view says.
+    pub reserved_until: BTreeMap<VolumeId, Duration>,
 }
 
 /// The nodes that have been polled, by name.
@@ -80,7 +82,9 @@ impl Peers {
                     .collect()
             };
             peer.unreadable_since = track(&peer.unreadable_since, |it| it.is_unreadable);
-            peer.full_since = track(&peer.full_since, |it| it.is_full);
+            peer.full_since = track(&peer.full_since, |facts| {
+                facts.is_full || facts.is_store_unavailable
+            });
         } else {
             peer.last_contact.get_or_insert(sent);
             peer.failing_since.get_or_insert(sent);

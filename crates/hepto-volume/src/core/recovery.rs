@@ -153,7 +153,9 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
 fn caveats(group: Group) -> Vec<Diagnostic> {
     let node = group.primary();
     let peers = group.world.peers;
-    let offline = group.backup_nodes().find(|node| !peers.is_reachable(node));
+    let offline = group
+        .remote_backup_nodes()
+        .find(|node| !peers.is_reachable(node));
     let caveats = [
         holds_quorum(group).then(|| diagnostic!(W_VOLUME_RECOVERY::control_plane, node)),
         excluded_volume(group).map(|volume| diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),

@@ -127,7 +127,7 @@ pub struct Assignment {
     pub origin: Option<TaskId>,
     /// The primary may take whatever directory is at the path as the volume.
     pub may_adopt: bool,
-    /// The nodes that accept backups and grant leases.
+    /// The nodes that accept backups and grant leases. While the primary is one, there is no lease.
     pub backup_nodes: Vec<String>,
     /// Between backups. `None` if the volume is excluded.
     pub interval: Option<Duration>,
@@ -204,6 +204,13 @@ impl Assignment {
     /// Returns whether `node` is one of the backup nodes.
     pub fn is_backup_node(&self, node: &str) -> bool {
         self.backup_nodes.iter().any(|it| it == node)
+    }
+
+    /// Returns the backup nodes other than the primary.
+    pub fn remote_backup_nodes(&self) -> impl Iterator<Item = &String> + Clone {
+        self.backup_nodes
+            .iter()
+            .filter(|node| **node != self.primary)
     }
 
     /// Returns whether the primary is the only backup node, so that its loss takes the backups too.

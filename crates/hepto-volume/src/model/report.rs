@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hepto_base::Timestamp;
 use hepto_restic::Exclusions;
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +20,8 @@ pub struct Facts {
     pub offered: u64,
     /// Bytes that the repositories use.
     pub used: u64,
+    /// Bytes left for backups, if the disk has less than the rest of the offer.
+    pub backup_available: Option<u64>,
     /// Of the volumes' directory, if known.
     pub space: Option<Space>,
     /// Set if bulk volumes have a file system of their own.
@@ -102,6 +105,13 @@ pub struct Repository {
     pub newest: Vec<Snapshot>,
     /// All diverged snapshots that are not discarded.
     pub diverged: Vec<Snapshot>,
+    /// The [`Snapshot::data_time`] of the first regular snapshot that is not damaged. Older releases
+    /// do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oldest: Option<Timestamp>,
+    /// It has a safety backup. Those go to one node only.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_safety_backup: bool,
 }
 
 /// How far a first backup is. Unless it is large, it counts all volumes of the capture.
@@ -262,6 +272,9 @@ pub struct Report {
     pub offered: u64,
     /// Bytes that the repositories use.
     pub used: u64,
+    /// [`Facts::backup_available`], rounded down.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_available: Option<u64>,
     /// Bytes available for volumes, rounded down.
     pub available: Option<u64>,
     /// The same on a separate bulk disk. Without one, `available` is for all volumes.

@@ -28,6 +28,10 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     let assignments: BTreeMap<_, _> = assignments.collect();
     for assignment in assignments.values() {
         summary.add(assignment, is_repointed(view, assignment), true);
+        let mut nodes = assignment.backup_nodes.iter();
+        if nodes.all(|node| view.is_same_home(node, &assignment.primary)) {
+            summary.mark_as_in_one_home(assignment);
+        }
     }
     let mut old_nodes = BTreeSet::new();
     let mut problems = Vec::new();
@@ -55,6 +59,10 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     problems.extend(
         view.assignments()
             .filter_map(|volume| world.standby_problem(volume)),
+    );
+    problems.extend(
+        view.assignments()
+            .flat_map(|volume| world.remaining_copies(volume)),
     );
     let unreadable = view.unreadable.iter();
     problems.extend(unreadable.map(|application| diagnostic!(W_VOLUME_RECORD, application)));
@@ -307,6 +315,17 @@ impl<'a> Summary<'a> {
             self.status.problems.push(problem);
         }
         self.status.volumes.push(status);
+    }
+
+    /// Corrects the volume that was added last. Only a master knows the homes of its backup nodes.
+    fn mark_as_in_one_home(&mut self, assignment: &Assignment) {
+        if let Some(status) = self.status.volumes.last_mut()
+            && status.id == assignment.id()
+            && status.protection == Protection::Protected
+        {
+            status.protection = Protection::Degraded;
+            self.unplaced.push(status.name.clone());
+        }
     }
 
     /// Returns whether the primary has a volume of the same application on an unusable disk.

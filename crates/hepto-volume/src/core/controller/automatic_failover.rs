@@ -165,8 +165,17 @@ fn start(context: &mut Context, group: Group, oldest: Timestamp) -> Result<(), D
 
 fn check_backups(group: Group, oldest: Timestamp) -> Result<(), Diagnostic> {
     let peers = group.world.peers;
-    if let Some(node) = group.backup_nodes().find(|node| peers.is_failing(node)) {
+    if let Some(node) = group
+        .remote_backup_nodes()
+        .find(|node| peers.is_failing(node))
+    {
         return Err(diagnostic!(W_VOLUME_FAILOVER::backup_node, node));
+    }
+    if group.volumes[0].is_backup_node(group.primary()) {
+        return Err(diagnostic!(
+            W_VOLUME_FAILOVER::local,
+            node = group.primary()
+        ));
     }
     // A volume without any backup has a warning of its own.
     if group.has_backups() && is_too_old(&group.best_capture(None, false)?, Some(oldest)) {

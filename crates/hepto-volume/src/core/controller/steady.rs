@@ -143,9 +143,9 @@ fn update_policy(
         delay = None;
     }
     let nodes = nodes.unwrap_or_else(|| assignment.backup_nodes.clone());
-    // Where no failover can follow, a fence would only do harm.
-    let has_remote_node = nodes.iter().any(|node| *node != assignment.primary);
-    let delay = delay.filter(|_| can_leave && has_remote_node);
+    if !can_leave || !World::allows_lease(&assignment.primary, &nodes) {
+        delay = None;
+    }
     let peers = world.peers;
     if nodes == assignment.backup_nodes && delay == assignment.failover_delay {
         let report = peers.confirmed(&assignment.primary, assignment);
@@ -202,10 +202,15 @@ fn update_from_reports(assignment: &mut Assignment, world: World) {
             .flatten()
             .any(is_awaited)
     };
+    // A node that is assigned again may have only the backups of weeks ago.
+    let are_current = || {
+        let mut nodes = assignment.backup_nodes.iter();
+        nodes.all(|node| world.has_current_backup(node, assignment))
+    };
     assignment.is_replicated = assignment.is_replicated
-        || (count > 0 && count == assignment.backup_nodes.len() && is_last());
-    // A former backup node must keep the last copy outside the primary.
-    assignment.is_replicated &= !assignment.has_only_local_backups();
+        || (count > 0 && count == assignment.backup_nodes.len() && are_current() && is_last());
+    // A former backup node must keep the last copy outside the primary's home.
+    assignment.is_replicated &= world.has_intact_backup_node(assignment);
     // A node that a typo has dropped must keep its history, however long the correction takes.
     assignment.is_replicated &= view
         .restriction_error(&assignment.volume.application())

@@ -14,17 +14,25 @@ fn holders(world: &World) -> Vec<&'static str> {
 }
 
 #[test]
-fn disallowed_copies_are_deleted_only_after_the_allowed_node_has_a_backup() {
+fn disallowed_copies_are_deleted_once_an_allowed_node_has_their_history() {
+    let mut world = steady("automatic");
+    world.api.annotate("backup-nodes", "mars");
+    assert!(world.run_until(2 * MINUTE, |world| holders(world) == ["mars"]));
+}
+
+#[test]
+fn new_allowed_node_costs_neither_backups_nor_history() {
     let mut world = steady("automatic");
     world.broken_link = Some([CERES, VENUS]);
     world.api.annotate("backup-nodes", "venus");
     world.run(2 * MINUTE);
-    assert_eq!(backup_nodes(&world), ["venus"]);
-    assert_eq!(holders(&world), ["mars", "pluto"]);
-    assert!(problems(&mut world).contains(&Code::W_VOLUME_COPY_REMAINS));
+    assert_eq!(backup_nodes(&world), ["ceres", "venus"]);
+    assert_eq!(holders(&world), ["mars", "ceres", "pluto"]);
     world.broken_link = None;
-    assert!(world.run_until(7 * MINUTE, |world| problems(world).is_empty()));
-    assert_eq!(holders(&world), ["venus"]);
+    assert!(world.run_until(7 * MINUTE, |world| backup_nodes(world) == ["venus"]));
+    world.run(MINUTE);
+    assert_eq!(holders(&world), NAMES);
+    assert!(problems(&mut world).contains(&Code::W_VOLUME_COPY_REMAINS));
 }
 
 #[test]
@@ -32,9 +40,9 @@ fn mistake_is_reported_and_neither_spreads_nor_deletes_data() {
     for (name, value, expected) in [
         ("backup-nodes", "mars, plutp", &["mars"][..]),
         ("backup-node", "mars", &["mars"]),
-        ("backup-nodes", "mars pluto", &[]),
-        ("backup-nodes", "", &[]),
-        ("backup-nodes", "ceres", &[]),
+        ("backup-nodes", "mars pluto", &["ceres"]),
+        ("backup-nodes", "", &["ceres"]),
+        ("backup-nodes", "ceres", &["ceres"]),
     ] {
         let mut world = steady("automatic");
         let annotations = world.api.data.cluster.namespaces.clone();
@@ -45,7 +53,9 @@ fn mistake_is_reported_and_neither_spreads_nor_deletes_data() {
         }
         world.run(MINUTE);
         assert_eq!(backup_nodes(&world), expected, "{value}");
-        assert_eq!(holders(&world), ["mars", "pluto"], "{value}");
+        let mut others = holders(&world);
+        others.retain(|node| *node != "ceres");
+        assert_eq!(others, ["mars", "pluto"], "{value}");
         assert!(problems(&mut world).contains(&Code::W_VOLUME_BACKUP_NODES));
         assert!(world.time - world.ledger.last_write.0 < SECOND, "fenced");
         world.api.data.cluster.namespaces = annotations;
@@ -75,5 +85,5 @@ fn automatic_failover_waits_for_an_allowed_target() {
     cordon(&mut world, false);
     assert!(world.run_until(2 * MINUTE, runs_elsewhere));
     assert_eq!(world.primary(), PLUTO);
-    assert!(backup_nodes(&world).is_empty());
+    assert_eq!(backup_nodes(&world), ["pluto"]);
 }

@@ -51,7 +51,7 @@ fn primary_in_the_only_home_keeps_its_backups_until_other_homes_offer_space() {
 }
 
 #[test]
-fn primary_does_not_replace_the_last_backup_node_in_another_home() {
+fn local_backups_do_not_release_the_last_copy_in_another_home() {
     let mut world = steady("manual");
     for machine in (0..NAMES.len()).filter(|machine| *machine != CERES) {
         let node = world.api.data.cluster.nodes.get_mut(NAMES[machine]);
@@ -60,7 +60,13 @@ fn primary_does_not_replace_the_last_backup_node_in_another_home() {
         world.refresh(machine);
     }
     world.run(2 * MINUTE);
-    assert!(backup_nodes(&world).is_empty());
+    assert_eq!(backup_nodes(&world), ["ceres"]);
+    assert!(
+        !world.machines[PLUTO]
+            .disk(volume_ids()[0])
+            .repository
+            .is_empty()
+    );
 }
 
 #[test]
@@ -110,8 +116,37 @@ fn former_backup_node_keeps_every_volume_until_its_successor_has_all() {
     for machine in [venus, PLUTO] {
         assert!(!world.machines[machine].disk(small).repository.is_empty());
     }
+    assert_eq!(backup_nodes(&world), ["ceres", "venus"]);
+    assert!(
+        !world.api.data.record.volumes[&small]
+            .assignment
+            .is_replicated
+    );
     world.machines[venus].disk(large).is_full = false;
-    assert!(world.run_until(3 * MINUTE, |world| {
-        world.machines[PLUTO].disk(small).repository.is_empty()
-    }));
+    assert!(world.run_until(6 * MINUTE, |world| backup_nodes(world) == ["venus"]));
+}
+
+#[test]
+fn primary_that_stores_its_own_backups_has_no_lease_and_fails_over_without_force() {
+    let mut world = steady("automatic");
+    for machine in [index("mars"), PLUTO] {
+        for id in volume_ids() {
+            world.machines[machine].disk(id).is_full = true;
+        }
+        world.refresh(machine);
+    }
+    world.run(2 * MINUTE);
+    assert_eq!(backup_nodes(&world), ["ceres", "mars", "pluto"]);
+    assert!(
+        world
+            .api
+            .data
+            .record
+            .assignments()
+            .all(|volume| volume.lease().is_none())
+    );
+    assert!(problems(&mut world).contains(&Code::W_VOLUME_FAILOVER));
+    world.power_off(CERES);
+    world.run(MINUTE);
+    assert_eq!(execute(&mut world, &failover(false)), None);
 }

@@ -57,7 +57,7 @@ impl<'a> Run<'_, 'a> {
                 known.is_some_and(|known| known.assignment.version.is_same_phase(volume.version))
             });
         }
-        for node in group.backup_nodes() {
+        for node in group.remote_backup_nodes() {
             let is_skipped = force && peers.is_failing(node);
             if !is_revoked_on(self, node) && !is_skipped {
                 self.note_if_failing(node);

@@ -7,6 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Run;
 use crate::core::controller::transitions::Outcome;
 use crate::core::images;
+use crate::core::placement::World;
 use crate::model::{
     Assignment, BackupTask, Cancel, Destination, LocalState, OperationKind, Phase, RestorePoint,
     RestorePoints, RestoreTask, SnapshotKind,
@@ -250,7 +251,7 @@ impl Run<'_, '_> {
         let group = self.group;
         let primary = self.group.primary();
         let nodes = group.world.backup_nodes(to, group.volumes);
-        let has_remote_node = nodes.iter().any(|node| node != to);
+        let allows_lease = World::allows_lease(to, &nodes);
         self.start_lineages();
         self.context.edit_volumes(|it| {
             it.version.epoch += 1;
@@ -267,7 +268,9 @@ impl Run<'_, '_> {
             it.handover = it.backup.take().map(|task| task.id);
             it.has_backup = false;
             it.is_replicated = false;
-            it.failover_delay = it.failover_delay.filter(|_| has_remote_node);
+            if !allows_lease {
+                it.failover_delay = None;
+            }
             it.backup_nodes.clone_from(&nodes);
         });
         let moved = group.volumes.iter().filter(|it| it.restore.is_some());
