@@ -145,6 +145,7 @@ impl Admin {
             if let Some(in_place) = plan {
                 next.unready.extend(in_place.unready);
                 next.replaced.extend(in_place.replaced);
+                next.kept_replicas.extend(in_place.kept_replicas);
                 next.instances.extend(in_place.instances);
             }
             plan = Some(next);

@@ -113,13 +113,25 @@ pub fn replicas(plan: &Plan) -> String {
     }
     let risk = match plan.kind {
         OperationKind::Failover { .. } => {
-            " They may hold NEWER commits: if one of their nodes can return, wait for it instead."
+            " One that was online after the backup may hold NEWER commits: if its node is offline and can return, wait for it instead."
         }
         _ => "",
     };
     format!(
         "\nThese replicas are DELETED, and their operator copies them from the restored instance: {}.{risk}",
         plan.replaced.join(", ")
+    ) + &kept_replicas(plan)
+}
+
+fn kept_replicas(plan: &Plan) -> String {
+    let names: Vec<_> = plan.kept_replicas.iter().map(String::as_str).collect();
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\nThese may have commits that exist nowhere else, so their files are kept: {}. They become \
+         diverged data, or a released PersistentVolume if the claim has no backups.",
+        names.join(", ")
     )
 }
 
@@ -130,7 +142,7 @@ pub fn replacement(plan: &Plan) -> String {
          once a node can take them. Nothing is rolled back.",
         plan.primary,
         plan.replaced.join(", ")
-    )
+    ) + &kept_replicas(plan)
 }
 
 /// Describes a move.

@@ -69,6 +69,11 @@ impl<'a> Instance<'a> {
         })
     }
 
+    /// Returns whether the claim holds the data directory, of which each instance has one.
+    pub fn is_data_directory(self) -> bool {
+        self.part == "PG_DATA"
+    }
+
     /// Returns whether both claims hold the same files of one database.
     pub fn is_same_part(self, other: Instance) -> bool {
         self.database == other.database && self.part == other.part

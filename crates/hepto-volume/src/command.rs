@@ -94,6 +94,8 @@ pub struct Plan {
     pub unready: ExpectedPods,
     /// The claims of the replicas that are deleted, and copied again by their operator.
     pub replaced: Vec<String>,
+    /// Those of them whose directories are kept.
+    pub kept_replicas: BTreeSet<String>,
     /// The claims of the replicas on the same node that a failover leaves alone.
     pub remaining_replicas: Vec<String>,
     /// See [`Operation::instances`].
@@ -363,6 +365,7 @@ pub fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagno
         },
         others: others.collect(),
         replaced: databases.replaced,
+        kept_replicas: databases.kept,
         remaining_replicas: databases.remaining,
         instances: databases.instances,
         missing: missing.map(|assignment| assignment.volume.name()).collect(),

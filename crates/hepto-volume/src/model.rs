@@ -14,6 +14,7 @@ pub mod last_pull;
 mod lineage;
 mod record;
 pub mod rehearsal;
+mod replication;
 mod report;
 mod rewind;
 mod standby;
@@ -31,6 +32,7 @@ pub use self::record::{
     Cancel, Entry, ExpectedPods, Finished, LastFailover, Operation, OperationKind, RECORD_FORMAT,
     Record, RestorePoint, RestorePoints, Step, UnreadyPods,
 };
+pub use self::replication::{Outage, Replication};
 pub use self::report::{
     Facts, FirstBackup, JobError, LeftBehind, LocalState, Progress, Report, Repository, TaskState,
     VolumeFacts, VolumeReport,

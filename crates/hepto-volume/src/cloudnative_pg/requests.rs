@@ -15,6 +15,17 @@ pub const PAUSE_ANNOTATION: &str = "cnpg.io/reconciliationLoop";
 /// Marks both as an operation's, and holds their earlier values as JSON.
 pub const OWN_FENCE_ANNOTATION: &str = "hepto-node/fenced";
 
+/// What happens to the directory of a deleted claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Disposal {
+    /// The reclaim policy applies.
+    Delete,
+    /// Its node keeps it as diverged data, so the PersistentVolume is deleted without it.
+    SetAside,
+    /// It stays in a released PersistentVolume.
+    Retain,
+}
+
 /// A change to one database.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
@@ -32,6 +43,8 @@ pub enum Change {
         claim: String,
         /// The claim's UID.
         uid: String,
+        /// What happens to its directory.
+        data: Disposal,
     },
     /// Makes this instance the primary one.
     Promote(String),
@@ -41,6 +54,11 @@ struct Database<'a> {
     storage: &'a Storage,
     namespace: &'a str,
     path: String,
+}
+
+/// Returns the API path of a `Cluster`.
+pub fn cluster_path(namespace: &str, name: &str) -> String {
+    format!("/apis/{GROUP}/v1/namespaces/{namespace}/clusters/{name}")
 }
 
 /// Makes the change. Only a removal needs no `Cluster`.
@@ -53,15 +71,16 @@ pub async fn apply(
     let database = Database {
         storage,
         namespace,
-        path: format!("/apis/{GROUP}/v1/namespaces/{namespace}/clusters/{name}"),
+        path: cluster_path(namespace, name),
     };
     if let Change::Remove {
         instance,
         claim,
         uid,
+        data,
     } = change
     {
-        return database.remove(instance, claim, uid).await;
+        return database.remove(instance, claim, uid, *data).await;
     }
     let Some(object) = storage.json.get(&database.path).await? else {
         return Ok(());
@@ -122,15 +141,44 @@ impl Database<'_> {
         }
     }
 
+    /// Keeps the provisioner from deleting the directory once the claim is gone.
+    async fn keep_directory(&self, claim: &Value, data: Disposal) -> Result<(), Error> {
+        let client = &self.storage.json;
+        let name = claim.text("/spec/volumeName");
+        if data == Disposal::Delete || name.is_empty() {
+            return Ok(());
+        }
+        let path = format!("/api/v1/persistentvolumes/{name}");
+        let volume = client.get(&path).await?.unwrap_or_default();
+        // A claim can name any PersistentVolume.
+        if volume.text("/spec/claimRef/uid") != claim.text("/metadata/uid") {
+            return Ok(());
+        }
+        let retain = json!({ "spec": { "persistentVolumeReclaimPolicy": "Retain" } });
+        client.patch(&path, &retain).await?;
+        if data == Disposal::SetAside {
+            // Its finalizer keeps it for as long as the claim exists.
+            client.delete(&path).await?;
+        }
+        Ok(())
+    }
+
     /// The claim goes first, or the operator would give it another pod.
-    async fn remove(&self, instance: &str, claim: &str, uid: &str) -> Result<(), Error> {
+    async fn remove(
+        &self,
+        instance: &str,
+        claim: &str,
+        uid: &str,
+        data: Disposal,
+    ) -> Result<(), Error> {
         let storage = self.storage;
         let claim = self.core_path(&format!("persistentvolumeclaims/{claim}"));
         let current = storage.json.get(&claim).await?;
         // The instance's successor has the same names.
-        if current.is_none_or(|current| current.text("/metadata/uid") != uid) {
+        let Some(current) = current.filter(|current| current.text("/metadata/uid") == uid) else {
             return Ok(());
-        }
+        };
+        self.keep_directory(&current, data).await?;
         let precondition = json!({ "preconditions": { "uid": uid } });
         storage.json.delete_with(&claim, &precondition).await?;
         let query = selector(instance);

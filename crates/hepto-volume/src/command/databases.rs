@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::cloudnative_pg::requests::Disposal;
 use crate::core::checks::{Group, Pods};
 use crate::core::replicas::Member;
 use crate::core::view::{Found, View};
@@ -11,12 +12,20 @@ use crate::model::{ExpectedPods, OperationKind};
 #[derive(Default)]
 pub struct Impact {
     pub replaced: Vec<String>,
+    pub kept: BTreeSet<String>,
     pub remaining: Vec<String>,
     pub instances: ExpectedPods,
     is_failover: bool,
 }
 
 impl Impact {
+    fn remove(&mut self, member: Member, data: Disposal) {
+        self.replaced.push(member.name());
+        if data != Disposal::Delete {
+            self.kept.insert(member.name());
+        }
+    }
+
     /// Returns whether another volume needs no warning. Nobody should roll back a database that has
     /// survived a failover.
     pub fn covers(&self, view: &View, other: &Found) -> bool {
@@ -39,7 +48,10 @@ pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
         let workload = member.instance.workload();
         let count = match kind {
             OperationKind::Replace { .. } => {
-                impact.replaced.push(member.name());
+                impact.remove(
+                    member,
+                    member.disposal_in_replacement(group.world, &pods.workloads),
+                );
                 continue;
             }
             _ if siblings.is_empty() => continue,
@@ -52,9 +64,16 @@ pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
                 .min(view.usable_homes()),
             _ => continue,
         };
-        impact
-            .replaced
-            .extend(siblings.into_iter().map(Member::name));
+        for sibling in siblings {
+            let data = if impact.is_failover {
+                sibling.disposal_in_failover()
+            } else {
+                sibling.disposal_in_restore(group.world, member.is_online(group.world))
+            };
+            if sibling.claim.has_operator {
+                impact.remove(sibling, data);
+            }
+        }
         impact.instances.insert(workload, count);
     }
     impact.replaced = Vec::from_iter(BTreeSet::from_iter(impact.replaced));

@@ -192,6 +192,10 @@ impl<'a> Group<'a> {
         self.check_claims()?;
         self.check_gone(force)?;
         self.check_no_instance_alive()?;
+        if !force {
+            self.members()
+                .try_for_each(|member| member.check_no_stale_survivor(self.world))?;
+        }
         let peers = self.world.peers;
         match self
             .remote_backup_nodes()

@@ -11,6 +11,7 @@ mod operation;
 mod polling;
 mod record_size;
 mod repair;
+mod replication;
 mod rewind;
 mod steady;
 mod steps;

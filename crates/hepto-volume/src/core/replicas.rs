@@ -1,8 +1,11 @@
 //! The claims of a database that replicates itself.
 //!
 //! Disk copies of two instances are not one database. So a restore brings back one instance, and
-//! deletes the others for the operator to copy them again. While any instance lives, no backup comes
-//! back beside it.
+//! deletes the others for the operator to copy them again. While an instance lives, no backup comes
+//! back, unless that instance is stale.
+
+mod disposal;
+mod staleness;
 
 use std::collections::BTreeSet;
 
@@ -12,7 +15,7 @@ use hepto_kube::storage::Claim;
 use super::placement::World;
 use super::view::View;
 use crate::cloudnative_pg::Instance;
-use crate::model::VolumeId;
+use crate::model::{Assignment, Entry, Replication, VolumeId};
 
 /// An existing claim of a database.
 #[derive(Clone, Copy)]
@@ -70,6 +73,33 @@ impl<'a> Member<'a> {
         format!("{}/{}", self.claim.namespace, self.instance.database)
     }
 
+    fn entry(self) -> Option<&'a Entry> {
+        self.view
+            .records
+            .get(&self.claim.namespace)?
+            .volumes
+            .get(&self.id)
+    }
+
+    /// Returns `None` if the claim is new, or has never been included in backups.
+    pub fn assignment(self) -> Option<&'a Assignment> {
+        Some(&self.entry()?.assignment)
+    }
+
+    /// Returns what the controller has observed about it.
+    pub fn replication(self) -> Option<&'a Replication> {
+        self.entry()?.replication.as_ref()
+    }
+
+    /// Returns whether its node responds, is Ready, and has the data.
+    pub fn is_online(self, world: World) -> bool {
+        let node = self
+            .assignment()
+            .map(|assignment| assignment.primary.as_str());
+        let is_online = |node| world.peers.is_reachable(node) && world.view.is_ready(node);
+        self.has_data(world) && node.or(self.node()).is_some_and(is_online)
+    }
+
     /// Returns the node that its volume is attached to.
     pub fn node(self) -> Option<&'a str> {
         self.view.attached_to(self.id)
@@ -94,7 +124,7 @@ impl<'a> Member<'a> {
     pub fn successors(self) -> BTreeSet<&'a str> {
         let siblings = self.siblings().into_iter();
         let nodes = siblings
-            .filter(|it| it.instance.is_initialized)
+            .filter(|other| other.instance.is_initialized && !other.is_stale_replica())
             .filter_map(Member::node);
         let is_apart = |node: &&str| {
             self.node()
@@ -103,10 +133,11 @@ impl<'a> Member<'a> {
         nodes.filter(is_apart).collect()
     }
 
-    fn has_data(self, World { view, peers, .. }: World) -> bool {
-        let mut assignments = view.assignments();
-        let is_missing = assignments.any(|it| it.id() == self.id && peers.is_missing(it));
-        self.instance.is_initialized && !is_missing
+    fn has_data(self, world: World) -> bool {
+        let is_missing = self
+            .assignment()
+            .is_some_and(|assignment| world.peers.is_missing(assignment));
+        self.instance.is_initialized && !is_missing && !self.is_retired()
     }
 
     /// The last poll of its node decides. Before the first one, the Ready condition does.
@@ -133,9 +164,13 @@ impl<'a> Member<'a> {
 
     /// Checks that a failover may start this instance from its backup.
     pub fn check_failover(self, world: World) -> Result<(), Diagnostic> {
+        if self.is_displaced() {
+            return Ok(());
+        }
         let database = self.database();
         let mut siblings = self.siblings().into_iter();
-        let survivor = siblings.find(|it| it.may_be_alive(world));
+        let survivor =
+            siblings.find(|other| other.may_be_alive(world) && !other.is_stale_replica());
         match (survivor, self.upstream()) {
             (Some(survivor), _) => Err(diagnostic!(
                 E_VOLUME_REFUSED::instance_alive,
@@ -154,6 +189,7 @@ impl<'a> Member<'a> {
 
     /// Checks that the operator could copy this instance from the primary one.
     pub fn check_replacement(self, world: World) -> Result<(), Diagnostic> {
+        self.check_no_stale_survivor(world)?;
         if self
             .upstream()
             .is_some_and(|primary| primary.is_alive(world))

@@ -12,6 +12,7 @@ use super::assignment::Assignment;
 use super::export::ObjectRestore;
 use super::image::Images;
 use super::lineage::ForkPoint;
+use super::replication::Replication;
 use super::rewind::Rewind;
 use super::volume::{Branch, Epoch, TaskId, VolumeId};
 
@@ -158,6 +159,9 @@ pub struct Entry {
     /// It is a deleted claim of a database that has been restored since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_superseded: bool,
+    /// Set for an instance of a database that has several.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
 }
 
 impl Entry {
@@ -173,6 +177,7 @@ impl Entry {
             restored_epoch: None,
             has_unsaved_data: false,
             is_superseded: false,
+            replication: None,
         }
     }
 }

@@ -80,6 +80,12 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
     }
     for (application, record) in &view.records {
         problems.extend(record.problems(application));
+        problems.extend(
+            record
+                .volumes
+                .keys()
+                .filter_map(|id| view.member(*id)?.stale_promotion()),
+        );
         problems.extend(check_record_size(record, application).err());
         if let Some(last) = &record.last_failover
             && last.time.0.abs_diff(now.wall.0) < FAILOVER_REPORT_PERIOD
@@ -345,8 +351,13 @@ impl<'a> Summary<'a> {
         let volume = &status.name;
         let primary = &status.primary;
         let id = status.id;
+        // A new claim may have taken the name of a deleted one.
+        let selector = &match assignment.lifecycle {
+            Lifecycle::Bound => volume.clone(),
+            _ => id.to_string(),
+        };
         let diverged = status.diverged.iter();
-        let diverged = diverged.map(|node| diagnostic!(W_VOLUME_DIVERGED, volume, node));
+        let diverged = diverged.map(|node| diagnostic!(W_VOLUME_DIVERGED, volume, node, selector));
         let mut problems: Vec<_> = diverged.collect();
         // A disk's own problem explains the rest.
         if assignment.lifecycle == Lifecycle::Bound && self.is_stopped_by_disk(assignment) {

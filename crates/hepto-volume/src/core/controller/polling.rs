@@ -8,6 +8,7 @@ use hepto_restic::Exclusions;
 
 use super::Controller;
 use crate::core::placement::World;
+use crate::core::replicas::Member;
 use crate::core::view::View;
 use crate::model::image::revision;
 use crate::model::{Assignment, LocalState, Now, Phase, Standby, Version};
@@ -17,6 +18,8 @@ const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATION_INTERVAL: Duration = Duration::from_millis(500);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const FENCED_INTERVAL: Duration = Duration::from_secs(5);
+/// While a replica catches up, the loss of an instance must be noticed before a promotion.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(10);
 /// For a node that has a role and does not respond.
 const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_INTERVAL: Duration = Duration::from_secs(300);
@@ -184,8 +187,14 @@ impl Controller {
         let report = peers.volume(node, assignment.id());
         let is_fenced = report.is_some_and(|it| it.state == LocalState::Fenced);
         let fenced = (is_fenced && lease.is_some()).then_some(FENCED_INTERVAL);
+        let is_catching_up = view.cluster.is_leader
+            && assignment.primary == node
+            && view
+                .member(assignment.id())
+                .is_some_and(Member::is_any_catching_up);
+        let catch_up = is_catching_up.then_some(CATCH_UP_INTERVAL);
         // A grant counts from the previous response, so two intervals must fit into half a lease.
-        [regular, lease.map(|it| it / 5), fenced]
+        [regular, lease.map(|it| it / 5), fenced, catch_up]
             .into_iter()
             .flatten()
             .min()

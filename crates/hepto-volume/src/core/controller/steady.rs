@@ -244,7 +244,12 @@ fn publish_changes(context: &mut Context) {
         }
         let is_new = |branch: &&Branch| old.is_none_or(|old| !old.diverged.contains(branch));
         for Branch { node, .. } in assignment.diverged.iter().filter(is_new) {
-            let problem = diagnostic!(W_VOLUME_DIVERGED, volume = assignment.volume.name(), node);
+            let problem = diagnostic!(
+                W_VOLUME_DIVERGED,
+                volume = assignment.volume.name(),
+                node,
+                selector = id
+            );
             events.push((*id, true, "VolumeDiverged", problem.message()));
         }
     }

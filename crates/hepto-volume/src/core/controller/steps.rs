@@ -200,10 +200,7 @@ impl<'c> Run<'c, '_> {
                 self.context.edit_volumes(revoke);
                 self.context.advance(Outcome::Done);
             }
-            OperationKind::Replace { .. } => {
-                self.remove_instances();
-                self.context.finish(None);
-            }
+            OperationKind::Replace { .. } => self.replace_instances(&pods.workloads),
             OperationKind::Discard { .. } | OperationKind::Repair => self.context.finish(None),
         }
         Ok(())

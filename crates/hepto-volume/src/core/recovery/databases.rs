@@ -49,7 +49,21 @@ pub fn problems(group: Group, pods: &Pods) -> Vec<Diagnostic> {
         let node = group.primary();
         let operators = pods.scheduler.nodes_running(OPERATOR_LABEL, OPERATOR_NAME);
         let operator = operators.first();
-        if member.successors().is_empty() {
+        let stale = member
+            .siblings()
+            .into_iter()
+            .find(|other| other.is_stale_replica());
+        if let Some(stale) = stale
+            && member.successors().is_empty()
+        {
+            let instance = stale.instance.name;
+            problems.push(diagnostic!(
+                W_VOLUME_RECOVERY::stale_replica,
+                database,
+                instance,
+                node
+            ));
+        } else if member.successors().is_empty() {
             problems.push(diagnostic!(W_VOLUME_RECOVERY::one_home, database, node));
         } else if holds_quorum(group) {
             problems.push(diagnostic!(W_VOLUME_RECOVERY::no_promotion, database, node));

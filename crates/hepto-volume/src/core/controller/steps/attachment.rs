@@ -58,7 +58,9 @@ impl Run<'_, '_> {
         let mut running = self.group.users(pods);
         running.retain(|pod| pod.node.is_some());
         if self.is_failover() {
-            self.rebuild_or_discard_databases();
+            if !self.rebuild_databases() {
+                return Ok(());
+            }
             self.delete_pods(running.into_iter(), true);
             self.context.advance(Outcome::Done);
             return Ok(());

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::storage::Workloads;
 
 use super::Run;
 use crate::cloudnative_pg::Instance;
-use crate::cloudnative_pg::requests::Change;
+use crate::cloudnative_pg::requests::{Change, Disposal};
 use crate::core::controller::context::Effect;
 use crate::core::replicas::Member;
-use crate::model::OperationKind;
+use crate::model::{Branch, OperationKind};
 
 /// Every change of a `Cluster` passes its operator's webhook, which may be restarting.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,18 +36,53 @@ impl<'c> Run<'c, '_> {
             .push(Effect::Database { name, change });
     }
 
-    fn remove(
-        &mut self,
-        Member {
-            claim, instance, ..
-        }: Member,
-    ) {
-        let change = Change::Remove {
-            instance: instance.name.into(),
-            claim: claim.name.clone(),
-            uid: claim.uid.clone(),
+    /// Deletes the claims. Returns false if the step must be repeated, because the record has to say
+    /// first which directories are set aside: after the deletion, no leader would know.
+    fn remove(&mut self, removals: &[(Member, Disposal)]) -> bool {
+        let mut is_recorded = true;
+        for &(member, data) in removals {
+            if data == Disposal::SetAside && !member.is_retired() {
+                self.retire(member);
+                is_recorded = false;
+            }
+        }
+        if !is_recorded {
+            return false;
+        }
+        for &(member, data) in removals {
+            let change = Change::Remove {
+                instance: member.instance.name.into(),
+                claim: member.claim.name.clone(),
+                uid: member.claim.uid.clone(),
+                data,
+            };
+            self.change(member.instance, change);
+        }
+        true
+    }
+
+    /// Gives the volume an origin that no node has. As after a failover, its node then sets the
+    /// directory aside, and uploads it as diverged.
+    fn retire(&mut self, member: Member) {
+        let origin = Some(self.context.ids.next());
+        let Some(entry) = self.context.record.volumes.get_mut(&member.id) else {
+            return;
         };
-        self.change(instance, change);
+        entry.replication.get_or_insert_default().retired_origin = origin;
+        let assignment = &mut entry.assignment;
+        // This keeps the history from expiring before the node returns.
+        if !self.peers.is_missing(assignment) {
+            assignment.diverged.insert(Branch {
+                node: assignment.primary.clone(),
+                epoch: assignment.version.epoch,
+            });
+        }
+        assignment.version.generation += 1;
+        assignment.version.epoch += 1;
+        assignment.origin = origin;
+        assignment.may_adopt = false;
+        assignment.handover = None;
+        assignment.has_backup = false;
     }
 
     /// Keeps the operator from acting while the volumes are detached.
@@ -94,41 +130,66 @@ impl<'c> Run<'c, '_> {
         true
     }
 
-    /// Ends a failover's switch. An instance that has returned meanwhile has newer data than the
-    /// backup, so the restored one is deleted instead of the others.
-    pub(super) fn rebuild_or_discard_databases(&mut self) {
-        let world = self.group.world;
-        let members = self.group.members();
-        let outdated = Vec::from_iter(members.filter(|it| it.check_failover(world).is_err()));
-        for instance in self.instances() {
-            if outdated.iter().all(|it| it.instance.name != instance.name) {
-                self.rebuild_database(instance);
-            }
-        }
-        outdated.into_iter().for_each(|member| self.remove(member));
-    }
-
     /// Makes each restored instance the only one of its database. Call it before the instance starts,
-    /// so that the operator cannot have added a replica yet.
-    pub(super) fn rebuild_databases(&mut self) {
+    /// so that the operator cannot have added a replica yet. Returns false if the step must be repeated.
+    ///
+    /// An instance that has returned during a failover has newer data than the backup, unless it is
+    /// stale. The restored one is then deleted instead of the others.
+    pub(super) fn rebuild_databases(&mut self) -> bool {
+        let world = self.group.world;
+        let mut removals = Vec::new();
+        let mut promoted = Vec::new();
         for instance in self.instances() {
-            self.rebuild_database(instance);
-        }
-    }
-
-    fn rebuild_database(&mut self, instance: Instance) {
-        let view = self.group.world.view;
-        for member in view.members(self.context.application, instance.database) {
-            if member.instance.name != instance.name && member.claim.has_operator {
-                self.remove(member);
+            let members = world
+                .view
+                .members(self.context.application, instance.database);
+            let (own, mut removed): (Vec<_>, Vec<_>) = members
+                .into_iter()
+                .partition(|member| member.instance.name == instance.name);
+            removed.retain(|member| member.claim.has_operator);
+            let safety = &self.operation.safety_points;
+            let has_safety_backup = own.iter().all(|member| safety.contains_key(&member.id));
+            let is_outdated =
+                |member: &Member| member.is_retired() || member.check_failover(world).is_err();
+            if self.is_failover() && own.iter().any(is_outdated) {
+                removed = own;
+            } else {
+                promoted.push(instance);
+            }
+            for member in removed {
+                let data = if self.is_failover() {
+                    member.disposal_in_failover()
+                } else {
+                    member.disposal_in_restore(world, has_safety_backup)
+                };
+                removals.push((member, data));
             }
         }
-        self.change(instance, Change::Promote(instance.name.into()));
+        if !self.remove(&removals) {
+            return false;
+        }
+        for instance in promoted {
+            self.change(instance, Change::Promote(instance.name.into()));
+        }
+        for (id, entry) in &mut self.context.record.volumes {
+            if self.operation.volumes.contains(id) {
+                entry.replication = None;
+            }
+        }
+        true
     }
 
-    /// Deletes the operation's own instances.
-    pub(super) fn remove_instances(&mut self) {
-        self.group.members().for_each(|member| self.remove(member));
+    /// Deletes the operation's own instances, and ends it.
+    pub(super) fn replace_instances(&mut self, workloads: &Workloads) {
+        let world = self.group.world;
+        let removals: Vec<_> = self
+            .group
+            .members()
+            .map(|member| (member, member.disposal_in_replacement(world, workloads)))
+            .collect();
+        if self.remove(&removals) {
+            self.context.finish(None);
+        }
     }
 
     /// Fails if the operator has created a database again, whose claims are being restored.

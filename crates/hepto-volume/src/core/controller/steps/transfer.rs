@@ -224,8 +224,11 @@ impl Run<'_, '_> {
             return Ok(());
         }
         // After a rollback, the replicas match the primary instance again.
-        if matches!(self.operation.kind, OperationKind::Restore { .. }) && !self.is_rollback() {
-            self.rebuild_databases();
+        if matches!(self.operation.kind, OperationKind::Restore { .. })
+            && !self.is_rollback()
+            && !self.rebuild_databases()
+        {
+            return Ok(());
         }
         let primary = self.group.primary();
         match &self.operation.kind {

@@ -1,9 +1,11 @@
 //! The database db has its primary instance db-1 on doc, and its replica db-2 on grumpy.
 
+mod replication;
+
 use hepto_kube::storage::StoredRecord;
 
 use super::*;
-use crate::cloudnative_pg::requests::Change;
+use crate::cloudnative_pg::requests::{Change, Disposal};
 use crate::cloudnative_pg::template;
 use crate::command::takeover::outcome::lost_claims;
 use crate::command::takeover::{Action, lost_nodes, next_action, plan_failover};
@@ -69,23 +71,48 @@ impl Fixture {
     }
 
     /// Returns the changes to the database in one step of an operation on db-1.
-    fn changes(mut self, kind: OperationKind, step: Step) -> Vec<Change> {
+    fn changes(&mut self, kind: OperationKind, step: Step) -> Vec<Change> {
         let volumes = [VolumeId::of_claim("db-1")].into();
         self.record.operation = Some(Operation {
             step,
             ..Operation::new(TaskId(1), kind, volumes)
         });
-        let json = self.record.to_json();
-        self.cluster.records.insert(
-            "blog".into(),
-            StoredRecord {
-                version: "1".into(),
-                json,
-            },
-        );
-        let view = View::new(Arc::new(self.cluster));
+        // The replication and the retired directories are each recorded first.
+        for _ in 0..3 {
+            let changes = self.reconcile(0);
+            let current = self
+                .record
+                .operation
+                .as_ref()
+                .map(|operation| operation.step);
+            if !changes.is_empty() || current != Some(step) {
+                return changes;
+            }
+        }
+        Vec::new()
+    }
+
+    /// Runs a new leader once, this many seconds from now, and stores its record.
+    fn reconcile(&mut self, seconds: u64) -> Vec<Change> {
+        let stored = StoredRecord {
+            version: "1".into(),
+            json: self.record.to_json(),
+        };
+        let mut cluster = self.cluster.clone();
+        cluster.records.insert("blog".into(), stored);
+        let mut time = now();
+        time.wall.0 += seconds;
+        for peer in self.peers.0.values_mut() {
+            peer.polled_at = Some(time.boot);
+        }
         let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
-        let plan = controller.reconcile(&view, "blog", Some(&self.pods), now());
+        controller.peers = std::mem::take(&mut self.peers);
+        let view = View::new(Arc::new(cluster));
+        let plan = controller.reconcile(&view, "blog", Some(&self.pods), time);
+        self.peers = controller.peers;
+        if let Some(record) = plan.record {
+            self.record = record;
+        }
         let changes = plan.effects.into_iter().filter_map(|effect| match effect {
             Effect::Database { change, .. } => Some(change),
             _ => None,
@@ -321,6 +348,7 @@ fn restored_instance_gives_way_to_one_that_returns_during_the_failover() {
     };
     let removed = |is_replica_online| {
         let mut fixture = fixture(&[]);
+        fixture.lose("grumpy");
         fixture.cluster.nodes.get_mut("grumpy").unwrap().is_ready = is_replica_online;
         fixture.changes(kind.clone(), Step::StopPods).remove(0)
     };
@@ -342,6 +370,8 @@ fn restore_fences_the_database_and_removes_its_replicas_unless_it_rolls_back() {
         instance: "db-2".into(),
         claim: "db-2".into(),
         uid: String::new(),
+        // This restore has no safety backup.
+        data: Disposal::SetAside,
     };
     assert_eq!(
         changes(false, Step::Restore),
