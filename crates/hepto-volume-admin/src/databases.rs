@@ -1,11 +1,22 @@
 //! The instances that a restored database must have.
 
+use std::collections::BTreeSet;
+
+use hepto_diagnostic::Diagnostic;
+use hepto_kube::storage::{Claim, Storage};
+use hepto_volume::cloudnative_pg::requests::cluster_path;
 use hepto_volume::cloudnative_pg::{Instance, desired_instances, is_database};
+use hepto_volume::command::takeover::is_recent_orphan;
+use hepto_volume::command::takeover::operators::Restored;
+use hepto_volume::command::{Plan, check_format_4};
+use hepto_volume::core::placement::World;
 use hepto_volume::core::view::View;
-use hepto_volume::model::VolumeId;
+use hepto_volume::model::{OperationKind, VolumeId};
 use hepto_volume::object::Object;
 use hepto_volume::object_rules::Rules;
 use hepto_volume_objects::Export;
+
+use crate::api_error;
 
 /// Returns the Ready instances that a database must have after the restore of this deleted claim.
 pub fn restored_instances(
@@ -25,4 +36,78 @@ pub fn restored_instances(
         .filter(|it| rules.includes(it))
         .map_or(0, desired_instances);
     Some((instance.workload(), count.min(view.usable_homes())))
+}
+
+/// Returns whether the `Cluster` is hibernated or gone.
+async fn is_stopped(storage: &Storage, namespace: &str, name: &str) -> Result<bool, Diagnostic> {
+    let database = storage
+        .json
+        .get(&cluster_path(namespace, name))
+        .await
+        .map_err(api_error)?;
+    Ok(database.is_none_or(|database| desired_instances(&database) == 0))
+}
+
+/// Makes a failover wait for an instance of each database, whose pod may have gone with its Node.
+pub async fn expect_instances(
+    storage: &Storage,
+    world: World<'_>,
+    plan: &mut Plan,
+) -> Result<(), Diagnostic> {
+    if !matches!(plan.kind, OperationKind::Failover { .. }) || check_format_4(world).is_err() {
+        return Ok(());
+    }
+    for id in world.view.claims.keys() {
+        if let Some(member) = world.view.member(*id)
+            && plan.volumes.contains(&member.name())
+        {
+            let is_stopped =
+                is_stopped(storage, &plan.application, member.instance.database).await?;
+            plan.instances
+                .insert(member.instance.workload(), usize::from(!is_stopped));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a claim of a restored application whose operator has not started a pod yet.
+pub async fn unused_claim<'a>(
+    storage: &Storage,
+    world: World<'a>,
+    application: &str,
+) -> Result<Option<&'a Claim>, Diagnostic> {
+    let view = world.view;
+    let Some(record) = view.records.get(application) else {
+        return Ok(None);
+    };
+    let mut claims = Vec::new();
+    let mut stopped_databases = BTreeSet::new();
+    for (id, claim) in &view.claims {
+        // The takeover reports these as offline or lost.
+        let is_offline = view
+            .attached_to(*id)
+            .is_some_and(|node| world.peers.is_failing(node));
+        if claim.namespace != application || is_offline || view.is_excluded(*id) {
+            continue;
+        }
+        claims.push(claim);
+        if let Some(instance) = Instance::of(&claim.template)
+            && is_stopped(storage, application, instance.database).await?
+        {
+            stopped_databases.insert(instance.database);
+        }
+    }
+    let workloads = storage
+        .cached_workloads(application)
+        .await
+        .map_err(api_error)?;
+    let restored = Restored {
+        workloads: &workloads,
+        stopped_databases,
+        is_recreated: record
+            .volumes
+            .values()
+            .any(|entry| is_recent_orphan(world, entry)),
+    };
+    Ok(restored.unused_claim(&claims))
 }

@@ -138,6 +138,7 @@ impl Admin {
             now: now(),
         };
         let mut plan = plan(world, &command, &pods)?;
+        databases::expect_instances(&self.storage, world, &mut plan).await?;
         plan.is_unchanged = restore_check::run(self, world, &command, false).await?;
         Ok(plan)
     }

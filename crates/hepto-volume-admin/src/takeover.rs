@@ -16,11 +16,11 @@ use hepto_volume::core::placement::World;
 use hepto_volume::core::replicas::may_fail_over;
 use hepto_volume::core::view::View;
 use hepto_volume::history::Selector;
-use hepto_volume::model::Step;
+use hepto_volume::model::{Step, VolumeId};
 use hepto_volume::status;
 use hepto_volume::system::now;
 
-use crate::{Admin, ObjectMode, api_error, without_removed};
+use crate::{Admin, ObjectMode, api_error, databases, without_removed};
 
 /// For the nodes to follow the new master. `--force` applies only afterwards.
 const NODE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -217,6 +217,21 @@ impl Takeover {
             Action::Done => {
                 let result = record.map(|record| outcome(world, master, record, *attempts > 0));
                 let result = result.unwrap_or_default();
+                if result.data_time.is_some()
+                    && result.error.is_none()
+                    && !self.recovered.contains_key(application)
+                    && let Some(claim) =
+                        databases::unused_claim(&admin.storage, world, application).await?
+                {
+                    let policy = world.view.policy(VolumeId::of_claim(&claim.uid));
+                    if policy.is_some_and(|policy| since.elapsed() < policy.ready_timeout) {
+                        return Ok(Some("waiting for an operator to start its pods"));
+                    }
+                    let error =
+                        diagnostic!(E_VOLUME_FAILED::no_pod, application, claim = claim.name);
+                    self.failed.insert(application.into(), error);
+                    return Ok(None);
+                }
                 if let Some(time) = result.data_time {
                     self.recovered.insert(application.into(), time);
                 }
@@ -242,7 +257,9 @@ impl Takeover {
                     scheduler: admin.storage.scheduler().await.map_err(api_error)?,
                 };
                 let force = force && since.elapsed() >= NODE_TIMEOUT;
-                plan_failover(world, &name, force, pods)?
+                let mut plan = plan_failover(world, &name, force, pods)?;
+                databases::expect_instances(&admin.storage, world, &mut plan).await?;
+                plan
             }
             Action::Restore => Box::pin(plan_restore(admin, application)).await?,
         };

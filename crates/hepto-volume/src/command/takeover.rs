@@ -2,6 +2,7 @@
 //!
 //! Each action follows from the records and the reports, so an interrupted run can be repeated.
 
+pub mod operators;
 pub mod outcome;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -50,7 +51,7 @@ pub fn was_on(world: World, master: &str, volume: &Assignment) -> bool {
 }
 
 /// Returns whether this takeover has found the volume without its claim.
-fn is_recent_orphan(world: World, entry: &Entry) -> bool {
+pub fn is_recent_orphan(world: World, entry: &Entry) -> bool {
     let age = entry
         .orphaned_at
         .map(|time| time.0.abs_diff(world.now.wall.0));
