@@ -83,6 +83,9 @@ impl Admin {
             .export
             .as_ref()
             .filter(|_| !backup.is_export_later || (!reverts && existing.is_empty()));
+        if let Some(export) = export {
+            databases::check_major_versions(&self.storage, view, export, &backup.points).await?;
+        }
         let mut scope = backup.members.as_ref().map(|members| Scope {
             objects: Some(&members.own | &members.shared),
             reverted: members.own.clone(),

@@ -1,17 +1,18 @@
-//! The instances that a restored database must have.
+//! What a restored database needs: its instances, and a server that can open its files.
 
 use std::collections::BTreeSet;
 
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Claim, Storage};
 use hepto_volume::cloudnative_pg::requests::cluster_path;
+use hepto_volume::cloudnative_pg::revert::major_version;
 use hepto_volume::cloudnative_pg::{Instance, desired_instances, is_database};
 use hepto_volume::command::takeover::is_recent_orphan;
 use hepto_volume::command::takeover::operators::Restored;
 use hepto_volume::command::{Plan, check_format_4};
 use hepto_volume::core::placement::World;
 use hepto_volume::core::view::View;
-use hepto_volume::model::{OperationKind, VolumeId};
+use hepto_volume::model::{OperationKind, RestorePoints, VolumeId};
 use hepto_volume::object::Object;
 use hepto_volume::object_rules::Rules;
 use hepto_volume_objects::Export;
@@ -110,4 +111,42 @@ pub async fn unused_claim<'a>(
             .any(|entry| is_recent_orphan(world, entry)),
     };
     Ok(restored.unused_claim(&claims))
+}
+
+/// Fails if an existing `Cluster` would get the files of another major version of PostgreSQL.
+pub async fn check_major_versions(
+    storage: &Storage,
+    view: &View,
+    export: &Export,
+    points: &RestorePoints,
+) -> Result<(), Diagnostic> {
+    for (id, point) in points {
+        let Some(member) = view.member(*id) else {
+            continue;
+        };
+        let namespace = &member.claim.namespace;
+        let database = member.instance.database;
+        let mut objects = export.objects.iter();
+        let saved = objects.find(|object| is_database(object) && object.name() == database);
+        let current = storage
+            .json
+            .get(&cluster_path(namespace, database))
+            .await
+            .map_err(api_error)?;
+        if let Some(saved) = saved.and_then(major_version)
+            && let Some(current) = current.as_ref().and_then(major_version)
+            && saved != current
+        {
+            let snapshot = format!("{:.8}", point.snapshot);
+            return Err(diagnostic!(
+                E_VOLUME_REFUSED::major_version,
+                namespace,
+                database,
+                saved,
+                current,
+                snapshot
+            ));
+        }
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Error;
 use hepto_kube::storage::{FIELD_MANAGER, Storage};
-use hepto_volume::cloudnative_pg::Instance;
+use hepto_volume::cloudnative_pg::{Instance, revert};
 use hepto_volume::object::{CLAIM, Object, items_mut};
 use hepto_volume::object_rules::Rules;
 use serde_json::{Value, json};
@@ -313,7 +313,9 @@ impl<'a> Restore<'a> {
             service.map(|service| service.desired(self.live.find(saved), &self.allocations));
         let saved = service.as_ref().unwrap_or(saved);
         if let Some(current) = self.live.find(saved) {
-            return suspension::keep(saved, current);
+            let mut object = suspension::keep(saved, current);
+            revert::keep_sizes(&mut object, current);
+            return object;
         }
         let mut object = saved.clone();
         if self.rules.reverts(saved) {

@@ -6,6 +6,7 @@
 
 pub mod copy;
 pub mod requests;
+pub mod revert;
 
 use hepto_kube::field::is_hibernated;
 use hepto_kube::storage::ClaimTemplate;
