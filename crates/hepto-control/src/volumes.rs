@@ -13,6 +13,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
+use hepto_diagnostic::Diagnostic;
 use hepto_k3s::api_target;
 use hepto_kube::node_local_volumes::{self, Volume, Volumes};
 use hepto_kube::{Role, blocking};
@@ -80,6 +81,7 @@ struct Backups {
     status: VolumesStatus,
     /// Whether it covers the whole cluster.
     is_complete: bool,
+    problems: Vec<Diagnostic>,
 }
 
 impl Backups {
@@ -88,6 +90,7 @@ impl Backups {
         let status = Client::connect(&run.path).ok()?.status().ok()?;
         Some(Backups {
             is_complete: status.role == hepto_status::Role::Master,
+            problems: status.problems,
             status: status.volumes.unwrap_or_default(),
         })
     }
@@ -163,12 +166,12 @@ pub fn purge_warning(
             let lost = backups::take_backed_up(node, &mut deleted, &known.status, false);
             let mut others = backups::take_backed_up(node, &mut kept, &known.status, true);
             others.retain(|volume| !lost.contains(volume));
-            let since_backup =
-                "Their data is DELETED here: whatever was written since the last backup is lost.";
+            let since_backup = "Their data is DELETED here: excluded paths and whatever was written since the last backup are lost.";
             backups::describe(node, &lost, since_backup)
                 + &backups::describe(node, &others, unavailable)
                 + &backups::move_commands(&[lost, others].concat())
                 + &backups::describe_diverged(node, &known.status)
+                + &backups::describe_left_behind(node, &known.problems)
                 + &known.describe_stored(node, &stored_loss)
         }
         None => {
@@ -213,10 +216,12 @@ pub fn removal_warning(target: &Target, node: &str) -> String {
         let mut none = Volumes::new();
         let listed = volumes.as_mut().unwrap_or(&mut none);
         let backed_up = backups::take_backed_up(node, listed, &known.status, true);
-        let loss = "Whatever was written since the last backup is lost with the machine. To start them from that backup: \
-                    hepto-node volume failover NAMESPACE\nIf the machine still runs, hepto-node volume move loses nothing.";
+        let loss = "Excluded paths and whatever was written since the last backup are lost with the machine. To start them from that backup: \
+                    hepto-node volume failover NAMESPACE\nIf the machine still runs, hepto-node volume move keeps those writes.";
         let replaced = "The cluster loses these backups. New ones go to another home, if one offers space.";
-        backups::describe(node, &backed_up, loss) + &backups::describe_diverged(node, &known.status) + &known.describe_stored(node, replaced)
+        backups::describe(node, &backed_up, loss) + &backups::describe_diverged(node, &known.status)
+            + &backups::describe_left_behind(node, &known.problems)
+            + &known.describe_stored(node, replaced)
     });
     let without_backups = match volumes {
         Ok(volumes) => describe(

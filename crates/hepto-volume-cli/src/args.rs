@@ -29,7 +29,7 @@ pub enum VolumeCommand {
     Restore(RestoreArgs),
     /// Start an isolated copy of an application from its newest backup, check it and delete it (on a master)
     Rehearse(RehearseArgs),
-    /// Move a namespace's volumes and their pods to another node, with nothing lost (on a master)
+    /// Move a namespace's volumes and their pods to another node, with their latest writes (on a master)
     Move(MoveArgs),
     /// Start an application from its newest backup after its node is lost (on a master)
     Failover(FailoverArgs),

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use hepto_diagnostic::{Code, Diagnostic};
 use hepto_kube::node_local_volumes::Volumes;
 use hepto_status::format::duration;
 use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
@@ -48,7 +49,7 @@ pub(super) fn move_commands(volumes: &[&VolumeStatus]) -> String {
     }
     let command = |(namespace, node)| format!("  hepto-node volume move {namespace} {node}\n");
     let commands: String = targets.into_iter().map(command).collect();
-    format!("To keep them available with nothing lost, move them first. On a master:\n{commands}")
+    format!("To keep them available, move them first. On a master:\n{commands}")
 }
 
 /// Lists the backups that `node` stores for other nodes. `is_complete` is whether `status` covers
@@ -89,12 +90,35 @@ pub(super) fn describe_diverged(node: &str, status: &VolumesStatus) -> String {
     diverged.map(line).collect()
 }
 
+/// Lists the excluded paths that `node` has kept when their volumes left it.
+pub(super) fn describe_left_behind(node: &str, problems: &[Diagnostic]) -> String {
+    problems
+        .iter()
+        .filter(|problem| problem.code() == Code::W_VOLUME_LEFT_BEHIND)
+        .map(|problem| problem.message() + "\n")
+        .filter(|line| line.split(' ').next() == Some(node))
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use hepto_kube::node_local_volumes::Volume;
     use hepto_status::testing::sample_volumes;
 
     use super::*;
+
+    #[test]
+    fn left_behind_paths_are_reported_for_their_node() {
+        let problems = [hepto_diagnostic::diagnostic!(
+            W_VOLUME_LEFT_BEHIND,
+            node = "happy",
+            volume = "blog/data",
+            paths = "media",
+            directory = "data.old-1"
+        )];
+        assert!(describe_left_behind("happy", &problems).contains("media"));
+        assert_eq!(describe_left_behind("hap", &problems), "");
+    }
 
     #[test]
     fn only_volumes_with_a_backup_leave_the_only_copy_list() {
@@ -109,7 +133,7 @@ mod tests {
           blog/data, backups: happy 4 min ago, dopey 11 min ago
           chat/db, backups: happy 2 h ago, dopey none yet
         So.
-        To keep them available with nothing lost, move them first. On a master:
+        To keep them available, move them first. On a master:
           hepto-node volume move blog happy
           hepto-node volume move chat happy
         ");
