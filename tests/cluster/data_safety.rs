@@ -4,6 +4,7 @@
 //! Each row uses its own namespaces, and leaves all nodes online with their original settings.
 
 mod application;
+mod deletion;
 
 use std::time::Duration;
 
@@ -25,7 +26,18 @@ struct Row {
     run: fn(&mut Cluster) -> Result<String>,
 }
 
-const ROWS: &[Row] = &[];
+const ROWS: &[Row] = &[
+    Row {
+        name: "tagged-directory",
+        expected: "a restore loses no file of a directory with a CACHEDIR.TAG",
+        run: deletion::tagged_directory,
+    },
+    Row {
+        name: "undone-move",
+        expected: "a move that is undone brings back the excluded paths",
+        run: deletion::undone_move,
+    },
+];
 
 /// Runs the selected rows. The cluster outlives a row that fails.
 pub fn check(report: &mut Report) {

@@ -2,13 +2,14 @@
 
 use std::fs;
 
-use hepto_tests::{isolated_for, minutes};
+use hepto_tests::{isolated_for, minutes, until};
 use serde_json::json;
 
 use super::application::DATA;
-use super::fixture::Cluster;
+use super::fixture::{Cluster, OPERATION_TIMEOUT};
 
 const EXCLUDE: &str = "hepto-node/backup-exclude";
+const CACHES: &str = "hepto-node/backup-caches";
 const FILES: [&str; 3] = [
     "media/local/file",
     "media/remote_content/file",
@@ -28,7 +29,7 @@ fn read(cluster: &Cluster) -> [String; 3] {
 }
 
 #[test]
-fn excluded_paths_survive_a_restore_and_start_empty_after_a_move() {
+fn excluded_paths_survive_a_restore_and_stay_behind_in_a_move() {
     isolated_for(minutes(5), || {
         let cluster = Cluster::start();
         cluster.deploy(&json!({ "hepto-node/backup-interval": "7d" }), &["data"]);
@@ -40,12 +41,20 @@ fn excluded_paths_survive_a_restore_and_start_empty_after_a_move() {
         write(&cluster, "old");
         let tag = cluster.directory(DATA).join("thumbnails/CACHEDIR.TAG");
         fs::write(tag, "Signature: 8a477f597d28d172789f06886806bc55").unwrap();
-        cluster.run("backup blog");
+        let count = || {
+            cluster.run("backup blog");
+            let listing = cluster.run("files blog/data --recursive").to_string();
+            FILES.iter().filter(|path| listing.contains(**path)).count()
+        };
+        assert_eq!(count(), 2);
+        cluster.annotate(DATA, CACHES, "false");
+        assert_eq!(count(), 1);
 
         write(&cluster, "new");
         cluster.run("restore blog --yes");
         assert_eq!(read(&cluster), ["old", "new", "new"]);
 
+        let former = cluster.directory(DATA).with_added_extension("old-1");
         let warnings = cluster.run("move blog pluto --yes")["warnings"].to_string();
         let expected = "start EMPTY: media/remote_*, thumbnails in blog/data";
         assert!(warnings.contains(expected), "{warnings}");
@@ -58,15 +67,31 @@ fn excluded_paths_survive_a_restore_and_start_empty_after_a_move() {
         );
 
         // The new primary excludes them too, until the annotations change.
-        let count = || {
-            cluster.run("backup blog");
-            let listing = cluster.run("files blog/data --recursive").to_string();
-            FILES.iter().filter(|path| listing.contains(**path)).count()
-        };
         write(&cluster, "moved");
         assert_eq!(count(), 1);
+        cluster.wait_for_problem("venus keeps the excluded paths", true);
+        until(
+            OPERATION_TIMEOUT,
+            "only the excluded files are left",
+            || FILES.map(|path| former.join(path).exists()) == [false, true, true],
+        );
+
+        let second = cluster.directory(DATA).with_added_extension("old-2");
+        cluster.run("move blog venus --yes");
+        assert_eq!(read(&cluster), ["moved", "new", "new"]);
+        until(OPERATION_TIMEOUT, "the emptied directory is gone", || {
+            !former.exists()
+        });
+        cluster.wait_for_problem("pluto keeps the excluded paths", true);
+        assert!(second.join(FILES[1]).exists());
+        cluster.run("discard blog/data --yes");
+        until(OPERATION_TIMEOUT, "the discarded files are gone", || {
+            !second.exists()
+        });
+        cluster.wait_for_problem("keeps the excluded paths", false);
+
         cluster.annotate(DATA, EXCLUDE, "");
-        cluster.annotate(DATA, "hepto-node/backup-caches", "true");
+        cluster.annotate(DATA, CACHES, "true");
         assert_eq!(count(), 3);
         cluster.stop();
     });

@@ -1,4 +1,4 @@
-//! The progress and the failures of jobs.
+//! The progress and the failures of jobs, and what a former primary keeps.
 
 use super::*;
 use crate::model::{BackupTask, TaskId, fixtures};
@@ -8,10 +8,14 @@ fn at(seconds: u64) -> Now {
 }
 
 fn deliver(node: &mut Node, assignment: Assignment) {
+    deliver_with(node, assignment, None);
+}
+
+fn deliver_with(node: &mut Node, assignment: Assignment, exclusions: Option<Exclusions>) {
     node.accept(
         Delivery {
             source_password: None,
-            exclusions: None,
+            exclusions,
             assignment,
             password: Some(Password::generate()),
             fork: None,
@@ -81,4 +85,58 @@ fn permanent_failure_is_reported_at_once_and_outlives_its_task() {
     assert_eq!(report(&node).failure, None);
     assert_eq!(node.reported_failures(at(600)).count(), 1);
     assert_eq!(node.reported_failures(at(7200)).count(), 0);
+}
+
+#[test]
+fn former_primary_keeps_what_its_final_backup_has_excluded_until_a_discard() {
+    let finish = |node: &mut Node, outcome| {
+        let [job]: [Job; 1] = node.jobs(at(0)).try_into().unwrap();
+        node.finished(&job, Ok(outcome), at(0));
+        job
+    };
+    let media = Exclusions {
+        patterns: vec!["media".into()],
+        excludes_caches: false,
+    };
+    let mut assignment = Assignment::new(fixtures::claim("data"), "sleepy");
+    let id = assignment.id();
+    assignment.version.phase = Phase::Stopped;
+    assignment.backup = Some(BackupTask {
+        id: TaskId(1),
+        nodes: vec!["happy".into()],
+        kind: SnapshotKind::Regular,
+    });
+    let node = &mut Node::new("sleepy", Saved::default(), true, 1);
+    deliver_with(node, assignment.clone(), Some(media.clone()));
+    assert_eq!(finish(node, Outcome::Done), Job::Adopt(id));
+    assert_eq!(finish(node, Outcome::Done), Job::AwaitUnused(id, 1));
+    assert!(!node.may_overwrite(id));
+    finish(node, Outcome::Snapshots(vec!["a".into()]));
+    assert!(node.may_overwrite(id));
+    // The annotation is removed too late for that backup.
+    deliver_with(node, assignment.clone(), Some(Exclusions::default()));
+    assert_eq!(node.exclusions(id), media);
+
+    assignment.version.epoch += 1;
+    assignment.primary = "happy".into();
+    assignment.handover = Some(TaskId(1));
+    deliver(node, assignment.clone());
+    assert_eq!(finish(node, Outcome::Done), Job::SetAside(id, 1));
+    assert!(node.jobs(at(0)).is_empty() && node.superseded_copy(id).is_none());
+    assignment.version.revision += 1;
+    assignment.has_backup = true;
+    deliver(node, assignment.clone());
+    assert_eq!(node.kept_paths(id, 1), media);
+    assert_eq!(finish(node, Outcome::Kept), Job::DeleteCopy(id, 1));
+    assert!(node.jobs(at(0)).is_empty() && report(node).diverged.is_empty());
+
+    assignment.version.revision += 1;
+    assignment.discarded.insert(Branch {
+        node: "sleepy".into(),
+        epoch: 1,
+    });
+    deliver(node, assignment);
+    assert!(node.kept_paths(id, 1).is_empty());
+    finish(node, Outcome::Done);
+    assert!(!report(node).holds_data);
 }

@@ -198,7 +198,7 @@ fn deepest_tree_is_restored_and_a_deeper_one_is_reported_at_the_first_failure() 
         let first = first_backup(&mut cluster).id;
         assert_eq!(check(&cluster, &first, None), Ok(true));
         fs::rename(data.join("d"), data.join("renamed")).unwrap();
-        cluster.set_phase(&BOTH, Phase::Stopped);
+        final_backup(&mut cluster, SnapshotKind::Safety);
         restore(&mut cluster, "sleepy", &first, Destination::InPlace);
         reopen(&mut cluster);
         assert_eq!(read(&deepest), "deep");
@@ -274,5 +274,20 @@ fn intact_and_lost_claim_are_restored_by_one_task() {
         reopen(&mut cluster);
         assert_eq!(read(&parent.join(name)), name);
     }
+    nodes.into_iter().for_each(stop);
+}
+
+#[test]
+fn directory_without_a_safety_backup_is_set_aside_rather_than_overwritten() {
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    let first = first_backup(&mut cluster).id;
+    let data = cluster.data("sleepy");
+    fs::write(data.join("file"), "only copy").unwrap();
+    cluster.set_phase(&BOTH, Phase::Stopped);
+    restore(&mut cluster, "sleepy", &first, Destination::InPlace);
+    assert_eq!(reopen(&mut cluster).diverged.len(), 1);
+    assert_eq!(read(&data), "first");
+    assert_eq!(read(&data.with_extension("old-1")), "only copy");
     nodes.into_iter().for_each(stop);
 }
