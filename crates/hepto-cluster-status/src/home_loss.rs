@@ -23,6 +23,7 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
         .all(|effect| effect.code() == Code::I_LOSS_AUTOMATIC);
     let applications = || inventory.applications.iter();
     effects.extend(applications().filter_map(|application| loss.data(application, has_quorum)));
+    effects.extend(loss.uncovered(inventory));
 
     let stateless = applications().filter(|application| {
         let has_data = (application.volumes.iter()).any(|volume| lost.contains(&volume.primary));
@@ -105,7 +106,7 @@ impl Loss<'_> {
 
     fn data(&self, application: &Application, has_quorum: bool) -> Option<Diagnostic> {
         let mut volumes = Vec::from_iter(&application.volumes);
-        volumes.retain(|volume| self.lost.contains(&volume.primary));
+        volumes.retain(|volume| self.lost.contains(&volume.primary) && !volume.stays_behind());
         let has_successor = |volume: &&Volume| {
             self.survivors()
                 .any(|node| volume.successors.contains(&node.name))
@@ -119,10 +120,6 @@ impl Loss<'_> {
                 false => diagnostic!(W_LOSS_OUTAGE::replica, namespace),
             });
         }
-        // An excluded volume, such as a cache, does not prevent the failover of the others.
-        if volumes.iter().any(|volume| !volume.excluded) {
-            volumes.retain(|volume| !volume.excluded);
-        }
         if let Some(volumes) = self.without_backup(volumes.iter().copied()) {
             return Some(diagnostic!(E_LOSS_DATA::volumes, volumes));
         }
@@ -135,8 +132,28 @@ impl Loss<'_> {
             Some(_) if has_quorum && volumes.iter().all(|volume| volume.automatic) => {
                 diagnostic!(I_LOSS_AUTOMATIC::failover, namespace, age)
             }
+            Some(time) if volumes.iter().any(|volume| volume.needs_force) => {
+                diagnostic!(W_LOSS_OUTAGE::forced_failover, namespace, age, time)
+            }
             Some(time) => diagnostic!(W_LOSS_OUTAGE::failover, namespace, age, time),
         })
+    }
+
+    /// Names the data that no failover brings back.
+    fn uncovered(&self, inventory: &Inventory) -> Vec<Diagnostic> {
+        let applications = inventory.applications.iter();
+        let staying = applications
+            .flat_map(|application| &application.volumes)
+            .filter(|volume| self.lost.contains(&volume.primary) && volume.stays_behind());
+        let mut effects = Vec::new();
+        if let Some(volumes) = self.without_backup(staying.clone()) {
+            effects.push(diagnostic!(E_LOSS_DATA::uncovered, volumes));
+        }
+        let backed_up = staying.filter(|volume| self.backup_age(volume).is_some());
+        if let Some(volumes) = list(backed_up.map(|volume| &volume.name)) {
+            effects.push(diagnostic!(W_LOSS_OUTAGE::uncovered, volumes));
+        }
+        effects
     }
 
     fn ingress(&self) -> Option<Diagnostic> {

@@ -35,7 +35,7 @@ pub struct Application {
     pub pods: u64,
     /// How many of them are ready.
     pub ready_pods: u64,
-    /// Its local-path volumes.
+    /// Its local-path volumes, and the other data that only one node has.
     pub volumes: Vec<Volume>,
 }
 
@@ -43,7 +43,7 @@ pub struct Application {
 #[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Volume {
-    /// `NAMESPACE/CLAIM`.
+    /// `NAMESPACE/CLAIM` or `NAMESPACE (hostPath PATH)`.
     pub name: String,
     /// The node that holds the live data.
     pub primary: String,
@@ -58,6 +58,22 @@ pub struct Volume {
     /// The nodes in other homes that run other instances of the same database.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub successors: Vec<String>,
+    /// Present and `true` if it is not a local-path volume, so that it never fails over.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncovered: bool,
+    /// Present and `true` if a failover would be refused.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub blocked: bool,
+    /// Present and `true` if a failover needs `--force`, because a backup node is offline too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub needs_force: bool,
+}
+
+impl Volume {
+    /// Whether a failover of its application leaves it out.
+    pub fn stays_behind(&self) -> bool {
+        self.excluded || self.uncovered
+    }
 }
 
 /// A host of an Ingress, an HTTPRoute or an IngressRoute.

@@ -102,7 +102,7 @@ impl Scan {
             ..Scan::default()
         };
         for volume in volumes {
-            let namespace = volume.name.split('/').next().unwrap_or_default();
+            let namespace = volume.name.split(['/', ' ']).next().unwrap_or_default();
             let application = scan.application(namespace);
             application.nodes.insert(volume.primary.clone());
             application.volumes.push(volume);

@@ -15,7 +15,7 @@ use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
 use hepto_diagnostic::Diagnostic;
 use hepto_k3s::api_target;
-use hepto_kube::node_local_volumes::{self, Volume, Volumes};
+use hepto_kube::node_local_volumes::{self, Kind, Volume, Volumes};
 use hepto_kube::{Role, blocking};
 use hepto_net::{namespace, stable_address};
 use hepto_sandbox as sandbox;
@@ -113,16 +113,20 @@ fn unknown_backups(node: &str, has_volumes: bool) -> String {
 /// Returns the warning for an outage of a local node. `directory` is `<storage>/<node>`.
 pub fn outage_warning(run: &RunDirectory, directory: &Path, outage: Outage) -> String {
     let (mut volumes, lookup_error) = own_volumes(run, directory);
+    if matches!(outage, Outage::Stop) {
+        volumes.retain(|_, volume| volume.kind != Kind::Ephemeral);
+    }
     let node = &run.node;
     let Some(known) = Backups::query(run) else {
         let unknown = unknown_backups(node, !volumes.is_empty());
         return describe(node, &volumes, outage.consequence()) + &unknown + &lookup_error;
     };
+    let tied = backups::tied_namespaces(&volumes, &known.status);
     let backed_up = backups::take_backed_up(node, &mut volumes, &known.status, true);
     let mut text = describe(node, &volumes, outage.consequence());
     text += &backups::describe(node, &backed_up, outage.consequence_with_backup());
     if !matches!(outage, Outage::Stop) {
-        text += &backups::move_commands(&backed_up);
+        text += &backups::move_commands(&backed_up, &known.status, &tied);
     }
     let stored = outage.consequence_for_store();
     text.extend(stored.map(|consequence| known.describe_stored(node, consequence)));
@@ -140,10 +144,14 @@ pub fn purge_warning(
     let (volumes, lookup_error) = own_volumes(run, directory);
     let on_host = |path: &Path| sandbox::disk::host_location(directory, path);
     let (mut deleted, mut kept): (Volumes, Volumes) =
-        volumes.into_iter().partition(|(_, volume)| {
+        volumes.clone().into_iter().partition(|(_, volume)| {
             let path = volume.path.as_deref().and_then(on_host);
             path.is_some_and(|path| is_removed(&path))
         });
+    // For what is deleted, it does not matter where its pods can start.
+    for volume in deleted.values_mut() {
+        volume.kind = Kind::Pinned;
+    }
     let storage =
         sandbox::host_path(directory, Path::new(sandbox::disk::VOLUMES)).unwrap_or_default();
     let loss = format!(
@@ -166,10 +174,11 @@ pub fn purge_warning(
             let lost = backups::take_backed_up(node, &mut deleted, &known.status, false);
             let mut others = backups::take_backed_up(node, &mut kept, &known.status, true);
             others.retain(|volume| !lost.contains(volume));
+            let tied = backups::tied_namespaces(&volumes, &known.status);
             let since_backup = "Their data is DELETED here: excluded paths and whatever was written since the last backup are lost.";
             backups::describe(node, &lost, since_backup)
                 + &backups::describe(node, &others, unavailable)
-                + &backups::move_commands(&[lost, others].concat())
+                + &backups::move_commands(&[lost, others].concat(), &known.status, &tied)
                 + &backups::describe_diverged(node, &known.status)
                 + &backups::describe_left_behind(node, &known.problems)
                 + &known.describe_stored(node, &stored_loss)
@@ -276,10 +285,8 @@ fn query(run: &RunDirectory, api: hepto_kube::Target, node: &str) -> anyhow::Res
     Ok(entry.run(move || blocking::volumes(&api, &node))??)
 }
 
+/// `consequence` applies to the pinned volumes.
 fn describe(node: &str, volumes: &Volumes, consequence: &str) -> String {
-    if volumes.is_empty() {
-        return String::new();
-    }
     let line = |(name, volume): (&String, &Volume)| {
         // Directory names may contain terminal control characters.
         let name = name.escape_debug();
@@ -289,6 +296,26 @@ fn describe(node: &str, volumes: &Volumes, consequence: &str) -> String {
             false => format!("  {name}, used by {}\n", pods.join(", ")),
         }
     };
-    let lines: String = volumes.iter().map(line).collect();
-    format!("{node} has the only copy of these volumes:\n{lines}{consequence}\n")
+    let sections = [
+        (Kind::Pinned, "the only copy of these volumes", consequence),
+        (
+            Kind::HostPath,
+            "these host paths",
+            "They are not copied: a pod that restarts on another node finds them EMPTY or missing.",
+        ),
+        (
+            Kind::Ephemeral,
+            "these emptyDir and ephemeral volumes",
+            "They are deleted with their pods.",
+        ),
+    ];
+    let mut text = String::new();
+    for (kind, title, consequence) in sections {
+        let listed = volumes.iter().filter(|(_, volume)| volume.kind == kind);
+        let lines: String = listed.map(line).collect();
+        if !lines.is_empty() {
+            text += &format!("{node} has {title}:\n{lines}{consequence}\n");
+        }
+    }
+    text
 }

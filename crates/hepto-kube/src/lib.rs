@@ -36,6 +36,7 @@ mod node;
 pub mod node_local_volumes;
 mod pod;
 mod pod_cidr;
+pub mod pod_volumes;
 pub mod rbac;
 mod ready;
 mod reconciler;

@@ -1,4 +1,4 @@
-//! Persistent volumes whose data exists on one node only.
+//! Volumes whose data exists on one node only.
 //!
 //! There are two sources. The API server knows every kind of volume and the pods that use it, but
 //! shows an agent only the volumes of its current pods. The directories of k3s's local-path
@@ -14,6 +14,7 @@ use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
 use crate::pod::{has_finished, on_node, qualified_name};
+use crate::pod_volumes::{PodVolumes, host_path_name, is_node_agent};
 use crate::{Error, Role};
 
 /// Labels with this prefix select several nodes, even if their value is the name of one: a home's
@@ -30,6 +31,20 @@ pub struct Volume {
     pub path: Option<PathBuf>,
     /// The pods that use it, as `namespace/name`.
     pub pods: BTreeSet<String>,
+    /// What happens to their replacements.
+    pub kind: Kind,
+}
+
+/// What a volume means for a pod that leaves its node.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// Its node affinity keeps the pod from starting elsewhere.
+    #[default]
+    Pinned,
+    /// The pod may start elsewhere, without the data.
+    HostPath,
+    /// It is deleted with the pod.
+    Ephemeral,
 }
 
 /// The pods that use each claim.
@@ -38,7 +53,8 @@ type Users = BTreeMap<String, BTreeSet<String>>;
 /// See [`crate::blocking::volumes`].
 pub(crate) async fn query(client: &Client, role: Role, node: &str) -> Result<Volumes, Error> {
     let params = ListParams::default().fields(&on_node(node));
-    let users = pods_by_claim(&Api::all(client.clone()).list(&params).await?.items);
+    let pods: Vec<Pod> = Api::all(client.clone()).list(&params).await?.items;
+    let users = pods_by_claim(&pods);
     let mut objects = Vec::new();
     match role {
         Role::Master => {
@@ -53,7 +69,41 @@ pub(crate) async fn query(client: &Client, role: Role, node: &str) -> Result<Vol
             }
         }
     }
-    Ok(local_volumes(&objects, node, &users))
+    let mut volumes = local_volumes(&objects, node, &users);
+    for pod in pods.iter().filter(|pod| !has_finished(pod)) {
+        add_pod_volumes(&mut volumes, pod);
+    }
+    Ok(volumes)
+}
+
+fn add_pod_volumes(volumes: &mut Volumes, pod: &Pod) {
+    let namespace = pod.namespace().unwrap_or_default();
+    let owner = pod.owner_references().first();
+    if is_node_agent(&namespace, owner.map_or("Pod", |owner| &owner.kind)) {
+        return;
+    }
+    let mut add = |name: String, path: Option<PathBuf>, kind: Kind| {
+        let volume = volumes.entry(name).or_default();
+        volume.path = path;
+        volume.kind = kind;
+        volume.pods.insert(qualified_name(pod));
+    };
+    let own = pod.spec.as_ref().map(PodVolumes::of).unwrap_or_default();
+    for path in own.host_paths {
+        add(
+            host_path_name(&namespace, &path),
+            Some(path.into()),
+            Kind::HostPath,
+        );
+    }
+    for name in own.ephemeral {
+        // The claim of a generic ephemeral volume has this name.
+        add(
+            format!("{}-{name}", qualified_name(pod)),
+            None,
+            Kind::Ephemeral,
+        );
+    }
 }
 
 /// The volumes that these directories of the local-path provisioner hold. It creates them in `root`,
@@ -65,8 +115,13 @@ pub fn from_directories(root: &Path, names: impl IntoIterator<Item = String>) ->
             _ => directory.clone(),
         };
         let path = Some(root.join(directory));
-        let pods = BTreeSet::new();
-        (name, Volume { path, pods })
+        (
+            name,
+            Volume {
+                path,
+                ..Volume::default()
+            },
+        )
     };
     names.into_iter().map(volume).collect()
 }
@@ -105,12 +160,10 @@ fn local_volumes(objects: &[PersistentVolume], node: &str, users: &Users) -> Vol
     };
     let volume = |object: &PersistentVolume| {
         let spec = object.spec.as_ref()?;
-        let terms = &spec
+        let selector = spec
             .node_affinity
-            .as_ref()?
-            .required
-            .as_ref()?
-            .node_selector_terms;
+            .as_ref()
+            .and_then(|affinity| affinity.required.as_ref());
         let claim = spec.claim_ref.as_ref();
         let claim = claim.and_then(|it| it.namespace.as_ref().zip(it.name.as_ref()));
         let name = match claim {
@@ -121,7 +174,12 @@ fn local_volumes(objects: &[PersistentVolume], node: &str, users: &Users) -> Vol
         let host_path = spec.host_path.as_ref().map(|source| &source.path);
         let path = local.or(host_path).map(PathBuf::from);
         let pods = users.get(&name).cloned().unwrap_or_default();
-        selects_only(terms, node).then_some((name, Volume { path, pods }))
+        let kind = match selector {
+            Some(selector) if selects_only(&selector.node_selector_terms, node) => Kind::Pinned,
+            _ if path.is_some() && users.contains_key(&name) => Kind::HostPath,
+            _ => return None,
+        };
+        Some((name, Volume { path, pods, kind }))
     };
     objects.iter().filter(has_data).filter_map(volume).collect()
 }
@@ -206,11 +264,33 @@ mod tests {
         let expected = Volume {
             path: Some("/data".into()),
             pods: ["blog/db-0".to_owned()].into(),
+            kind: Kind::Pinned,
         };
         assert_eq!(
             local_volumes(&objects, "venus", &users)["blog/data"],
             expected
         );
+    }
+
+    #[test]
+    fn host_paths_and_ephemeral_volumes_are_listed_with_their_kinds() {
+        let pod = json!({
+            "metadata": { "namespace": "blog", "name": "web" },
+            "spec": { "volumes": [
+                { "name": "tmp", "emptyDir": {} },
+                { "hostPath": { "path": "/mnt/photos" } },
+                { "hostPath": { "path": "/etc/localtime" } },
+                { "persistentVolumeClaim": { "claimName": "data" } },
+            ] },
+        });
+        let pods = [from_value(pod).unwrap()];
+        let objects = [from_value(volume("data", &[term(HOSTNAME, &["venus", "mars"])])).unwrap()];
+        let mut volumes = local_volumes(&objects, "venus", &pods_by_claim(&pods));
+        add_pod_volumes(&mut volumes, &pods[0]);
+        assert_eq!(volumes["blog (hostPath /mnt/photos)"].kind, Kind::HostPath);
+        assert_eq!(volumes["blog/data"].kind, Kind::HostPath);
+        assert_eq!(volumes["blog/web-tmp"].kind, Kind::Ephemeral);
+        assert_eq!(volumes.len(), 3);
     }
 
     #[test]

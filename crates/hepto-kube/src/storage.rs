@@ -9,6 +9,7 @@ mod record;
 mod resources;
 mod rewind;
 mod scheduling;
+mod template;
 mod view;
 
 use std::sync::Arc;
@@ -20,11 +21,13 @@ use serde_json::json;
 use tokio::sync::watch;
 
 pub use self::objects::{
-    Annotations, Claim, ClaimTemplate, Cluster, LocalVolume, NewClaim, Node, StoredRecord,
+    Annotations, Claim, ClaimTemplate, Cluster, ForeignVolume, LocalVolume, NewClaim, Node,
+    StoredRecord,
 };
 pub use self::persistent_volume::retained_volume;
 pub use self::pods::{Pod, Readiness, Workloads};
 pub use self::scheduling::{Obstacle, Scheduler};
+pub use self::template::Template;
 pub use crate::backup_offer::Offer;
 pub use crate::client::FIELD_MANAGER;
 use crate::client::Https;
@@ -122,7 +125,7 @@ impl Storage {
             .await
     }
 
-    /// Reads all Nodes and pods.
+    /// Reads all Nodes, pods and pod templates.
     pub async fn scheduler(&self) -> Result<Scheduler, Error> {
         self.run(|client| scheduling::list(client, ListParams::default()))
             .await

@@ -7,9 +7,10 @@ use hepto_kube::storage::retained_volume;
 use hepto_volume::command::{Command, OtherVolume, Plan, check_format_4, check_masters};
 use hepto_volume::core::objects::destinations;
 use hepto_volume::core::placement::World;
+use hepto_volume::core::uncovered;
 use hepto_volume::core::view::View;
 use hepto_volume::model::{
-    Assignment, ObjectRestore, RestorePoint, RestorePoints, Scope, VolumeId,
+    Assignment, ObjectRestore, OperationKind, RestorePoint, RestorePoints, Scope, VolumeId,
 };
 use hepto_volume::object::Object;
 use hepto_volume::object_rules::Rules;
@@ -23,7 +24,10 @@ use hepto_volume_objects::members::{Graph, claim_title};
 use hepto_volume_objects::remote::Remote;
 use hepto_volume_objects::{Filter, Preview, secrets};
 
-use crate::{Admin, ApplicationBackup, ObjectMode, all_nodes, databases, fast_target};
+use crate::{
+    Admin, ApplicationBackup, ObjectMode, all_nodes, api_error, databases, fast_target,
+    restored_workloads,
+};
 
 /// Returns the node for a deleted claim: that of the existing claims, its own, or its backup's.
 fn home<'a>(
@@ -136,6 +140,7 @@ impl Admin {
                 snapshot
             ));
         }
+        let is_target_requested = to.is_some();
         let to = match export.filter(|_| to.is_none() && existing.is_empty()) {
             Some(export) => {
                 fast_target::find(&self.storage, world, export, &deleted, &backup.points).await
@@ -146,6 +151,7 @@ impl Admin {
         for command in commands(world, backup, &existing, &deleted, to)? {
             let mut next = Box::pin(self.prepare(command)).await?;
             if let Some(in_place) = plan {
+                next.omissions = in_place.omissions;
                 next.unready.extend(in_place.unready);
                 next.replaced.extend(in_place.replaced);
                 next.kept_replicas.extend(in_place.kept_replicas);
@@ -154,6 +160,15 @@ impl Admin {
             plan = Some(next);
         }
         let mut plan = plan.ok_or_else(|| diagnostic!(E_VOLUME_FAILED::outdated))?;
+        if let OperationKind::RestoreClaims { nodes, .. } = &plan.kind {
+            let scheduler = self.storage.scheduler().await.map_err(api_error)?;
+            let objects = export.map(|export| &export.objects[..]).unwrap_or_default();
+            let pods = restored_workloads::with_exported(scheduler, application, objects);
+            plan.omissions.obstacle =
+                restored_workloads::check(world, nodes, is_target_requested, &pods)?;
+            plan.omissions.uncovered =
+                uncovered::of_application(view, application, &[], &pods.scheduler);
+        }
         for volume in &deleted {
             plan.instances.extend(databases::restored_instances(
                 view,

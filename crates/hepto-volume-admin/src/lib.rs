@@ -11,6 +11,7 @@ mod databases;
 mod fast_target;
 mod instants;
 mod restore_check;
+mod restored_workloads;
 mod selection;
 mod takeover;
 
@@ -124,7 +125,8 @@ impl Admin {
         let application = command::find_application(&view, command.subject())?;
         let peers = self.reports(all_nodes(&view)).await;
         let mut pods = Pods::default();
-        if command.stops_pods() && view.cluster.namespaces.contains_key(&application) {
+        let needs_pods = command.stops_pods() || matches!(command, Command::Backup { .. });
+        if needs_pods && view.cluster.namespaces.contains_key(&application) {
             pods.workloads = self
                 .storage
                 .workloads(&application)

@@ -14,6 +14,7 @@ use hepto_volume::command::takeover::{Action, lost_nodes, next_action, plan_fail
 use hepto_volume::core::checks::Pods;
 use hepto_volume::core::placement::World;
 use hepto_volume::core::replicas::may_fail_over;
+use hepto_volume::core::uncovered;
 use hepto_volume::core::view::View;
 use hepto_volume::history::Selector;
 use hepto_volume::model::{Step, VolumeId};
@@ -119,6 +120,17 @@ impl Takeover {
         self.warnings = status::cluster(view, peers, now).problems;
         if steps.is_empty() {
             self.report_lost(lost_claims(world, master, self.is_rebuild, exists));
+            let scheduler = admin.storage.scheduler().await.map_err(api_error)?;
+            for data in uncovered::node_local(view, &scheduler) {
+                if data.node.as_deref() == Some(master) {
+                    let volume = data.name;
+                    self.warnings.push(diagnostic!(
+                        W_VOLUME_LOST::uncovered,
+                        volume,
+                        node = master
+                    ));
+                }
+            }
         }
         self.offline.clear();
         for (id, found) in &view.found {

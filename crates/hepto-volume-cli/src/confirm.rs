@@ -146,12 +146,26 @@ pub fn replacement(plan: &Plan) -> String {
 }
 
 /// Describes a move.
-pub fn switchover(volumes: &[String], from: &str, to: &str) -> String {
+pub fn switchover(plan: &Plan, to: &str) -> String {
+    let from = &plan.primary;
+    let volumes = plan.volumes.join(", ");
+    let promise = match plan.excluded {
+        None => " No data in these volumes is lost.",
+        Some(_) => "",
+    };
     format!(
-        "These volumes move from {from} to {to}: {}.\nTheir pods stop while the last changes are \
-         copied, and then start on {to}. No data in them is lost.\nPods without a claim restart to follow them.",
-        volumes.join(", ")
+        "These volumes move from {from} to {to}: {volumes}.\nTheir pods stop while the last changes are \
+         copied, and then start on {to}.{promise}\nPods without a claim restart to follow them, with new emptyDir volumes."
     )
+}
+
+/// Returns a further line if the pods that the operation stops have ephemeral volumes.
+pub fn ephemeral(plan: &Plan) -> String {
+    if plan.omissions.ephemeral.is_empty() {
+        return String::new();
+    }
+    let volumes = plan.omissions.ephemeral.join(", ");
+    format!("\nThese emptyDir and ephemeral volumes start EMPTY: {volumes}.")
 }
 
 /// Describes a failover from the backup of this `time`.

@@ -106,7 +106,10 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
     if let Some(namespace) = &args.namespace {
         let prefix = format!("{namespace}/");
         status.uncovered.retain(|name| name.starts_with(&prefix));
-        if status.uncovered.is_empty() {
+        status
+            .node_local
+            .retain(|data| data.namespace == *namespace);
+        if status.uncovered.is_empty() && status.node_local.is_empty() {
             names::namespace(&status, namespace)?;
         }
         status.volumes.retain(|it| it.namespace() == namespace);
@@ -159,7 +162,7 @@ fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
     let to = args.to.clone();
     let command = Command::Move { name, to };
     execute(&session, command, &args.operation, |plan| {
-        Some(confirm::switchover(&plan.volumes, &plan.primary, &args.to))
+        Some(confirm::switchover(plan, &args.to))
     })
 }
 
@@ -242,7 +245,7 @@ fn start(
     let mut warnings = warnings::of(&plan);
     warnings.extend(warnings::about_objects(objects));
     if let Some(description) = description {
-        let lines = [description]
+        let lines = [description + &confirm::ephemeral(&plan)]
             .into_iter()
             .chain(warnings.iter().filter(|_| !args.yes).cloned());
         if !confirm::confirm(&Vec::from_iter(lines).join("\n"), args.yes)? {

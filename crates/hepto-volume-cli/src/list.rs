@@ -51,6 +51,13 @@ pub fn text(status: &VolumesStatus) -> String {
     notes.extend(status.uncovered.iter().map(|name| {
         format!("{name} has NO BACKUP: its PersistentVolume is not from the local-path provisioner")
     }));
+    for data in &status.node_local {
+        let name = &data.name;
+        let node = &data.node;
+        notes.push(format!(
+            "{name} is only on {node}: no backup of its namespace, move or failover copies it"
+        ));
+    }
     notes.extend(status.operations.iter().map(|operation| operation.text()));
     let store = status.store.iter();
     notes.extend(store.map(|store| format!("backup space on this node: {}", store.text())));

@@ -168,6 +168,10 @@ fn describe(application: &str, rehearsal: &Rehearsal) -> String {
     if !rehearsal.is_node_listed {
         text += &format!("\nhepto-node/backup-nodes of {application} does not name {node}.");
     }
+    for obstacle in &rehearsal.obstacles {
+        let cause = obstacle.message();
+        text += &format!("\nEven if it passes, a real failover would be refused: {cause}.");
+    }
     for (label, names) in [
         ("Not copied", &manifests.omitted_kinds),
         (

@@ -77,9 +77,44 @@ pub fn of(plan: &Plan) -> Vec<String> {
     warnings
         .into_iter()
         .flatten()
+        .chain(omissions(plan))
         .chain(unlisted)
         .chain(excluded)
         .collect()
+}
+
+fn omissions(plan: &Plan) -> Vec<String> {
+    let omissions = &plan.omissions;
+    let mut warnings = Vec::new();
+    if let Some(obstacle) = &omissions.obstacle {
+        let cause = obstacle.message();
+        warnings.push(format!(
+            "The application may STAY DOWN or lack data, even once all nodes are online: {cause}."
+        ));
+    }
+    let consequence = match plan.kind {
+        OperationKind::Backup { .. } => "This data is NOT in the backup",
+        OperationKind::Move { .. } => "This data is NOT copied, and stays where it is",
+        OperationKind::Failover { .. }
+        | OperationKind::Restore { path: None, .. }
+        | OperationKind::RestoreClaims { .. } => {
+            "This data is NOT in the backup, so it is neither copied nor rolled back"
+        }
+        _ => return warnings,
+    };
+    let names = omissions.uncovered.iter().map(|data| match &data.node {
+        Some(node) => format!("{} on {node}", data.name),
+        None => data.name.clone(),
+    });
+    let names: Vec<_> = names.collect();
+    warnings.extend(crate::confirm::lists(&[
+        (
+            "These volumes have no backup and stay behind, so their pods STAY DOWN",
+            &omissions.without_backup,
+        ),
+        (consequence, &names),
+    ]));
+    warnings
 }
 
 /// Returns what a restore leaves undone about the objects.

@@ -22,7 +22,8 @@ use hepto_volume::keys::Keys;
 use hepto_volume::leader::Leader;
 use hepto_volume::object_rules::Rules;
 use hepto_volume::requests::SyncResponse;
-use hepto_volume::status::{self, Recovery, Status};
+use hepto_volume::status::recovery::Assessment;
+use hepto_volume::status::{self, Status};
 use hepto_volume::system::{now, random};
 use hepto_volume_objects::apply::Restore;
 use hepto_volume_objects::exporter;
@@ -110,7 +111,7 @@ struct Driver<'a> {
     keys: &'a Keys,
     core: RefCell<Controller>,
     view: RefCell<Arc<View>>,
-    applications: RefCell<Vec<Recovery>>,
+    applications: RefCell<Assessment>,
     /// The view or a report may have changed.
     changed: Notify,
 }

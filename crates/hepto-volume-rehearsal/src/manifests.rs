@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hepto_kube::pod_volumes::is_system_path;
 use hepto_volume::model::ExpectedPods;
 use hepto_volume::object::{CLAIM, Object, items_mut};
 use serde_json::{Value, json};
@@ -110,6 +111,7 @@ impl Manifests {
             &["affinity", "nodeName", "topologySpreadConstraints"],
         );
         pod.remove("/spec", &["preemptionPolicy", "priority", "readinessGates"]);
+        remove_system_mounts(pod);
         for volume in items_mut(pod, "/spec/volumes") {
             if VOLUME_SOURCES
                 .iter()
@@ -127,6 +129,22 @@ impl Manifests {
         sysctls.retain(|sysctl| sysctl["name"] != PING_SYSCTL);
         sysctls.push(json!({ "name": PING_SYSCTL, "value": "1 0" }));
         pod["spec"]["securityContext"]["sysctls"] = sysctls.into();
+    }
+}
+
+/// The image's own files take their place. An `emptyDir` cannot replace a file like `/etc/localtime`.
+fn remove_system_mounts(pod: &mut Value) {
+    let Some(Value::Array(volumes)) = pod.pointer_mut("/spec/volumes") else {
+        return;
+    };
+    let is_system = |volume: &mut Value| is_system_path(volume.text("/hostPath/path"), false);
+    let removed: Vec<Value> = volumes.extract_if(.., is_system).collect();
+    for list in ["/spec/initContainers", "/spec/containers"] {
+        for container in items_mut(pod, list) {
+            if let Some(Value::Array(mounts)) = container.get_mut("volumeMounts") {
+                mounts.retain(|mount| removed.iter().all(|volume| volume["name"] != mount["name"]));
+            }
+        }
     }
 }
 

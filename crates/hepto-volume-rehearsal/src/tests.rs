@@ -245,3 +245,25 @@ fn redirects_stay_on_the_copy_and_error_pages_never_match() {
     original.set_nonblocking(true).unwrap();
     assert!(original.accept().is_err());
 }
+
+#[test]
+fn system_file_is_unmounted_and_host_data_starts_empty() {
+    let pod = json!({ "apiVersion": "v1", "kind": "Pod", "metadata": { "name": "web" }, "spec": {
+        "containers": [{ "volumeMounts": [{ "name": "time" }, { "name": "photos" }] }],
+        "volumes": [
+            { "name": "time", "hostPath": { "path": "/etc/localtime" } },
+            { "name": "photos", "hostPath": { "path": "/mnt/photos" } },
+        ],
+    } });
+    let manifests = Manifests::new(&[pod], &[].into(), "copy");
+    let spec = &manifests.objects[0]["spec"];
+    assert_eq!(
+        spec["volumes"],
+        json!([{ "name": "photos", "emptyDir": {} }])
+    );
+    assert_eq!(
+        spec["containers"][0]["volumeMounts"],
+        json!([{ "name": "photos" }])
+    );
+    assert!(manifests.empty_volumes.iter().eq(["photos"]));
+}

@@ -1,6 +1,7 @@
 //! Turns a command into an operation. No I/O.
 
 mod databases;
+mod omissions;
 pub mod takeover;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,6 +10,7 @@ use std::path::PathBuf;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+pub use self::omissions::Omissions;
 use crate::core::checks::{Group, Pods};
 use crate::core::exclusions;
 use crate::core::objects::old_master;
@@ -84,6 +86,8 @@ pub struct Plan {
     pub kind: OperationKind,
     /// The application's volumes that the operation leaves as they are.
     pub others: Vec<OtherVolume>,
+    /// What else the operation leaves out.
+    pub omissions: Omissions,
     /// The names of the volumes whose directories are missing.
     pub missing: Vec<String>,
     /// The paths in the volumes that backups leave out, as text. For a discard, those that it deletes.
@@ -364,6 +368,7 @@ pub fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagno
             _ => None,
         },
         others: others.collect(),
+        omissions: Omissions::of(group, &kind, pods),
         replaced: databases.replaced,
         kept_replicas: databases.kept,
         remaining_replicas: databases.remaining,

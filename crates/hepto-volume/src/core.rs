@@ -28,4 +28,5 @@ pub mod readiness;
 pub mod recovery;
 pub mod replicas;
 mod standby;
+pub mod uncovered;
 pub mod view;

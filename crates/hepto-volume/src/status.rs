@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub use self::summary::cluster;
 pub use self::summary::local;
 pub use crate::core::recovery::{Part, Recovery};
+use crate::core::uncovered::Uncovered;
 use crate::model::{Epoch, FirstBackup, Snapshot, Standby, VolumeId};
 
 /// On a master, the whole cluster. On an agent, the volumes in which it has a role.
@@ -27,6 +28,9 @@ pub struct Status {
     pub operations: Vec<OperationStatus>,
     /// The bound claims that are not excluded but cannot be backed up, as `NAMESPACE/CLAIM`.
     pub uncovered: Vec<String>,
+    /// The data outside of `volumes` that only one node has. Empty on an agent.
+    #[serde(default)]
+    pub node_local: Vec<Uncovered>,
     /// Empty on an agent.
     pub applications: Vec<Recovery>,
     /// When the last complete `volume pull` ended.

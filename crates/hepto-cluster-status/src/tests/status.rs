@@ -171,3 +171,24 @@ fn home_without_data_affects_only_its_pods_and_relayed_nodes() {
         diagnostic!(W_LOSS_OUTAGE::relay, nodes = "happy"),
     );
 }
+
+#[test]
+fn data_that_no_failover_restores_is_named() {
+    let mut nodes = nodes();
+    let volumes = "docs (hostPath /mnt/docs)";
+    inventory(&mut nodes).applications[1].volumes = vec![crate::Volume {
+        name: volumes.into(),
+        primary: "sleepy".into(),
+        uncovered: true,
+        ..crate::Volume::default()
+    }];
+    assert_effect(&nodes, 2, diagnostic!(E_LOSS_DATA::uncovered, volumes));
+    let restarts = diagnostic!(I_LOSS_AUTOMATIC::pods, applications = "docs");
+    assert!(
+        !status(&nodes).homes[2]
+            .if_lost
+            .contains(&(&restarts).into())
+    );
+    inventory(&mut nodes).applications[1].volumes[0].backups = [("happy".into(), 60)].into();
+    assert_effect(&nodes, 2, diagnostic!(W_LOSS_OUTAGE::uncovered, volumes));
+}

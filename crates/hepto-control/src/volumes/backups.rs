@@ -1,10 +1,10 @@
 //! The parts of a warning that concern backups: those of a node's volumes, and those that it stores
 //! for other nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Code, Diagnostic};
-use hepto_kube::node_local_volumes::Volumes;
+use hepto_kube::node_local_volumes::{Kind, Volumes};
 use hepto_status::format::duration;
 use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
 
@@ -35,21 +35,79 @@ pub(super) fn describe(node: &str, volumes: &[&VolumeStatus], consequence: &str)
     format!("{node} is the primary of these volumes:\n{lines}{consequence}\n")
 }
 
-/// Returns a `volume move` command for each namespace. The suggested target is the node with the
-/// newest backup, because it can restore from its own disk.
-pub(super) fn move_commands(volumes: &[&VolumeStatus]) -> String {
-    let claims = volumes
-        .iter()
-        .filter(|it| it.needs_backups() && !it.namespace().ends_with(':'));
-    let targets: BTreeMap<&str, &str> = claims
-        .filter_map(|it| Some((it.namespace(), it.copies().min_by_key(|copy| copy.1)?.0)))
-        .collect();
-    if targets.is_empty() {
-        return String::new();
+/// Returns the namespaces in which a pod uses both a claim that can move and data that cannot.
+pub(super) fn tied_namespaces(volumes: &Volumes, status: &VolumesStatus) -> BTreeSet<String> {
+    let mut moving = BTreeSet::<&String>::new();
+    let mut staying = BTreeSet::<&String>::new();
+    for (name, volume) in volumes {
+        let mut known = status.volumes.iter();
+        if known.any(|known| known.name == *name && known.needs_backups()) {
+            moving.extend(&volume.pods);
+        } else if volume.kind != Kind::Ephemeral {
+            staying.extend(&volume.pods);
+        }
     }
-    let command = |(namespace, node)| format!("  hepto-node volume move {namespace} {node}\n");
-    let commands: String = targets.into_iter().map(command).collect();
-    format!("To keep them available, move them first. On a master:\n{commands}")
+    let pods = moving.intersection(&staying);
+    pods.filter_map(|pod| Some(pod.split_once('/')?.0.to_owned()))
+        .collect()
+}
+
+/// Returns the node to move a volume to, or why there is none. A master has checked the targets. An
+/// agent suggests the node with the newest backup, because that can restore from its own disk.
+fn move_target<'a>(
+    volume: &'a VolumeStatus,
+    status: &'a VolumesStatus,
+    tied: &BTreeSet<String>,
+) -> Result<&'a str, String> {
+    let mut parts = status
+        .applications
+        .iter()
+        .flat_map(|application| &application.parts);
+    if let Some(part) = parts.find(|part| !part.replicated && part.volumes.contains(&volume.name)) {
+        if let Some(target) = part.targets.first() {
+            return Ok(&target.node);
+        }
+        if let Some(obstacle) = &part.obstacle {
+            return Err(obstacle.message());
+        }
+    }
+    if tied.contains(volume.namespace()) {
+        return Err("its pods also use data that a move does not copy".into());
+    }
+    let newest = volume.remote_copies().min_by_key(|(_, age)| *age);
+    let (node, _) = newest.ok_or("its backup nodes have no backup yet")?;
+    Ok(node)
+}
+
+/// Returns a `volume move` command for each namespace, or what may prevent it.
+pub(super) fn move_commands(
+    volumes: &[&VolumeStatus],
+    status: &VolumesStatus,
+    tied: &BTreeSet<String>,
+) -> String {
+    let targets: BTreeMap<_, _> = volumes
+        .iter()
+        .filter(|volume| volume.needs_backups() && !volume.namespace().ends_with(':'))
+        .map(|volume| (volume.namespace(), move_target(volume, status, tied)))
+        .collect();
+    let mut commands = String::new();
+    let mut obstacles = String::new();
+    for (namespace, target) in targets {
+        match target {
+            Ok(node) => commands += &format!("  hepto-node volume move {namespace} {node}\n"),
+            Err(cause) => {
+                obstacles += &format!(
+                    "{namespace} may be unable to move: {cause}. On a master: hepto-node volume list {namespace}\n"
+                )
+            }
+        }
+    }
+    if commands.is_empty() {
+        return obstacles;
+    }
+    format!(
+        "To keep them available with nothing lost, move them first. On a master:\n{commands}{obstacles}"
+    )
 }
 
 /// Lists the backups that `node` stores for other nodes. `is_complete` is whether `status` covers
@@ -128,7 +186,7 @@ mod tests {
         assert!(take_backed_up("happy", &mut volumes, &status, true).is_empty());
         let backed_up = take_backed_up("grumpy", &mut volumes, &status, true);
         assert!(volumes.keys().eq(["blog/cache", "old/data", "wiki/data"]));
-        insta::assert_snapshot!(describe("grumpy", &backed_up, "So.") + &move_commands(&backed_up), @r"
+        insta::assert_snapshot!(describe("grumpy", &backed_up, "So.") + &move_commands(&backed_up, &status, &BTreeSet::new()), @r"
         grumpy is the primary of these volumes:
           blog/data, backups: happy 4 min ago, dopey 11 min ago
           chat/db, backups: happy 2 h ago, dopey none yet
@@ -148,6 +206,27 @@ mod tests {
         }
         assert!(take_backed_up("grumpy", &mut volumes, &status, false).is_empty());
         assert_eq!(volumes.len(), 1);
+    }
+
+    #[test]
+    fn agent_suggests_no_move_for_a_pod_whose_other_data_stays() {
+        let status = sample_volumes();
+        for (kind, can_move) in [
+            (Kind::Pinned, false),
+            (Kind::HostPath, false),
+            (Kind::Ephemeral, true),
+        ] {
+            let mut volumes = Volumes::new();
+            for (name, kind) in [("chat/db", Kind::Pinned), ("chat/other", kind)] {
+                let volume = volumes.entry(name.into()).or_default();
+                volume.kind = kind;
+                volume.pods.insert("chat/web".into());
+            }
+            let tied = tied_namespaces(&volumes, &status);
+            let backed_up = take_backed_up("grumpy", &mut volumes, &status, false);
+            let text = move_commands(&backed_up, &status, &tied);
+            assert_eq!(text.contains("volume move chat"), can_move, "{text}");
+        }
     }
 
     #[test]

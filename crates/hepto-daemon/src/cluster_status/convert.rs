@@ -88,7 +88,7 @@ fn redacted(diagnostic: &Diagnostic) -> Problem {
     problem
 }
 
-/// Returns the volumes of existing claims.
+/// Returns the volumes of existing claims, and the other data that only one node has.
 pub fn volumes(status: &Status) -> Vec<Volume> {
     let Some(all) = &status.volumes else {
         return Vec::new();
@@ -101,6 +101,8 @@ pub fn volumes(status: &Status) -> Vec<Volume> {
             .into_iter()
             .flat_map(|part| &part.targets);
         let successors = Vec::from_iter(successors.map(|target| target.node.clone()));
+        let is_automatic = volume.failover == FailoverMode::Automatic
+            && part.is_none_or(|part| !part.needs_command);
         Volume {
             name: volume.name.clone(),
             primary: volume.primary.clone(),
@@ -109,14 +111,32 @@ pub fn volumes(status: &Status) -> Vec<Volume> {
                 .copies()
                 .map(|(node, age)| (node.into(), age))
                 .collect(),
-            automatic: volume.failover == FailoverMode::Automatic || !successors.is_empty(),
+            uncovered: false,
+            blocked: part.is_some_and(|part| part.obstacle.is_some()),
+            needs_force: part.is_some_and(|part| part.needs_force),
+            automatic: is_automatic || !successors.is_empty(),
             successors,
             estimate_s: part.and_then(|part| Some(part.targets.first()?.estimate_s)),
         }
     };
     let is_claim =
         |volume: &&VolumeStatus| volume.state != VolumeState::Deleted && !volume.name.contains(':');
-    all.volumes.iter().filter(is_claim).map(convert).collect()
+    let mut volumes: Vec<Volume> = all.volumes.iter().filter(is_claim).map(convert).collect();
+    for data in &all.node_local {
+        let directories = all
+            .volumes
+            .iter()
+            .filter(|volume| volume.needs_backups() && data.is_in(&volume.name));
+        let backups = directories.flat_map(|directory| directory.copies());
+        volumes.push(Volume {
+            name: data.name.clone(),
+            primary: data.node.clone(),
+            uncovered: true,
+            backups: backups.map(|(node, age)| (node.into(), age)).collect(),
+            ..Volume::default()
+        });
+    }
+    volumes
 }
 
 #[cfg(test)]

@@ -40,6 +40,8 @@ pub struct Cluster {
     pub claims: BTreeMap<String, Claim>,
     /// The PersistentVolumes of the local-path provisioner, by the UID of their claim.
     pub volumes: BTreeMap<String, LocalVolume>,
+    /// All other PersistentVolumes, by the UID of their claim.
+    pub foreign_volumes: BTreeMap<String, ForeignVolume>,
     /// By application.
     pub records: BTreeMap<String, StoredRecord>,
 }
@@ -95,6 +97,15 @@ pub struct LocalVolume {
     pub class: String,
     /// JSON from which it can be created again, with its original reclaim policy and no node.
     pub manifest: String,
+}
+
+/// A PersistentVolume that is hand-written, or from another provisioner.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ForeignVolume {
+    /// The Nodes that its node affinity selects, if it has one.
+    pub nodes: Option<BTreeSet<String>>,
+    /// Set for a `local` or `hostPath` volume.
+    pub path: Option<String>,
 }
 
 /// The contents of a record's ConfigMap.

@@ -11,6 +11,7 @@ use crate::Ready;
 use crate::client::delete_params;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::pod::has_finished;
+use crate::pod_volumes::PodVolumes;
 
 /// The kinds whose objects are read, for their replicas and templates.
 const SCALED_KINDS: [&str; 3] = ["Deployment", "ReplicaSet", "StatefulSet"];
@@ -39,7 +40,7 @@ pub struct Workloads {
 /// A pod of a namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pod {
-    /// Its name.
+    /// Its name. Empty for the future pod of a template.
     pub name: String,
     /// Its UID.
     pub uid: String,
@@ -51,6 +52,8 @@ pub struct Pod {
     pub pinned_to: Option<String>,
     /// The names of its claims.
     pub claims: BTreeSet<String>,
+    /// Its other volumes.
+    pub volumes: PodVolumes,
     /// The colocation policies keep it on one node with the rest of its application.
     pub is_colocated: bool,
     /// It references the ConfigMap that has the ID of the last rewind.
@@ -149,7 +152,7 @@ fn controller_of(object: &impl ResourceExt) -> Option<String> {
     Some(format!("{}/{}", owner.kind, owner.name))
 }
 
-fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option<Pod> {
+pub fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option<Pod> {
     let spec = object.spec.as_ref()?;
     let name = object.name_any();
     let sources = spec.volumes.iter().flatten();
@@ -180,6 +183,7 @@ fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option
         node: spec.node_name.clone().filter(|name| !name.is_empty()),
         pinned_to: pinned_to.map(str::to_owned),
         claims: claims.collect(),
+        volumes: PodVolumes::of(spec),
         is_colocated: object.labels().contains_key("hepto-node/colocated"),
         reads_rewind_id: super::rewind::is_read_by(spec),
         is_terminating: object.metadata.deletion_timestamp.is_some(),

@@ -3,16 +3,19 @@
 //! It leaves out topology spread constraints, the nodes' readiness and volumes. Where it is in
 //! doubt, it finds no obstacle: an operation waits for its pods in any case.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{
-    self as core, NodeSelectorRequirement, PodAffinityTerm, PodSpec, Taint,
+    self as core, NodeSelector, NodeSelectorRequirement, PodAffinityTerm, PodSpec, Taint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::ListParams;
 use kube::core::{Selector, SelectorExt};
 use kube::{Api, Client, ResourceExt};
 
-use super::pods::Pod;
+use super::pods::{self, Pod};
 use super::resources;
+use super::template::{self, Template};
 use crate::Error;
 use crate::node::NodeExt;
 use crate::pod::{has_finished, qualified_name};
@@ -34,6 +37,8 @@ pub struct Scheduler {
     pub nodes: Vec<core::Node>,
     /// The unfinished pods of all namespaces.
     pub pods: Vec<core::Pod>,
+    /// Of all namespaces.
+    pub templates: Vec<Template>,
 }
 
 /// Why a pod cannot run on a node. Its text is a detail for a coded message.
@@ -66,12 +71,55 @@ struct Placed<'a> {
 
 pub async fn list(client: Client, all: ListParams) -> Result<Scheduler, Error> {
     let nodes = Api::all(client.clone()).list(&all).await?.items;
+    let templates = template::list(client.clone(), &all).await?;
     let mut pods = Api::all(client).list(&all).await?.items;
     pods.retain(|pod| !has_finished(pod));
-    Ok(Scheduler { nodes, pods })
+    Ok(Scheduler {
+        nodes,
+        pods,
+        templates,
+    })
 }
 
 impl Scheduler {
+    /// Returns all pods with their namespaces. A pod's workload is its direct controller.
+    pub fn namespaced_pods(&self) -> impl Iterator<Item = (&str, Pod)> {
+        self.pods.iter().filter_map(|object| {
+            let namespace = object.metadata.namespace.as_deref()?;
+            Some((namespace, pods::parse(object, &BTreeMap::new())?))
+        })
+    }
+
+    /// Returns the node of a template's pods, if it selects only one.
+    pub fn only_node(&self, template: &Template) -> Option<String> {
+        let mut nodes = self
+            .nodes
+            .iter()
+            .filter(|node| matches_node(&template.spec, node));
+        match (&template.pod.pinned_to, nodes.next(), nodes.next()) {
+            (None, Some(node), None) => Some(node.name().to_owned()),
+            (pinned_to, ..) => pinned_to.clone(),
+        }
+    }
+
+    /// Checks that `target` accepts a template's pods. The other pods may differ by the time that
+    /// one is created, so they do not count.
+    pub fn check_template(&self, template: &Template, target: &str) -> Result<(), Obstacle> {
+        let pinned_to = template.pod.pinned_to.as_deref();
+        if pinned_to.is_some_and(|node| node != target) {
+            return Err(Obstacle::NodeSelector);
+        }
+        let Some(node) = self.nodes.iter().find(|node| node.name() == target) else {
+            return Ok(());
+        };
+        let placed = Placed {
+            pod: &core::Pod::default(),
+            spec: &template.spec,
+            node,
+        };
+        placed.check_node(pinned_to.is_some())
+    }
+
     /// Returns the nodes of the pods that have this label, and are not terminating.
     pub fn nodes_running(&self, name: &str, value: &str) -> Vec<&str> {
         let pods = self.pods.iter().filter(|pod| {
@@ -117,10 +165,7 @@ impl Scheduler {
 impl<'a> Placed<'a> {
     /// Only the kubelet checks a pod that `is_pinned`.
     fn check(self, others: &[Placed], is_pinned: bool) -> Result<(), Obstacle> {
-        if !matches_node(self.spec, self.node) {
-            return Err(Obstacle::NodeSelector);
-        }
-        self.check_taints(is_pinned)?;
+        self.check_node(is_pinned)?;
         // The scheduler preempts pods of a lower priority.
         let neighbours = others.iter().filter(|other| {
             other.node.name() == self.node.name() && other.spec.priority >= self.spec.priority
@@ -141,7 +186,10 @@ impl<'a> Placed<'a> {
         }
     }
 
-    fn check_taints(self, is_pinned: bool) -> Result<(), Obstacle> {
+    fn check_node(self, is_pinned: bool) -> Result<(), Obstacle> {
+        if !matches_node(self.spec, self.node) {
+            return Err(Obstacle::NodeSelector);
+        }
         let cordon = Taint {
             key: CORDON_TAINT.into(),
             effect: "NoSchedule".into(),
@@ -244,17 +292,19 @@ fn matches_node(spec: &PodSpec, node: &core::Node) -> bool {
     let rules = spec.affinity.iter().flat_map(|rules| &rules.node_affinity);
     let mut required =
         rules.flat_map(|rules| &rules.required_during_scheduling_ignored_during_execution);
-    let has_affinity = required.all(|affinity| {
-        affinity.node_selector_terms.iter().any(|term| {
-            let mut labels = term.match_expressions.iter().flatten();
-            // The only supported field is `metadata.name`.
-            let mut fields = term.match_fields.iter().flatten();
-            labels.all(|label| satisfies(label, node.labels().get(&label.key)))
-                && fields.all(|field| satisfies(field, node.metadata.name.as_ref()))
-        })
-    });
+    let has_affinity = required.all(|affinity| selects_node(affinity, node));
     let mut selector = spec.node_selector.iter().flatten();
     has_affinity && selector.all(|(key, value)| node.labels().get(key) == Some(value))
+}
+
+pub fn selects_node(selector: &NodeSelector, node: &core::Node) -> bool {
+    selector.node_selector_terms.iter().any(|term| {
+        let mut labels = term.match_expressions.iter().flatten();
+        // The only supported field is `metadata.name`.
+        let mut fields = term.match_fields.iter().flatten();
+        labels.all(|label| satisfies(label, node.labels().get(&label.key)))
+            && fields.all(|field| satisfies(field, node.metadata.name.as_ref()))
+    })
 }
 
 fn satisfies(requirement: &NodeSelectorRequirement, value: Option<&String>) -> bool {

@@ -13,7 +13,8 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
-use super::objects::{Claim, Cluster, Node, own_annotations};
+use super::objects::{Claim, Cluster, ForeignVolume, Node, own_annotations};
+use super::scheduling::selects_node;
 use super::{persistent_volume, record};
 use crate::Error;
 use crate::backoff::Failures;
@@ -42,8 +43,28 @@ impl Cluster {
         self.claims = claims.map(|it| (it.uid.clone(), it)).collect();
     }
 
-    fn set_volumes<'a>(&mut self, objects: impl Iterator<Item = &'a PersistentVolume>) {
-        self.volumes = objects.filter_map(persistent_volume::parse).collect();
+    /// Returns the objects that are not from the local-path provisioner.
+    fn set_volumes<'a>(
+        &mut self,
+        objects: impl Iterator<Item = &'a PersistentVolume>,
+    ) -> Vec<PersistentVolume> {
+        self.volumes.clear();
+        let mut foreign = Vec::new();
+        for object in objects {
+            if let Some((uid, volume)) = persistent_volume::parse(object) {
+                self.volumes.insert(uid, volume);
+            } else {
+                foreign.push(object.clone());
+            }
+        }
+        foreign
+    }
+
+    fn set_foreign_volumes(&mut self, objects: &[PersistentVolume], nodes: &[Arc<core::Node>]) {
+        let volumes = objects
+            .iter()
+            .filter_map(|object| parse_foreign(object, nodes));
+        self.foreign_volumes = volumes.collect();
     }
 
     fn set_records<'a>(&mut self, objects: impl Iterator<Item = &'a ConfigMap>) {
@@ -51,13 +72,38 @@ impl Cluster {
     }
 }
 
+/// Returns the UID of the claim and the volume, if it is bound.
+fn parse_foreign(
+    object: &PersistentVolume,
+    nodes: &[Arc<core::Node>],
+) -> Option<(String, ForeignVolume)> {
+    let spec = object.spec.as_ref()?;
+    let selector = spec
+        .node_affinity
+        .as_ref()
+        .and_then(|affinity| affinity.required.as_ref());
+    let local = spec.local.as_ref().map(|source| &source.path);
+    let host_path = spec.host_path.as_ref().map(|source| &source.path);
+    let volume = ForeignVolume {
+        nodes: selector.map(|selector| {
+            let selected = nodes.iter().filter(|node| selects_node(selector, node));
+            selected.map(|node| node.name().to_owned()).collect()
+        }),
+        path: local.or(host_path).cloned(),
+    };
+    Some((spec.claim_ref.as_ref()?.uid.clone()?, volume))
+}
+
 pub async fn list(client: Client) -> Result<Cluster, Error> {
     let all = ListParams::default();
     let mut cluster = Cluster::default();
-    cluster.set_nodes(Api::all(client.clone()).list(&all).await?.iter());
+    let nodes = Api::<core::Node>::all(client.clone()).list(&all).await?;
+    cluster.set_nodes(nodes.iter());
     cluster.set_namespaces(Api::all(client.clone()).list(&all).await?.iter());
     cluster.set_claims(Api::all(client.clone()).list(&all).await?.iter());
-    cluster.set_volumes(Api::all(client.clone()).list(&all).await?.iter());
+    let foreign = cluster.set_volumes(Api::all(client.clone()).list(&all).await?.iter());
+    let nodes: Vec<_> = nodes.into_iter().map(Arc::new).collect();
+    cluster.set_foreign_volumes(&foreign, &nodes);
     let records = all.labels(record::LABEL);
     cluster.set_records(record::api(client).list(&records).await?.iter());
     Ok(cluster)
@@ -111,25 +157,30 @@ async fn watch_once(
     let mut cluster = Cluster::default();
     // Records come first: a claim is then never older than the record that mentions it.
     cluster.set_records(records.next().await?.iter().map(Arc::as_ref));
-    cluster.set_volumes(volumes.next().await?.iter().map(Arc::as_ref));
+    let mut foreign = cluster.set_volumes(volumes.next().await?.iter().map(Arc::as_ref));
     cluster.set_claims(claims.next().await?.iter().map(Arc::as_ref));
     cluster.set_namespaces(namespaces.next().await?.iter().map(Arc::as_ref));
-    let shared = |state: &State| {
+    let shared = |state: &State, foreign: &[PersistentVolume]| {
         let mut part = Cluster::default();
         part.set_nodes(state.cached_nodes().iter().map(Arc::as_ref));
+        part.set_foreign_volumes(foreign, state.cached_nodes());
         part.removed = state.view.removed.iter().map(ToString::to_string).collect();
-        (part.nodes, state.is_leading(), part.removed)
+        part.is_leader = state.is_leading();
+        part
     };
     loop {
-        let current = context.state.read(shared);
-        (cluster.nodes, cluster.is_leader, cluster.removed) = current.clone();
+        let current = context.state.read(|state| shared(state, &foreign));
+        cluster.nodes.clone_from(&current.nodes);
+        cluster.foreign_volumes.clone_from(&current.foreign_volumes);
+        cluster.removed.clone_from(&current.removed);
+        cluster.is_leader = current.is_leader;
         if output.borrow().as_deref() != Some(&cluster) {
             output.send_replace(Some(Arc::new(cluster.clone())));
         }
         tokio::select! {
-            () = context.state.wait(|state| shared(state) != current) => {}
+            () = context.state.wait(|state| shared(state, &foreign) != current) => {}
             new = records.next() => cluster.set_records(new?.iter().map(Arc::as_ref)),
-            new = volumes.next() => cluster.set_volumes(new?.iter().map(Arc::as_ref)),
+            new = volumes.next() => foreign = cluster.set_volumes(new?.iter().map(Arc::as_ref)),
             new = claims.next() => cluster.set_claims(new?.iter().map(Arc::as_ref)),
             new = namespaces.next() => cluster.set_namespaces(new?.iter().map(Arc::as_ref)),
         }

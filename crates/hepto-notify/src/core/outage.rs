@@ -29,10 +29,13 @@ pub fn offline(status: &ClusterStatus, node: &Node) -> Problem {
         .all(|other| other.master == (other.name == node.name));
     let node = &node.name;
     let names = dependents(status, node).join(", ");
+    let blocked = blocked_applications(status, node).join(", ");
     let impact = if names.is_empty() {
         Text::verbatim("")
-    } else {
+    } else if blocked.is_empty() {
         text!(notify_impact, names)
+    } else {
+        text!(notify_impact_blocked, names, blocked)
     };
     let mut manual = Vec::new();
     let mut has_automatic = false;
@@ -63,6 +66,18 @@ pub fn offline(status: &ClusterStatus, node: &Node) -> Problem {
     })
 }
 
+/// Returns the applications that have data on `node` which no failover would bring back.
+fn blocked_applications<'a>(status: &'a ClusterStatus, node: &str) -> Vec<&'a str> {
+    let is_blocked =
+        |volume: &Volume| volume.primary == node && (volume.blocked || volume.stays_behind());
+    let inventories = status.inventory.iter();
+    inventories
+        .flat_map(|inventory| &inventory.applications)
+        .filter(|application| application.volumes.iter().any(is_blocked))
+        .map(|application| application.namespace.as_str())
+        .collect()
+}
+
 /// Returns the volumes on `node` that another node could take over.
 fn recoverable_volumes<'a>(
     application: &'a Application,
@@ -71,7 +86,7 @@ fn recoverable_volumes<'a>(
     application.volumes.iter().filter(move |volume| {
         let has_copy =
             volume.backups.keys().any(|holder| holder != node) || !volume.successors.is_empty();
-        volume.primary == node && !volume.excluded && has_copy
+        volume.primary == node && !volume.stays_behind() && !volume.blocked && has_copy
     })
 }
 
@@ -159,7 +174,17 @@ mod tests {
         excluded.excluded = true;
         let mut unprotected = volume("mars", false);
         unprotected.backups.clear();
-        for other in [excluded, unprotected, volume("venus", false)] {
+        let mut blocked = volume("mars", true);
+        blocked.blocked = true;
+        let mut host_path = volume("mars", false);
+        host_path.uncovered = true;
+        for other in [
+            excluded,
+            unprotected,
+            blocked,
+            host_path,
+            volume("venus", false),
+        ] {
             assert!(!fix(std::slice::from_ref(&other)).contains("fail"));
             let fix = fix(&[other, volume("mars", true)]);
             assert!(fix.contains("automatically") && !fix.contains("volume failover"));

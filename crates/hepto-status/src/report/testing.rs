@@ -268,6 +268,7 @@ pub fn sample_volumes() -> VolumesStatus {
         ],
         operations: Vec::new(),
         uncovered: Vec::new(),
+        node_local: Vec::new(),
         applications: applications(),
         last_pull_age_s: None,
         store: Some(StoreStatus {
@@ -320,6 +321,8 @@ fn applications() -> Vec<ApplicationStatus> {
             volumes,
             targets,
             is_replicated: false,
+            needs_force: false,
+            needs_command: false,
         }];
         let recovery = Recovery {
             application: name.into(),

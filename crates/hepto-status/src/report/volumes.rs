@@ -6,7 +6,7 @@ mod convert;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::application::ApplicationStatus;
+pub use self::application::{ApplicationStatus, NodeLocalData};
 use super::format::{bytes, duration};
 
 /// `status` lists at most this many volumes, so that it fits on one screen.
@@ -25,6 +25,9 @@ pub struct VolumesStatus {
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]
     pub uncovered: Vec<String>,
+    /// The data outside of `volumes` that only one node has. Only masters report it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub node_local: Vec<NodeLocalData>,
     /// Whether each application can recover. Only masters report it.
     #[serde(default)]
     #[schemars(skip_serializing_if = "Vec::is_empty")]

@@ -196,6 +196,7 @@ pub fn plan_failover(
     let group = Group { world, volumes };
     let force = force && group.check_failover(false).is_err();
     group.check_failover(force)?;
+    group.check_no_host_data(pods)?;
     let (to, _) = group.failover_plan(None, false, pods)?;
     plan(world, &command(Some(to.into()), force), pods)
 }

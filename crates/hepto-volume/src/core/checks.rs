@@ -2,6 +2,7 @@
 //! checks them before it prompts, and the controller again before the first step.
 
 mod colocation;
+mod data;
 mod disks;
 mod failover;
 mod pods;

@@ -20,7 +20,7 @@ pub fn misplaced(pods: &[Pod], is_failover: bool) -> Option<BTreeSet<String>> {
     let misplaced = followers.into_iter().filter(|pod| {
         let may_restart =
             matches!(pod.kind(), "Deployment" | "StatefulSet") && !(is_failover && pod.is_ready());
-        may_restart && pod.node.is_some() && pod.node != *node
+        may_restart && pod.volumes.host_paths.is_empty() && pod.node.is_some() && pod.node != *node
     });
     Some(misplaced.map(|pod| pod.uid.clone()).collect())
 }

@@ -9,7 +9,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use serde::{Deserialize, Serialize};
 
 use super::checks::{Affinity, Candidates, Group, Pods, Points, by_primary};
@@ -55,6 +55,12 @@ pub struct Part {
     /// The targets run other instances of the same database, so no backup is needed.
     #[serde(default)]
     pub is_replicated: bool,
+    /// A backup node is offline, or is lost with the primary's home.
+    #[serde(default)]
+    pub needs_force: bool,
+    /// No automatic failover would start, even if it is enabled and has a target.
+    #[serde(default)]
+    pub needs_command: bool,
 }
 
 /// Returns the claims that have an assignment and are not excluded, grouped by primary.
@@ -119,7 +125,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
             group.recovery(Candidates::OtherHomes, false, pods)
         };
         match &result {
-            Ok(_) => recovery.warnings.extend(caveats(group)),
+            Ok(_) => recovery.warnings.extend(caveats(group, pods)),
             // The status of the volumes has the same warning.
             Err(_) if is_local => {}
             // A missing backup and a blocked automatic failover have warnings of their own.
@@ -136,6 +142,10 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
             }
             Err(_) => {}
         }
+        let needs_force = missing_backup_node(group).is_some();
+        // The other problems leave no target, or let the failover start.
+        let mut codes = record.failover_problems.iter().map(Diagnostic::code);
+        let needs_command = needs_force || codes.any(|code| code == Code::W_VOLUME_FAILOVER);
         recovery.parts.push(Part {
             primary: node.into(),
             volumes: names,
@@ -144,26 +154,42 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
                 nodes.into_iter().map(target).collect()
             }),
             is_replicated: false,
+            needs_force,
+            needs_command,
         });
     }
     recovery.warnings.dedup();
     (!recovery.parts.is_empty()).then_some(recovery)
 }
 
-fn caveats(group: Group) -> Vec<Diagnostic> {
+/// Reports a backup node that would not respond after the loss of the primary's home.
+fn missing_backup_node(group: Group) -> Option<Diagnostic> {
+    let primary = group.primary();
+    for node in group.backup_nodes().filter(|node| *node != primary) {
+        if !group.world.peers.is_reachable(node) {
+            return Some(diagnostic!(W_VOLUME_RECOVERY::backup_node, node));
+        }
+        if group.world.view.is_same_home(node, primary) {
+            return Some(diagnostic!(W_VOLUME_RECOVERY::same_home, node, primary));
+        }
+    }
+    None
+}
+
+fn caveats(group: Group, pods: &Pods) -> Vec<Diagnostic> {
     let node = group.primary();
-    let peers = group.world.peers;
-    let offline = group
-        .remote_backup_nodes()
-        .find(|node| !peers.is_reachable(node));
+    let uncovered = group.uncovered(pods).into_iter();
+    let staying = uncovered
+        .filter(|data| data.node.as_deref() == Some(node))
+        .map(|data| diagnostic!(W_VOLUME_RECOVERY::uncovered, volume = data.name, node));
     let caveats = [
         holds_quorum(group).then(|| diagnostic!(W_VOLUME_RECOVERY::control_plane, node)),
         excluded_volume(group).map(|volume| diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),
         exclusions::describe(group.world, group.volumes.iter().copied())
             .map(|paths| diagnostic!(W_VOLUME_RECOVERY::excluded_paths, paths)),
-        offline.map(|node| diagnostic!(W_VOLUME_RECOVERY::backup_node, node)),
+        missing_backup_node(group),
     ];
-    caveats.into_iter().flatten().collect()
+    caveats.into_iter().flatten().chain(staying).collect()
 }
 
 /// Returns whether the control plane goes offline with the primary's home.
@@ -197,10 +223,12 @@ fn estimate(Group { world, volumes }: Group, points: &Points, node: &str) -> Dur
         {
             return Duration::from_secs(snapshot.files / INSPECTED_FILES_PER_SECOND);
         }
-        let has_backup = world
-            .peers
-            .volume(node, *id)
-            .is_some_and(|report| !report.newest().is_empty());
+        let has_backup = world.peers.volume(node, *id).is_some_and(|report| {
+            report
+                .newest()
+                .iter()
+                .any(|own| own.capture == snapshot.capture)
+        });
         let rate = if has_backup || world.view.is_same_home(node, source) {
             RESTORED_BYTES_PER_SECOND
         } else {

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::Status;
 use crate::core::checks::Pods;
 use crate::core::recovery::{Recovery, assess};
+use crate::core::uncovered::{self, Uncovered};
 use crate::core::view::View;
 use crate::leader::Leader;
 
@@ -18,28 +19,38 @@ const MIN_INTERVAL: Duration = Duration::from_secs(10);
 /// Pods are not watched, so a change to them takes this long to show.
 const MAX_INTERVAL: Duration = Duration::from_secs(120);
 
+/// The part of the status that depends on pods.
+#[derive(Debug, Clone, Default)]
+pub struct Assessment {
+    applications: Vec<Recovery>,
+    node_local: Vec<Uncovered>,
+}
+
 /// Calls `assess` with the pods of each application that has claims.
 pub async fn read(
     storage: &Storage,
     view: &View,
     assess: &dyn Fn(&str, &Pods) -> Option<Recovery>,
-) -> Result<Vec<Recovery>, Error> {
-    let mut pods = Pods::default();
+) -> Result<Assessment, Error> {
+    let mut pods = Pods {
+        scheduler: storage.cached_scheduler().await?,
+        ..Pods::default()
+    };
     let mut all = Vec::new();
     for (application, record) in &view.records {
         if record.volumes.keys().any(|id| view.claims.contains_key(id)) {
-            if pods.scheduler.nodes.is_empty() {
-                pods.scheduler = storage.cached_scheduler().await?;
-            }
             pods.workloads = storage.cached_workloads(application).await?;
             all.extend(assess(application, &pods));
         }
     }
-    Ok(all)
+    Ok(Assessment {
+        applications: all,
+        node_local: uncovered::node_local(view, &pods.scheduler),
+    })
 }
 
 /// Publishes a new assessment when the view or a report has changed. Never completes.
-pub async fn watch(master: Leader<'_>, publish: impl Fn(Vec<Recovery>)) {
+pub async fn watch(master: Leader<'_>, publish: impl Fn(Assessment)) {
     let reports = || {
         let peers = &master.core.borrow().peers;
         Vec::from_iter(
@@ -75,8 +86,8 @@ pub async fn watch(master: Leader<'_>, publish: impl Fn(Vec<Recovery>)) {
 
 impl Status {
     /// Adds the assessments. Their problems are transient during an operation.
-    pub fn with_applications(mut self, applications: Vec<Recovery>) -> Status {
-        for recovery in &applications {
+    pub fn with_applications(mut self, assessment: Assessment) -> Status {
+        for recovery in &assessment.applications {
             if self
                 .operations
                 .iter()
@@ -86,7 +97,8 @@ impl Status {
             }
         }
         Status {
-            applications,
+            applications: assessment.applications,
+            node_local: assessment.node_local,
             ..self
         }
     }

@@ -18,6 +18,7 @@ fn cluster(web: Value, db: Value, venus: Value) -> Scheduler {
         from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
     };
     Scheduler {
+        templates: Vec::new(),
         nodes: vec![node("mars", json!({})), node("venus", venus)],
         pods: vec![pod("web", "mars", web), pod("db", "venus", db)],
     }

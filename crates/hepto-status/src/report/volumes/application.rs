@@ -1,7 +1,10 @@
 //! Whether each application can recover from the loss of a home.
 
+use std::path::Path;
+
 use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
+use hepto_volume::core::uncovered::Uncovered;
 use hepto_volume::status::{Part, Recovery};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -39,6 +42,46 @@ pub struct ApplicationPart {
     /// Whether the targets run other instances of the same database, so that no backup is needed.
     #[serde(default)]
     pub replicated: bool,
+    /// Present and `true` if a backup node is offline, or would be lost with the primary's home.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_force: bool,
+    /// Present and `true` if no automatic failover would start, even if it is enabled and has a target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_command: bool,
+}
+
+/// A host path, or a claim whose PersistentVolume is not from the local-path provisioner.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct NodeLocalData {
+    /// Its application.
+    pub namespace: String,
+    /// `NAMESPACE/CLAIM` or `NAMESPACE (hostPath PATH)`.
+    pub name: String,
+    /// The node that has it.
+    pub node: String,
+    /// Its path on that node, if known.
+    pub path: Option<String>,
+}
+
+impl NodeLocalData {
+    pub(super) fn new(data: &Uncovered) -> Option<NodeLocalData> {
+        Some(NodeLocalData {
+            namespace: data.application.clone(),
+            name: data.name.clone(),
+            node: data.node.clone()?,
+            path: data.path.clone(),
+        })
+    }
+
+    /// Whether it is inside the volume of this name, which is then a directory in `backup.include`.
+    pub fn is_in(&self, volume: &str) -> bool {
+        match (volume.split_once(':'), &self.path) {
+            (Some((node, directory)), Some(path)) => {
+                node == self.node && Path::new(path).starts_with(directory)
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A node that could take over.
@@ -140,6 +183,8 @@ impl ApplicationPart {
             targets: targets.collect(),
             obstacle: part.targets.clone().err(),
             replicated: part.is_replicated,
+            needs_force: part.needs_force,
+            needs_command: part.needs_command,
         }
     }
 

@@ -6,8 +6,8 @@ use hepto_volume::status as internal;
 use hepto_volume::status::Protection;
 
 use super::{
-    ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, OperationStatus, StandbyStatus,
-    StoreStatus, VolumeState, VolumeStatus, VolumesStatus,
+    ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, NodeLocalData, OperationStatus,
+    StandbyStatus, StoreStatus, VolumeState, VolumeStatus, VolumesStatus,
 };
 use crate::report::format::rfc3339;
 
@@ -24,6 +24,11 @@ impl VolumesStatus {
             volumes: status.volumes.iter().map(|it| volume(it, now)).collect(),
             operations: status.operations.iter().map(operation).collect(),
             uncovered: status.uncovered.clone(),
+            node_local: status
+                .node_local
+                .iter()
+                .filter_map(NodeLocalData::new)
+                .collect(),
             applications: status.applications.iter().map(application).collect(),
             last_pull_age_s: status.last_pull.map(|time| time.until(now)),
             store,

@@ -26,6 +26,12 @@ pub enum Candidates<'a> {
     OtherHomes,
 }
 
+impl<'a> Candidates<'a> {
+    fn new(to: Option<&'a str>) -> Candidates<'a> {
+        to.map_or(Candidates::Allowed, Candidates::Node)
+    }
+}
+
 impl<'a> Group<'a> {
     /// Returns the nodes that can take over, best first and at least one, and what they would
     /// restore. Every failover and every report about one uses it, so that they cannot disagree.
@@ -43,7 +49,7 @@ impl<'a> Group<'a> {
         }
         let view = self.world.view;
         let application = &self.volumes[0].volume.application();
-        let points = self.best_capture(None, force)?;
+        let points = self.best_capture_for(candidates, force)?;
         let source = points.values().next().map_or("", |(node, _)| node);
         let is_primary_plausible = self.world.peers.is_reachable(self.primary())
             && !self.is_primary_healthy()
@@ -112,8 +118,7 @@ impl<'a> Group<'a> {
         force: bool,
         pods: &Pods,
     ) -> Result<(&'a str, Points<'a>), Diagnostic> {
-        let candidates = to.map_or(Candidates::Allowed, Candidates::Node);
-        let (nodes, points) = self.recovery(candidates, force, pods)?;
+        let (nodes, points) = self.recovery(Candidates::new(to), force, pods)?;
         Ok((nodes[0], points))
     }
 
@@ -127,7 +132,7 @@ impl<'a> Group<'a> {
     fn snapshots(
         &self,
         volume: VolumeId,
-        to: Option<&str>,
+        to: Candidates,
         force: bool,
     ) -> Vec<(&'a str, &'a Snapshot)> {
         let peers = self.world.peers;
@@ -136,7 +141,9 @@ impl<'a> Group<'a> {
         let is_source = |node: &str| {
             let mut volumes = self.volumes.iter();
             let is_needed = force || volumes.any(|it| it.is_backup_node(node) || !it.is_replicated);
-            is_needed && peers.is_reachable(node)
+            let is_lost =
+                to == Candidates::OtherHomes && self.world.view.is_same_home(node, self.primary());
+            is_needed && !is_lost && peers.is_reachable(node)
         };
         let holders = peers.holders(volume).filter(|it| is_source(it.0));
         // A slow node may commit a capture after the other node has committed the next one.
@@ -157,13 +164,13 @@ impl<'a> Group<'a> {
             }
         }
         // Of two snapshots from the same second, a node lists the newer one first.
-        all.sort_by_key(|(age, (node, _))| std::cmp::Reverse((*age, Some(*node) == to)));
+        all.sort_by_key(|(age, (node, _))| std::cmp::Reverse((*age, Candidates::Node(node) == to)));
         all.into_iter().map(|(_, point)| point).collect()
     }
 
     /// Returns the recent captures that one node has for all the volumes: the consistent ones
     /// first, and otherwise the newest first.
-    fn captures(&self, to: Option<&str>, force: bool) -> Vec<Points<'a>> {
+    fn captures(&self, to: Candidates, force: bool) -> Vec<Points<'a>> {
         let ids = self.volumes.iter().map(|it| it.id());
         let all: Vec<_> = ids.map(|id| (id, self.snapshots(id, to, force))).collect();
         let complete = all[0].1.iter().filter_map(|(node, first)| {
@@ -183,8 +190,11 @@ impl<'a> Group<'a> {
         let part = |points: &Points<'a>| points[&all[0].0];
         let local = captures.iter().position(|(_, points)| {
             let (node, snapshot) = part(points);
-            snapshot.capture == part(&captures[0].1).1.capture
-                && to.map_or(self.has_standby(node), |to| to == node)
+            let is_target = match to {
+                Candidates::Node(target) => target == node,
+                _ => self.has_standby(node),
+            };
+            is_target && snapshot.capture == part(&captures[0].1).1.capture
         });
         if let Some(index) = local {
             captures[..=index].rotate_right(1);
@@ -196,7 +206,7 @@ impl<'a> Group<'a> {
     /// There is only one, so that a fault of the target cannot lead to ever older data.
     pub fn fallback_capture(&self, to: Option<&str>, force: bool) -> Option<Points<'a>> {
         let source = |points: &Points<'a>| points.values().next().map(|(node, _)| *node);
-        let mut captures = self.captures(to, force).into_iter();
+        let mut captures = self.captures(Candidates::new(to), force).into_iter();
         let best = source(&captures.next()?);
         captures.min_by_key(|it| source(it) == best)
     }
@@ -204,6 +214,10 @@ impl<'a> Group<'a> {
     /// Returns the best capture. With `force`, falls back to the newest snapshot of each volume
     /// that has one.
     pub fn best_capture(&self, to: Option<&str>, force: bool) -> Result<Points<'a>, Diagnostic> {
+        self.best_capture_for(Candidates::new(to), force)
+    }
+
+    fn best_capture_for(&self, to: Candidates, force: bool) -> Result<Points<'a>, Diagnostic> {
         let complete = self.captures(to, force).into_iter().next();
         let ids = self.volumes.iter().map(|it| it.id());
         let each = ids.filter_map(|id| Some((id, *self.snapshots(id, to, force).first()?)));
@@ -211,7 +225,15 @@ impl<'a> Group<'a> {
         let names: Vec<_> = self.volumes.iter().map(|it| it.volume.name()).collect();
         let volumes = names.join(", ");
         require(!points.is_empty(), || {
-            diagnostic!(E_VOLUME_REFUSED::no_backup, volumes)
+            if self.captures(Candidates::Allowed, force).is_empty() {
+                diagnostic!(E_VOLUME_REFUSED::no_backup, volumes)
+            } else {
+                diagnostic!(
+                    E_VOLUME_REFUSED::no_backup_elsewhere,
+                    node = self.primary(),
+                    volumes
+                )
+            }
         })?;
         let is_empty = points.values().all(|(_, snapshot)| snapshot.size == 0);
         let has_data = |it: &Assignment| {

@@ -35,7 +35,7 @@ impl Group<'_> {
     }
 
     /// Hides from the scheduler the pods of a database's other instances, which a failover deletes.
-    pub(super) fn without_replaced_instances<'p>(&self, pods: &'p Pods) -> Cow<'p, Pods> {
+    pub(crate) fn without_replaced_instances<'p>(&self, pods: &'p Pods) -> Cow<'p, Pods> {
         let restored = self
             .members()
             .filter(|member| member.check_failover(self.world).is_ok());
@@ -61,12 +61,9 @@ impl Group<'_> {
         self.check_replacements(&users, pods, node)
     }
 
-    /// Checks that the pods come back on `node` after they are deleted.
-    pub(super) fn check_pods(&self, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
-        if node != self.primary() {
-            self.check_nothing_stays(pods)?;
-        }
-        // On an offline node, a pod stays terminating. It stands for its replacement until that exists.
+    /// Like [`Group::users`]. On an offline node, a pod stays terminating, and stands for its
+    /// replacement only until that exists.
+    pub(super) fn users_to_replace<'p>(&self, pods: &'p Pods) -> Vec<&'p Pod> {
         let all = self.users(pods);
         let is_replaced = |pod: &Pod| {
             let mut current = all.iter().filter(|other| !other.is_terminating);
@@ -74,22 +71,32 @@ impl Group<'_> {
         };
         let mut users = all.clone();
         users.retain(|pod| !pod.is_terminating || !is_replaced(pod));
-        self.check_replacements(&users, pods, node)?;
+        users
+    }
+
+    /// Checks that the pods come back on `node` after they are deleted.
+    pub(super) fn check_pods(&self, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
+        self.check_data(pods, node)?;
+        self.check_replacements(&self.users_to_replace(pods), pods, node)?;
+        self.check_templates(pods, node)?;
         let application = self.volumes[0].volume.application();
         images::obstacle(self.world, &application, node).map_or(Ok(()), Err)
     }
 
-    /// Checks that no pod also uses a claim on the primary that is not in the group.
-    pub fn check_nothing_stays(&self, pods: &Pods) -> Result<(), Diagnostic> {
-        let node = self.primary();
-        let users = self.users(pods);
-        let staying = self
-            .others()
-            .filter(|found| found.node.as_deref() == Some(node));
-        for claim in staying.filter_map(|found| found.volume.claim()) {
-            if let Some(user) = users.iter().find(|pod| pod.claims.contains(claim)) {
-                let pod = self.qualified_name(user);
-                return Err(diagnostic!(E_VOLUME_REFUSED::left_behind, pod, claim, node));
+    /// Checks that `node` accepts the workloads that use the volumes, but have no pod now.
+    pub fn check_templates(&self, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
+        let present = self.users(pods);
+        for (template, user) in self.future_users(pods) {
+            if present.iter().all(|pod| pod.workload != user.workload)
+                && let Err(obstacle) = pods.scheduler.check_template(template, node)
+            {
+                let pod = self.qualified_name(&user);
+                return Err(diagnostic!(
+                    E_VOLUME_REFUSED::unschedulable,
+                    pod,
+                    node,
+                    obstacle
+                ));
             }
         }
         Ok(())
@@ -117,7 +124,13 @@ impl Group<'_> {
         Ok(())
     }
 
-    fn qualified_name(&self, pod: &Pod) -> String {
-        format!("{}/{}", self.volumes[0].volume.application(), pod.name)
+    /// Returns what follows "the pod" in a message.
+    pub(super) fn qualified_name(&self, pod: &Pod) -> String {
+        let application = self.volumes[0].volume.application();
+        if pod.name.is_empty() {
+            format!("of {} in {application}", pod.workload)
+        } else {
+            format!("{application}/{}", pod.name)
+        }
     }
 }

@@ -31,6 +31,8 @@ pub fn parts(group: Group) -> Vec<Part> {
                 volumes: vec![member.name()],
                 targets: Ok(targets),
                 is_replicated: true,
+                needs_force: false,
+                needs_command: false,
             });
         }
     }
