@@ -95,6 +95,7 @@ impl Controller {
         };
         // Each change is written before the next one builds on it.
         let adopted = adoption::run(&mut context, &self.keys);
+        replication::track(&mut context);
         if context.record == *old && !rewind::run(&mut context) {
             match &old.operation {
                 Some(current) => steps::run(&mut context, current),
