@@ -7,6 +7,8 @@ spec:
     rollingUpdate: {maxSurge: 0, maxUnavailable: 1}
   template:
     spec:
+      # The manifest's `Always` would keep it from restarting without its registry.
+      containers: [{name: manager, imagePullPolicy: IfNotPresent}]
       nodeSelector: {node-role.kubernetes.io/control-plane: "true"}
       affinity:
         podAntiAffinity:

@@ -12,6 +12,7 @@ apiVersion: postgresql.cnpg.io/v1
 kind: Cluster
 metadata: {name: db, namespace: database}
 spec:
+  # Add `imageName` as the guide says: the operator's default changes its major version over time.
   instances: 3
   storage: {size: 5Gi}
   # One instance in each home.
@@ -25,5 +26,8 @@ spec:
     # The operator's default ends a WAL segment every five minutes. Commits then wait while its 16 MB
     # go to both replicas. Set a time again only if you archive the WAL.
     parameters: {archive_timeout: "0"}
+  # This check stops a healthy primary instance that reaches neither the API server nor one of its
+  # replicas. Enable it again if you remove `synchronous`, which keeps an isolated one from confirming commits.
+  probes: {liveness: {isolationCheck: {enabled: false}}}
   # A pod that stops closes idle connections after this many seconds, instead of 180.
   smartShutdownTimeout: 10
