@@ -1,5 +1,6 @@
 //! PostgreSQL in three homes, with CloudNativePG's real operator, three masters and 40 ms between homes.
 
+mod asynchronous;
 mod database;
 mod outages;
 mod relocation;
@@ -32,7 +33,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(40);
 type Scenario = fn(&mut Database<'_>) -> Result<String>;
 
 /// The name, the expected result and the scenario of each row.
-const ROWS: [(&str, &str, Scenario); 11] = [
+const ROWS: [(&str, &str, Scenario); 13] = [
     (
         "list",
         "volume list says that another instance takes over",
@@ -83,6 +84,17 @@ const ROWS: [(&str, &str, Scenario); 11] = [
         "move",
         "the primary instance moves to a free home",
         relocation::moved,
+    ),
+    // These leave two asynchronous instances.
+    (
+        "replaced-primary",
+        "the files of a replaced primary instance are kept as diverged data",
+        asynchronous::replaced_primary,
+    ),
+    (
+        "stale-replica",
+        "a newer backup wins over a stale replica that the operator has promoted",
+        asynchronous::stale_replica,
     ),
     // It replaces the cluster, so it is the last one.
     (

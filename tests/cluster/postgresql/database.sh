@@ -10,6 +10,7 @@
 #   verify          check that every instance has the same rows, and all that ~/confirmed lists
 #   switch_over [I] promote the instance I, or any replica
 #   one_home        continue with one instance, as the guide says
+#   asynchronous    continue with two instances and the operator's default replication
 here=$(dirname "$0")
 NAMESPACE=database
 # shellcheck source=tests/cluster/survival/common.sh
@@ -62,10 +63,12 @@ ready_instances() {
 }
 
 healthy() {
+    mode=quorum
+    [ ! -e ~/asynchronous ] || mode=async
     # The status and the replication connections may still include an instance that was just deleted.
     until [ "$(kubectl get cluster db --output 'jsonpath={.status.readyInstances}')" = "$1" ] &&
         [ "$(ready_instances | wc -l)" = "$1" ] &&
-        [ "$(in_instance "$(primary)" "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'")" = $(($1 - 1)) ]; do
+        [ "$(in_instance "$(primary)" "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = '$mode'")" = $(($1 - 1)) ]; do
         ((SECONDS < 420)) || fail "$(kubectl get cluster,pods,pvc --output wide; kubectl logs --selector cnpg.io/cluster=db --tail 15 | cut -c -400)"
         sleep 3
     done
@@ -111,6 +114,14 @@ switch_over() {
     kubectl patch cluster db --subresource status --type merge --patch "{\"status\": {\"targetPrimary\": \"$target\"}}"
     kubectl wait --for='jsonpath={.metadata.labels.cnpg\.io/instanceRole}=primary' "pvc/$target" --timeout=3m
     healthy 3
+}
+
+asynchronous() {
+    touch ~/asynchronous
+    kubectl patch cluster db --type merge --patch '{"spec": {"instances": 2, "postgresql": {"synchronous": null}}}'
+    # The masters poll a node three times in each interval.
+    kubectl annotate namespace database hepto-node/backup-interval=1m --overwrite
+    healthy 2
 }
 
 one_home() {

@@ -14,7 +14,7 @@ const SHORT_OUTAGE: Duration = Duration::from_secs(15);
 /// A master acts on an outage only once it has been connected for 90 s.
 const SETTLE_TIME: Duration = Duration::from_secs(60);
 
-fn offline<'a>(database: &'a Database<'_>, node: &str) -> Filter<'a> {
+pub fn offline<'a>(database: &'a Database<'_>, node: &str) -> Filter<'a> {
     Filter::offline(
         &database.cluster.lab.internet,
         database.cluster.node(node).home(),

@@ -61,6 +61,11 @@ pub fn rebuilt(database: &mut Database<'_>) -> Result<String> {
     offline_copy::rebuild(database.cluster, master, &laptop, provide_images)?
         .require(0, &["database: restored"])?;
     let took = seconds_since(start);
+    let pods = database.kubectl("get pods --selector=cnpg.io/podRole=instance")?;
+    ensure!(
+        pods.contains("1/1"),
+        "done before an instance was Ready:\n{pods}"
+    );
     eventually(|| database.script("one_home"))?;
     Ok(format!("in {took}; {}", database.verify(1)?))
 }
