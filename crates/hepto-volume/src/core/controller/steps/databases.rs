@@ -69,6 +69,8 @@ impl<'c> Run<'c, '_> {
             return;
         };
         entry.replication.get_or_insert_default().retired_origin = origin;
+        // The database continues, even if this was its primary instance.
+        entry.is_superseded = true;
         let assignment = &mut entry.assignment;
         // This keeps the history from expiring before the node returns.
         if !self.peers.is_missing(assignment) {
