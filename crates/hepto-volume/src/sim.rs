@@ -1,5 +1,5 @@
 //! A seeded simulation of the real cores: four nodes, two masters and one application with two
-//! volumes. Kubernetes, the disks, the guard and the network are models.
+//! volumes, or a database. Kubernetes, CloudNativePG, the disks, the guard and the network are models.
 //!
 //! A run is determined by its seed, which is printed on failure. `HEPTO_SIM_SEED=<seed>` repeats it,
 //! and `HEPTO_SIM_VERBOSE=1` prints its events. `HEPTO_SIM_SEEDS=<count>` runs more seeds, and
@@ -7,6 +7,9 @@
 
 mod api;
 mod chaos;
+mod data;
+mod database;
+mod homes;
 mod invariants;
 mod jobs;
 mod machine;
@@ -22,6 +25,7 @@ use hepto_base::Timestamp;
 use hepto_rpc::Error;
 
 use self::api::Api;
+use self::database::Database;
 use self::invariants::Ledger;
 use self::machine::Machine;
 use self::machine::Served;
@@ -31,12 +35,19 @@ use crate::model::Now;
 /// Each node is in a home of its own. The first two are masters.
 pub const NAMES: [&str; 4] = ["mars", "venus", "ceres", "pluto"];
 pub const SECOND: u64 = 1000;
+/// The models advance, and the application writes, at this interval.
+pub const TICK: u64 = SECOND / 2;
 const CALL_TIMEOUT: u64 = 3 * SECOND;
 /// No message is delayed for longer.
 pub const MAX_DELAY: u64 = 20 * SECOND;
 
 pub fn index(name: &str) -> usize {
     NAMES.iter().position(|it| *it == name).unwrap()
+}
+
+/// Returns when the file with this number was written.
+pub fn time_of(file: u64) -> u64 {
+    file / 10
 }
 
 type Event = Box<dyn FnOnce(&mut World)>;
@@ -84,6 +95,7 @@ pub struct World {
     pub machines: Vec<Machine>,
     pub masters: Vec<Master>,
     pub api: Api,
+    pub database: Database,
     pub ledger: Ledger,
     /// Machines reach each other if they are on the same side. The API server is on side 0.
     pub sides: [u8; 4],
@@ -109,6 +121,7 @@ impl World {
             random,
             faults: Faults::default(),
             api: Api::new(),
+            database: Database::default(),
             ledger: Ledger::default(),
             sides: [0; 4],
             broken_link: None,
@@ -142,6 +155,7 @@ impl World {
         while let Some(next) = self.events.first_entry().filter(|it| it.key().0 <= end) {
             self.time = next.key().0;
             next.remove()(self);
+            self.check_last_copies();
         }
         self.time = end;
     }
@@ -155,13 +169,15 @@ impl World {
     }
 
     fn tick(&mut self) {
+        self.check_predictions();
         self.run_kubernetes();
+        self.run_database();
         for machine in 0..NAMES.len() {
             self.run_pod(machine);
             self.wake_service(machine);
         }
         (0..self.masters.len()).for_each(|master| self.wake_master(master));
-        self.after(SECOND / 2, World::tick);
+        self.after(TICK, World::tick);
     }
 
     pub fn now(&self, machine: usize) -> Now {

@@ -1,11 +1,14 @@
 //! A model of Kubernetes: the datastore, the scheduler, and a StatefulSet of one pod.
 
+use std::collections::BTreeMap;
+
 use hepto_kube::storage::{Claim, Cluster, LocalVolume, Node, Offer, Pod, Readiness, StoredRecord};
 use hepto_sandbox::disk::{BULK_VOLUMES, VOLUMES};
 
 use super::{NAMES, World, index};
 use crate::core::checks::Pods;
 use crate::core::controller::Effect;
+use crate::core::view::parse_record;
 use crate::model::{Record, VolumeId};
 
 pub const NAMESPACE: &str = "blog";
@@ -25,7 +28,7 @@ pub fn volume_ids() -> [VolumeId; 2] {
 #[derive(Clone)]
 pub struct Datastore {
     pub cluster: Cluster,
-    /// The record, parsed.
+    /// The record of [`NAMESPACE`], parsed.
     pub record: Record,
     pub pod: Option<Pod>,
     /// The last resource version.
@@ -39,6 +42,10 @@ pub struct Api {
     pub pinned_to: Option<&'static str>,
     /// The state of the pod while it runs on this machine.
     pub probe: fn(&World, usize) -> Readiness,
+    /// By name.
+    pub database_pods: BTreeMap<String, Pod>,
+    /// Every annotation that a person has set, without its prefix.
+    pub annotation_history: Vec<(String, String)>,
     heartbeats: [u64; 4],
 }
 
@@ -84,6 +91,8 @@ impl Api {
             data,
             pinned_to: None,
             probe: |_, _| Readiness::Ready,
+            database_pods: BTreeMap::new(),
+            annotation_history: Vec::new(),
             heartbeats: [0; 4],
         }
     }
@@ -91,17 +100,25 @@ impl Api {
     pub fn pods(&self) -> Pods {
         let mut pods = Pods::default();
         pods.workloads.pods.extend(self.data.pod.clone());
+        pods.workloads
+            .pods
+            .extend(self.database_pods.values().cloned());
         pods.workloads.replicas.insert(WORKLOAD.into(), 1);
         pods
     }
 
     pub fn annotate(&mut self, name: &str, value: &str) {
+        self.annotation_history.push((name.into(), value.into()));
         let annotations = self.data.cluster.namespaces.get_mut(NAMESPACE).unwrap();
         annotations.insert(format!("hepto-node/{name}"), value.into());
     }
 
     pub fn record_version(&self) -> Option<String> {
-        Some(self.data.cluster.records.get(NAMESPACE)?.version.clone())
+        self.version_of(NAMESPACE)
+    }
+
+    pub fn version_of(&self, application: &str) -> Option<String> {
+        Some(self.data.cluster.records.get(application)?.version.clone())
     }
 
     /// Returns the machine that every PersistentVolume is pinned to.
@@ -127,12 +144,16 @@ impl Api {
                 self.data.cluster.volumes.insert(manifest, volume);
             }
             Effect::DeletePod { pod, force } => {
+                self.database_pods.retain(|_, current| {
+                    current.is_terminating |= current.uid == pod.uid;
+                    current.uid != pod.uid || !force
+                });
                 if let Some(current) = self.data.pod.as_mut().filter(|it| it.uid == pod.uid) {
                     current.is_terminating = true;
                     self.data.pod.take_if(|_| force);
                 }
             }
-            Effect::Database { .. } => unreachable!("the model has no database"),
+            Effect::Database { .. } => unreachable!("`change_database` applies it"),
             Effect::CreateClaim(new) => {
                 let claim = Claim {
                     namespace: new.namespace,
@@ -155,7 +176,16 @@ impl Api {
 impl World {
     /// Writes the record if it still has this version.
     pub fn write_record(&mut self, version: Option<String>, record: Record) -> bool {
-        if version != self.api.record_version() {
+        self.write_record_of(NAMESPACE, version, record)
+    }
+
+    pub fn write_record_of(
+        &mut self,
+        application: &str,
+        version: Option<String>,
+        record: Record,
+    ) -> bool {
+        if version != self.api.version_of(application) {
             return false;
         }
         let data = &mut self.api.data;
@@ -164,12 +194,17 @@ impl World {
             version: data.version.to_string(),
             json: record.to_json(),
         };
-        data.cluster.records.insert(NAMESPACE.into(), stored);
-        data.cluster
-            .records
-            .retain(|_, _| !record.volumes.is_empty());
-        let old = std::mem::replace(&mut data.record, record);
-        self.check_record(&old);
+        let previous = data.cluster.records.insert(application.into(), stored);
+        if record.volumes.is_empty() {
+            data.cluster.records.remove(application);
+        }
+        if application == NAMESPACE {
+            let old = std::mem::replace(&mut data.record, record);
+            self.check_record(&old);
+            self.check_protection(&old, &self.api.data.record);
+        } else if let Some(previous) = previous {
+            self.check_protection(&parse_record(&previous.json).unwrap(), &record);
+        }
         true
     }
 
@@ -181,9 +216,16 @@ impl World {
             if self.reaches_api(machine) && self.machines[machine].node.is_some() {
                 self.api.heartbeats[machine] = self.time;
             }
-            let node = self.api.data.cluster.nodes.get_mut(name).unwrap();
-            node.is_ready = self.time < self.api.heartbeats[machine] + GRACE_PERIOD;
+            if let Some(node) = self.api.data.cluster.nodes.get_mut(name) {
+                node.is_ready = self.time < self.api.heartbeats[machine] + GRACE_PERIOD;
+            }
         }
+        if self.database.volumes.is_empty() {
+            self.run_stateful_set();
+        }
+    }
+
+    fn run_stateful_set(&mut self) {
         let node = self.api.attached_to().map(|machine| NAMES[machine]);
         let node = node.filter(|it| self.api.data.cluster.nodes[*it].is_ready);
         let uid = self.api.data.pod.as_ref().map(|pod| &pod.uid);

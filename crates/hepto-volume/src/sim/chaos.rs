@@ -1,16 +1,20 @@
 //! Random faults and commands.
 
+mod databases;
+mod growth;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use hepto_kube::storage::Readiness;
 
 use super::api::{CLAIMS, Datastore, NAMESPACE, volume_ids};
+use super::data::DIRECTORIES;
 use super::{Faults, MAX_DELAY, NAMES, SECOND, World, index};
 use crate::command::Command;
 use crate::model::{RestorePoint, RestorePoints, SnapshotKind};
 
-const DEFAULT_SEEDS: u64 = 24;
+const MAX_FAULT_TIME: u64 = 60 * SECOND;
 const CHAOS_TIME: u64 = 200 * SECOND;
 
 impl World {
@@ -38,7 +42,7 @@ impl World {
 
     fn inject_fault(&mut self) {
         let victim = self.victim();
-        let duration = self.random.within(SECOND..60 * SECOND);
+        let duration = self.random.within(SECOND..MAX_FAULT_TIME);
         let other = self.random.below(NAMES.len());
         let kind = self.random.below(9);
         self.log(|| {
@@ -183,6 +187,24 @@ impl World {
         }
     }
 
+    /// Adds a file, or changes what the backups leave out.
+    fn change_files(&mut self) {
+        let directory = DIRECTORIES[self.random.below(DIRECTORIES.len())];
+        let (name, value) = match self.random.below(14) {
+            0 | 1 => ("backup-exclude", directory),
+            2 => ("backup-exclude", ""),
+            3 | 4 => ("backup-caches", "false"),
+            5 => ("backup-caches", "true"),
+            6 | 7 => return self.toggle_tag(directory),
+            _ => {
+                self.add_file(directory);
+                return;
+            }
+        };
+        self.log(|| format!("{name} is now {value:?}"));
+        self.api.annotate(name, value);
+    }
+
     fn change_policy(&mut self) {
         let (name, values) = match self.random.percent(50) {
             true => ("failover", ["manual", "automatic"]),
@@ -246,6 +268,7 @@ fn run(seed: u64) -> World {
                 world.restore_datastore(snapshot);
             }
             48..=51 if has_standby => world.disturb_standby(),
+            52..=91 if seed % 5 < 3 => world.change_files(),
             _ => {}
         }
         world.run(SECOND);
@@ -262,8 +285,8 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|it| !it.is_empty())
 }
 
-#[test]
-fn invariants_hold_under_random_faults() {
+/// Together, the default seeds must reach everything in `required`.
+fn run_seeds(run: fn(u64) -> World, default_seeds: u64, required: &[&str]) {
     let number = |name| variable(name).map(|it| it.parse::<u64>().unwrap());
     let time = std::env::var("HEPTO_SIM_TIME")
         .ok()
@@ -277,7 +300,7 @@ fn invariants_hold_under_random_faults() {
     let (first, count, time) = match (number("HEPTO_SIM_SEED"), time) {
         (Some(seed), _) => (seed, 1, None),
         (None, Some(time)) => (crate::system::random() >> 16, u64::MAX >> 1, Some(time)),
-        (None, None) => (0, number("HEPTO_SIM_SEEDS").unwrap_or(DEFAULT_SEEDS), None),
+        (None, None) => (0, number("HEPTO_SIM_SEEDS").unwrap_or(default_seeds), None),
     };
     let start = Instant::now();
     let mut coverage = BTreeSet::new();
@@ -288,18 +311,24 @@ fn invariants_hold_under_random_faults() {
         }
     }
     println!("{coverage:?}");
-    for expected in [
+    for expected in required {
+        let is_complete = time.is_none() && count >= default_seeds;
+        assert!(
+            !is_complete || coverage.contains(*expected),
+            "no run has reached {expected}"
+        );
+    }
+}
+
+#[test]
+fn invariants_hold_under_random_faults() {
+    let expected = [
         "automatic failover done",
         "move done",
         "restore done",
         "move Reopen",
         "move to a standby copy",
         "failover to a standby copy",
-    ] {
-        let is_complete = time.is_none() && count >= DEFAULT_SEEDS;
-        assert!(
-            !is_complete || coverage.contains(expected),
-            "no run has reached {expected}"
-        );
-    }
+    ];
+    run_seeds(run, 24, &expected);
 }

@@ -1,14 +1,21 @@
 //! What must hold during a run, and after it.
 
+mod last_copy;
+mod predictions;
+mod protection;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::Code;
 
+use self::predictions::Prediction;
 use super::api::{CLAIMS, NAMESPACE, volume_ids};
-use super::machine::Data;
+use super::data::{DIRECTORIES, Data};
 use super::{NAMES, SECOND, World, index};
 use crate::command::Command;
-use crate::model::{Cancel, OperationKind, Record, SnapshotKind, Step, VolumeId};
+use crate::model::{
+    Cancel, Destination, OperationKind, Record, SnapshotKind, Step, TaskId, VolumeId,
+};
 use crate::status::Protection;
 
 /// What has truly happened.
@@ -25,6 +32,11 @@ pub struct Ledger {
     /// The machine that a person has declared to be off, while that failover runs.
     pub declared_off: Option<usize>,
     was_partial_restore_reported: bool,
+    /// When a person last discarded a volume's data on a node.
+    discards: BTreeMap<(VolumeId, String), u64>,
+    lost_directories: u32,
+    /// The operations that must succeed.
+    pub predictions: Vec<(TaskId, Prediction)>,
     /// Which operations have reached which steps, and how they have ended.
     pub coverage: BTreeSet<String>,
 }
@@ -45,12 +57,13 @@ impl Ledger {
         self.volumes.get(&volume).map_or(0, |it| it.installed)
     }
 
-    /// Records that data was destroyed by a fault, or on purpose.
+    /// Records that data was destroyed by a fault.
     pub fn write_off(&mut self, volume: VolumeId, data: &Data) {
         let writes = &mut self.volumes.entry(volume).or_default().writes;
-        for write in &data.writes {
-            writes.remove(write);
+        for file in data.contents() {
+            writes.remove(&file);
         }
+        self.lost_directories += 1;
     }
 
     fn is_excused(&self) -> bool {
@@ -67,13 +80,13 @@ fn label(kind: &OperationKind) -> &'static str {
 }
 
 impl World {
-    /// The application writes to both volumes. Once a newer directory was written to, an older one
+    /// The application writes to its volumes. Once a newer directory was written to, an older one
     /// never is again, which is stronger than not having two writers at the same instant.
-    pub fn write(&mut self, machine: usize) {
+    pub fn write(&mut self, machine: usize, volumes: &[VolumeId]) {
         let is_excused = self.ledger.is_excused();
         let number = self.time * 10 + machine as u64;
-        for (id, disk) in &mut self.machines[machine].disks {
-            let data = disk.live.as_mut().unwrap();
+        for id in volumes {
+            let data = self.machines[machine].disk(*id).live.as_mut().unwrap();
             let history = self.ledger.volumes.entry(*id).or_default();
             let is_current = data.incarnation >= history.written;
             assert!(
@@ -93,13 +106,54 @@ impl World {
         self.ledger.last_write = (self.time, machine);
     }
 
+    /// Returns the application's first volume, if the pod can write to it.
+    fn writable_data(&mut self) -> Option<&mut Data> {
+        let id = volume_ids()[0];
+        let host = self.ledger.last_write.1;
+        let now = self.now(host);
+        let machine = &mut self.machines[host];
+        if machine.pod.is_none() || !machine.is_usable(id, now) {
+            return None;
+        }
+        machine.disk(id).live.as_mut()
+    }
+
+    /// A user uploads a file. Returns its number, unless the application is down.
+    pub fn add_file(&mut self, directory: &'static str) -> Option<u64> {
+        let position = DIRECTORIES
+            .iter()
+            .position(|name| *name == directory)
+            .unwrap();
+        let number = self.time * 10 + (NAMES.len() + position) as u64;
+        self.writable_data()?.files.insert(number, directory);
+        self.log(|| format!("{directory}/{number} is written"));
+        let history = self.ledger.volumes.entry(volume_ids()[0]).or_default();
+        history.writes.insert(number);
+        Some(number)
+    }
+
+    /// A user uploads or deletes a `CACHEDIR.TAG`.
+    pub fn toggle_tag(&mut self, directory: &'static str) {
+        self.log(|| format!("the tag of {directory} is toggled"));
+        if let Some(data) = self.writable_data()
+            && !data.tags.remove(directory)
+        {
+            data.tags.insert(directory);
+        }
+    }
+
     pub fn install(&mut self, machine: usize, volume: VolumeId, mut data: Data) {
         let node = self.machines[machine].node.as_ref().unwrap();
-        let is_move = node.assignment(volume).unwrap().handover.is_some();
+        let assignment = node.assignment(volume).unwrap();
+        let is_staged_restore = assignment
+            .restore
+            .as_ref()
+            .is_some_and(|task| task.destination == Destination::InPlace);
+        let is_move = assignment.handover.is_some() && !is_staged_restore;
         let is_excused = self.ledger.is_excused();
         let history = self.ledger.volumes.entry(volume).or_default();
         let disks = self.machines.iter().map(|it| &it.disks[&volume]);
-        let directories = disks.flat_map(|disk| disk.live.iter().chain(disk.copies.values()));
+        let directories = disks.flat_map(|disk| disk.directories());
         for old in directories.filter(|it| it.incarnation == history.installed) {
             assert!(
                 !is_move || is_excused || old.writes == data.writes,
@@ -121,15 +175,16 @@ impl World {
 
     /// Only a person may cause the deletion of data that exists nowhere else.
     pub fn check_deletion(&mut self, machine: usize, volume: VolumeId, data: &Data) {
-        let node = self.machines[machine].node.as_ref().unwrap();
-        let mut discarded = node.assignment(volume).unwrap().discarded.iter();
-        if discarded.any(|branch| branch.node == NAMES[machine]) {
-            return self.ledger.write_off(volume, data);
+        if self.is_discarded(volume, NAMES[machine], data) {
+            return self.release_unless_live(volume, data);
         }
         let disks = self.machines.iter().map(|it| &it.disks[&volume]);
         let mut snapshots = disks.flat_map(|disk| &disk.repository);
         let is_backed_up = snapshots.any(|(_, it)| it.writes == data.writes);
-        assert!(is_backed_up, "diverged data was deleted");
+        assert!(
+            is_backed_up || data.writes.is_empty(),
+            "diverged data was deleted"
+        );
         // A later failover may go back to an older backup, but keeps the new directory.
         let history = self.ledger.volumes.entry(volume).or_default();
         assert!(
@@ -157,8 +212,17 @@ impl World {
                 .insert(format!("{} {code}", label(&before.kind)));
             ledger.declared_off = None;
         }
-        let primary = record.assignments().next().map(|it| index(&it.primary));
-        if let (Some(after), Some(primary)) = (after, primary) {
+        if let Some(after) = after
+            && let Some(entry) = after.volumes.first().and_then(|id| record.volumes.get(id))
+        {
+            let primary = index(&entry.assignment.primary);
+            if let OperationKind::Discard { branches } = &after.kind {
+                for branch in branches {
+                    ledger
+                        .discards
+                        .insert((entry.assignment.id(), branch.node.clone()), self.time);
+                }
+            }
             ledger
                 .coverage
                 .insert(format!("{} {:?}", label(&after.kind), after.step));
@@ -171,7 +235,10 @@ impl World {
                 && before.is_none()
             {
                 let machine = &self.machines[primary];
-                let has_data = machine.disks.values().all(|disk| disk.live.is_some());
+                let has_data = after
+                    .volumes
+                    .iter()
+                    .all(|id| machine.disks[id].live.is_some());
                 ledger.is_forced |= force || (machine.is_on && has_data);
                 ledger.declared_off = Some(primary).filter(|_| !machine.is_on);
                 ledger.relies_on_datastore = true;
@@ -234,7 +301,12 @@ impl World {
                 .iter()
                 .all(|it| it.protection == Protection::Protected)
             && problems.all(|problem| {
-                [Code::W_VOLUME_DIVERGED, Code::W_VOLUME_FAILED_OVER].contains(&problem.code())
+                [
+                    Code::W_VOLUME_DIVERGED,
+                    Code::W_VOLUME_LEFT_BEHIND,
+                    Code::W_VOLUME_FAILED_OVER,
+                ]
+                .contains(&problem.code())
             })
     }
 
@@ -274,7 +346,11 @@ impl World {
             let uploads = snapshots.filter(|(it, _)| it.kind == SnapshotKind::Diverged);
             disks.zip(NAMES).all(|(disk, name)| {
                 disk.copies.values().all(|copy| {
-                    volume.diverged.contains(name) && uploads.clone().any(|(_, it)| it == copy)
+                    let has_only_excluded_files = copy.writes.is_empty() && !copy.files.is_empty();
+                    let is_uploaded = uploads
+                        .clone()
+                        .any(|(_, upload)| upload.writes == copy.writes);
+                    has_only_excluded_files || (volume.diverged.contains(name) && is_uploaded)
                 })
             })
         })
@@ -293,8 +369,8 @@ impl World {
             for disk in self.machines.iter().map(|it| &it.disks[&id]) {
                 let snapshots = disk.repository.iter();
                 let protected = snapshots.filter(|(it, _)| it.kind != SnapshotKind::Regular);
-                for data in disk.live.iter().chain(protected.map(|(_, data)| data)) {
-                    data.writes.iter().for_each(|write| _ = lost.remove(write));
+                for data in disk.directories().chain(protected.map(|(_, data)| data)) {
+                    data.contents().for_each(|file| _ = lost.remove(&file));
                 }
             }
             assert!(lost.is_empty(), "{claim} has lost the writes {lost:?}");

@@ -4,27 +4,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::api::{CLAIMS, volume_ids};
+use super::data::Data;
 use super::{NAMES, Random, SECOND, World, index};
 use crate::core::controller::Effect;
 use crate::core::node::{CopyId, Gate, Job, Node, Saved};
 use crate::model::{
-    Destination, DiskFailures, JobError, Now, Repository, Snapshot, SnapshotKind, Space, VolumeId,
+    DiskFailures, JobError, Now, Repository, Snapshot, SnapshotKind, Space, VolumeId,
 };
 use crate::requests::{RenewRequest, SyncRequest};
 
 /// The guard freezes the pods this long after the lease has ended.
 const GUARD_LATENCY: Duration = Duration::from_secs(1);
-
-/// The contents of a directory.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Data {
-    /// Each write has a number of its own.
-    pub writes: Vec<u64>,
-    /// Rises with each directory that is installed.
-    pub incarnation: u64,
-    /// A restore into it was interrupted.
-    pub is_torn: bool,
-}
 
 /// One volume on one machine.
 #[derive(Debug, Default)]
@@ -43,6 +33,21 @@ pub struct Disk {
     pub is_full: bool,
     pub copies: BTreeMap<CopyId, Data>,
     pub repository: Vec<(Snapshot, Data)>,
+    /// What the repository uses of the offer, including an incomplete upload.
+    pub stored_bytes: u64,
+    /// An upload has not fitted, and none was committed since.
+    pub has_exceeded_offer: bool,
+    /// When the last snapshot arrived.
+    pub last_commit: u64,
+    /// See [`World::check_last_copies`].
+    pub checked_counts: [usize; 3],
+}
+
+impl Disk {
+    /// Returns the live directory and those that were set aside.
+    pub fn directories(&self) -> impl Iterator<Item = &Data> {
+        self.live.iter().chain(self.copies.values())
+    }
 }
 
 pub struct Machine {
@@ -54,7 +59,7 @@ pub struct Machine {
     /// `None` while the service is not running.
     pub node: Option<Node>,
     pub offer: u64,
-    /// What the repositories use of the offer.
+    /// What repositories outside the model use of the offer.
     pub used: u64,
     /// Of a disk of 1 GiB.
     pub available: u64,
@@ -110,12 +115,32 @@ impl Machine {
         self.disks.get_mut(&volume).unwrap()
     }
 
+    pub fn used_bytes(&self) -> u64 {
+        self.used
+            + self
+                .disks
+                .values()
+                .map(|disk| disk.stored_bytes)
+                .sum::<u64>()
+    }
+
+    /// Returns whether a pod can write to the volume.
+    pub fn is_usable(&self, volume: VolumeId, now: Now) -> bool {
+        let is_open = match self.gates.get(&volume) {
+            None | Some(Gate::Open) => true,
+            Some(Gate::Leased(end)) => now.boot < *end + GUARD_LATENCY,
+            Some(Gate::Fenced) => false,
+        };
+        (is_open || self.is_guard_broken) && self.disks[&volume].live.is_some()
+    }
+
     fn update_facts(&mut self) {
+        let used = self.used_bytes();
         let Some(node) = &mut self.node else {
             return;
         };
         node.facts.offered = self.offer;
-        node.facts.used = self.used;
+        node.facts.used = used;
         let space = |available| Space {
             available,
             capacity: 1 << 30,
@@ -132,11 +157,12 @@ impl Machine {
                 .assignment(*id)
                 .and_then(|own| self.disk_failures.of(&own.volume));
             let facts = node.facts.volumes.entry(*id).or_default();
-            facts.is_full = disk.is_full;
+            facts.is_full = disk.is_full || disk.has_exceeded_offer;
             facts.is_unreadable = disk.is_unreadable || failure.is_some();
             facts.is_missing = disk.live.is_none() || facts.is_unreadable;
-            facts.repository = (!disk.repository.is_empty()).then(|| Repository {
-                size: 1,
+            let exists = !disk.repository.is_empty() || disk.stored_bytes > 0;
+            facts.repository = exists.then(|| Repository {
+                size: disk.stored_bytes.max(1),
                 newest: of_kind(SnapshotKind::Regular).take(4).collect(),
                 diverged: of_kind(SnapshotKind::Diverged).collect(),
             });
@@ -174,6 +200,9 @@ impl World {
 
     /// Starts the machine if it is off, and its service if that is not running.
     pub fn boot(&mut self, index: usize) {
+        if !self.has_joined(index) {
+            return;
+        }
         let session = self.random.next();
         let machine = &mut self.machines[index];
         if machine.node.is_some() {
@@ -223,16 +252,10 @@ impl World {
 
     /// The kubelet, and one write of the application.
     pub fn run_pod(&mut self, index: usize) {
-        let now = self.now(index).boot;
+        let now = self.now(index);
         let reaches_api = self.reaches_api(index);
         let machine = &mut self.machines[index];
-        let is_open = |gate: &Gate| match *gate {
-            Gate::Open => true,
-            Gate::Leased(end) => now < end + GUARD_LATENCY,
-            Gate::Fenced => false,
-        };
-        let is_open = machine.is_guard_broken || machine.gates.values().all(is_open);
-        let is_usable = is_open && machine.disks.values().all(|disk| disk.live.is_some());
+        let is_usable = volume_ids().iter().all(|id| machine.is_usable(*id, now));
         // A kubelet is slow, so a deleted pod may run a little longer.
         if reaches_api && self.time >= machine.kubelet_stalled_until && self.random.percent(50) {
             let is_own = |it: &hepto_kube::storage::Pod| it.node.as_deref() == Some(NAMES[index]);
@@ -249,7 +272,7 @@ impl World {
             }
         }
         if machine.pod.is_some() && is_usable {
-            self.write(index);
+            self.write(index, &volume_ids());
         }
     }
 
@@ -299,24 +322,7 @@ impl World {
         machine.jobs.retain(|(job, _)| jobs.contains(job));
         jobs.retain(|job| machine.jobs.iter().all(|(running, _)| running != job));
         for job in jobs {
-            if let Job::UpdateStandby(volume) | Job::DeleteStaging(volume) = job
-                && let Some(data) = &mut self.machines[index].disk(volume).staging
-            {
-                data.writes = Vec::new();
-                data.is_torn = true;
-            }
-            if let Job::Restore(volume, task) = &job {
-                let disk = self.machines[index].disk(*volume);
-                let target = match task.destination {
-                    Destination::Staging => disk.staging.as_mut(),
-                    Destination::InPlace => disk.live.as_mut(),
-                    Destination::NewDirectory(_) => None,
-                };
-                target.into_iter().for_each(|it| {
-                    it.writes = Vec::new();
-                    it.is_torn = true;
-                });
-            }
+            self.begin(index, &job);
             let run = self.random.next();
             let delay = self.random.within(50..3 * SECOND);
             self.machines[index].jobs.push((job.clone(), run));
@@ -343,7 +349,7 @@ impl World {
             self.settle(from);
         }
         for (capture, _) in captures {
-            drop(self.capture(from, &capture, SnapshotKind::Regular));
+            drop(self.capture(from, &capture, SnapshotKind::Regular, true));
         }
         for (peer, leases) in requests {
             let route = (from, index(&peer));

@@ -1,6 +1,6 @@
 //! A model of the controller's driver around the real [`Controller`], and of the commands.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use hepto_kube::storage::Cluster;
 use super::api::NAMESPACE;
 use super::{NAMES, SECOND, World, index};
 use crate::command::{Command, cancel_in, plan, submit_to};
+use crate::core::checks::Pods;
 use crate::core::controller::{Controller, Effect, Poll};
 use crate::core::peers::Peers;
 use crate::core::placement;
@@ -28,7 +29,8 @@ pub struct Master {
     view: Rc<View>,
     /// Counts the controllers, so that the results of an earlier one's requests are dropped.
     term: u64,
-    is_applying: bool,
+    /// The applications whose plans are being applied.
+    applying: BTreeSet<String>,
     /// When its timers next need attention.
     wake_at: u64,
 }
@@ -41,7 +43,7 @@ impl Master {
             core: None,
             view: Rc::default(),
             term: 0,
-            is_applying: false,
+            applying: BTreeSet::new(),
             wake_at: 0,
         }
     }
@@ -49,6 +51,7 @@ impl Master {
 
 /// The rest of a plan.
 struct Remaining {
+    application: String,
     term: u64,
     version: Option<String>,
     effects: VecDeque<Effect>,
@@ -59,7 +62,7 @@ impl World {
     pub fn reset_master(&mut self, index: usize) {
         if let Some(master) = self.masters.get_mut(index) {
             master.core = None;
-            master.is_applying = false;
+            master.applying.clear();
             master.term += 1;
         }
     }
@@ -99,26 +102,41 @@ impl World {
             .into_iter()
             .chain(Controller::tick(&view));
         master.wake_at = self.time + delay.min().map_or(60 * SECOND, |it| it.as_millis() as u64);
-        if !master.is_applying && reaches_api && core.applications(&view).contains(NAMESPACE) {
-            let mut plan = core.reconcile(&view, NAMESPACE, None, now);
-            if plan.needs_pods {
-                plan = core.reconcile(&view, NAMESPACE, Some(&self.api.pods()), now);
+        for application in core.applications(&view) {
+            if reaches_api && !self.masters[index].applying.contains(&application) {
+                self.reconcile(index, &view, &application);
             }
-            if plan.rewind.is_some() {
-                core.published_rewind(NAMESPACE, Ok(()));
-                master.wake_at = 0;
-            }
-            let remaining = Remaining {
-                term: master.term,
-                version: view.version(NAMESPACE).map(String::from),
-                effects: plan.effects.into(),
-                record: plan.record,
-            };
-            self.apply(index, remaining);
         }
         for (node, poll) in polls {
             self.send_poll(index, &view, node, poll);
         }
+    }
+
+    fn reconcile(&mut self, index: usize, view: &View, application: &str) {
+        let now = self.now(index);
+        let master = &mut self.masters[index];
+        let core = master.core.as_mut().unwrap();
+        let mut plan = core.reconcile(view, application, None, now);
+        if plan.needs_pods {
+            let pods = if application == NAMESPACE {
+                self.api.pods()
+            } else {
+                Pods::default()
+            };
+            plan = core.reconcile(view, application, Some(&pods), now);
+        }
+        if plan.rewind.is_some() {
+            core.published_rewind(application, Ok(()));
+            master.wake_at = 0;
+        }
+        let remaining = Remaining {
+            application: application.into(),
+            term: master.term,
+            version: view.version(application).map(String::from),
+            effects: plan.effects.into(),
+            record: plan.record,
+        };
+        self.apply(index, remaining);
     }
 
     fn send_poll(&mut self, master: usize, view: &View, node: String, poll: Poll) {
@@ -143,12 +161,15 @@ impl World {
         if plan.term != self.masters[master].term {
             return;
         }
-        let is_current = self.reaches_api(master) && plan.version == self.api.record_version();
+        let is_current =
+            self.reaches_api(master) && plan.version == self.api.version_of(&plan.application);
         let is_applying = is_current && (plan.record.is_some() || !plan.effects.is_empty());
-        self.masters[master].is_applying = is_applying;
+        let applying = &mut self.masters[master].applying;
         if !is_applying {
+            applying.remove(&plan.application);
             return;
         }
+        applying.insert(plan.application.clone());
         let delay = self.latency();
         self.after(delay, move |world| {
             match plan.effects.pop_front() {
@@ -157,9 +178,11 @@ impl World {
                     // Between the deletion and the creation.
                     world.api.data.cluster.volumes.remove(&manifest);
                 }
+                Some(Effect::Database { change, .. }) => world.change_database(change),
                 Some(effect) => world.api.apply(effect),
                 None => {
-                    world.write_record(plan.version.clone(), plan.record.take().unwrap());
+                    let record = plan.record.take().unwrap();
+                    world.write_record_of(&plan.application, plan.version.clone(), record);
                     world.maybe_crash(master);
                 }
             }
@@ -172,6 +195,9 @@ impl World {
         let mut peers = Peers::default();
         let sent = self.now(master).boot;
         for (machine, name) in NAMES.into_iter().enumerate() {
+            if !self.has_joined(machine) {
+                continue;
+            }
             let request = SyncRequest::default();
             let response = self
                 .is_connected(master, machine)
@@ -200,11 +226,15 @@ impl World {
         let pods = &self.api.pods();
         let plan = plan(placement::World { view, peers, now }, command, pods)?;
         let id = TaskId(self.random.next());
+        let prediction = self.predict(master, &plan.kind);
         self.after(delay, move |world| {
             let mut record = world.api.data.record.clone();
             let version = world.api.record_version();
             if world.api.is_up && submit_to(&mut record, &plan, id).is_ok() {
                 world.write_record(version, record);
+                if let Some(prediction) = prediction {
+                    world.ledger.predictions.push((id, prediction));
+                }
             }
         });
         Ok(())

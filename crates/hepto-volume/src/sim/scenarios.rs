@@ -2,7 +2,10 @@
 
 mod allowed_nodes;
 mod disks;
+mod exclusions;
 mod failover;
+mod instances;
+mod joining_homes;
 mod placement;
 mod readiness;
 mod restore;
