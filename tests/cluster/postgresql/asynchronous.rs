@@ -64,7 +64,7 @@ fn find_marker_and_discard(database: &Database<'_>, id: &str) -> Result<()> {
         let history = json(database, &format!("history {id}"))?;
         let diverged = elements(&history).find(|snapshot| snapshot["kind"] == "diverged");
         let snapshot = diverged
-            .and_then(|snapshot| snapshot["id"].as_str())
+            .and_then(|snapshot| snapshot["snapshot"].as_str())
             .context("no diverged backup")?;
         database
             .try_run(&format!("volume files {id} --snapshot {snapshot}"))?
