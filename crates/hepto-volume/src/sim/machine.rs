@@ -164,6 +164,10 @@ impl Machine {
             facts.repository = exists.then(|| Repository {
                 size: disk.stored_bytes.max(1),
                 newest: of_kind(SnapshotKind::Regular).take(4).collect(),
+                oldest: of_kind(SnapshotKind::Regular)
+                    .map(|snapshot| snapshot.time)
+                    .min(),
+                has_safety_backup: of_kind(SnapshotKind::Safety).next().is_some(),
                 diverged: of_kind(SnapshotKind::Diverged).collect(),
             });
         }

@@ -205,7 +205,7 @@ impl Node {
         let is_obsolete = match assignment.lifecycle {
             Lifecycle::Discarded => true,
             Lifecycle::Expired => is_old,
-            Lifecycle::Bound => is_replaced && (is_old || is_evicted || self.facts.offered == 0),
+            Lifecycle::Bound => is_replaced && (is_old || is_evicted),
             Lifecycle::Orphaned | Lifecycle::Deleted(_) => false,
         };
         let is_obsolete = is_obsolete && repository.diverged.is_empty();
