@@ -17,6 +17,7 @@ mod first_data;
 mod handlers;
 mod images;
 mod inheritance;
+mod job_limits;
 mod job_queue;
 mod jobs;
 mod live_directory;

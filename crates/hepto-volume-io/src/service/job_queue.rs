@@ -13,6 +13,7 @@ use hepto_volume::{clock, fence};
 
 use super::error::Error;
 use super::first_backups::Captures;
+use super::job_limits::{Class, class, destination, has_room};
 use super::jobs::{self, Output};
 use super::round::Round;
 use super::settings::copy_path;
@@ -20,12 +21,6 @@ use super::shared::Shared;
 use super::state::{Running, State, Subject, Work};
 use crate::worker::backup::BackupOutput;
 
-/// Workers for standby copies. A first copy takes hours, and must not delay backups.
-const MAX_STANDBY: usize = 2;
-/// Workers that an operation waits for.
-const MAX_URGENT: usize = 4;
-/// Workers for regular backups and cleanup.
-const MAX_BACKGROUND: usize = 3;
 /// A backup joins a round despite those limits, unless this many uploads to its node are running.
 const MAX_PER_NODE: usize = 6;
 /// A regular backup that has run this long yields to one that is waiting. It resumes later.
@@ -34,46 +29,6 @@ const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(3600);
 /// The first housekeeping waits for the sandbox, and for the node to settle.
 const HOUSEKEEPING_DELAY: Duration = Duration::from_secs(300);
 const GUARD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Which limit applies to a job.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Class {
-    /// It needs no worker.
-    Inline,
-    Urgent,
-    Standby,
-    Background,
-    /// The seeds of one backup node take turns. They run for days, so no other limit counts them.
-    Seed,
-}
-
-fn class(work: &Work) -> Class {
-    match work {
-        Work::Job(Job::Backup { .. } | Job::Restore(..)) => Class::Urgent,
-        Work::Job(
-            Job::Adopt(_)
-            | Job::AwaitUnused(..)
-            | Job::SetAside(..)
-            | Job::Install(_)
-            | Job::DiscardSnapshots(..),
-        )
-        | Work::StartGuard => Class::Inline,
-        Work::Seed(_) => Class::Seed,
-        Work::Job(Job::UpdateStandby(_)) => Class::Standby,
-        _ => Class::Background,
-    }
-}
-
-/// Returns the backup node that a job uploads to.
-fn destination(work: &Work) -> Option<&str> {
-    match work {
-        Work::Seed(capture) | Work::Scheduled(capture) | Work::Job(Job::Backup { capture, .. }) => {
-            Some(&capture.to)
-        }
-        Work::Job(Job::UploadDiverged { to, .. }) => Some(to),
-        _ => None,
-    }
-}
 
 /// Whether `work` must wait until `running` has ended.
 fn conflicts(work: &Work, running: &Running) -> bool {
@@ -87,7 +42,10 @@ fn conflicts(work: &Work, running: &Running) -> bool {
 /// Whether a job may run although the assignment that requires it is not stored. These free space
 /// or change nothing on this node.
 fn is_safe_while_unsaved(work: &Work) -> bool {
-    matches!(class(work), Class::Background | Class::Seed) || *work == Work::StartGuard
+    matches!(
+        class(work),
+        Class::Background | Class::Seed | Class::Housekeeping
+    ) || *work == Work::StartGuard
 }
 
 pub struct JobQueue {
@@ -157,7 +115,8 @@ impl JobQueue {
         // First, so that the backups of one request all wait for the same jobs, and start together.
         due.iter().for_each(|work| preempt(state, work));
         for work in &due {
-            let is_possible = has_members || class(work) == Class::Inline;
+            let is_possible =
+                has_members || matches!(class(work), Class::Inline | Class::Housekeeping);
             if is_possible && is_free(state, work) && make_room(state, work, now) {
                 start_round(shared, state, members(state, work, &due, &later), now);
             }
@@ -234,32 +193,16 @@ fn preempt(state: &State, work: &Work) {
     }
 }
 
-/// Counts the jobs that `work` competes with. All uploads to another node count as one, so that a
-/// slow node cannot occupy every worker.
-fn load<'a>(work: &Work, running: impl Iterator<Item = &'a Work>) -> usize {
-    let mut counted = Vec::new();
-    for node in running.map(destination) {
-        if node.is_none() || node == destination(work) || !counted.contains(&node) {
-            counted.push(node);
-        }
-    }
-    counted.len()
-}
-
 /// Returns whether the limits let `work` start now. Otherwise it may cancel a regular backup.
 fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
-    let peers = || (state.running.iter()).filter(|job| class(&job.work) == class(work));
-    let limit = match class(work) {
-        Class::Inline => return true,
-        Class::Seed => return peers().all(|job| destination(&job.work) != destination(work)),
-        Class::Urgent => MAX_URGENT,
-        Class::Standby => MAX_STANDBY,
-        Class::Background => MAX_BACKGROUND,
-    };
-    if load(work, peers().map(|job| &job.work)) < limit {
+    if has_room(work, state.running.iter().map(|job| &job.work)) {
         return true;
     }
-    let oldest = peers().find_map(|running| match &running.work {
+    let mut peers = state
+        .running
+        .iter()
+        .filter(|job| class(&job.work) == class(work));
+    let oldest = peers.find_map(|running| match &running.work {
         Work::Scheduled(capture) => Some((capture, running)),
         _ => None,
     });
@@ -468,25 +411,5 @@ fn record_backup(
                 state.set_problem(subject, Some(problem));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slow_node_leaves_a_worker_for_the_others() {
-        let backup = |to: &str| {
-            Work::Scheduled(Capture {
-                application: String::new(),
-                to: to.into(),
-                volumes: Vec::new(),
-            })
-        };
-        let mut running = vec![backup("slow"); MAX_PER_NODE];
-        running.push(Work::Housekeeping);
-        assert!(load(&backup("slow"), running.iter()) >= MAX_BACKGROUND);
-        assert!(load(&backup("fast"), running.iter()) < MAX_BACKGROUND);
     }
 }
