@@ -14,7 +14,7 @@ use hepto_base::helper_process::{self, SELF_EXE};
 use hepto_base::units::parse_duration;
 use hepto_base::{Timestamp, plain_text};
 use hepto_control::node_selection::{self, Target};
-use hepto_diagnostic::{Diagnostic, Exit, Severity, diagnostic};
+use hepto_diagnostic::{Code, Diagnostic, Exit, Severity, diagnostic};
 use hepto_master_snapshot::{MasterSnapshotStore, parse_name};
 use hepto_status::format::bytes;
 use hepto_volume_pull::{Archive, Extent, Options, Pulled, Server, Verification, pull};
@@ -94,7 +94,10 @@ fn repair_and_pull(
         report(&damage);
     })?;
     if let Some(copy) = &pulled.copy {
+        let mut codes = pulled.warnings.iter().map(Diagnostic::code);
+        let lacks_snapshot = codes.any(|code| code == Code::W_PULL_NO_SNAPSHOT);
         let state = match pulled.errors.is_empty() {
+            true if lacks_snapshot => "all volumes, WITHOUT a master snapshot",
             true => "complete",
             false => "INCOMPLETE",
         };
@@ -180,10 +183,13 @@ pub fn serve(target: &Target) -> anyhow::Result<ExitCode> {
     let session = Session::open(&LocalNode::find(target)?)?;
     let server = Server::new(&session.admin, &session.runtime)?;
     let store = MasterSnapshotStore::for_node(&config.node_directory());
-    let mut names = store.list().into_iter().map(|snapshot| snapshot.name);
-    let own =
-        names.rfind(|name| parse_name(name).is_some_and(|(master, _)| master == config.node.name));
-    let snapshot = own.map(|name| store.path(&name));
+    // A master that has none of its own yet may store another master's.
+    let newest = store.list().into_iter().max_by_key(|snapshot| {
+        let is_own =
+            parse_name(&snapshot.name).is_some_and(|(master, _)| master == config.node.name);
+        (is_own, snapshot.made)
+    });
+    let snapshot = newest.map(|snapshot| store.path(&snapshot.name));
     server.serve(
         config.cluster.name,
         config.node.name,

@@ -8,6 +8,7 @@
 //! TIME/keep              if present, the copy never expires
 //! .pool/                 a hard link to each immutable file, by its name
 //! .partial/              the parts of an unfinished copy
+//! .scrub.json            what the next verification reads
 //! ```
 
 use std::collections::HashSet;

@@ -78,11 +78,18 @@ pub fn pull(
         return Err(broken("the list of volumes is invalid"));
     }
     archive.prepare(&cluster)?;
+    let clean_up = |verification: &mut Verification, is_complete| {
+        let keep_days = if verification.allows_expiry(archive) {
+            keep_days
+        } else {
+            None
+        };
+        let result = archive.clean_up(keep_days, is_complete);
+        verification.forget_deleted_copies(archive);
+        result.map_err(archive.failed())
+    };
     // Also before the download, which may need the space.
-    archive
-        .clean_up(keep_days, false)
-        .map_err(archive.failed())?;
-    verification.forget_deleted_copies(archive);
+    clean_up(verification, false)?;
     archive.check_hard_links().map_err(archive.failed())?;
     let mut client = Client {
         archive,
@@ -93,6 +100,10 @@ pub fn pull(
     };
     let mut drafts = Vec::new();
     for part in &parts {
+        if part.volume.is_none() && part.nodes.is_empty() {
+            client.result.warnings.push(diagnostic!(W_PULL_NO_SNAPSHOT));
+            continue;
+        }
         client.repair_part(part, &mut verification.damage)?;
         drafts.extend(client.copy_part(part)?);
     }
@@ -101,16 +112,15 @@ pub fn pull(
         let copy = archive.commit(&drafts, &mut client.result.warnings);
         client.result.copy = Some(copy.map_err(archive.failed())?);
     }
-    if is_complete {
+    if is_complete && !drafts.is_empty() {
         client.send(&Request::Done(warn_after.as_secs()))?;
         if let Err(error) = client.receive()? {
             let warning = diagnostic!(W_PULL_UNRECORDED, error = printable(&error));
             client.result.warnings.push(warning);
         }
     }
-    let cleaned = archive.clean_up(keep_days, is_complete);
-    verification.forget_deleted_copies(archive);
-    cleaned.map(|()| client.result).map_err(archive.failed())
+    clean_up(verification, is_complete)?;
+    Ok(client.result)
 }
 
 impl Client<'_> {

@@ -11,6 +11,7 @@ mod manifest;
 pub mod protocol;
 mod rebuild;
 mod salvage;
+mod scrub;
 mod selection;
 mod server;
 #[cfg(test)]
@@ -20,5 +21,6 @@ mod verification;
 pub use self::archive::Archive;
 pub use self::client::{Options, Pulled, pull};
 pub use self::rebuild::{Copies, Rebuild};
+pub use self::scrub::Extent;
 pub use self::server::Server;
-pub use self::verification::{Extent, Verification};
+pub use self::verification::Verification;

@@ -86,7 +86,7 @@ impl<'a> Server<'a> {
         })
     }
 
-    /// Responds until the input ends. `snapshot` is this master's newest one.
+    /// Responds until the input ends. `snapshot` is the master snapshot to offer, if there is one.
     pub fn serve(
         mut self,
         cluster: ClusterName,
@@ -100,7 +100,11 @@ impl<'a> Server<'a> {
             Part {
                 volume: None,
                 name: "the master snapshot".into(),
-                nodes: vec![master],
+                nodes: if snapshot.is_some() {
+                    vec![master]
+                } else {
+                    Vec::new()
+                },
             },
         );
         let parts = std::mem::take(&mut self.parts);

@@ -6,31 +6,21 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use hepto_base::{Timestamp, plain_text};
+use hepto_base::deletion::{DataCopy, Deletion};
+use hepto_base::{StateFile, Timestamp, plain_text};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::VolumeMetadata;
 use hepto_volume::model::Assignment;
 
-use crate::archive::{Archive, DAY_SECONDS, POOL};
+use crate::archive::{Archive, POOL};
 use crate::directory::{names, times};
 use crate::manifest::{self, Entry};
 use crate::protocol::{Content, MASTER, METADATA, Progress};
+use crate::scrub::{Extent, Scrub};
 
 /// Every pull rereads all of a directory up to this size: a few minutes on a USB disk.
 const MAX_REREAD_BYTES: u64 = 16 << 30;
-/// Daily pulls reread a larger one within this many days.
-const SCRUB_DAYS: u64 = 31;
-/// Exists from when damage is found until a verification of everything finds none.
-const DAMAGE_MARKER: &str = ".damaged";
-
-/// Which files to read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Extent {
-    /// Every file.
-    All,
-    /// Of the files that a digest names, only the share of this day of `SCRUB_DAYS`.
-    Share(u64),
-}
+const SCRUB_FILE: &str = ".scrub.json";
 
 /// A file that is damaged or missing in some copies.
 #[derive(Debug)]
@@ -59,6 +49,7 @@ pub struct Verification {
 /// Reads each file once, however many copies link it.
 struct Reader<'a> {
     extent: Extent,
+    scrub: &'a Scrub,
     /// By inode and name, since some network file systems reuse inode numbers.
     is_intact: HashMap<(u64, String), bool>,
     bytes: u64,
@@ -75,13 +66,9 @@ impl Reader<'_> {
         let Some(metadata) = unless_damaged(file.metadata())? else {
             return Ok(false);
         };
-        let key = match (content, self.extent) {
-            (Content::Digest(id), Extent::Share(day))
-                if u64::from(id.as_bytes()[0]) % SCRUB_DAYS != day =>
-            {
-                return Ok(true);
-            }
-            (Content::Mutable, _) => (0, file.display().to_string()),
+        let key = match content {
+            Content::Digest(id) if !self.scrub.includes(self.extent, id) => return Ok(true),
+            Content::Mutable => (0, file.display().to_string()),
             _ => {
                 let name = file.file_name().unwrap_or_default();
                 (metadata.ino(), name.display().to_string())
@@ -122,11 +109,17 @@ impl Archive {
         self.root().join(time.to_string())
     }
 
+    fn scrub_file(&self) -> StateFile<Scrub> {
+        StateFile::new(self.root().join(SCRUB_FILE))
+    }
+
+    /// Without a usable file, everything is due.
+    fn scrub(&self) -> Scrub {
+        self.scrub_file().read().ok().flatten().unwrap_or_default()
+    }
+
     /// Returns what a pull has time to read.
     pub fn routine_extent(&self) -> Result<Extent, Diagnostic> {
-        if self.root().join(DAMAGE_MARKER).exists() {
-            return Ok(Extent::All);
-        }
         let mut inodes = HashSet::new();
         let mut bytes = 0;
         for time in times(self.root()).map_err(self.failed())? {
@@ -136,7 +129,7 @@ impl Archive {
                 let metadata = metadata.filter(|it| inodes.insert(it.ino()));
                 bytes += metadata.map_or(0, |it| it.len());
                 if bytes > MAX_REREAD_BYTES {
-                    return Ok(Extent::Share(self.now().0 / DAY_SECONDS % SCRUB_DAYS));
+                    return Ok(self.scrub().due(self.now()));
                 }
             }
         }
@@ -146,7 +139,10 @@ impl Archive {
     /// Reads the copies, and repairs each file that another copy has intact.
     pub fn verify(&self, extent: Extent, progress: Progress) -> Result<Verification, Diagnostic> {
         self.check_format()?;
-        let mut verification = self.find_damage(extent, progress).map_err(self.failed())?;
+        let mut scrub = self.scrub();
+        let mut verification = self
+            .find_damage(&scrub, extent, progress)
+            .map_err(self.failed())?;
         for damage in &mut verification.damage {
             let mut files = self.instances_of(&damage.entry).into_iter();
             let intact = files.find_map(|file| {
@@ -156,17 +152,26 @@ impl Archive {
             // A full or read-only disk must not hide the damage, which then remains.
             let _ = intact.map(|data| self.repair(damage, &data));
         }
-        let marker = self.root().join(DAMAGE_MARKER);
-        let _ = match verification.damage.is_empty() {
-            true => fs::remove_file(marker),
-            false => fs::write(marker, ""),
-        };
+        // An empty directory must stay empty until it belongs to a cluster.
+        if verification.copies > 0 {
+            let paths = verification.damage.iter().map(|damage| &damage.entry.path);
+            let names = paths.filter_map(|path| path.rsplit('/').next());
+            scrub.advance(extent, names.map(String::from).collect(), self.now());
+            // On a full or read-only disk, more is due next time.
+            let _ = self.scrub_file().save(&scrub);
+        }
         Ok(verification)
     }
 
-    fn find_damage(&self, extent: Extent, progress: Progress) -> io::Result<Verification> {
+    fn find_damage(
+        &self,
+        scrub: &Scrub,
+        extent: Extent,
+        progress: Progress,
+    ) -> io::Result<Verification> {
         let mut reader = Reader {
             extent,
+            scrub,
             is_intact: HashMap::new(),
             bytes: 0,
             progress: &mut |bytes| progress("verifying the copies", bytes, 0),
@@ -267,6 +272,20 @@ impl Verification {
     /// Returns whether every file that was read is intact now.
     pub fn is_intact(&self) -> bool {
         self.damage.iter().all(|damage| damage.is_repaired)
+    }
+
+    /// Returns whether old copies may expire: each damaged part has a later copy without that damage.
+    pub(super) fn allows_expiry(&self, archive: &Archive) -> bool {
+        let times = times(archive.root()).unwrap_or_default();
+        let mut remaining = self.damage.iter().filter(|damage| !damage.is_repaired);
+        remaining.all(|damage| {
+            let copies = times.iter().map(|time| DataCopy {
+                version: Some(time),
+                is_complete: archive.copy(*time).join(&damage.entry.part).is_dir(),
+                is_verified: !damage.copies.contains(time),
+            });
+            Deletion::automatic(damage.copies.last()).is_allowed(copies)
+        })
     }
 
     /// A repair must not bring back a copy that has expired meanwhile.

@@ -102,7 +102,6 @@ fn damage_that_the_cluster_cannot_repair_is_an_error_until_its_copy_expires() {
     fixture.on("pluto").remove(&path);
     fixture.complete_pull();
     assert_eq!(fixture.damage, errors);
-    assert!(fixture.root().join(".damaged").exists());
     fs::remove_dir_all(copy).unwrap();
     assert_eq!(verify(&fixture, Extent::All), []);
 }
@@ -113,8 +112,40 @@ fn shares_of_a_month_find_what_a_whole_verification_does() {
     let copy = repository(&fixture.complete_pull());
     let index = copy.join("index");
     flip(&index.join(&names(&index).unwrap()[0]));
-    let days = (0..31).filter(|day| !verify(&fixture, Extent::Share(*day)).is_empty());
-    assert_eq!(days.count(), 1);
+    let is_found = || !verify(&fixture, Extent::Shares(1)).is_empty();
+    assert_eq!(verify(&fixture, Extent::Shares(0)), []);
+    assert!((0..31).any(|_| is_found()));
+    assert!(is_found(), "known damage is read every time");
+}
+
+#[test]
+fn intact_copy_does_not_expire_while_the_newest_is_damaged() {
+    let mut fixture = Fixture::new();
+    fixture.complete_pull();
+    let intact = fixture.complete_pull();
+    let (path, data) = garbage("index");
+    fixture.on("pluto").insert(path.clone(), data);
+    flip(&repository(&fixture.complete_pull()).join(&path));
+    fixture.keep_days = Some(1);
+    fixture.on("pluto").insert(path.clone(), vec![0; 32]);
+    fixture.pull().unwrap();
+    assert!(intact.exists());
+    fixture.on("pluto").remove(&path);
+    fixture.complete_pull();
+    assert!(!intact.exists());
+}
+
+#[test]
+fn master_without_a_snapshot_is_only_a_warning() {
+    let mut fixture = Fixture::new();
+    fixture.parts.insert(None, BTreeMap::new());
+    let pulled = fixture.pull().unwrap();
+    assert_eq!(pulled.errors, []);
+    assert_eq!(codes(&pulled.warnings), [Code::W_PULL_NO_SNAPSHOT]);
+    assert_eq!(
+        read_all(&repository(&pulled.copy.unwrap())),
+        *fixture.on("pluto")
+    );
 }
 
 #[test]
@@ -124,7 +155,7 @@ fn truncated_file_is_found_on_any_day() {
     let file = index.join(&names(&index).unwrap()[0]);
     flip(&file);
     fs::write(file, "").unwrap();
-    assert!((0..31).all(|day| !verify(&fixture, Extent::Share(day)).is_empty()));
+    assert!((0..31).all(|_| !verify(&fixture, Extent::Shares(1)).is_empty()));
 }
 
 #[test]
