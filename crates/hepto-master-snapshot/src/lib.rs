@@ -23,13 +23,14 @@ mod store;
 mod transfer;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
-use hepto_base::name::NodeName;
+use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::sync::{Wakeup, lock};
 use hepto_config::Config;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
@@ -50,6 +51,11 @@ pub use store::{MasterSnapshotStore, parse_name};
 /// start.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Returns where `create` writes the operator key, until its owner moves it off the node.
+pub fn operator_key_path(config: &Path, cluster: &ClusterName) -> PathBuf {
+    config.with_file_name(format!("{cluster}.operator.key"))
+}
+
 /// The master snapshots of a running node.
 pub struct MasterSnapshots {
     /// Creates and sends this master's snapshots.
@@ -59,6 +65,7 @@ pub struct MasterSnapshots {
     requests: Arc<Service>,
     /// A configuration warning that `status` shows for as long as this config is in use.
     config_warning: Option<Diagnostic>,
+    operator_key: PathBuf,
     master: bool,
     /// The number of agents that should hold the latest snapshot.
     wanted: usize,
@@ -141,6 +148,7 @@ impl MasterSnapshots {
             producer: job.ok().flatten().map(start).transpose()?,
             receiver: start_receiver(config, requests),
             requests: requests.clone(),
+            operator_key: operator_key_path(&config.path, &config.cluster.name),
             master: config.is_master(),
             wanted,
             every: settings.every.filter(|_| config.is_master()),
@@ -150,6 +158,22 @@ impl MasterSnapshots {
     fn reports(&self) -> impl Iterator<Item = Report> {
         let own = (self.producer.iter()).map(|worker| worker.shared.lock().report.clone());
         own.chain((self.receiver.iter()).map(|receiver| lock(&receiver.report).clone()))
+    }
+
+    /// Returns the warning for a cluster with volumes, if this master is not going to have a snapshot.
+    pub fn warning_for_volumes(&self) -> Option<Diagnostic> {
+        if self.config_warning.is_some() {
+            return Some(diagnostic!(W_SNAPSHOT_NONE::no_recipient));
+        }
+        let has_none = self
+            .producer
+            .as_ref()?
+            .shared
+            .lock()
+            .report
+            .stored
+            .is_empty();
+        (has_none && self.every.is_none()).then(|| diagnostic!(W_SNAPSHOT_NONE::never))
     }
 
     /// Requests a snapshot now. The result is sent, as the caller's response type, once the
@@ -239,6 +263,12 @@ impl hepto_service::Service for MasterSnapshots {
         let Some(producer) = &self.producer else {
             return problems;
         };
+        if self.operator_key.exists() {
+            problems.push(diagnostic!(
+                W_SNAPSHOT_KEY_ON_NODE,
+                path = self.operator_key.display()
+            ));
+        }
         let report = producer.shared.lock().report.clone();
         // A small cluster may have fewer agents than configured.
         let wanted = self.wanted.min(mesh.members.len());

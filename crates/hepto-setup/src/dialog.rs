@@ -89,6 +89,13 @@ pub fn summary(plan: &Plan, node: &str, has_k3s: bool) -> String {
         };
         let number = bulk_line(plan.anchors.is_some());
         let _ = writeln!(text, "  {number}  {:<14}{bulk}", "large volumes");
+        if plan.anchors.is_some() {
+            let snapshots = match plan.snapshot_recipient {
+                Some(_) => "taken regularly, and encrypted to the operator key",
+                None => "none: the cluster is lost with this machine",
+            };
+            let _ = writeln!(text, " 10  {:<14}{snapshots}", "snapshots");
+        }
     }
     if plan.lacks_ipv4_anchor() {
         text += "\nHomes with IPv4 only need this home's public IPv4 address. It is added if your router\n\
@@ -130,16 +137,12 @@ fn address_lines(uplink: &Uplink) -> [String; 2] {
     ]
 }
 
-/// Shown before [`prompt`], which accepts the size. A prompt of its own would block scripts that
+/// Shown before [`prompt`], which accepts the reply. A prompt of its own would block scripts that
 /// were written for earlier releases.
-pub const BACKUP_QUESTION: &str = "Volumes survive the loss of a home only if other homes store their encrypted backups.\n\
-    How much disk space do you offer for that? Type a size, such as 200G; by default, none.\n\n";
-
-/// Shown before [`prompt`], like [`BACKUP_QUESTION`].
 pub const INGRESS_QUESTION: &str = "Visitors reach the cluster's websites through ingress nodes, which open TCP ports 80 and 443.\n\
     May they come in through this node? Type ingress to allow it; by default, no.\n\n";
 
-/// Shown before [`prompt`], like [`BACKUP_QUESTION`].
+/// Shown before [`prompt`], like [`INGRESS_QUESTION`].
 pub const UPGRADES_QUESTION: &str = "k3s needs regular upgrades. May the administrator install them on this node?\n\
     Type upgrades to allow it; by default, you install them yourself.\n\n";
 
@@ -179,6 +182,9 @@ pub fn prompt(
             "4" => "The folder for the data; the node creates a subfolder in it: ",
             "5" => "The UDP port, such as 51821: ",
             "6" if has_anchors => "This home's public addresses, or its DNS name: ",
+            "10" if has_anchors => {
+                "Take snapshots? yes, no, or the public key of your own operator key (age1...): "
+            }
             _ if line == backup_line(has_anchors) => {
                 "The disk space for backups from other homes, such as 200G, or 0: "
             }
@@ -203,8 +209,11 @@ pub fn prompt(
         let change = match line.as_str() {
             _ if value.is_empty() => Ok(Options::default()),
             line if line == backup_line(has_anchors) => parse_offer(&value),
-            line if line == ingress_line(has_anchors) => parse_ingress(&value),
+            line if line == ingress_line(has_anchors) => {
+                parse_yes_or_no(&value).map(ingress_options)
+            }
             line if line == bulk_line(has_anchors) => parse_bulk_storage(&value),
+            "10" => parse_snapshots(&value),
             line => parse_change(line, &value),
         };
         match change {
@@ -240,6 +249,8 @@ enum InputError {
     Port,
     #[error("write yes or no")]
     YesOrNo,
+    #[error("write yes, no, or a public key, which begins with age1")]
+    Recipient,
     #[error(transparent)]
     Space(#[from] units::ParseError),
 }
@@ -268,12 +279,22 @@ fn ingress_options(enabled: bool) -> Options {
     }
 }
 
-fn parse_ingress(answer: &str) -> Result<Options, InputError> {
+fn parse_yes_or_no(answer: &str) -> Result<bool, InputError> {
     match answer.to_lowercase().as_str() {
-        "y" | "yes" | "oui" => Ok(ingress_options(true)),
-        "n" | "no" | "non" => Ok(ingress_options(false)),
+        "y" | "yes" | "oui" => Ok(true),
+        "n" | "no" | "non" => Ok(false),
         _ => Err(InputError::YesOrNo),
     }
+}
+
+fn parse_snapshots(answer: &str) -> Result<Options, InputError> {
+    let mut options = Options::default();
+    if answer.parse::<hepto_age::Recipient>().is_ok() {
+        options.snapshot_recipient = Some(answer.into());
+    } else {
+        options.snapshots = Some(parse_yes_or_no(answer).map_err(|_| InputError::Recipient)?);
+    }
+    Ok(options)
 }
 
 /// Parses the new value of a line.
@@ -338,6 +359,7 @@ mod tests {
         assert_eq!(changed("1\nwlan0\n").interface.as_deref(), Some("wlan0"));
         assert_eq!(changed("4\n/data\n").storage, Some("/data".into()));
         assert_eq!(changed("9\n/large\n").bulk_storage, Some("/large".into()));
+        assert_eq!(changed("10\nno\n").snapshots, Some(false));
         assert_eq!(changed("5\n51821\n").port, Some(51821));
         let anchors = changed("6\nmars.example.org, 203.0.113.7\n").anchors;
         assert_eq!(anchors, ["mars.example.org", "203.0.113.7"]);
@@ -375,7 +397,8 @@ mod tests {
     #[test]
     fn invalid_input_prompts_again() {
         for (typed, reason) in [
-            ("10\n\n", "no line 10".to_owned()),
+            ("11\n\n", "no line 11".to_owned()),
+            ("10\nage1\n\n", InputError::Recipient.to_string()),
             ("9\nlarge\n\n", InputError::RelativePath.to_string()),
             ("8\nmaybe\n\n", InputError::YesOrNo.to_string()),
             ("7\n200\n\n", units::ParseError::Size.to_string()),

@@ -3,7 +3,8 @@
 //!
 //! `plan` combines the owner's `options` with what is detected on the machine (`uplink`,
 //! `free_address`, `local_nodes`), and `fallback` revises it when preflight shows that it does not
-//! work. `dialog` shows the plan, `draft` renders it as a config, `edit` carries changes into an
+//! work. `proposal` adds backup space and snapshots.
+//! `dialog` shows the plan, `draft` renders it as a config, `edit` carries changes into an
 //! existing config, and `files` writes config and keys. `earlier_runs` lets a later run continue.
 
 pub mod cli;
@@ -19,13 +20,14 @@ mod local_nodes;
 mod options;
 mod plan;
 pub mod preflight;
+mod proposal;
 pub mod start_errors;
 mod systemd;
 mod takeover;
 pub mod uninstall;
 mod uplink;
 
-use dialog::{BACKUP_QUESTION, INGRESS_QUESTION, Reply, UPGRADES_QUESTION, prompt, summary};
+use dialog::{INGRESS_QUESTION, Reply, UPGRADES_QUESTION, prompt, summary};
 use draft::Draft;
 use earlier_runs::{Progress, Redeemed, TakeoverProgress};
 use edit::{apply_changes, fill_in};

@@ -72,6 +72,8 @@ pub struct Options {
     pub backup_space: Option<String>,
     /// A valid value of `snapshot.recipient`; only for `create`.
     pub snapshot_recipient: Option<String>,
+    /// Whether to take snapshots, with a new operator key unless there is a recipient; only in the dialog.
+    pub snapshots: Option<bool>,
     /// `ingress.enabled`.
     pub ingress: Option<bool>,
     /// `k3s.cluster_upgrades`.
@@ -114,6 +116,7 @@ impl Options {
             k3s_binary: changed(&self.k3s_binary, &earlier.k3s_binary),
             backup_space: changed(&self.backup_space, &earlier.backup_space),
             snapshot_recipient: changed(&self.snapshot_recipient, &earlier.snapshot_recipient),
+            snapshots: changed(&self.snapshots, &earlier.snapshots),
             ingress: changed(&self.ingress, &earlier.ingress),
             cluster_upgrades: changed(&self.cluster_upgrades, &earlier.cluster_upgrades),
         }

@@ -125,6 +125,10 @@ pub fn plan(info: &NodeInfo, options: &Options) -> Result<Plan, Diagnostic> {
             plan.kept.push((key, reason.to_owned()));
         }
     }
+    for key in info.unreferenced_keys("operator") {
+        let reason = "this key decrypts the snapshots and pulled copies; delete it once you have a copy elsewhere";
+        plan.kept.push((key, reason.to_owned()));
+    }
     plan.add_file(info.config.clone());
     Ok(plan)
 }

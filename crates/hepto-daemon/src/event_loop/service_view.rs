@@ -2,9 +2,11 @@
 
 use hepto_config::Config;
 use hepto_control::{PendingRequest, Response, ServiceMessage};
-use hepto_diagnostic::Diagnostic;
+use hepto_diagnostic::{Code, Diagnostic};
+use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh_io::driver::Report;
 use hepto_service::{Outcome, Peer, Responder, View};
+use hepto_volume_io::Volumes;
 
 use super::{EventLoop, Parts};
 use crate::core::Core;
@@ -17,7 +19,19 @@ impl EventLoop<'_> {
 
     pub(super) fn service_problems(&self, report: &Report) -> Vec<Diagnostic> {
         let view = view(self.setup.config, &self.core, &self.parts);
-        self.services.problems(&view, &report.core)
+        let mut problems = self.services.problems(&view, &report.core);
+        if let Some(warning) = self
+            .services
+            .get()
+            .and_then(MasterSnapshots::warning_for_volumes)
+            && let Some(status) = self.services.get().map(Volumes::status)
+            && !status.volumes.is_empty()
+        {
+            // The warning replaces this hint.
+            problems.retain(|problem| problem.code() != Code::W_SNAPSHOT_RECIPIENT);
+            problems.push(warning);
+        }
+        problems
     }
 
     /// Passes a command to its service, and responds once that has.

@@ -13,7 +13,6 @@ use hepto_config::secret_file::{self, SystemRandom};
 use hepto_control::terminal::print;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
-use zeroize::Zeroizing;
 
 use super::rotate::{self, RotateArgs};
 use crate::operator;
@@ -97,7 +96,7 @@ pub fn name<T: FromStr<Err = NameError>>(text: &str) -> anyhow::Result<T> {
 fn generate_operator_key(out: Option<PathBuf>) -> anyhow::Result<ExitCode> {
     let key = Identity::generate(&mut SystemRandom);
     let public = key.recipient();
-    let text = Zeroizing::new(format!("# public key: {public}\n{}", *key.expose()));
+    let text = operator::key::file_text(&key);
     let has_file = out.is_some();
     write_key(&text, out)?;
     if has_file {

@@ -20,6 +20,15 @@ pub fn identity(key: &hepto_age::Identity) -> Identity {
     Identity::from_secret(&key.derive(DERIVATION_CONTEXT))
 }
 
+/// Returns the contents of a key file.
+pub fn file_text(key: &hepto_age::Identity) -> Zeroizing<String> {
+    Zeroizing::new(format!(
+        "# public key: {}\n{}",
+        key.recipient(),
+        *key.expose()
+    ))
+}
+
 /// Returns the identities of all keys in a file. `-` reads stdin, so that the key does not have to
 /// be stored on the node.
 ///

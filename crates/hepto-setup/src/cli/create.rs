@@ -42,7 +42,7 @@ pub struct CreateArgs {
     /// Connect the nodes, without Kubernetes
     #[arg(long, conflicts_with = "k3s")]
     pub no_k3s: bool,
-    /// The operator's public key, age1..., to which snapshots are encrypted; without it, none are taken
+    /// The operator's public key, age1..., to which snapshots are encrypted; without it, the dialog creates a key, and --yes takes none
     #[arg(long, value_name = "KEY", conflicts_with = "no_k3s")]
     pub snapshot_recipient: Option<String>,
     #[command(flatten)]
@@ -95,6 +95,7 @@ pub fn run(args: CreateArgs) -> anyhow::Result<ExitCode> {
         generate_keys(&new)?;
         new.check(async |_, _| Ok(()))?;
         if !new.start()? {
+            new.print_protection()?;
             return Ok(ExitCode::SUCCESS);
         }
     }
@@ -104,6 +105,7 @@ pub fn run(args: CreateArgs) -> anyhow::Result<ExitCode> {
     };
     new.wait(Goal::Ready, timeout)?;
     print(conclusion(&new).as_bytes())?;
+    new.print_protection()?;
     Ok(ExitCode::SUCCESS)
 }
 

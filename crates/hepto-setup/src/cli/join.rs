@@ -65,11 +65,13 @@ pub fn run(args: JoinArgs) -> anyhow::Result<ExitCode> {
         keys::prepare_identity(&token, &mut new)?;
         new.check(async |new, entry| keys::fetch(&token, new, entry).await)?;
         if !new.start()? {
+            new.print_protection()?;
             return Ok(ExitCode::SUCCESS);
         }
     }
     new.wait(Goal::Mesh, MESH_TIMEOUT)?;
     print(conclusion(&new)?.as_bytes())?;
+    new.print_protection()?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -26,10 +26,11 @@ use hepto_net::{Connection, arp};
 use ipnet::IpNet;
 use toml::{Table, Value};
 
+use crate::proposal::{self, Proposal};
 use crate::systemd::CONFIG_DIR;
 use crate::{
-    Address, BACKUP_QUESTION, Draft, Files, INGRESS_QUESTION, LocalNodes, Machine, Options, Plan,
-    Progress, Redeemed, Reply, UPGRADES_QUESTION, apply_changes, cluster_networks, fill_in,
+    Address, Draft, Files, INGRESS_QUESTION, LocalNodes, Machine, Options, Plan, Progress,
+    Redeemed, Reply, UPGRADES_QUESTION, apply_changes, cluster_networks, fill_in,
     parse_backup_space, prompt, summary,
 };
 
@@ -66,7 +67,7 @@ pub struct SetupArgs {
     /// Keep volumes in plain folders, even where large databases then get no consistent backups
     #[arg(long)]
     pub no_volume_image: bool,
-    /// Disk space to offer for backups of volumes in other homes, such as 200G; by default none
+    /// Disk space to offer for backups of volumes in other homes, such as 200G; with --yes, none by default
     #[arg(long, value_name = "SIZE", value_parser = parse_backup_space)]
     pub backup_space: Option<String>,
     /// Let visitors reach the cluster's websites through this node, on TCP ports 80 and 443
@@ -159,6 +160,7 @@ impl NewNode {
             k3s_binary: request.k3s_binary,
             backup_space: args.backup_space,
             snapshot_recipient: request.snapshot_recipient,
+            snapshots: None,
             ingress: args.ingress.then_some(true),
             cluster_upgrades: args.cluster_upgrades.then_some(true),
         };
@@ -306,10 +308,18 @@ impl NewNode {
     /// # Errors
     /// `E-SETUP-ASK` without a terminal and without `--yes`; those of [`Plan::resolve`].
     pub fn choose(&mut self) -> anyhow::Result<bool> {
+        // A script gets only what it specifies, and an existing config keeps its settings.
+        let mut proposal = if self.asks_for_offers() && self.is_first_run() {
+            Proposal::new(self.is_master)
+        } else {
+            Proposal::default()
+        };
         loop {
             self.plan = self.with_machine(|machine| self.plan.resolve(&self.options, machine))?;
             self.files.check_storage(&self.plan.storage)?;
+            proposal.apply(&mut self.plan, &self.options, &self.files)?;
             print(self.overview()?.as_bytes())?;
+            print(proposal.explanation(&self.plan, &self.files).as_bytes())?;
             match self.reply()? {
                 Reply::Accept => break,
                 Reply::Cancel => return Ok(false),
@@ -317,7 +327,29 @@ impl NewNode {
             }
         }
         self.files.make_storage(&self.plan.storage)?;
+        proposal.accept(&self.plan, &self.files)?;
         Ok(true)
+    }
+
+    fn asks_for_offers(&self) -> bool {
+        !self.yes
+            && io::stdin().is_terminal()
+            && self.settings.is_k3s_enabled()
+            && self.taken_over.is_none()
+    }
+
+    /// Prints what the owner still has to do to protect the cluster's data.
+    pub fn print_protection(&self) -> io::Result<()> {
+        if !self.settings.is_k3s_enabled() {
+            return Ok(());
+        }
+        if let Some(instructions) = proposal::key_instructions(&self.files) {
+            print(instructions.as_bytes())?;
+        }
+        for warning in proposal::warnings(&self.plan, &self.files, self.is_master) {
+            eprintln!("\nwarning: {warning}");
+        }
+        Ok(())
     }
 
     fn overview(&self) -> anyhow::Result<String> {
@@ -342,10 +374,7 @@ impl NewNode {
         if !io::stdin().is_terminal() {
             return Err(diagnostic!(E_SETUP_ASK).with_exit(Exit::Usage).into());
         }
-        let asks_for_offers = self.settings.is_k3s_enabled() && self.taken_over.is_none();
-        if asks_for_offers && self.plan.backup_space.is_none() {
-            print(BACKUP_QUESTION.as_bytes())?;
-        }
+        let asks_for_offers = self.asks_for_offers();
         if asks_for_offers && self.plan.ingress.is_none() {
             print(INGRESS_QUESTION.as_bytes())?;
         }
