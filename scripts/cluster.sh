@@ -135,12 +135,11 @@ skipped=()
 if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
     HEPTO_GITEA=$(find_program HEPTO_GITEA gitea gitea=1.25)
     resolve_paths HEPTO_K3S_IMAGES HEPTO_APP_IMAGES HEPTO_GITEA_CHART HEPTO_GITEA_VALUES HEPTO_RELEASED HEPTO_FLUX HEPTO_ARGO HEPTO_CNPG
-    if [ -z "${HEPTO_GITEA_CHART:-}" ]; then
-        mkdir -p "$built/app-images"
-        tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
-        HEPTO_APP_IMAGES=$built/app-images:${HEPTO_APP_IMAGES:-}
-    fi
-    export HEPTO_GITEA HEPTO_APP_IMAGES
+    mkdir -p "$built/app-images"
+    tests/cluster/survival/images.sh "$HEPTO_GITEA" "$built/app-images"
+    tests/cluster/data_safety/rewind/image.sh "$built/synapse" "$built/app-images"
+    [ -n "${HEPTO_GITEA_CHART:-}" ] || HEPTO_APP_IMAGES=$built/app-images:${HEPTO_APP_IMAGES:-}
+    export HEPTO_GITEA HEPTO_APP_IMAGES HEPTO_SYNAPSE_IMAGES=$built/app-images
     if [ -n "${HEPTO_CNPG:-}" ]; then
         export HEPTO_CNPG_IMAGES=$built/cnpg-images
         mkdir -p "$HEPTO_CNPG_IMAGES"

@@ -5,6 +5,7 @@
 
 mod application;
 mod deletion;
+mod rewind;
 
 use std::time::Duration;
 
@@ -36,6 +37,11 @@ const ROWS: &[Row] = &[
         name: "undone-move",
         expected: "a move that is undone brings back the excluded paths",
         run: deletion::undone_move,
+    },
+    Row {
+        name: "synapse",
+        expected: "Synapse issues no used one-time key after a restore or a failover",
+        run: rewind::synapse,
     },
 ];
 

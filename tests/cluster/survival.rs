@@ -1,7 +1,7 @@
 //! Whole applications survive, with their volumes, objects and images: Gitea and PostgreSQL from a
 //! Helm chart, and the tutorial's WordPress. No registry is reachable.
 
-mod application;
+pub mod application;
 mod controllers;
 mod idle;
 mod nodes;

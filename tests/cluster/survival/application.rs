@@ -283,8 +283,9 @@ impl<'a> Application<'a> {
 
     /// Returns what users have specified of the objects, including Helm's release records.
     fn objects(&self) -> Result<BTreeMap<String, Value>> {
-        let objects =
+        let mut objects =
             self.list("deployments,statefulsets,services,ingresses,configmaps,secrets,pvc")?;
+        objects.retain(|object| object["metadata"]["name"] != "hepto-rewind");
         let summarize = |object: &Value| {
             let metadata = &object["metadata"];
             let spec = &object["spec"];

@@ -29,6 +29,8 @@ pub struct Ledger {
     /// A person has vouched for something of which a restored datastore would know nothing.
     pub relies_on_datastore: bool,
     pub was_restored: bool,
+    /// Those that a master has published.
+    pub rewind_ids: BTreeSet<crate::model::TaskId>,
     /// The machine that a person has declared to be off, while that failover runs.
     pub declared_off: Option<usize>,
     was_partial_restore_reported: bool,

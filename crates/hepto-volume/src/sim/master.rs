@@ -125,7 +125,8 @@ impl World {
             };
             plan = core.reconcile(view, application, Some(&pods), now);
         }
-        if plan.rewind.is_some() {
+        if let Some(id) = plan.rewind {
+                self.ledger.rewind_ids.insert(id);
             core.published_rewind(application, Ok(()));
             master.wake_at = 0;
         }

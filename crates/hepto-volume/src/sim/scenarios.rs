@@ -9,6 +9,7 @@ mod joining_homes;
 mod placement;
 mod readiness;
 mod restore;
+mod rewind;
 mod safe_failover;
 mod standby;
 mod takeover;

@@ -1,6 +1,7 @@
 //! Single reconciliations, for what the simulation does not model.
 
 mod objects;
+mod rewind;
 
 use std::sync::Arc;
 
