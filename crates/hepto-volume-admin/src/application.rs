@@ -263,6 +263,29 @@ impl Admin {
         restore.verify(preview).await
     }
 
+    /// Describes the addresses and ports that the restored Services have lost, beyond the prediction.
+    pub async fn lost_addresses(
+        &self,
+        plan: &Plan,
+        preview: &Preview,
+    ) -> Result<Vec<String>, Diagnostic> {
+        let written = preview.created.iter().chain(&preview.reverted);
+        let services: Vec<_> = written
+            .filter(|title| title.starts_with("Service/"))
+            .collect();
+        let (Some(objects), false) = (&plan.objects, services.is_empty()) else {
+            return Ok(Vec::new());
+        };
+        let export = self
+            .remote(&plan.application)?
+            .read(&objects.export)
+            .await?;
+        let restore = Restore::new(&self.storage, &export, Rules::of(objects)).await?;
+        let mut losses = restore.lost_addresses(&services).await?;
+        losses.retain(|loss| !preview.losses.contains(loss));
+        Ok(losses)
+    }
+
     /// Exports the objects as they are now, for the backups that the operation takes. Returns why a
     /// backup node does not have them. It fails only if the operation would overwrite them.
     pub async fn export_before(&self, plan: &mut Plan) -> Result<Option<Diagnostic>, Diagnostic> {

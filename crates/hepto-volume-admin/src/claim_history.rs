@@ -1,17 +1,17 @@
 //! The snapshots of all claims that have had one name.
 
 #[cfg(test)]
-mod tests;
+pub mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 use hepto_base::Timestamp;
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::Diagnostic;
 use hepto_volume::cloudnative_pg::Instance;
 use hepto_volume::core::generations::Generations;
 use hepto_volume::core::placement::World;
-use hepto_volume::history::{self, Point, Selector, rfc3339};
+use hepto_volume::history::{self, Point, Selector};
 use hepto_volume::model::{
     Assignment, Entry, Lifecycle, RestorePoint, Snapshot, SnapshotKind, VolumeId,
 };
@@ -38,8 +38,11 @@ pub struct History {
     volumes: BTreeMap<String, VolumeId>,
     /// Newest first.
     pub(super) entries: Vec<Entry>,
-    latest: Option<Entry>,
-    predecessor: Option<Entry>,
+    pub(super) latest: Option<Entry>,
+    pub(super) predecessor: Option<Entry>,
+    /// One for each deleted claim with data that no restore has brought back, newest first. `None` if
+    /// its backup nodes do not respond.
+    pub(super) last_backups: Vec<Option<Snapshot>>,
 }
 
 impl History {
@@ -169,52 +172,19 @@ impl History {
         (target, point)
     }
 
-    /// Fails if the selector leads to a backup that the person has hardly meant: one of a claim that
-    /// has come back without its data, or an empty one that precedes the data.
-    pub fn check_choice(&self, selector: &Selector) -> Result<(), Diagnostic> {
-        let selection = history::select(&[self.candidates(selector)], selector).ok();
-        let point = selection.and_then(|mut selection| selection.points.remove(0));
-        self.check_selected(selector, point.as_ref())
-    }
-
-    pub(super) fn check_selected(
-        &self,
-        selector: &Selector,
-        point: Option<&Point>,
-    ) -> Result<(), Diagnostic> {
-        let volume = &self.name;
-        let empty = point
-            .map(|(_, snapshot)| snapshot)
-            .filter(|it| it.size == 0);
-        if let Some(predecessor) = &self.predecessor {
-            let id = predecessor.assignment.id();
-            let mut snapshots = self.snapshots.iter().map(|(_, snapshot)| snapshot);
-            let last = snapshots.find(|snapshot| self.volume_of(snapshot) == id);
-            let is_doubtful = match selector {
-                Selector::Newest => true,
-                Selector::At(_) => point.zip(last).is_some_and(|((_, snapshot), last)| {
-                    let is_fresh = snapshot.size == 0 || self.earlier_claim(snapshot).is_some();
-                    is_fresh && self.volume_of(snapshot) != id && snapshot.time >= last.time
-                }),
-                Selector::Id(_) | Selector::BeforeDeletion => false,
-            };
-            if is_doubtful {
-                let time = last.map_or("an unreachable node".into(), |last| rfc3339(last.time));
-                return Err(diagnostic!(E_VOLUME_AMBIGUOUS::recreated, volume, time));
-            }
+    /// Records the last backup with data of a claim that no restore has brought back.
+    fn add_last_backup(&mut self, assignment: &Assignment) {
+        let snapshots = self.snapshots.iter().map(|(_, snapshot)| snapshot);
+        let mut own = snapshots
+            .filter(|snapshot| self.volume_of(snapshot) == assignment.id())
+            .peekable();
+        let is_unknown = own.peek().is_none();
+        let last = own
+            .find(|snapshot| snapshot.kind == SnapshotKind::Regular && snapshot.files > 0)
+            .cloned();
+        if last.is_some() || is_unknown {
+            self.last_backups.push(last);
         }
-        let Some(empty) = empty.filter(|_| *selector == Selector::Newest) else {
-            return Ok(());
-        };
-        let mut newer = self
-            .snapshots
-            .iter()
-            .take_while(|(_, it)| it.id != empty.id);
-        let has_unsaved_data = self.latest.as_ref().is_some_and(|it| it.has_unsaved_data);
-        if has_unsaved_data || newer.any(|(_, snapshot)| snapshot.size > 0) {
-            return Err(diagnostic!(E_VOLUME_AMBIGUOUS::empty, volume));
-        }
-        Ok(())
     }
 }
 
@@ -267,6 +237,7 @@ impl Admin {
             history.snapshots.retain(|(_, it)| volumes[&it.id] == id);
             history.latest = Some(view.records[&application].volumes[&id].clone());
             history.predecessor = None;
+            history.last_backups.clear();
         }
         Ok(history)
     }
@@ -296,6 +267,9 @@ impl Admin {
         for entry in &generations.entries {
             self.add_snapshots(world, &entry.assignment, &mut history)
                 .await;
+        }
+        for entry in generations.unrestored() {
+            history.add_last_backup(&entry.assignment);
         }
         history
     }

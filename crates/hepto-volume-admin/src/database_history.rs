@@ -136,7 +136,7 @@ impl Admin {
                     Some(named) if named.capture == snapshot.capture => State::Replica,
                     _ => State::Primary,
                 };
-                let may_read = accepted < MAX_ACCEPTED;
+                let may_read = accepted < MAX_ACCEPTED || snapshot.is_requested();
                 let states = timeline.at(snapshot.data_time(), may_read).await;
                 let state = states.and_then(|it| it.get(&history.volume_of(&snapshot)));
                 if state < Some(&required) {

@@ -5,13 +5,16 @@
 
 mod application;
 pub mod browse;
+mod choice;
 mod claim_history;
+mod command_line;
 mod database_history;
 mod databases;
 mod fast_target;
 mod instants;
 mod restore_check;
 mod restored_workloads;
+mod safety_backups;
 mod selection;
 mod takeover;
 
@@ -37,7 +40,9 @@ use hepto_volume::status::{self, Status};
 use hepto_volume::system::{now, random};
 use zeroize::Zeroizing;
 
+pub use self::choice::Choice;
 pub use self::claim_history::History;
+pub use self::command_line::CommandLine;
 pub use self::selection::{ApplicationBackup, BackupRequest, ObjectMode};
 pub use self::takeover::Takeover;
 
@@ -55,7 +60,8 @@ pub struct Admin {
 pub struct Ticket {
     /// The namespace, or `node.NODE`.
     pub application: String,
-    id: TaskId,
+    /// The operation.
+    pub id: TaskId,
     is_cancellation: bool,
 }
 

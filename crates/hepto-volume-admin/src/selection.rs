@@ -1,26 +1,23 @@
 //! Selects a backup of a whole namespace, or of one application in it.
 
+mod export;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_volume::cloudnative_pg::Instance;
 use hepto_volume::core::generations::Generations;
-use hepto_volume::core::objects::holders;
 use hepto_volume::core::placement::World;
-use hepto_volume::history::{Selection, Selector, select};
-use hepto_volume::model::{ExportId, LocalState, RestorePoints, Snapshot, StoredExport, VolumeId};
+use hepto_volume::history::{Point, Selection, Selector, select};
+use hepto_volume::model::{LocalState, RestorePoints, Snapshot, StoredExport};
 use hepto_volume::system::now;
 use hepto_volume_objects::live::Live;
 use hepto_volume_objects::members::{Graph, Members, claim_title};
-use hepto_volume_objects::remote::{all_ids, nodes_with};
 use hepto_volume_objects::{Export, Filter};
 
 use crate::claim_history::align;
-use crate::{Admin, History, all_nodes, instants};
-
-/// As many as a backup node keeps without a backup.
-const MAX_EARLIER_EXPORTS: usize = 16;
+use crate::{Admin, Choice, CommandLine, History, all_nodes, instants, safety_backups};
 
 /// What a restore does with the objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,8 +41,8 @@ pub struct BackupRequest<'a> {
     pub selector: &'a Selector,
     /// No objects are read if it skips them.
     pub mode: ObjectMode,
-    /// It will replace data, so a doubtful choice is an error. See [`History::check_choice`].
-    pub is_restore: bool,
+    /// Set if it will replace data, so that a doubtful [`Choice`] is an error.
+    pub restore: Option<&'a CommandLine>,
     /// A restore may take the replicas of one store from different instants.
     pub force: bool,
 }
@@ -67,6 +64,8 @@ pub struct ApplicationBackup {
     pub left_out: BTreeMap<String, Snapshot>,
     /// The backup nodes that have not responded.
     pub unreachable: BTreeSet<String>,
+    /// See [`Choice::check_requested`].
+    pub warning: Option<String>,
     /// Set if the request has a filter.
     pub(super) members: Option<Members>,
 }
@@ -139,6 +138,9 @@ impl Admin {
                 histories.push(history);
             }
         }
+        if let Some(record) = view.records.get(application) {
+            safety_backups::narrow(&mut histories, record, request.selector);
+        }
         self.drop_replica_snapshots(world, application, &mut histories, request.selector)
             .await?;
         if histories.is_empty() {
@@ -172,7 +174,7 @@ impl Admin {
             filter: None,
             selector,
             mode: ObjectMode::Missing,
-            is_restore: false,
+            restore: None,
             force: false,
         };
         self.select_backup(request).await
@@ -202,7 +204,8 @@ impl Search<'_> {
                     .extend(newest.map(|it| (history.name.clone(), it)));
             }
         }
-        if self.request.is_restore {
+        backup.warning = self.check_choice(&names, &backup.selection.points)?;
+        if self.request.restore.is_some() {
             self.check(&names, &backup)?;
         }
         Ok(backup)
@@ -338,10 +341,8 @@ impl Search<'_> {
         let histories = histories.iter();
         let candidates = Vec::from_iter(histories.clone().map(|it| it.candidates(selector)));
         let selection = select(&candidates, selector);
-        if selection.is_err() && self.request.is_restore {
-            histories
-                .clone()
-                .try_for_each(|it| it.check_selected(selector, None))?;
+        if selection.is_err() {
+            self.check_choice(names, &[])?;
         }
         let mut backup = ApplicationBackup {
             points: RestorePoints::new(),
@@ -355,6 +356,7 @@ impl Search<'_> {
                 .iter()
                 .flat_map(|it| it.unreachable.clone())
                 .collect(),
+            warning: None,
             members: None,
         };
         for (history, point) in histories.zip(&backup.selection.points) {
@@ -375,61 +377,29 @@ impl Search<'_> {
         Ok(backup)
     }
 
-    async fn add_export(&self, backup: &mut ApplicationBackup) -> Result<(), Diagnostic> {
-        let remote = self.admin.remote(self.request.application)?;
-        let points = backup.points.iter();
-        let volumes = points
-            .map(|(id, point)| point.source.unwrap_or(*id))
-            .collect();
-        let points = backup.selection.points.iter().flatten();
-        let Some((source, snapshot)) = points.max_by_key(|(_, snapshot)| snapshot.time) else {
-            return Ok(());
+    fn check_choice(
+        &self,
+        names: &Names,
+        points: &[Option<Point>],
+    ) -> Result<Option<String>, Diagnostic> {
+        let Some(command) = self.request.restore else {
+            return Ok(None);
         };
-        let holders = holders(self.world, &volumes);
-        let lists = remote.list(&holders, Some(&snapshot.id)).await;
-        if let Some(Err(_)) = lists.get(source) {
-            return Err(diagnostic!(E_VOLUME_REFUSED::unreachable, node = source));
-        }
-        let captured = lists
-            .get(source)
-            .and_then(|list| list.as_ref().ok()?.captured);
-        let time = captured.unwrap_or(snapshot.time).min(snapshot.time);
-        let ids = all_ids(&lists);
-        let Some(id) = ExportId::at(&ids, time) else {
-            return Ok(());
+        let histories: Vec<_> = self.named(names).collect();
+        let is_intact = |history: &History| history.present.is_some() && !history.has_predecessor();
+        let choice = Choice {
+            histories: &histories,
+            points,
+            selector: self.request.selector,
+            command,
+            has_intact_claims: self.histories.iter().any(is_intact),
         };
-        backup.is_export_later = id.since > time;
-        // A claim may have outlived its application, and the Secrets that its data needs.
-        let is_ordinary = |id: &VolumeId| self.world.view.member(*id).is_none();
-        let is_recreated = backup
-            .points
-            .iter()
-            .any(|(id, point)| point.source.is_some() && is_ordinary(id));
-        let count = if is_recreated { MAX_EARLIER_EXPORTS } else { 1 };
-        for &id in ids.range(..=id).rev().take(count) {
-            let stored = StoredExport {
-                id,
-                nodes: nodes_with(&lists, id),
-                volumes: volumes.clone(),
-            };
-            let export = remote.read(&stored).await?;
-            let is_used = is_recreated && has_workload(&export, &volumes);
-            if is_used || backup.export.is_none() {
-                backup.export = Some(export);
-                backup.stored = Some(stored);
-            }
-            if is_used {
-                break;
-            }
-        }
-        Ok(())
+        choice.check()?;
+        choice.check_requested(self.request.mode == ObjectMode::Revert)
     }
 
     fn check(&self, names: &Names, backup: &ApplicationBackup) -> Result<(), Diagnostic> {
         let World { view, peers, .. } = self.world;
-        for (history, point) in self.named(names).zip(&backup.selection.points) {
-            history.check_selected(self.request.selector, point.as_ref())?;
-        }
         if !self.request.force {
             instants::check(&Vec::from_iter(self.named(names)), &backup.selection.points)?;
         }
@@ -477,11 +447,4 @@ impl Search<'_> {
 fn lists_claim(titles: &BTreeSet<String>, history: &History) -> bool {
     let mut claims = history.claims().into_iter();
     claims.any(|claim| titles.contains(&claim_title(claim)))
-}
-
-/// Returns whether the export has a workload that uses one of the volumes.
-fn has_workload(export: &Export, volumes: &BTreeSet<VolumeId>) -> bool {
-    let claims = export.claims.iter().filter(|(_, id)| volumes.contains(id));
-    let claims = claims.map(|(name, _)| claim_title(name)).collect();
-    !Graph::new(export.objects.iter()).users(&claims).is_empty()
 }

@@ -15,8 +15,10 @@ mod pull;
 mod rehearse;
 mod restore;
 mod session;
+mod suggestions;
 mod takeover;
 mod time;
+mod undo;
 mod warnings;
 
 use std::process::ExitCode;
@@ -32,9 +34,10 @@ use serde::Serialize;
 
 use self::args::{
     BackupArgs, CancelArgs, CommonArgs, DiscardArgs, FailoverArgs, HistoryArgs, ListArgs, MoveArgs,
-    OperationArgs,
+    OperationArgs, RestoreArgs,
 };
 use self::session::{LocalNode, Session};
+use self::undo::{Submitted, Undo};
 
 pub use args::VolumeCommand;
 pub use browse::FileEntry;
@@ -58,6 +61,19 @@ pub struct OperationReport {
     /// After a backup: whether it is crash-consistent; `false` for a live copy.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     consistent: Option<bool>,
+    /// After a restore: the shell command that undoes it.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    undo: Option<String>,
+}
+
+/// What only a restore passes to [`start`].
+#[derive(Clone, Copy)]
+struct RestoreContext<'a> {
+    args: &'a RestoreArgs,
+    /// The volume that the arguments name, unless they name a namespace.
+    volume: Option<&'a str>,
+    /// Why its backup may not be the one that the person means.
+    doubt: Option<&'a str>,
 }
 
 /// Runs the subcommand.
@@ -189,6 +205,7 @@ fn discard(args: &DiscardArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.operation.common)?;
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
+    names::check_discard(&status, volume, args)?;
     let command = Command::Discard {
         volume: names::selector(volume),
     };
@@ -219,7 +236,7 @@ fn cancel(args: &CancelArgs) -> anyhow::Result<ExitCode> {
     if !args.operation.no_wait {
         session.wait(&ticket)?;
     }
-    report("cancel", namespace, Vec::new(), None, &args.operation)
+    report("cancel", namespace, Vec::new(), None, None, &args.operation)
 }
 
 /// Checks, confirms and starts an operation. `describe` returns `None` if it needs no confirmation.
@@ -231,7 +248,7 @@ fn execute(
 ) -> anyhow::Result<ExitCode> {
     let plan = session.prepare(command)?;
     let description = describe(&plan);
-    start(session, plan, description, &Preview::default(), args)
+    start(session, plan, description, &Preview::default(), args, None)
 }
 
 fn start(
@@ -240,10 +257,18 @@ fn start(
     description: Option<String>,
     objects: &Preview,
     args: &OperationArgs,
+    restore: Option<RestoreContext>,
 ) -> anyhow::Result<ExitCode> {
     let operation = plan.kind.name();
     let mut warnings = warnings::of(&plan);
     warnings.extend(warnings::about_objects(objects));
+    if let Some(doubt) = restore.and_then(|restore| restore.doubt) {
+        // Unlike the other warnings, it precedes the change even without a prompt.
+        if args.yes {
+            eprintln!("warning: {doubt}");
+        }
+        warnings.push(doubt.into());
+    }
     if let Some(description) = description {
         let lines = [description + &confirm::ephemeral(&plan)]
             .into_iter()
@@ -283,6 +308,15 @@ fn start(
             })
             .and_then(|()| session.run(session.admin.verify_rollback(&plan, objects)));
     }
+    if result.is_ok() && !args.no_wait {
+        match session.run(session.admin.lost_addresses(&plan, objects)) {
+            Ok(losses) => warnings.extend(losses.iter().map(|loss| warnings::not_restored(loss))),
+            Err(error) => warnings.push(format!(
+                "Cannot check the addresses of the Services: {}.",
+                error.message()
+            )),
+        }
+    }
     let mut consistent = None;
     if result.is_ok() && !args.no_wait && matches!(plan.kind, OperationKind::Backup { .. }) {
         consistent = live_copies::check(session, &plan, &mut warnings);
@@ -298,8 +332,30 @@ fn start(
             .iter()
             .for_each(|warning| eprintln!("warning: {warning}"));
     }
-    result?;
-    report(operation, plan.application, warnings, consistent, args)
+    let undo = restore.map_or_else(Undo::default, |RestoreContext { args, volume, .. }| {
+        let submitted = Submitted {
+            session,
+            args,
+            volume,
+            plan: &plan,
+            objects,
+            id: ticket.id,
+        };
+        submitted.undo(result.as_ref().err())
+    });
+    let exit = match result {
+        Ok(()) => report(
+            operation,
+            plan.application,
+            warnings,
+            consistent,
+            undo.command(),
+            args,
+        ),
+        Err(error) => Err(error.into()),
+    };
+    undo.print();
+    exit
 }
 
 /// Prints the result.
@@ -308,6 +364,7 @@ fn report(
     namespace: String,
     warnings: Vec<String>,
     consistent: Option<bool>,
+    undo: Option<String>,
     args: &OperationArgs,
 ) -> anyhow::Result<ExitCode> {
     let state = if args.no_wait { "started" } else { "done" };
@@ -322,6 +379,7 @@ fn report(
         state,
         warnings,
         consistent,
+        undo,
     };
     output(&args.common, &report, text)
 }

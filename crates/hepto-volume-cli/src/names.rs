@@ -1,7 +1,11 @@
 //! Resolves the names on the command line, and suggests corrections for typos.
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
+use hepto_status::format::{bytes, duration};
 use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
+
+use crate::args::DiscardArgs;
+use crate::suggestions;
 
 /// The minimum Jaro-Winkler similarity of a suggestion.
 const MIN_SIMILARITY: f64 = 0.8;
@@ -25,6 +29,38 @@ pub fn volume<'a>(status: &'a VolumesStatus, name: &str) -> Result<&'a VolumeSta
         let suggestion = partial.or_else(|| closest(name, names));
         suggest(diagnostic!(E_VOLUME_UNKNOWN::volume, name), suggestion)
     })
+}
+
+/// Fails if a name stands for several deleted claims, of which `found` is only the newest.
+pub fn check_discard(
+    status: &VolumesStatus,
+    found: &VolumeStatus,
+    args: &DiscardArgs,
+) -> Result<(), Diagnostic> {
+    let volume = args.volume.trim_end_matches('/');
+    let namesakes: Vec<_> = status
+        .volumes
+        .iter()
+        .filter(|other| other.name == volume)
+        .collect();
+    if found.state != VolumeState::Deleted || namesakes.len() < 2 {
+        return Ok(());
+    }
+    let options = suggestions::environment(&args.operation);
+    let mut candidates = String::new();
+    for other in namesakes {
+        let size = other.size.map_or("unknown".into(), bytes);
+        let age = other.last_backup_age_s.map_or("unknown".into(), duration);
+        candidates += &format!(
+            "\n  size: {size}, age of the last backup: {age}\n    hepto-node volume discard {}{options}",
+            other.id
+        );
+    }
+    Err(diagnostic!(
+        E_VOLUME_AMBIGUOUS::several_claims,
+        volume,
+        candidates
+    ))
 }
 
 /// Returns the text that selects exactly this volume in a request. A volume without a backup node

@@ -10,13 +10,13 @@ use hepto_volume::command::{Command, Plan};
 use hepto_volume::history as backups;
 use hepto_volume::history::{Selection, Selector};
 use hepto_volume::model::RestorePoint;
-use hepto_volume_admin::{BackupRequest, History, ObjectMode};
+use hepto_volume_admin::{BackupRequest, Choice, History, ObjectMode};
 use hepto_volume_objects::{Filter, Preview};
 
 use crate::args::{OperationArgs, RestoreArgs};
 use crate::progress::Progress;
 use crate::session::Session;
-use crate::{confirm, history, names};
+use crate::{RestoreContext, confirm, history, names, suggestions, undo};
 
 /// How long a recreated claim may take to get its volume.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(180);
@@ -27,6 +27,10 @@ struct Restore<'a> {
     args: &'a RestoreArgs,
     /// A snapshot of the backup that an earlier attempt has selected.
     selected: Option<String>,
+    /// The volume that the arguments name, unless they name a namespace.
+    volume: Option<String>,
+    /// Why the selected backup may not be the one that the person means.
+    doubt: Option<String>,
 }
 
 /// Runs the command. If a controller recreates a claim meanwhile, the same backup goes into that.
@@ -35,6 +39,8 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<ExitCode> {
         session: &crate::open(&args.operation.common)?,
         args,
         selected: None,
+        volume: None,
+        doubt: None,
     };
     let mut waiting_since = None;
     loop {
@@ -66,7 +72,19 @@ impl Restore<'_> {
             ..args.operation.clone()
         };
         let description = confirm::restore(&plan, &objects);
-        crate::start(self.session, plan, Some(description), &objects, &options)
+        let context = RestoreContext {
+            args,
+            volume: self.volume.as_deref(),
+            doubt: self.doubt.as_deref(),
+        };
+        crate::start(
+            self.session,
+            plan,
+            Some(description),
+            &objects,
+            &options,
+            Some(context),
+        )
     }
 
     /// Prints which backup is used, since a refusal needs that too, and checks the restore.
@@ -74,15 +92,12 @@ impl Restore<'_> {
         let args = self.args;
         let status = self.session.volumes()?;
         let name = names::group(&status, &args.volume)?;
-        let selector = match &self.selected {
-            None if args.before_deletion => Selector::BeforeDeletion,
-            None => history::selector(args.at.as_ref(), args.snapshot.as_deref()),
-            Some(id) => Selector::Id(id.clone()),
-        };
-        let Some(volume) = single_volume(&status, &name, args)? else {
+        let selector = self.selector(&status, &name)?;
+        let Some(volume) = single_volume(&status, &name, args, &selector)? else {
             let filter = args.selector.clone().map(Filter::Labels);
             return self.prepare_application(&name, filter, &selector);
         };
+        self.volume = Some(volume.name.clone());
         let claim = volume
             .name
             .split_once('/')
@@ -115,8 +130,19 @@ impl Restore<'_> {
                 application = volume.name
             ));
         }
-        history.check_choice(&selector)?;
-        let selection = backups::select(&[history.candidates(&selector)], &selector)?;
+        let selection = backups::select(&[history.candidates(&selector)], &selector);
+        let choice = Choice {
+            histories: &[&history],
+            points: selection
+                .as_ref()
+                .map_or(&[][..], |selection| &selection.points[..]),
+            selector: &selector,
+            command: &suggestions::restore(args),
+            has_intact_claims: true,
+        };
+        choice.check()?;
+        self.doubt = choice.check_requested(args.objects)?;
+        let selection = selection?;
         let (_, snapshot) = selection.points[0]
             .as_ref()
             .expect("a selection has a snapshot");
@@ -137,11 +163,40 @@ impl Restore<'_> {
         self.prepare_application(namespace, Some(Filter::Claim(claim.into())), &selector)
     }
 
+    fn selector(&self, status: &VolumesStatus, name: &str) -> Result<Selector, Diagnostic> {
+        let Restore { session, args, .. } = *self;
+        if let Some(id) = args.snapshot.as_deref().and_then(undo::referenced_restore) {
+            let application = names::application(status, name)?;
+            let snapshots = session.run(session.admin.safety_snapshots(&application, id))?;
+            let snapshot = snapshots.get(name).or(snapshots.values().next());
+            return snapshot
+                .cloned()
+                .map(Selector::Id)
+                .ok_or_else(|| diagnostic!(E_VOLUME_NO_SNAPSHOT::no_safety, application));
+        }
+        Ok(match &self.selected {
+            None if args.before_deletion => Selector::BeforeDeletion,
+            None => history::selector(args.at.as_ref(), args.snapshot.as_deref()),
+            Some(id) => Selector::Id(id.clone()),
+        })
+    }
+
     fn prepare_volume(&self, history: &History, selection: &Selection) -> Result<Plan, Diagnostic> {
         eprintln!("{}", history::describe(selection));
         let point = selection.points[0]
             .as_ref()
             .expect("a selection has a snapshot");
+        let undone = self
+            .args
+            .snapshot
+            .as_deref()
+            .and_then(undo::referenced_restore);
+        let path = match &self.args.path {
+            Some(path) if undone.is_some() => {
+                undo::existing_ancestor(self.session, history, point, path)?
+            }
+            path => path.clone(),
+        };
         let (node, snapshot) = point;
         let (id, point) = match self.args.into {
             Some(_) => (
@@ -159,7 +214,7 @@ impl Restore<'_> {
                 false => id.to_string(),
             },
             points: [(id, point)].into(),
-            path: self.args.path.clone(),
+            path,
             into: into.map(|claim| claim.strip_prefix(&own_prefix).unwrap_or(claim).into()),
         })
     }
@@ -183,16 +238,21 @@ impl Restore<'_> {
         } else {
             ObjectMode::Missing
         };
+        let mut command = suggestions::restore(args);
+        if self.volume.is_none() {
+            command.namespace = Some(suggestions::namespace(name, args));
+        }
         let backup = session.run(session.admin.select_backup(BackupRequest {
             application,
             filter: filter.as_ref(),
             selector,
             mode,
-            is_restore: true,
+            restore: Some(&command),
             force: args.force,
         }))?;
         // Other selectors lead to the same backups again, whatever was recreated meanwhile.
         if *selector == Selector::Newest {
+            self.doubt.clone_from(&backup.warning);
             self.selected = backup.points.values().next().map(|it| it.snapshot.clone());
         }
         for node in &backup.unreachable {
@@ -221,11 +281,16 @@ impl Restore<'_> {
         }
         let mut display = Progress::default();
         display.update("checking the restore", None);
-        session.run(
-            session
-                .admin
-                .prepare_restore(application, &backup, mode, to),
-        )
+        let (plan, preview) = session.run(session.admin.prepare_restore(
+            application,
+            &backup,
+            mode,
+            to,
+        ))?;
+        if args.objects && *selector == Selector::Newest && !preview.has_changes() {
+            self.doubt = Some("The objects already equal the newest backup, so no upgrade is undone. To undo one, select a backup from before it with --at or --snapshot.".into());
+        }
+        Ok((plan, preview))
     }
 }
 
@@ -234,6 +299,7 @@ fn single_volume<'a>(
     status: &'a VolumesStatus,
     name: &str,
     args: &RestoreArgs,
+    selector: &Selector,
 ) -> Result<Option<&'a VolumeStatus>, Diagnostic> {
     if let Ok(volume) = names::volume(status, name) {
         return Ok(Some(volume));
@@ -247,8 +313,15 @@ fn single_volume<'a>(
         [only] if is_partial || only.state == VolumeState::Excluded => Ok(Some(only)),
         _ if is_partial => {
             let volumes = Vec::from_iter(all.iter().map(|volume| &*volume.name)).join(", ");
+            let command = suggestions::restore(args);
+            let selection = suggestions::selection(selector);
+            let mut candidates = String::new();
+            for volume in &all {
+                candidates += &format!("\n  {}", command.format(&volume.name, &selection));
+            }
             Err(diagnostic!(
                 E_VOLUME_REFUSED::several_volumes,
+                candidates,
                 application = name,
                 volumes
             ))

@@ -17,6 +17,7 @@ pub mod rehearsal;
 mod replication;
 mod report;
 mod rewind;
+mod safety_backup;
 mod standby;
 mod unused_retention;
 mod volume;
@@ -38,6 +39,7 @@ pub use self::report::{
     VolumeFacts, VolumeReport,
 };
 pub use self::rewind::Rewind;
+pub use self::safety_backup::SafetyBackup;
 pub use self::standby::Standby;
 pub use self::unused_retention::UNUSED_RETENTION;
 pub use self::volume::{

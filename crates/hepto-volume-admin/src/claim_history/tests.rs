@@ -9,7 +9,7 @@ type Generation = (Option<u64>, &'static [(u64, u64)]);
 
 /// Takes the claims newest first, and the position of the predecessor. The claims of a primary are
 /// captured together.
-fn history(name: &str, primary: &str, claims: &[Generation], predecessor: usize) -> History {
+pub fn history(name: &str, primary: &str, claims: &[Generation], predecessor: usize) -> History {
     let mut history = History {
         name: name.into(),
         ..History::default()
@@ -29,7 +29,7 @@ fn history(name: &str, primary: &str, claims: &[Generation], predecessor: usize)
         for (time, size) in *backups {
             let snapshot = json!({
                 "id": format!("{name}{time}."), "capture": format!("{primary}{time}"), "time": Timestamp(*time),
-                "epoch": 1, "primary": primary, "kind": "regular", "is_consistent": true, "size": size, "files": 1,
+                "epoch": 1, "primary": primary, "kind": "regular", "is_consistent": true, "size": size, "files": size,
             });
             let snapshot: Snapshot = serde_json::from_value(snapshot).unwrap();
             history.volumes.insert(snapshot.id.clone(), id);
@@ -38,6 +38,11 @@ fn history(name: &str, primary: &str, claims: &[Generation], predecessor: usize)
     }
     history.latest = history.entries.first().cloned();
     history.predecessor = history.entries.get(predecessor).cloned();
+    for entry in history.entries.clone() {
+        if Some(entry.assignment.id()) != history.present {
+            history.add_last_backup(&entry.assignment);
+        }
+    }
     history
 }
 
@@ -95,36 +100,6 @@ fn claim_that_was_deleted_at_that_time_does_not_pull_the_others_back() {
         selected(histories, &Selector::At(Timestamp(1000))),
         [Some(900), None]
     );
-}
-
-#[test]
-fn fresh_installation_is_not_selected_by_accident() {
-    let claims = [
-        (None, &[(400, 1), (300, 0)][..]),
-        (Some(250), &[(200, 1)]),
-        (Some(150), &[(100, 9)]),
-    ];
-    let history = history("files", "venus", &claims, 2);
-    let is_accepted = |time| history.check_choice(&Selector::At(Timestamp(time))).is_ok();
-    assert_eq!(
-        [100, 200, 300, 400].map(is_accepted),
-        [true, false, false, true]
-    );
-    history.check_choice(&Selector::Newest).unwrap_err();
-    history
-        .check_choice(&Selector::Id("files200.".into()))
-        .unwrap();
-}
-
-#[test]
-fn empty_backup_is_the_default_only_while_no_data_has_arrived() {
-    let mut history = history("files", "venus", &[(None, &[(200, 9), (100, 0)])], 1);
-    history.snapshots[0].1.capture += hepto_restic::TRIGGERED_SUFFIX;
-    history.check_choice(&Selector::Newest).unwrap_err();
-    history.snapshots.remove(0);
-    history.check_choice(&Selector::Newest).unwrap();
-    history.latest.as_mut().unwrap().has_unsaved_data = true;
-    history.check_choice(&Selector::Newest).unwrap_err();
 }
 
 #[test]

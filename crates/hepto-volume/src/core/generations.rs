@@ -110,23 +110,32 @@ impl<'a> Generations<'a> {
         }
     }
 
-    /// Returns the earlier claim whose data no restore has brought back yet.
-    ///
-    /// A Helm controller reinstalls a failed release again and again, and a fresh database is as large
-    /// as a small real one. So of several, the oldest counts, unless a later one has far more data.
-    pub fn predecessor(&self) -> Option<&'a Entry> {
-        if self.is_restored() {
-            return None;
+    /// Returns the deleted claims whose data no restore has brought back yet, newest first.
+    pub fn unrestored(&self) -> Vec<&'a Entry> {
+        let mut entries = Vec::new();
+        if self.present.is_some() && self.is_restored() {
+            return entries;
         }
-        let mut candidates = Vec::new();
         for entry in self.deleted().filter(|entry| !entry.is_superseded) {
-            let newest = self.world.peers.newest(entry.assignment.id());
-            if newest.is_none_or(|newest| newest.files > 0) {
-                candidates.push((newest.map(|newest| newest.size), entry));
-            }
+            entries.push(entry);
             // It has continued the claims before it.
             if entry.restored_since().is_some() {
                 break;
+            }
+        }
+        entries
+    }
+
+    /// Returns the one of [`Generations::unrestored`] that a warning names.
+    ///
+    /// Of several, that is the oldest, which expires first, unless a later one has far more data. A
+    /// restore does not rely on this choice: it lists them.
+    pub fn predecessor(&self) -> Option<&'a Entry> {
+        let mut candidates = Vec::new();
+        for entry in self.unrestored() {
+            let newest = self.world.peers.newest(entry.assignment.id());
+            if newest.is_none_or(|newest| newest.files > 0) {
+                candidates.push((newest.map(|newest| newest.size), entry));
             }
         }
         let (_, entry) = candidates.into_iter().rev().reduce(|older, newer| {

@@ -14,6 +14,7 @@ use super::image::Images;
 use super::lineage::ForkPoint;
 use super::replication::Replication;
 use super::rewind::Rewind;
+use super::safety_backup::SafetyBackup;
 use super::volume::{Branch, Epoch, TaskId, VolumeId};
 
 /// A controller leaves a record with a higher format alone. See `Record::lowest_format`.
@@ -35,6 +36,9 @@ pub struct Record {
     pub operation: Option<Operation>,
     /// The last few operations, oldest first, for the commands that wait for them.
     pub finished: Vec<Finished>,
+    /// Those of the last few restores, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub safety_backups: Vec<SafetyBackup>,
     /// Set while the pods that an operation has stopped are not Ready again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unready: Option<UnreadyPods>,
@@ -86,6 +90,7 @@ impl Default for Record {
             volumes: BTreeMap::new(),
             operation: None,
             finished: Vec::new(),
+            safety_backups: Vec::new(),
             unready: None,
             failover_problems: Vec::new(),
             last_failover: None,

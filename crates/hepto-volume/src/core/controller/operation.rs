@@ -5,7 +5,9 @@ use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use super::context::Context;
 use super::transitions::{self, Outcome};
 use crate::cloudnative_pg::Instance;
-use crate::model::{Assignment, Cancel, Finished, Operation, OperationKind, Step, VolumeId};
+use crate::model::{
+    Assignment, Cancel, Finished, Operation, OperationKind, SafetyBackup, Step, VolumeId,
+};
 
 const MAX_FINISHED: usize = 8;
 
@@ -58,6 +60,7 @@ impl Context<'_> {
         let Some(operation) = self.record.operation.take() else {
             return;
         };
+        self.record_safety_backup(&operation);
         let undone =
             operation
                 .undo_cause
@@ -91,6 +94,29 @@ impl Context<'_> {
         let finished = &mut self.record.finished;
         finished.push(Finished { id, error });
         finished.drain(..finished.len().saturating_sub(MAX_FINISHED));
+    }
+
+    /// Records what undoes a restore, unless the controller has undone it itself.
+    fn record_safety_backup(&mut self, operation: &Operation) {
+        let is_restore = matches!(
+            operation.kind,
+            OperationKind::Restore {
+                is_rollback: false,
+                ..
+            }
+        );
+        if !is_restore || operation.undo_cause.is_some() || operation.safety_points.is_empty() {
+            return;
+        }
+        let points = operation.safety_points.iter();
+        let backups = &mut self.record.safety_backups;
+        backups.push(SafetyBackup {
+            operation: operation.id,
+            snapshots: points
+                .map(|(id, point)| (*id, point.snapshot.clone()))
+                .collect(),
+        });
+        backups.drain(..backups.len().saturating_sub(MAX_FINISHED));
     }
 
     /// Marks the claims that now have the data of an earlier claim.

@@ -201,3 +201,22 @@ fn only_the_loss_of_a_primary_instance_leaves_a_predecessor() {
     assert_eq!(count("primary", true), 0);
     assert_eq!(count("replica", false), 0);
 }
+
+#[test]
+fn every_claim_since_the_last_restore_is_unrestored() {
+    let fixture = with_data()
+        .deleted(Some(6))
+        .restored_in(1)
+        .deleted(Some(10))
+        .present();
+    let mut view = View::new(Arc::new(fixture.cluster.clone()));
+    view.records.insert("blog".into(), fixture.record.clone());
+    let world = World {
+        view: &view,
+        peers: &fixture.peers(),
+        now: fixtures::at(0, 0),
+    };
+    let entries = Generations::of(world, "blog", NAME).unrestored();
+    let ids: Vec<_> = entries.iter().map(|entry| entry.assignment.id()).collect();
+    assert_eq!(ids, [id(2), id(1)]);
+}
