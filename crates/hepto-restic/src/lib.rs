@@ -40,10 +40,10 @@ pub use restore::{
 pub use salvage::{Salvaged, salvage};
 pub use storage::{Directory, Storage, content_id};
 pub use store::{
-    CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Limit, MAX_CLOCK_LEAD,
-    MaintenanceReport, ReadSession, RepositoryInfo, Share, SnapshotKind, Store, StoreError,
-    StoreProgress, StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession, decode_catalog,
-    ordered_times, store_has_room,
+    CLOCK_TOLERANCE, CatalogEntry, CheckpointReport, Health, Label, Limit, MAX_CLOCK_LEAD,
+    MaintenanceReport, ReadSession, RepositoryInfo, Retention, Share, SnapshotKind, Store,
+    StoreError, StoreProgress, StoreUsage, TRIGGERED_SUFFIX, VolumeMetadata, WriteSession,
+    decode_catalog, ordered_times, store_has_room,
 };
 pub use watch::{
     ChangeClient, ChangeQuery, ChangeResponse, Changes, Cursor, FullListing, Inodes, Watcher,

@@ -12,10 +12,12 @@ mod error;
 mod exports;
 mod health;
 mod inspect;
+mod labels;
 mod layout;
 mod lifecycle;
 mod maintenance;
 mod mark;
+mod policy;
 mod prune;
 mod repack;
 mod retention;
@@ -29,6 +31,7 @@ mod trash;
 mod verify;
 mod writer;
 
+use std::collections::HashMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -39,9 +42,12 @@ use self::disk::Lock;
 use self::error::Result;
 pub use self::error::{Limit, StoreError};
 pub use self::health::Health;
+pub use self::labels::Label;
 pub use self::layout::VolumeMetadata;
 use self::layout::{FORMAT, Layout};
+use self::maintenance::Expiry;
 pub use self::maintenance::MaintenanceReport;
+pub use self::policy::Retention;
 pub use self::session::{ReadSession, WriteSession};
 pub(crate) use self::space::BOOT_ID;
 use self::space::{Purpose, Space};
@@ -244,6 +250,33 @@ impl Store {
         Health::update(&layout, |health| health.requested = true)
     }
 
+    /// Returns the retention that maintenance applies.
+    pub fn retention(&self, volume: &str) -> Result<Retention, StoreError> {
+        Retention::load(&self.layout(volume)?)
+    }
+
+    /// Replaces the retention, unless the stored one has the same or a higher revision.
+    pub fn set_retention(&self, volume: &str, retention: &Retention) -> Result<(), StoreError> {
+        retention.save_if_newer(&self.layout(volume)?)
+    }
+
+    /// Returns the labels by snapshot. A label may outlive its snapshot until the next maintenance.
+    pub fn labels(&self, volume: &str) -> Result<HashMap<Id, Label>, StoreError> {
+        labels::load(&self.layout(volume)?)
+    }
+
+    /// Marks a snapshot as requested.
+    pub fn add_label(&self, volume: &str, snapshot: &Id, label: &Label) -> Result<(), StoreError> {
+        labels::add(&self.layout(volume)?, snapshot, label)
+    }
+
+    /// Lets the snapshots of this name expire like scheduled ones.
+    pub fn remove_name(&self, volume: &str, name: &str) -> Result<(), StoreError> {
+        labels::remove_if(&self.layout(volume)?, |_, label| {
+            label.name.as_deref() == Some(name)
+        })
+    }
+
     /// Keeps a snapshot through the next few maintenances, since a person may restore more files from it.
     pub fn pin(&self, volume: &str, snapshot: Id) -> Result<(), StoreError> {
         Health::update(&self.layout(volume)?, |health| health.pin(snapshot))
@@ -288,6 +321,35 @@ impl Store {
         now: u64,
         progress: &mut dyn FnMut(StoreProgress),
     ) -> Result<MaintenanceReport, StoreError> {
+        self.run_maintenance(volume, password, Expiry::Retention, now, progress)
+    }
+
+    /// In a worker: like [`Store::maintain`], but deletes exactly these snapshots, and all data that no other uses.
+    ///
+    /// After a failure, repeat it. Maintenance also frees the data of the snapshots that are already deleted.
+    pub fn erase(
+        &self,
+        volume: &str,
+        password: &Password,
+        snapshots: &[Id],
+        now: u64,
+    ) -> Result<MaintenanceReport, StoreError> {
+        let report =
+            self.run_maintenance(volume, password, Expiry::Erase(snapshots), now, &mut drop)?;
+        if Health::load(&self.layout(volume)?)?.is_full_prune_due() {
+            return Err(StoreError::PruneIncomplete);
+        }
+        Ok(report)
+    }
+
+    fn run_maintenance(
+        &self,
+        volume: &str,
+        password: &Password,
+        expiry: Expiry<'_>,
+        now: u64,
+        progress: &mut dyn FnMut(StoreProgress),
+    ) -> Result<MaintenanceReport> {
         self.with_unlocked(volume, password, |repository| {
             let _readers = repository.layout.lock_out_readers()?;
             let space = &self.space.for_maintenance()?;
@@ -295,7 +357,7 @@ impl Store {
                 space,
                 ..repository
             };
-            maintenance::run(repository, now, progress)
+            maintenance::run(repository, expiry, now, progress)
         })
     }
 

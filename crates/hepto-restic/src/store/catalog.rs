@@ -24,7 +24,7 @@ pub const TRIGGERED_SUFFIX: &str = "triggered";
 pub enum SnapshotKind {
     /// A scheduled, requested or triggered backup.
     Regular,
-    /// The state of a volume before an in-place restore. It is kept for 30 days.
+    /// The state of a volume before an in-place restore. It is kept as long as daily backups.
     Safety,
     /// What a former primary wrote after its last backup. It is kept until a person discards it.
     Diverged,

@@ -7,6 +7,7 @@ use super::checkpoint::{self, StoreProgress};
 use super::disk;
 use super::error::{Result, StoreError};
 use super::health::Health;
+use super::policy::Retention;
 use super::writer::Unlocked;
 use crate::error::Error;
 use crate::format::{BlobKind, MAX_TREE_DEPTH, Node, Reader, find_node, read_snapshot};
@@ -64,7 +65,9 @@ fn verify_and_add(
         .iter()
         .filter(|other| other.kind == SnapshotKind::Diverged)
         .count();
-    if entries.len() >= MAX_SNAPSHOTS
+    // A day or a month may keep a triggered backup beside the scheduled one.
+    let allowance = 2 * Retention::load(layout)?.additional_backups();
+    if entries.len() >= MAX_SNAPSHOTS + allowance
         || (entry.kind == SnapshotKind::Diverged && diverged >= MAX_DIVERGED)
     {
         return Err(StoreError::TooManySnapshots);
@@ -97,7 +100,7 @@ fn verify_and_add(
     Health::update(layout, |health| {
         health.suspect |= check.saw_damage || !check.reader.damaged_indexes.is_empty();
         // This backup may have brought back the data that damaged snapshots lack.
-        health.requested |= entries.len() >= MAINTENANCE_SNAPSHOTS
+        health.requested |= entries.len() >= MAINTENANCE_SNAPSHOTS + allowance
             || (complete.is_ok() && entries.last().is_some_and(|last| last.damaged));
         if entries.is_empty() {
             health.maintained.get_or_insert(entry.time);

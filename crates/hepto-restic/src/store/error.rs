@@ -52,6 +52,9 @@ pub enum StoreError {
     /// A check before or after a prune failed, and the prune was rolled back.
     #[error("the repository failed its check, so the prune was rolled back")]
     PruneCheckFailed,
+    /// Erased data is still in packs that other snapshots use.
+    #[error("there is not enough space to rewrite all packs that hold erased data")]
+    PruneIncomplete,
     /// An I/O error, a wrong password, or a damaged repository.
     #[error(transparent)]
     Engine(Error),

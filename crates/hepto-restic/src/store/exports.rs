@@ -20,6 +20,18 @@ impl Store {
         disk::read(&self.layout(volume)?.path(DIRECTORY).join(name))
     }
 
+    /// Deletes the files that `keep` rejects.
+    pub fn retain_exports(&self, volume: &str, keep: &dyn Fn(&str) -> bool) -> Result<()> {
+        let layout = self.layout(volume)?;
+        for old in self.exports(volume)?.iter().filter(|old| !keep(old)) {
+            let path = layout.path(DIRECTORY).join(old);
+            let size = path.metadata().map_or(0, |metadata| metadata.len());
+            disk::remove(&path)?;
+            self.space.release(&layout, size)?;
+        }
+        Ok(())
+    }
+
     /// Deletes the files that `keep` rejects, and writes one atomically.
     pub fn write_export(
         &self,
@@ -32,12 +44,7 @@ impl Store {
         let directory = layout.path(DIRECTORY);
         let size = data.len() as u64;
         disk::create_subdirectory(&directory)?;
-        for old in self.exports(volume)?.iter().filter(|old| !keep(old)) {
-            let path = directory.join(old);
-            let size = path.metadata().map_or(0, |metadata| metadata.len());
-            disk::remove(&path)?;
-            self.space.release(&layout, size)?;
-        }
+        self.retain_exports(volume, keep)?;
         self.space.charge(&layout, size, Purpose::Upload)?;
         let written = disk::write(&directory.join(name), data);
         written.inspect_err(|_| drop(self.space.release(&layout, size)))

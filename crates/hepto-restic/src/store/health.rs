@@ -13,6 +13,8 @@ const MAINTENANCE_INTERVAL_SECONDS: u64 = 24 * 3600;
 /// How many maintenances a snapshot outlasts after a restore has used it. Counting them needs no clock.
 const PINNED_MAINTENANCES: u8 = 3;
 const MAX_PINNED: usize = 8;
+/// After this many maintenances that have left unused data, the next one removes all of it.
+pub(super) const MAX_PARTIAL_PRUNES: u8 = 6;
 
 /// The state of a repository's maintenance. Times are seconds since the Unix epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,9 @@ pub struct Health {
     /// The snapshots that restores have used, oldest use first, each with the number of maintenances that still keep it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub pinned: Vec<(Id, u8)>,
+    /// How many maintenances in a row have left unused data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partial_prunes: Option<u8>,
 }
 
 impl Health {
@@ -57,6 +62,10 @@ impl Health {
             time.is_none_or(|time| time.abs_diff(now) >= intervals * MAINTENANCE_INTERVAL_SECONDS)
         };
         is_older(self.maintained, 2) && is_older(self.scrubbed, 1)
+    }
+
+    pub(super) fn is_full_prune_due(&self) -> bool {
+        self.partial_prunes >= Some(MAX_PARTIAL_PRUNES)
     }
 
     pub(super) fn pin(&mut self, snapshot: Id) {

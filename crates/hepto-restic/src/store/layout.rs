@@ -9,6 +9,8 @@
 //! hepto/epoch-N          stands in for a missing `epoch`, after a fence on a full disk
 //! hepto/catalog.jsonl    one line per snapshot, in order of arrival
 //! hepto/health.json      the state of maintenance
+//! hepto/retention.json   how long backups are kept, if an administrator has set that
+//! hepto/labels/          one empty file for each requested or named backup
 //! hepto/usage            a cached upper bound of the space used
 //! hepto/checkpoint       the packs of a backup in progress, which prune keeps
 //! hepto/objects/         encrypted exports of the application's Kubernetes objects

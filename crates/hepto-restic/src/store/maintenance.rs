@@ -6,13 +6,14 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::{self, StoreProgress};
 use super::error::{Result, StoreError};
-use super::health::Health;
+use super::health::{Health, MAX_PARTIAL_PRUNES};
 use super::layout::{Layout, list};
 use super::mark::Marks;
+use super::policy::Retention;
 use super::retention::retain;
 use super::space::Purpose;
 use super::writer::Unlocked;
-use super::{catalog, inspect, prune, trash, verify};
+use super::{catalog, inspect, labels, prune, trash, verify};
 use crate::id::{FileType, Id};
 use crate::repository::PACK_BYTES;
 
@@ -31,13 +32,23 @@ pub struct MaintenanceReport {
     pub freed_bytes: u64,
 }
 
+/// Which snapshots a maintenance deletes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expiry<'a> {
+    /// Those that the retention does not keep.
+    Retention,
+    /// Those that a person has selected.
+    Erase(&'a [Id]),
+}
+
 pub(super) fn run(
     repository: Unlocked<'_>,
+    expiry: Expiry<'_>,
     now: u64,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
     let Unlocked { layout, space, .. } = repository;
-    let result = run_steps(repository, now, progress);
+    let result = run_steps(repository, expiry, now, progress);
     if let Err(error) = &result {
         trash::roll_back(layout)?;
         space.recount(layout)?;
@@ -53,6 +64,7 @@ pub(super) fn run(
 
 fn run_steps(
     repository: Unlocked<'_>,
+    expiry: Expiry<'_>,
     now: u64,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
@@ -81,28 +93,37 @@ fn run_steps(
         health.cursor = verified.cursor;
     })?;
 
-    let pinned = Vec::from_iter(Health::load(layout)?.pinned.iter().map(|(id, _)| *id));
-    let retained = retain(&entries);
-    let mut expired: Vec<Id> = (entries.iter().enumerate())
-        .filter(|(position, entry)| {
-            !retained.contains(position) && !pinned.contains(&entry.snapshot)
-        })
-        .map(|(_, entry)| entry.snapshot)
-        .collect();
+    let mut expired = match expiry {
+        Expiry::Retention => expired_snapshots(layout, &entries)?,
+        Expiry::Erase(erased) => {
+            // Stored first, so that maintenance completes an interrupted erasure.
+            Health::update(layout, |health| {
+                health.partial_prunes = Some(MAX_PARTIAL_PRUNES);
+                health.requested = true;
+            })?;
+            snapshots
+                .iter()
+                .copied()
+                .filter(|id| erased.contains(id))
+                .collect()
+        }
+    };
     let kept: Vec<Id> = snapshots
         .into_iter()
         .filter(|id| !expired.contains(id))
         .collect();
     // A transient read error would make used data look unused, so this pass must agree with the first one.
     let marks = prune::check(repository, &kept, &damaged)?;
-    if entries
-        .last()
-        .is_some_and(|newest| marks.truncated.contains(&newest.snapshot))
+    let has_unused_data = if expiry == Expiry::Retention
+        && entries
+            .last()
+            .is_some_and(|newest| marks.truncated.contains(&newest.snapshot))
         && space.available(layout, Purpose::Upload)? >= 2 * u64::from(PACK_BYTES)
     {
         // The data below the lost tree looks unused, but the next backup would have to upload all of it again.
         // A full store is pruned anyway, or that backup could never arrive.
         expired.clear();
+        true
     } else {
         prune::run(
             repository,
@@ -110,14 +131,19 @@ fn run_steps(
             &kept,
             &expired,
             &checkpoint::protected_packs(layout, now)?,
-        )?;
-    }
+        )?
+    };
+    forget_deleted(layout)?;
     let files = inspect::count_files(layout)?;
     Health::update(layout, |health| {
         health.expected_files = files;
-        health.maintained = Some(now);
-        health.requested = false;
-        health.age_pins();
+        let count = health.partial_prunes.unwrap_or(0).saturating_add(1);
+        health.partial_prunes = has_unused_data.then_some(count);
+        if expiry == Expiry::Retention {
+            health.maintained = Some(now);
+            health.requested = false;
+            health.age_pins();
+        }
     })?;
     Ok(MaintenanceReport {
         verified_bytes: verified.bytes,
@@ -125,6 +151,24 @@ fn run_steps(
         damaged_snapshots: damaged.iter().filter(|id| !expired.contains(id)).count() as u64,
         expired_snapshots: expired.len() as u64,
         freed_bytes: used_before.saturating_sub(space.recount(layout)?),
+    })
+}
+
+fn expired_snapshots(layout: &Layout, entries: &[catalog::CatalogEntry]) -> Result<Vec<Id>> {
+    let pinned = Health::load(layout)?.pinned;
+    let retained = retain(entries, &Retention::load(layout)?, &labels::load(layout)?);
+    Ok((0..entries.len())
+        .filter(|position| !retained.contains(position))
+        .map(|position| entries[position].snapshot)
+        .filter(|snapshot| pinned.iter().all(|(id, _)| id != snapshot))
+        .collect())
+}
+
+/// Removes the labels of the snapshots that no longer exist.
+fn forget_deleted(layout: &Layout) -> Result<()> {
+    let present = list(&layout.files, FileType::Snapshot)?;
+    labels::remove_if(layout, |snapshot, _| {
+        present.iter().all(|(id, _)| id != snapshot)
     })
 }
 

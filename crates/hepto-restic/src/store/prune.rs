@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::error::{Result, StoreError};
+use super::health::Health;
 use super::layout::list;
 use super::mark::Marks;
 use super::repack::{self, Plan};
@@ -12,25 +13,38 @@ use super::writer::{SMALL_INDEX_BLOBS, Unlocked};
 use crate::format::read_range;
 use crate::id::{FileType, Id};
 
-/// Repacking stops when at most this percentage of the repository is unused.
+/// Between full prunes, this percentage of the repository may be unused. Otherwise a database's scattered writes
+/// would have all packs rewritten every day.
 const MAX_UNUSED_PERCENT: u64 = 10;
+/// If rewriting this many bytes removes all unused data, every prune does so.
+const CHEAP_REPACK_BYTES: u64 = 256 << 20;
 /// Every increment adds small packs and a small index file. They are merged once there are this many.
 const MERGE_COUNT: usize = 16;
 const SMALL_PACK_BYTES: u64 = 256 << 10;
 /// A full store is repacked in rounds, each within the space that the previous ones freed.
-const MAX_ROUNDS: usize = 16;
+const MAX_ROUNDS: usize = 64;
 
 /// `marks` describes the `kept` snapshots. The `protected` packs stay even if nothing uses them.
+///
+/// Returns whether any other pack still has unused data.
 pub(super) fn run<'a>(
     repository: Unlocked<'a>,
     mut marks: Marks<'a>,
     kept: &[Id],
     mut expired: &[Id],
     protected: &HashSet<Id>,
-) -> Result<()> {
+) -> Result<bool> {
     let Unlocked { layout, space, .. } = repository;
+    let is_full_prune = Health::load(layout)?.is_full_prune_due();
     for _ in 0..MAX_ROUNDS {
-        let (plan, is_last) = plan(&marks, protected, space.available(layout, Purpose::Prune)?);
+        let available = space.available(layout, Purpose::Prune)?;
+        let repack_bytes = used_bytes_beside_unused(&marks, protected).sum::<u64>();
+        let tolerated = if is_full_prune || repack_bytes <= CHEAP_REPACK_BYTES.min(available) {
+            0
+        } else {
+            marks.used_bytes.iter().sum::<u64>() * MAX_UNUSED_PERCENT / 100
+        };
+        let (plan, is_last) = plan(&marks, protected, available, tolerated);
         if plan.packs.is_empty() && plan.indexes.is_empty() && expired.is_empty() {
             break;
         }
@@ -54,7 +68,18 @@ pub(super) fn run<'a>(
             break;
         }
     }
-    Ok(())
+    Ok(used_bytes_beside_unused(&marks, protected).next().is_some())
+}
+
+/// Returns the used bytes of each unprotected pack that has unused data.
+fn used_bytes_beside_unused(
+    marks: &Marks<'_>,
+    protected: &HashSet<Id>,
+) -> impl Iterator<Item = u64> {
+    let packs = marks.reader.packs.iter().zip(&marks.used_bytes);
+    packs
+        .filter(|(pack, used)| pack.blob_bytes > **used && !protected.contains(&pack.id))
+        .map(|(_, used)| *used)
 }
 
 /// Reads the repository again, without the trash, and confirms that no more than the `damaged` snapshots lack data.
@@ -80,8 +105,14 @@ pub(super) fn check<'a>(
     }
 }
 
-/// Chooses what to replace with `available` bytes of working space. Also returns whether that was enough.
-fn plan(marks: &Marks<'_>, protected: &HashSet<Id>, available: u64) -> (Plan, bool) {
+/// Chooses what to replace with `available` bytes of working space, so that at most `tolerated` bytes stay unused.
+/// Also returns whether that was enough.
+fn plan(
+    marks: &Marks<'_>,
+    protected: &HashSet<Id>,
+    available: u64,
+    tolerated: u64,
+) -> (Plan, bool) {
     let reader = &marks.reader;
     let used = |pack: u32| marks.used_bytes[pack as usize];
     let summary = |pack: u32| &reader.packs[pack as usize];
@@ -129,11 +160,10 @@ fn plan(marks: &Marks<'_>, protected: &HashSet<Id>, available: u64) -> (Plan, bo
     }
     // Most wasteful first.
     candidates.sort_by_key(|&pack| used(pack) * 1000 / summary(pack).blob_bytes);
-    let tolerated = marks.used_bytes.iter().sum::<u64>() * MAX_UNUSED_PERCENT / 100;
     let mut waste: u64 = candidates.iter().map(|&pack| unused(pack)).sum();
     let merge_packs = candidates.iter().filter(|&&pack| is_small(pack)).count() >= MERGE_COUNT;
     for pack in candidates {
-        if waste > tolerated || (merge_packs && is_small(pack)) {
+        if (waste > tolerated && unused(pack) > 0) || (merge_packs && is_small(pack)) {
             let needed = cost(summary(pack).size.saturating_sub(unused(pack))) + cost(0);
             if !spend(index_of[pack as usize], needed, false) {
                 is_enough = false;

@@ -1,6 +1,7 @@
 //! A store with one volume, and the means to interrupt it and to upload forged data.
 
 mod commit;
+mod expiry;
 mod forger;
 mod interruption;
 mod maintenance;

@@ -6,7 +6,7 @@ use super::*;
 const INTERVAL: u64 = 900;
 
 #[derive(Default)]
-struct History(Vec<CatalogEntry>);
+struct History(Vec<CatalogEntry>, Retention);
 
 impl History {
     fn add(&mut self, time: u64, kind: SnapshotKind) -> &mut CatalogEntry {
@@ -15,7 +15,7 @@ impl History {
     }
 
     fn prune(&mut self) {
-        self.0 = retain(&self.0)
+        self.0 = retain(&self.0, &self.1, &HashMap::new())
             .into_iter()
             .map(|position| self.0[position].clone())
             .collect();
@@ -184,4 +184,40 @@ fn restored_snapshot_outlasts_three_maintenances() {
     let expired =
         [0, 2 * START, START, START].map(|now| fixture.maintain(now).unwrap().expired_snapshots);
     assert_eq!(expired, [0, 0, 0, 1]);
+}
+
+#[test]
+fn monthly_backups_outlast_a_summer_and_a_flood_with_forged_times() {
+    let mut history = History(Vec::new(), Retention::new(7, 6));
+    // From 2024-10-04 to 2025-10-03.
+    for hour in (0..365 * 24).step_by(8) {
+        history.add(START + hour * HOUR, SnapshotKind::Regular);
+        history.prune();
+    }
+    for month in 0..100 {
+        history
+            .add(START + 365 * DAY - 1, SnapshotKind::Regular)
+            .captured += month * 31 * DAY;
+    }
+    history.prune();
+    let times = history.times(SnapshotKind::Regular);
+    // The first days of April to September.
+    assert_eq!(
+        times[..6],
+        [179, 209, 240, 270, 301, 332].map(|day| START + day * DAY)
+    );
+    assert!(times[6] > START + 345 * DAY);
+}
+
+#[test]
+fn last_intact_backup_does_not_expire() {
+    let mut history = History::default();
+    history.add(START, SnapshotKind::Safety);
+    for day in 1..40 {
+        history
+            .add(START + day * DAY, SnapshotKind::Regular)
+            .damaged = true;
+    }
+    history.prune();
+    assert!(history.has(START));
 }
