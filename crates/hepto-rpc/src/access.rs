@@ -67,6 +67,8 @@ pub const MASTER_SNAPSHOT_READ: Rule = rule("read_master_snapshot", Members, Req
 pub const VOLUME_SYNC: Rule = rule("sync", Masters, Required, 4 << 20, 30);
 /// Lists a volume's backups.
 pub const VOLUME_HISTORY: Rule = rule("history", Masters, Required, 1024, 30);
+/// Deletes backups of a volume, and their data.
+pub const VOLUME_ERASE: Rule = rule("erase", Masters, Required, 256 << 10, DAY);
 /// Checks a restore before the pods stop.
 pub const VOLUME_CHECK_RESTORE: Rule = rule("check_restore", Masters, Required, 64 << 10, DAY);
 /// Renews leases, which only a volume's primary gets. Another request follows soon, so a slow one

@@ -109,7 +109,7 @@ impl History {
         let (_, points) = self.candidates(selector);
         let mut snapshots = points.into_iter().map(|(_, snapshot)| snapshot);
         snapshots.find(|snapshot| match selector {
-            Selector::Id(id) => snapshot.id.starts_with(&id.trim().to_lowercase()),
+            Selector::Id(id) => snapshot.matches(id),
             Selector::At(time) if snapshot.time > *time => false,
             _ => snapshot.kind == SnapshotKind::Regular,
         })

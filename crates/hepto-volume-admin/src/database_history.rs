@@ -48,7 +48,8 @@ fn exported_states(export: &Export) -> States {
     states.collect()
 }
 
-/// Returns the snapshot of a database that a person has selected by its ID.
+/// Returns the snapshot of a database that a person has selected by its ID. A name does not count,
+/// since the replicas' snapshots have it too.
 fn named_snapshot(histories: &[History], selector: &Selector) -> Option<Snapshot> {
     let databases = histories
         .iter()
@@ -56,7 +57,7 @@ fn named_snapshot(histories: &[History], selector: &Selector) -> Option<Snapshot
     let mut snapshots = databases.filter_map(|history| history.newest(selector));
     snapshots
         .next()
-        .filter(|_| matches!(selector, Selector::Id(_)))
+        .filter(|snapshot| matches!(selector, Selector::Id(id) if !snapshot.has_name(id)))
 }
 
 /// The states of a database's instances over time, from the exports of its objects.

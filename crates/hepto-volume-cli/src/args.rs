@@ -5,6 +5,7 @@ use std::path::{Component, Path, PathBuf};
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use hepto_control::node_selection::Target;
+use hepto_volume::model::{Label, Retention};
 use hepto_volume_objects::LabelSelector;
 
 use crate::browse::{ExportArgs, FilesArgs};
@@ -37,6 +38,10 @@ pub enum VolumeCommand {
     Cancel(CancelArgs),
     /// Delete a volume's diverged copies and left-behind paths, or the backups of a deleted claim (on a master)
     Discard(DiscardArgs),
+    /// Show or set how long a namespace's backups are kept, and list its named backups (on a master)
+    Retention(RetentionArgs),
+    /// Delete the backups from before a time, or a named backup, with their data (on a master)
+    Erase(EraseArgs),
     /// Keep an incremental, encrypted copy of all backups (on a computer that is not a node)
     Pull(PullArgs),
     /// Read every file that `volume pull` has copied, and repair the damaged ones
@@ -92,6 +97,9 @@ pub struct HistoryArgs {
 pub struct BackupArgs {
     /// The namespace, or one of its volumes
     pub namespace: String,
+    /// Keep this backup until `volume erase --name`; --snapshot accepts the name
+    #[arg(long, value_parser = backup_name)]
+    pub name: Option<String>,
     /// Accept a directory that was replaced as the volume's new contents
     #[arg(long)]
     pub force: bool,
@@ -107,7 +115,7 @@ pub struct RestoreArgs {
     /// Restore the newest backup from this time or earlier, such as "yesterday 18:00" (UTC) or "2h ago"
     #[arg(long, value_name = "TIME")]
     pub at: Option<time::When>,
-    /// Restore the backup whose ID starts with this, as shown by `volume history`
+    /// Restore the backup that has this name, or whose ID starts with this, as shown by `volume history`
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = NonEmptyStringValueParser::new())]
     pub snapshot: Option<String>,
     /// Put the last data of deleted claims into the new claims of the same names
@@ -181,6 +189,58 @@ pub struct DiscardArgs {
     pub volume: String,
     #[command(flatten)]
     pub operation: OperationArgs,
+}
+
+/// Arguments of `volume retention`.
+#[derive(Debug, Args)]
+pub struct RetentionArgs {
+    /// The namespace, or node.NODE for a node's directories in backup.include
+    pub namespace: String,
+    /// Keep a daily backup for this many days, from 1 to 366; initially 30
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(Retention::MAX_DAYS)))]
+    pub days: Option<u16>,
+    /// Keep a monthly backup for this many months, up to 120; initially 0
+    #[arg(long, value_parser = clap::value_parser!(u16).range(0..=i64::from(Retention::MAX_MONTHS)))]
+    pub months: Option<u16>,
+    /// Do not prompt before shortening the retention
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub common: CommonArgs,
+}
+
+/// Arguments of `volume erase`.
+#[derive(Debug, Args)]
+pub struct EraseArgs {
+    /// NAMESPACE for all its volumes, NAMESPACE/CLAIM, or NODE:/PATH for a directory in backup.include
+    pub volume: String,
+    /// Erase the backups from before this time, such as 2026-09-01 (UTC), except named, diverged and the newest ones
+    #[arg(long, value_name = "TIME", required_unless_present = "name")]
+    pub before: Option<time::When>,
+    /// Erase the backup of this name
+    #[arg(long, conflicts_with = "before", value_parser = backup_name)]
+    pub name: Option<String>,
+    /// Do not prompt for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub common: CommonArgs,
+}
+
+/// The text cannot name a backup.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "write a name such as before-v2: up to 63 lowercase letters and digits, with \"-\", \".\" or \"_\" between them. \
+     It cannot consist only of 0-9 and a-f, like a backup's ID"
+)]
+struct NameError;
+
+fn backup_name(name: &str) -> Result<String, NameError> {
+    if Label::is_valid_name(name) {
+        Ok(name.to_owned())
+    } else {
+        Err(NameError)
+    }
 }
 
 /// The path does not name an entry of a volume.

@@ -32,7 +32,7 @@ struct SourceArgs {
     /// Read the newest backup from this time or earlier, such as "yesterday 18:00" (UTC) or "2h ago"
     #[arg(long, value_name = "TIME")]
     at: Option<time::When>,
-    /// Read the backup whose ID starts with this, as shown by `volume history`
+    /// Read the backup that has this name, or whose ID starts with this, as shown by `volume history`
     #[arg(long, value_name = "ID", conflicts_with = "at", value_parser = NonEmptyStringValueParser::new())]
     snapshot: Option<String>,
     #[command(flatten)]

@@ -29,6 +29,12 @@ pub struct HistoryEntry {
     // Always printed, but optional in the schema, because earlier releases lack it.
     #[schemars(skip_serializing_if = "std::ops::Not::not")]
     pub triggered: bool,
+    /// Whether `volume backup` has taken it.
+    #[schemars(skip_serializing_if = "std::ops::Not::not")]
+    pub requested: bool,
+    /// The name from `volume backup --name`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     /// Whether it is crash-consistent; `false` if it was copied while pods were writing.
     pub consistent: bool,
     /// The node that created it.
@@ -62,6 +68,8 @@ impl HistoryEntry {
     pub fn new(node: String, snapshot: Snapshot) -> HistoryEntry {
         HistoryEntry {
             triggered: snapshot.is_triggered(),
+            requested: snapshot.is_requested(),
+            name: snapshot.name().map(str::to_owned),
             snapshot: snapshot.id,
             node,
             time: rfc3339(snapshot.time.0),
@@ -80,11 +88,16 @@ impl HistoryEntry {
         self.snapshot.get(..SHORT_ID_LEN).unwrap_or(&self.snapshot)
     }
 
-    /// The kind, and notes if it is triggered, not crash-consistent, or of an earlier claim.
+    /// The kind, and notes if it is named, requested, triggered, not crash-consistent, or of an earlier claim.
     pub fn kind_text(&self) -> String {
         let kind = self.kind.name();
         let note = if self.consistent { "" } else { ", live copy" };
-        let cause = if self.triggered { ", triggered" } else { "" };
+        let cause = match &self.name {
+            Some(name) => &format!(", named {}", name.escape_debug()),
+            None if self.requested => ", requested",
+            None if self.triggered => ", triggered",
+            None => "",
+        };
         let claim = self.earlier_claim.as_ref();
         let claim = claim.map(|id| format!(", earlier claim {id:.SHORT_ID_LEN$}"));
         format!("{kind}{cause}{note}{}", claim.unwrap_or_default())
@@ -240,6 +253,8 @@ mod tests {
             time: rfc3339(time),
             kind,
             triggered: false,
+            requested: false,
+            name: None,
             consistent: time != 1000,
             primary: "sleepy".into(),
             epoch: 1,
@@ -277,6 +292,7 @@ mod tests {
                 data_size: (capture != "b1").then_some(0),
                 files: 1,
                 excluded: Vec::new(),
+                label: None,
             };
             ("happy".to_owned(), snapshot)
         };

@@ -6,6 +6,7 @@
 mod args;
 mod browse;
 mod confirm;
+mod erase;
 mod history;
 mod list;
 mod live_copies;
@@ -14,6 +15,7 @@ mod progress;
 mod pull;
 mod rehearse;
 mod restore;
+mod retention;
 mod session;
 mod suggestions;
 mod takeover;
@@ -42,8 +44,10 @@ use self::undo::{Submitted, Undo};
 pub use args::VolumeCommand;
 pub use browse::FileEntry;
 pub use browse::export;
+pub use erase::ErasureReport;
 pub use history::HistoryEntry;
 pub use rehearse::RehearsalReport;
+pub use retention::RetentionReport;
 pub use takeover::recover_master;
 
 /// The `--json` output of the `volume` commands that start an operation.
@@ -90,6 +94,8 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Failover(args) => failover(&args),
         VolumeCommand::Cancel(args) => cancel(&args),
         VolumeCommand::Discard(args) => discard(&args),
+        VolumeCommand::Retention(args) => retention::run(&args),
+        VolumeCommand::Erase(args) => erase::run(&args),
         VolumeCommand::Pull(args) => pull::run(&args),
         VolumeCommand::Verify(args) => pull::verify(&args),
         VolumeCommand::ServePull(target) => pull::serve(&target),
@@ -162,13 +168,22 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.operation.common)?;
     let name = names::group(&session.volumes()?, &args.namespace)?;
     let force = args.force;
-    let command = Command::Backup { name, force };
-    execute(&session, command, &args.operation, |plan| {
-        force.then(|| {
-            let volumes = plan.volumes.join(", ");
-            format!("The current contents of {volumes} become the newest backup, even if a directory was replaced or is empty.")
-        })
-    })
+    let mut plan = session.prepare(Command::Backup { name, force })?;
+    if let Some(name) = &args.name {
+        session.run(session.admin.name_backup(&mut plan, name))?;
+    }
+    let description = force.then(|| {
+        let volumes = plan.volumes.join(", ");
+        format!("The current contents of {volumes} become the newest backup, even if a directory was replaced or is empty.")
+    });
+    start(
+        &session,
+        plan,
+        description,
+        &Preview::default(),
+        &args.operation,
+        None,
+    )
 }
 
 fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
@@ -316,6 +331,9 @@ fn start(
                 error.message()
             )),
         }
+    }
+    if !args.no_wait {
+        result = retention::confirm_name(session, &plan, result, &mut warnings);
     }
     let mut consistent = None;
     if result.is_ok() && !args.no_wait && matches!(plan.kind, OperationKind::Backup { .. }) {

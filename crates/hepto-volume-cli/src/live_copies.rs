@@ -1,6 +1,7 @@
 //! Reports whether the result of `volume backup` is a live copy.
 
 use hepto_diagnostic::diagnostic;
+use hepto_status::VolumeState;
 use hepto_volume::command::Plan;
 
 use crate::session::Session;
@@ -18,7 +19,9 @@ pub fn check(session: &Session, plan: &Plan, warnings: &mut Vec<String>) -> Opti
         }
     };
     // A deleted claim may have the same name.
-    volumes.retain(|status| plan.volumes.contains(&status.name) && status.expires.is_none());
+    volumes.retain(|status| {
+        plan.volumes.contains(&status.name) && status.state != VolumeState::Deleted
+    });
     let mut is_consistent = true;
     for status in &volumes {
         let backups = status.backups.iter();

@@ -330,7 +330,7 @@ impl Driver<'_> {
         }
         if let Some(record) = plan.record {
             let version = view.version(application).map(str::to_owned);
-            let json = (!record.volumes.is_empty()).then(|| record.to_json());
+            let json = (!record.is_unused()).then(|| record.to_json());
             if !storage.write_record(application, version, json).await? {
                 return Ok(());
             }

@@ -26,6 +26,7 @@ mod offer;
 mod repositories;
 mod repository_permit;
 mod repository_session;
+mod retention;
 mod round;
 mod settings;
 mod shared;

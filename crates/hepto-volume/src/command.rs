@@ -106,6 +106,8 @@ pub struct Plan {
     pub instances: ExpectedPods,
     /// The Kubernetes objects to restore, if any.
     pub objects: Option<ObjectRestore>,
+    /// See [`Operation::backup_name`].
+    pub backup_name: Option<String>,
     primaries: BTreeMap<VolumeId, String>,
 }
 
@@ -293,7 +295,8 @@ pub fn check_format_4(world: World) -> Result<(), Diagnostic> {
     }
 }
 
-fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
+/// Fails while an operation is in progress.
+pub fn check_idle(record: &Record, application: &str) -> Result<(), Diagnostic> {
     match record.operation.as_ref().map(|it| it.kind.name()) {
         Some(operation) => Err(diagnostic!(E_VOLUME_BUSY, application, operation)),
         None => Ok(()),
@@ -381,6 +384,7 @@ pub fn plan(world: World, command: &Command, pods: &Pods) -> Result<Plan, Diagno
             _ => exclusions::describe(world, volumes.iter().copied()),
         },
         is_unchanged: false,
+        backup_name: None,
         objects: None,
         unready: readiness::count(users.filter(|pod| !pod.is_ready() && !pod.is_terminating)),
         application: volumes[0].volume.application(),
@@ -494,6 +498,7 @@ pub fn submit_to(record: &mut Record, plan: &Plan, id: TaskId) -> Result<(), Dia
     }
     record.operation = Some(Operation {
         objects: plan.objects.clone(),
+        backup_name: plan.backup_name.clone(),
         instances: plan.instances.clone(),
         ..Operation::new(
             id,

@@ -30,7 +30,7 @@ pub enum Selector {
     Newest,
     /// The newest regular one from this time or earlier.
     At(Timestamp),
-    /// The one with a snapshot whose ID starts with this.
+    /// The one with this name, or with a snapshot whose ID starts with this.
     Id(String),
     /// The last regular one of a claim that was deleted, and perhaps recreated.
     BeforeDeletion,
@@ -138,7 +138,10 @@ pub fn select(
         Selector::Newest => newest(&histories),
         Selector::At(time) => newest_captures(&histories, |snapshot| snapshot.time <= *time),
         Selector::BeforeDeletion => newest_captures(&histories, |_| true),
-        Selector::Id(id) => around(&histories, find_id(volume, &histories, id)?),
+        Selector::Id(id) => match find_name(volume, &histories, id)? {
+            Some(points) => points,
+            None => around(&histories, find_id(volume, &histories, id)?),
+        },
     };
     if points.iter().all(Option::is_none) {
         return Err(match (selector, oldest(&histories)) {
@@ -194,6 +197,34 @@ fn same_capture<'a>(history: &'a [Point], (node, other): &Point) -> Option<&'a P
     history
         .iter()
         .find(|point| point.0 == *node && point.1.capture == other.capture)
+}
+
+/// Selects only snapshots of this name, from one capture for each primary if there is one.
+/// Returns `None` if no snapshot has it.
+fn find_name<'a>(
+    volume: &str,
+    histories: &[&'a [Point]],
+    name: &str,
+) -> Result<Option<Vec<Option<&'a Point>>>, Diagnostic> {
+    let all = histories.iter().copied().flatten();
+    let mut named: Vec<&Point> = all
+        .filter(|(_, snapshot)| snapshot.has_name(name))
+        .collect();
+    let Some((_, first)) = named.first() else {
+        return Ok(None);
+    };
+    if named.iter().any(|(_, other)| other.label != first.label) {
+        return Err(diagnostic!(E_BACKUP_NAME::ambiguous, volume, name));
+    }
+    named.sort_by_cached_key(|point| {
+        let volumes = histories
+            .iter()
+            .filter_map(|history| same_capture(history, point));
+        Reverse((volumes.count(), point.1.is_consistent))
+    });
+    let select =
+        |&history: &&'a [Point]| named.iter().find_map(|point| same_capture(history, point));
+    Ok(Some(histories.iter().map(select).collect()))
 }
 
 fn find_id<'a>(volume: &str, histories: &[&'a [Point]], id: &str) -> Result<&'a Point, Diagnostic> {

@@ -10,7 +10,7 @@ use hmac::{KeyInit, Mac, SimpleHmac};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::model::{Assignment, VolumeId};
+use crate::model::{Assignment, Retention, VolumeId};
 
 /// Derives passwords, and signs assignments.
 #[derive(Clone)]
@@ -68,6 +68,31 @@ impl Keys {
         let json =
             serde_json::to_vec(&unsigned).expect("an assignment has no value that JSON rejects");
         self.mac("hepto v1 volume assignment", &json)
+    }
+
+    fn retention_mac(&self, application: &str, retention: &Retention) -> SimpleHmac<Sha256> {
+        let Retention {
+            days,
+            months,
+            revision,
+            ..
+        } = retention;
+        let text = format!("{application} {days} {months} {revision}");
+        self.mac("hepto v1 volume retention", text.as_bytes())
+    }
+
+    /// Sets the signature of an application's retention.
+    pub fn sign_retention(&self, application: &str, retention: &mut Retention) {
+        let mac = self.retention_mac(application, retention);
+        retention.signature = hex::encode(mac.finalize().into_bytes());
+    }
+
+    /// Returns whether a master of this cluster has set the retention for this application.
+    pub fn verify_retention(&self, application: &str, retention: &Retention) -> bool {
+        let signature = hex::decode(&retention.signature).unwrap_or_default();
+        self.retention_mac(application, retention)
+            .verify_slice(&signature)
+            .is_ok()
     }
 
     /// Sets the signature.

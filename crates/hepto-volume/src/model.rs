@@ -22,6 +22,8 @@ mod standby;
 mod unused_retention;
 mod volume;
 
+pub use hepto_restic::{Label, Retention};
+
 pub use self::assignment::{
     Assignment, BackupTask, Destination, Lifecycle, Phase, RestoreTask, Version,
 };

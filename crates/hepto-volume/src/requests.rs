@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
-use hepto_restic::{Exclusions, Password};
+use hepto_restic::{Exclusions, Label, Password, Retention};
 use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
@@ -30,6 +30,62 @@ impl Request for HistoryRequest {
     const RULE: Rule = access::VOLUME_HISTORY;
     /// All snapshots of the volume on this node, in the order of their arrival.
     type Response = Vec<Snapshot>;
+}
+
+/// The backups that `volume erase` selects.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Erasure {
+    /// Those that arrived before this time.
+    Before(Timestamp),
+    /// Those with this name.
+    Name(String),
+}
+
+impl Erasure {
+    /// Returns whether it selects a snapshot.
+    pub fn matches(&self, snapshot: &Snapshot) -> bool {
+        match self {
+            Erasure::Before(time) => snapshot.time < *time,
+            Erasure::Name(name) => snapshot.has_name(name),
+        }
+    }
+
+    /// Returns whether a selected snapshot needs another command: it is diverged, or has a name.
+    pub fn spares(&self, snapshot: &Snapshot) -> bool {
+        snapshot.kind == hepto_restic::SnapshotKind::Diverged
+            || (snapshot.name().is_some() && matches!(self, Erasure::Before(_)))
+    }
+}
+
+/// From a master: deletes backups, and the data and exports that only they use.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct EraseRequest {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The node does not store it.
+    pub password: Password,
+    /// The IDs of the snapshots that a person has confirmed.
+    pub snapshots: Vec<String>,
+    /// Selects the exports, and the damaged snapshots, which no history lists.
+    pub erasure: Erasure,
+}
+
+impl Request for EraseRequest {
+    const RULE: Rule = access::VOLUME_ERASE;
+    /// Sent once the data is deleted.
+    type Response = hepto_restic::MaintenanceReport;
+}
+
+/// A label for a backup node to store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLabel {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The snapshot's id.
+    pub snapshot: String,
+    /// Its label.
+    pub label: Label,
 }
 
 /// From a master to the primary: a restore to check while the pods run. The check changes nothing.
@@ -83,6 +139,12 @@ pub struct SyncRequest {
     /// The standby copies to start (true) or to delete. Older nodes would drop a field of the signed assignment.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub standby: Vec<(VolumeId, bool)>,
+    /// For the repositories that have a lower revision.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retention: Vec<(VolumeId, Retention)>,
+    /// For the snapshots that `volume backup` has just taken.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub labels: Vec<NewLabel>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
     /// The client sets it.

@@ -14,8 +14,9 @@ pub const COMMANDS: &[&str] = &[
     "admin add", "admin list", "admin remove", "cluster status", "cluster upgrade", "logs",
     "notify add", "notify heartbeat", "notify list", "notify mute", "notify remove", "notify senders", "notify test",
     "notify unmute",
-    "volume backup", "volume cancel", "volume discard", "volume export", "volume failover", "volume files",
-    "volume history", "volume list", "volume move", "volume rehearse", "volume restore", SERVE_PULL,
+    "volume backup", "volume cancel", "volume discard", "volume erase", "volume export", "volume failover",
+    "volume files", "volume history", "volume list", "volume move", "volume rehearse", "volume restore",
+    "volume retention", SERVE_PULL,
 ];
 
 /// Returns the subcommand and its own arguments, if `scope` allows them.
@@ -53,6 +54,8 @@ mod tests {
             (SERVE_PULL, 2),
             (&format!("{SERVE_PULL} --config=x"), 1),
             ("volume export blog/data", 1),
+            ("volume retention blog --days 1", 1),
+            ("volume erase blog --before today", 1),
             ("logs mars", 1),
             ("volume pull x", 0),
             ("volume", 0),

@@ -39,7 +39,9 @@ mod tests {
     use std::path::Path;
 
     use hepto_diagnose::cli::ping::PingReport;
-    use hepto_volume_cli::{FileEntry, HistoryEntry, OperationReport, RehearsalReport};
+    use hepto_volume_cli::{
+        ErasureReport, FileEntry, HistoryEntry, OperationReport, RehearsalReport, RetentionReport,
+    };
     use schemars::JsonSchema;
 
     use super::*;
@@ -53,7 +55,7 @@ mod tests {
     }
 
     /// The schemas of the config file and of every `--json` output.
-    fn all() -> [(&'static str, Schema); 19] {
+    fn all() -> [(&'static str, Schema); 21] {
         [
             (
                 "cluster-status",
@@ -72,6 +74,8 @@ mod tests {
             ("preflight", output::<hepto_setup::preflight::Report>()),
             ("snapshot-list", output::<Vec<MasterSnapshotEntry>>()),
             ("status", output::<hepto_status::Status>()),
+            ("volume-erase", output::<ErasureReport>()),
+            ("volume-retention", output::<RetentionReport>()),
             ("volume-files", output::<Vec<FileEntry>>()),
             ("volume-rehearse", output::<RehearsalReport>()),
             ("volume-history", output::<Vec<HistoryEntry>>()),

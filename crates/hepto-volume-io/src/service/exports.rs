@@ -49,10 +49,35 @@ fn backups(store: &Store, volume: &str) -> Result<(Vec<CatalogEntry>, Vec<Timest
     Ok((catalog, times))
 }
 
-fn retained(all: &BTreeSet<ExportId>, backups: &[Timestamp]) -> BTreeSet<ExportId> {
+/// Of the exports that were replaced before `cutoff`, only those of the `backups` are kept.
+fn retained(
+    all: &BTreeSet<ExportId>,
+    backups: &[Timestamp],
+    cutoff: Timestamp,
+) -> BTreeSet<ExportId> {
     let used = backups.iter().filter_map(|time| ExportId::at(all, *time));
-    used.chain(all.iter().rev().take(KEPT_NEWEST).copied())
+    let oldest = ExportId::at(all, cutoff);
+    let newest = all.iter().rev().take(KEPT_NEWEST).copied();
+    used.chain(newest.filter(|id| Some(*id) >= oldest))
         .collect()
+}
+
+fn retained_in(store: &Store, volume: &str, cutoff: Timestamp) -> Result<BTreeSet<ExportId>> {
+    let (catalog, mut times) = backups(store, volume)?;
+    // A time of capture can become credible when the previous backup expires.
+    let captures = catalog.iter().map(|entry| Timestamp(entry.captured));
+    times.extend(captures.filter(|time| *time >= cutoff));
+    Ok(retained(&ids(store, volume)?, &times, cutoff))
+}
+
+/// Deletes the exports of deleted backups. `cutoff` is the time before which a person has erased them.
+pub fn prune(shared: &Shared, volume: VolumeId, cutoff: Option<Timestamp>) -> Result<()> {
+    let store = shared.settings.store.open();
+    let name = volume.to_string();
+    let _writing = lock(&shared.metadata);
+    let kept = retained_in(&store, &name, cutoff.unwrap_or(Timestamp(0)))?;
+    let keep = |file: &str| ExportId::parse(file).is_some_and(|id| kept.contains(&id));
+    Ok(store.retain_exports(&name, &keep)?)
 }
 
 pub fn list(shared: &Shared, request: &ListExports) -> Result<ExportList> {
@@ -111,7 +136,7 @@ fn write(shared: &Shared, volume: VolumeId, id: ExportId, file: &[u8]) -> Result
     let name = volume.to_string();
     let _writing = lock(&shared.metadata);
     if intact_file(&store, &volume, id).is_none() {
-        let kept = retained(&ids(&store, &name)?, &backups(&store, &name)?.1);
+        let kept = retained_in(&store, &name, Timestamp(0))?;
         let keep =
             |file: &str| ExportId::parse(file).is_some_and(|old| old != id && kept.contains(&old));
         store.write_export(&name, &id.to_string(), file, &keep)?;
@@ -130,10 +155,18 @@ mod tests {
             digest: 0,
         });
         // The first backup precedes every export, and the last is from the second of a change.
-        let kept = retained(&all.collect(), &[5, 255, 500].map(Timestamp));
+        let kept = retained(
+            &all.clone().collect(),
+            &[5, 255, 500].map(Timestamp),
+            Timestamp(0),
+        );
         let kept = Vec::from_iter(kept.iter().map(|id| id.since.0));
         assert_eq!(kept[..4], [10, 250, 490, 850]);
         assert_eq!(kept.len(), 3 + KEPT_NEWEST);
+
+        // After an erasure: that of a named backup, and those that have been current since.
+        let kept = retained(&all.collect(), &[Timestamp(255)], Timestamp(995));
+        assert!(kept.iter().map(|id| id.since.0).eq([250, 990, 1000]));
     }
 
     #[test]

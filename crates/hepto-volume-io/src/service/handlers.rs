@@ -13,7 +13,7 @@ use hepto_volume::system::now;
 use super::shared::Shared;
 use super::state::Subject;
 use super::worker_runner::Runner;
-use super::{exports, images, jobs, repositories, repository_session};
+use super::{exports, images, jobs, repositories, repository_session, retention};
 use crate::worker::Priority;
 
 /// Starts serving.
@@ -21,6 +21,9 @@ pub fn register(shared: &Arc<Shared>) {
     let requests = &shared.requests;
     requests.handle_stream(bind(shared, repository_session::serve));
     requests.handle(bind(shared, check_restore));
+    requests.handle(bind(shared, |shared, call, request| {
+        Ok(retention::erase(shared, call, request)?)
+    }));
     requests.handle(bind(shared, |shared, _, HistoryRequest(volume)| {
         Ok(repositories::history(shared, volume)?)
     }));
@@ -73,6 +76,7 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     if let Some(time) = request.time {
         clock::follow(time);
     }
+    retention::apply(shared, &request);
     let known = request.known;
     let accepts_unstored = request.accepts_unstored;
     let deliveries = request.deliveries.iter();

@@ -2,6 +2,7 @@
 //!
 //! The store may be on a slow disk, so it is never accessed while the state is locked.
 
+use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 
 use hepto_base::Timestamp;
@@ -303,10 +304,21 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
         0 => is_suspect.then(|| diagnostic!(W_BACKUP_DAMAGED, volume, count = "≥ 1")),
         _ => Some(diagnostic!(W_BACKUP_DAMAGED, volume, count)),
     };
+    let mut stored_labels = store.labels(&id)?;
+    let mut labels = BTreeMap::new();
+    for entry in catalog.iter().rev() {
+        if let Some(label) = stored_labels.remove(&entry.snapshot)
+            && (label.name.is_some() || labels.is_empty())
+        {
+            labels.insert(entry.snapshot.to_hex().to_string(), label);
+        }
+    }
     let newest = of_kind(SnapshotKind::Regular).next();
     Ok(Contents {
         repository: Some(Repository {
             size: info.used,
+            retention: Some(store.retention(&id)?),
+            labels,
             oldest: good
                 .clone()
                 .next_back()
@@ -329,14 +341,28 @@ pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>> {
         result => result?,
     }
     match store.check_keys(&id).and_then(|()| store.catalog(&id)) {
-        Ok(catalog) => Ok(correct_catalog(catalog)
-            .iter()
-            .filter(|entry| !entry.damaged)
-            .map(snapshot)
-            .collect()),
+        Ok(catalog) => {
+            let mut intact = correct_catalog(catalog);
+            intact.retain(|entry| !entry.damaged);
+            with_labels(shared, volume, &intact)
+        }
         Err(StoreError::UnknownVolume(_)) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Converts catalog entries, and adds their labels.
+pub fn with_labels(
+    shared: &Shared,
+    volume: VolumeId,
+    entries: &[CatalogEntry],
+) -> Result<Vec<Snapshot>> {
+    let mut labels = shared.settings.store.open().labels(&volume.to_string())?;
+    let convert = |entry: &CatalogEntry| Snapshot {
+        label: labels.remove(&entry.snapshot),
+        ..snapshot(entry)
+    };
+    Ok(entries.iter().map(convert).collect())
 }
 
 /// Converts a catalog entry.
@@ -354,6 +380,7 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
         data_size: entry.data_size,
         files: entry.files,
         excluded: entry.excluded.clone(),
+        label: None,
     }
 }
 

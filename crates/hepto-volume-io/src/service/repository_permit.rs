@@ -17,10 +17,10 @@ use hepto_volume::model::VolumeId;
 use serde::de::DeserializeOwned;
 
 use super::error::{Error, Result};
-use super::repositories;
 use super::shared::Shared;
 use super::state::{Session, Subject};
 use super::worker_runner::{Runner, poll_until};
+use super::{exports, repositories};
 use crate::worker::Priority;
 use crate::worker::store::Operation;
 
@@ -75,6 +75,39 @@ impl<'a> Permit<'a> {
                 volume,
                 peer: peer.clone(),
                 access: Some(access),
+                cancel: cancel.clone(),
+            });
+            Ok(Some(Permit {
+                shared,
+                volume,
+                cancel,
+            }))
+        })
+    }
+
+    /// Waits until nothing uses the repository. The permit then yields like maintenance.
+    pub fn exclusive(
+        shared: &'a Shared,
+        volume: VolumeId,
+        cancel: &'a Cancel,
+        tick: &mut dyn FnMut(),
+    ) -> Result<Permit<'a>> {
+        let deadline = Instant::now() + BUSY_TIMEOUT;
+        poll_until(cancel, || {
+            tick();
+            if Instant::now() > deadline {
+                return Err(Error::RepositoryBusy);
+            }
+            let mut state = shared.state();
+            if state.sessions.iter().any(|other| other.volume == volume)
+                || state.has_operation(volume)
+            {
+                return Ok(None);
+            }
+            state.sessions.push(Session {
+                volume,
+                peer: shared.settings.name.clone(),
+                access: None,
                 cancel: cancel.clone(),
             });
             Ok(Some(Permit {
@@ -158,7 +191,8 @@ impl<'a> Permit<'a> {
         let operation = Operation::Maintain(volume, password.clone());
         let result = self
             .runner()
-            .store::<MaintenanceReport>(operation, &mut || ());
+            .store::<MaintenanceReport>(operation, &mut || ())
+            .and_then(|report| exports::prune(shared, volume, None).map(|()| report));
         let name = info.metadata.name;
         if let Ok(report) = &result {
             tracing::info!(volume = name, ?report, "maintained a backup repository");

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
-use hepto_restic::{CatalogEntry, Password, Store, StoreError};
+use hepto_restic::{CatalogEntry, Id, Password, Store, StoreError};
 use hepto_volume::model::VolumeId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
@@ -60,6 +60,8 @@ pub enum Operation {
     Checkpoint(VolumeId, Password),
     /// Its output is a `MaintenanceReport`.
     Maintain(VolumeId, Password),
+    /// Its output is a `MaintenanceReport`.
+    Erase(VolumeId, Password, Vec<Id>),
     Scrub(VolumeId),
     Remove(VolumeId),
     FinishRemovals,
@@ -94,6 +96,10 @@ impl StoreTask {
             // It never runs during an operation, whose snapshots could otherwise expire.
             Operation::Maintain(volume, password) => {
                 let report = store.maintain(&volume.to_string(), password, now, &mut drop)?;
+                return Ok(to_value(report));
+            }
+            Operation::Erase(volume, password, snapshots) => {
+                let report = store.erase(&volume.to_string(), password, snapshots, now)?;
                 return Ok(to_value(report));
             }
             Operation::Checkpoint(volume, password) => {

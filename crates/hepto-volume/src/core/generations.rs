@@ -188,10 +188,10 @@ pub fn predecessors<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignme
 }
 
 /// Reports a predecessor.
-pub fn problem(predecessor: &Assignment) -> Diagnostic {
+pub fn problem(world: World, predecessor: &Assignment) -> Diagnostic {
     let volume = predecessor.volume.name();
     let id = predecessor.id();
-    match predecessor.expiry().map(rfc3339) {
+    match super::retention::expiry(world, predecessor).map(rfc3339) {
         Some(time) => diagnostic!(W_VOLUME_RECREATED::expiring, volume, id, time),
         None => diagnostic!(W_VOLUME_RECREATED::kept, volume, id),
     }

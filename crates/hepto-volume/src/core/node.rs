@@ -375,6 +375,7 @@ impl Node {
         let volumes = volumes.map(|(id, entry)| (*id, self.volume_report(entry, now)));
         Report {
             record_format: RECORD_FORMAT,
+            supports_retention: true,
             offered: self.facts.offered,
             used: self.facts.used,
             backup_available: self.facts.backup_available.map(round_down),

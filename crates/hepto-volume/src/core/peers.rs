@@ -7,8 +7,8 @@ use hepto_base::Timestamp;
 
 use crate::history;
 use crate::model::{
-    Assignment, DiskFailure, LocalState, Report, Snapshot, Standby, Volume, VolumeFacts, VolumeId,
-    VolumeReport,
+    Assignment, DiskFailure, LocalState, Report, Repository, Snapshot, Standby, Volume,
+    VolumeFacts, VolumeId, VolumeReport,
 };
 use crate::requests::{SyncResponse, Token};
 
@@ -222,6 +222,20 @@ impl Peers {
     pub fn precedes_format_4(&self, node: &str) -> bool {
         self.report(node)
             .is_some_and(|report| report.record_format < 4)
+    }
+
+    /// Returns whether the node has responded, and lacks [`Report::supports_retention`].
+    pub fn precedes_retention(&self, node: &str) -> bool {
+        self.is_refusing(node)
+            || self
+                .report(node)
+                .is_some_and(|report| !report.supports_retention)
+    }
+
+    /// Returns the reported repositories of a volume, each with its node.
+    pub fn repositories(&self, volume: VolumeId) -> impl Iterator<Item = (&str, &Repository)> {
+        self.holders(volume)
+            .filter_map(|(node, report)| Some((node, report.facts.repository.as_ref()?)))
     }
 
     /// Returns the state of the standby copy, if the node may keep one and its release can.

@@ -35,6 +35,7 @@ fn snapshot(volume: usize, text: &str) -> Snapshot {
         size: 0,
         data_size: None,
         files: 0,
+        label: None,
     }
 }
 
@@ -210,4 +211,33 @@ fn epoch_precedes_time_except_for_diverged_snapshots() {
     let mut lists = per_node(0, "a@20 | b@10 d@30");
     lists[1].1[0].epoch = 2;
     assert_eq!(names(merge(lists, NOW).iter().map(Some)), "d b a");
+}
+
+#[test]
+fn name_selects_one_capture_and_nothing_else() {
+    use crate::model::{Label, fixtures};
+
+    let named = |node: &str, capture, operation| {
+        let mut snapshot = fixtures::snapshot(capture, 100);
+        let name = Some("before-v2".into());
+        snapshot.label = Some(Label { operation, name });
+        (node.to_owned(), snapshot)
+    };
+    let scheduled = |time| ("happy".to_owned(), fixtures::snapshot("c1", time));
+    let complete = named("happy", "a1", 1);
+    let mut volumes = [
+        (
+            "data".to_owned(),
+            vec![scheduled(200), named("grumpy", "b1", 1), complete.clone()],
+        ),
+        ("db".to_owned(), vec![scheduled(200), complete.clone()]),
+        ("other".to_owned(), vec![scheduled(99)]),
+    ];
+    let by_name = |volumes: &[_], name: &str| super::select(volumes, &Selector::Id(name.into()));
+    let points = by_name(&volumes, "before-v2").unwrap().points;
+    assert_eq!(points, [Some(complete.clone()), Some(complete), None]);
+    assert!(by_name(&volumes, "before").is_err());
+    volumes[1].1.push(named("doc", "d1", 2));
+    let error = by_name(&volumes, "before-v2").unwrap_err();
+    assert_eq!(error.code(), hepto_diagnostic::Code::E_BACKUP_NAME);
 }

@@ -8,7 +8,6 @@ use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::fencing_timeouts::lease_time;
-use super::unused_retention::UNUSED_RETENTION;
 use super::volume::{Branch, Epoch, SnapshotKind, TaskId, Volume, VolumeId};
 
 /// The state of an epoch. It only advances: a primary writes again only in a new epoch.
@@ -226,16 +225,6 @@ impl Assignment {
     /// Returns whether the history is to be deleted.
     pub fn is_purged(&self) -> bool {
         matches!(self.lifecycle, Lifecycle::Expired | Lifecycle::Discarded)
-    }
-
-    /// Returns when the history of a deleted claim expires. Diverged data prevents that.
-    pub fn expiry(&self) -> Option<Timestamp> {
-        match self.lifecycle {
-            Lifecycle::Deleted(time) if self.diverged.is_empty() => {
-                Some(Timestamp(time.0.saturating_add(UNUSED_RETENTION)))
-            }
-            _ => None,
-        }
     }
 
     /// Returns the nodes that the assignment names. It may repeat one.

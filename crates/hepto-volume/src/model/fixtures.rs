@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hepto_base::Timestamp;
 
-use super::{Now, Source, Volume, VolumeId};
+use super::{Now, Snapshot, SnapshotKind, Source, Volume, VolumeId};
 
 /// Both times are in seconds.
 pub fn at(boot: u64, wall: u64) -> Now {
@@ -34,5 +34,24 @@ pub fn directory(node: &str) -> Volume {
         id: VolumeId::of_directory(node, "/srv"),
         path: "/srv".into(),
         source: Source::Directory { node: node.into() },
+    }
+}
+
+/// A regular snapshot of one file, whose capture has the same ID.
+pub fn snapshot(id: &str, time: u64) -> Snapshot {
+    Snapshot {
+        id: id.into(),
+        capture: id.into(),
+        time: Timestamp(time),
+        captured: None,
+        epoch: 1,
+        primary: "sleepy".into(),
+        kind: SnapshotKind::Regular,
+        is_consistent: true,
+        size: 1,
+        data_size: Some(1),
+        files: 1,
+        excluded: Vec::new(),
+        label: None,
     }
 }

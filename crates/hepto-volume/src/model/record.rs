@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::ClaimTemplate;
+use hepto_restic::Retention;
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
@@ -54,6 +55,9 @@ pub struct Record {
     /// The images that its nodes keep.
     #[serde(default, skip_serializing_if = "Images::is_empty")]
     pub images: Images,
+    /// How long its backups are kept.
+    #[serde(default, skip_serializing_if = "Retention::is_unset")]
+    pub retention: Retention,
     /// Set until the application has been notified of it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rewind: Option<Rewind>,
@@ -96,12 +100,18 @@ impl Default for Record {
             last_failover: None,
             export_error: None,
             images: Images::new(),
+            retention: Retention::default(),
             rewind: None,
         }
     }
 }
 
 impl Record {
+    /// Returns whether it can be deleted. A retention outlives the volumes and the namespace.
+    pub fn is_unused(&self) -> bool {
+        self.volumes.is_empty() && Retention::default().covers(&self.retention)
+    }
+
     /// Returns the text to store.
     pub fn to_json(&self) -> String {
         let format = self.lowest_format();
@@ -437,6 +447,9 @@ pub struct Operation {
     /// The restore of deleted claims that continues after this restore of the existing ones.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<Box<Operation>>,
+    /// From `volume backup --name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_name: Option<String>,
 }
 
 impl Operation {
@@ -463,6 +476,7 @@ impl Operation {
             oldest_backup: None,
             objects: None,
             parent: None,
+            backup_name: None,
         }
     }
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::Timestamp;
-use hepto_restic::Exclusions;
+use hepto_base::Timestamp;
+use hepto_restic::{Exclusions, Label, Retention};
 use serde::{Deserialize, Serialize};
 
 use super::assignment::Assignment;
@@ -105,6 +106,12 @@ pub struct Repository {
     pub newest: Vec<Snapshot>,
     /// All diverged snapshots that are not discarded.
     pub diverged: Vec<Snapshot>,
+    /// What the node applies. `None` from a release that stores neither a retention nor labels.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Retention>,
+    /// By snapshot ID: those with a name, and the newest one.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, Label>,
     /// The [`Snapshot::data_time`] of the first regular snapshot that is not damaged. Older releases
     /// do not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -112,6 +119,27 @@ pub struct Repository {
     /// It has a safety backup. Those go to one node only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_safety_backup: bool,
+}
+
+impl Repository {
+    /// Returns the names of its backups.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.labels
+            .values()
+            .filter_map(|label| label.name.as_deref())
+    }
+
+    /// Returns whether it has a backup that never expires.
+    pub fn has_named_backup(&self) -> bool {
+        self.names().next().is_some()
+    }
+
+    /// Returns whether its own retention keeps none of its regular backups any longer.
+    pub fn is_expired(&self, now: Timestamp) -> bool {
+        let period = self.retention.clone().unwrap_or_default().period();
+        let mut newest = self.newest.iter();
+        !self.has_named_backup() && newest.all(|snapshot| snapshot.time.until(now) >= period)
+    }
 }
 
 /// How far a first backup is. Unless it is large, it counts all volumes of the capture.
@@ -268,6 +296,9 @@ impl VolumeReport {
 pub struct Report {
     /// The [`super::RECORD_FORMAT`] of its release, or zero if that is below 4.
     pub record_format: u32,
+    /// Its release supports named backups, retention settings and erasure.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_retention: bool,
     /// Bytes offered for backups.
     pub offered: u64,
     /// Bytes that the repositories use.

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use hepto_base::Timestamp;
+use hepto_restic::Label;
 pub use hepto_restic::SnapshotKind;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -192,9 +193,33 @@ pub struct Snapshot {
     /// The paths that it leaves out. Older releases do not record them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub excluded: Vec<String>,
+    /// Set if a person has requested it. Only a history has it, not a report.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub label: Option<Label>,
 }
 
 impl Snapshot {
+    /// Returns whether `volume backup` has taken it.
+    pub fn is_requested(&self) -> bool {
+        self.label.is_some()
+    }
+
+    /// Returns the name from `volume backup --name`.
+    pub fn name(&self) -> Option<&str> {
+        self.label.as_ref()?.name.as_deref()
+    }
+
+    /// Returns whether a person's `text` is its name.
+    pub fn has_name(&self, text: &str) -> bool {
+        self.name()
+            .is_some_and(|name| name.eq_ignore_ascii_case(text.trim()))
+    }
+
+    /// Returns whether a person's `text` is its name, or the start of its ID.
+    pub fn matches(&self, text: &str) -> bool {
+        self.has_name(text) || self.id.starts_with(&text.trim().to_lowercase())
+    }
+
     /// Returns whether it is a regular backup that was neither scheduled nor requested, such as the
     /// one after a restore.
     pub fn is_triggered(&self) -> bool {

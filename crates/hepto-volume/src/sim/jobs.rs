@@ -228,6 +228,7 @@ impl World {
             size: data.bytes + data.writes.len() as u64,
             data_size: None,
             files: 1,
+            label: None,
         };
         let id = snapshot.id.clone();
         self.machines[to].disk(volume).last_commit = self.time;

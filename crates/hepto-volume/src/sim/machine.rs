@@ -169,6 +169,7 @@ impl Machine {
                     .min(),
                 has_safety_backup: of_kind(SnapshotKind::Safety).next().is_some(),
                 diverged: of_kind(SnapshotKind::Diverged).collect(),
+                ..Repository::default()
             });
         }
     }

@@ -12,7 +12,7 @@ use crate::core::controller::check_record_size;
 use crate::core::peers::{Peer, Peers};
 use crate::core::placement::World;
 use crate::core::view::{View, is_rehearsal};
-use crate::core::{disk_failure, exclusions, generations, recovery};
+use crate::core::{disk_failure, exclusions, generations, recovery, retention};
 use crate::history::rfc3339;
 use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_pull};
 
@@ -73,6 +73,11 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
         summary.unplaced.retain(|name| !is_explained(name));
     }
     let mut status = summary.finish();
+    for volume in &mut status.volumes {
+        volume.expires = assignments
+            .get(&volume.id)
+            .and_then(|own| retention::expiry(world, own));
+    }
     status.uncovered = uncovered_claims(view);
     if !status.uncovered.is_empty() {
         let volumes = abbreviate(status.uncovered.clone());
@@ -111,7 +116,12 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             });
         }
         let predecessors = generations::predecessors(world, application);
-        problems.extend(predecessors.into_iter().map(generations::problem));
+        problems.extend(
+            predecessors
+                .into_iter()
+                .map(|old| generations::problem(world, old)),
+        );
+        problems.extend(retention::problems(world, application, record));
         let Some(current) = &record.operation else {
             continue;
         };
@@ -308,7 +318,7 @@ impl<'a> Summary<'a> {
                 .iter()
                 .map(|it| it.node.clone())
                 .collect(),
-            expires: assignment.expiry(),
+            expires: retention::reported_expiry(peers, assignment, None),
         };
         if lists_problems {
             self.add_problems(assignment, &status, &on_nodes);

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use hepto_diagnostic::diagnostic;
 
 use super::context::Context;
+use crate::core::retention;
 use crate::keys::Keys;
 use crate::model::{Assignment, Entry, Lifecycle, Phase, VolumeId};
 
@@ -84,5 +85,11 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             context.finish(Some(diagnostic!(E_VOLUME_FAILED::outdated)));
         }
     }
+    context.record.retention = retention::newest(
+        context.world.peers,
+        keys,
+        context.application,
+        &context.record,
+    );
     adopted
 }

@@ -25,7 +25,7 @@ pub struct Plan {
     pub objects: Option<ObjectTask>,
     /// Publish this ID of a rewind, and report the result to the controller.
     pub rewind: Option<TaskId>,
-    /// Write it with compare-and-swap, or delete the record if it has no volumes.
+    /// Write it with compare-and-swap, or delete the record if [`Record::is_unused`].
     pub record: Option<Record>,
     /// Have their directories deleted once the record is written.
     pub released: Vec<NewClaim>,
@@ -99,6 +99,8 @@ pub struct Timers {
     pub refused: Option<Duration>,
     /// A failover, and when every backup node was first seen to refuse the epoch.
     pub revoked: Option<(TaskId, Duration)>,
+    /// A requested backup, and when it was first seen complete.
+    pub backed_up: Option<(TaskId, Duration)>,
     /// Since when a PersistentVolume has differed from the record.
     pub misplaced: Option<Duration>,
     /// The messages about invalid annotations that were published.

@@ -10,6 +10,7 @@ use super::Controller;
 use crate::core::placement::World;
 use crate::core::replicas::Member;
 use crate::core::view::View;
+use crate::core::{labels, retention};
 use crate::model::image::revision;
 use crate::model::{Assignment, LocalState, Now, Phase, Standby, Version};
 use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
@@ -236,6 +237,14 @@ impl Controller {
         else {
             return poll;
         };
+        for record in view.records.values() {
+            poll.request
+                .retention
+                .extend(retention::deliveries(&self.peers, record, node));
+            let pending = labels::pending(&self.peers, record).into_iter();
+            let own = pending.filter(|(holder, _)| *holder == node);
+            poll.request.labels.extend(own.map(|(_, label)| label));
+        }
         for assignment in self.concerns(view, node) {
             let volume = assignment.id();
             if self.is_behind(view, node, assignment) {

@@ -11,6 +11,7 @@ use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
 use crate::core::recovery;
+use crate::core::retention;
 use crate::model::{Assignment, Branch, Entry, Lifecycle, LocalState, Source};
 
 /// Between checks of the pods that an operation has left not Ready.
@@ -102,7 +103,9 @@ fn add_volumes(context: &mut Context) {
     }
 }
 
-fn update_lifecycle(assignment: &mut Assignment, World { view, peers, now }: World) {
+fn update_lifecycle(assignment: &mut Assignment, world: World) {
+    let World { view, peers, now } = world;
+    retention::undo_early_expiry(world, assignment);
     // This master's clock alone must not shorten the retention.
     let has_passed = |time| time <= now.wall && peers.has_passed(assignment, time);
     let last_backup = peers
@@ -121,7 +124,7 @@ fn update_lifecycle(assignment: &mut Assignment, World { view, peers, now }: Wor
         Lifecycle::Bound if is_lost && report.is_none() => Lifecycle::Bound,
         Lifecycle::Bound if is_lost && assignment.has_backup => Lifecycle::Orphaned,
         Lifecycle::Bound => Lifecycle::Deleted(now.wall.max(last_backup)),
-        _ if assignment.expiry().is_some_and(has_passed) => Lifecycle::Expired,
+        _ if retention::expiry(world, assignment).is_some_and(has_passed) => Lifecycle::Expired,
         unchanged => unchanged,
     };
 }

@@ -115,6 +115,7 @@ fn snapshot(size: u64) -> Snapshot {
         data_size: None,
         files: size,
         excluded: Vec::new(),
+        label: None,
     }
 }
 

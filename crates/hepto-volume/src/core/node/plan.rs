@@ -8,7 +8,6 @@ use super::job::{Capture, Job, Outcome};
 use super::state::{Directory, Entry, OldCopy, Staging};
 use crate::model::{
     Assignment, Branch, Destination, JobError, Lifecycle, Now, Phase, Repository, Standby,
-    UNUSED_RETENTION,
 };
 
 impl Job {
@@ -194,8 +193,7 @@ impl Node {
             return Some(Job::DiscardSnapshots(assignment.id(), branch));
         }
         // This node's own clock decides too, since the master's clock or record may be wrong.
-        let mut newest = repository.newest.iter();
-        let is_old = newest.all(|snapshot| snapshot.time.until(now.wall) >= UNUSED_RETENTION);
+        let is_old = repository.is_expired(now.wall);
         let is_replaced = assignment.is_replicated
             && !assignment.is_backup_node(&self.name)
             && (assignment.restore.as_ref()).is_none_or(|task| task.from != self.name);

@@ -7,6 +7,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::Run;
 use crate::core::controller::transitions::Outcome;
 use crate::core::images;
+use crate::core::labels;
 use crate::core::placement::World;
 use crate::model::{
     Assignment, BackupTask, Cancel, Destination, LocalState, OperationKind, Phase, RestorePoint,
@@ -18,6 +19,8 @@ use crate::model::{
 const MAX_PRE_COPY_STEP: Duration = Duration::from_secs(30);
 /// An application may write faster than its changes are copied.
 const MAX_REPETITIONS: u8 = 3;
+/// How long a complete backup waits for the backup nodes to confirm its label.
+const LABEL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Run<'_, '_> {
     /// Requests a backup of each volume to its `nodes`, if it has any.
@@ -135,6 +138,22 @@ impl Run<'_, '_> {
         Ok(false)
     }
 
+    /// Returns whether a requested backup may end. Only a name is worth a failure.
+    fn await_labels(&mut self) -> Result<bool, Diagnostic> {
+        let Some((node, _)) = labels::pending(self.peers, self.context.old).pop() else {
+            return Ok(true);
+        };
+        let now = self.context.world.now.boot;
+        let id = self.operation.id;
+        let timer = &mut self.context.timers.backed_up;
+        timer.take_if(|(operation, _)| *operation != id);
+        let is_overdue = now >= timer.get_or_insert((id, now)).1 + LABEL_TIMEOUT;
+        match &self.operation.backup_name {
+            Some(name) if is_overdue => Err(diagnostic!(E_BACKUP_NAME::not_stored, node, name)),
+            _ => Ok(is_overdue),
+        }
+    }
+
     pub(super) fn backup(&mut self) -> Result<(), Diagnostic> {
         match (self.await_backup()?, &self.operation.kind) {
             (None, _) => {}
@@ -152,6 +171,9 @@ impl Run<'_, '_> {
                 }
             }
             (Some(_), _) => {
+                if !self.await_labels()? {
+                    return Ok(());
+                }
                 let clear = |it: &mut Assignment| {
                     it.backup = None;
                     it.may_adopt = false;
