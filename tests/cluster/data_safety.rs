@@ -5,6 +5,7 @@
 
 mod application;
 mod deletion;
+mod predictions;
 mod rewind;
 
 use std::time::Duration;
@@ -28,6 +29,16 @@ struct Row {
 }
 
 const ROWS: &[Row] = &[
+    Row {
+        name: "host-path",
+        expected: "a host path blocks a move, also without a pod, until it is declared portable",
+        run: predictions::host_path,
+    },
+    Row {
+        name: "local-volume",
+        expected: "a hand-written volume blocks a failover as predicted, and its pod returns",
+        run: predictions::local_volume,
+    },
     Row {
         name: "tagged-directory",
         expected: "a restore loses no file of a directory with a CACHEDIR.TAG",

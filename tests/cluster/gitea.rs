@@ -14,7 +14,7 @@ use crate::check::eventually;
 use crate::cluster::Cluster;
 use crate::node::data_dir;
 use crate::objects::{elements, has_condition, kubectl};
-use crate::pods::write_file;
+use crate::pods::{DATA, write_file};
 use crate::replication::homes;
 
 /// The claim of the Deployment.
@@ -82,6 +82,10 @@ impl Gitea {
             .replace("DATABASE_NODE", database_node)
             .replace("LOADER_DIRECTORY", loader);
         self.kubectl(&format!("create namespace {}", self.namespace))?;
+        self.kubectl(&format!(
+            "annotate namespace {} hepto-node/portable-paths={DATA}/gitea",
+            self.namespace
+        ))?;
         self.apply(&manifest)?;
         self.kubectl("wait deployment/gitea --for=condition=Available --timeout=5m")?;
         self.kubectl(

@@ -7,10 +7,9 @@ use hepto_kube::storage::retained_volume;
 use hepto_volume::command::{Command, OtherVolume, Plan, check_format_4, check_masters};
 use hepto_volume::core::objects::destinations;
 use hepto_volume::core::placement::World;
-use hepto_volume::core::uncovered;
 use hepto_volume::core::view::View;
 use hepto_volume::model::{
-    Assignment, ObjectRestore, OperationKind, RestorePoint, RestorePoints, Scope, VolumeId,
+    Assignment, ObjectRestore, RestorePoint, RestorePoints, Scope, VolumeId,
 };
 use hepto_volume::object::Object;
 use hepto_volume::object_rules::Rules;
@@ -160,14 +159,9 @@ impl Admin {
             plan = Some(next);
         }
         let mut plan = plan.ok_or_else(|| diagnostic!(E_VOLUME_FAILED::outdated))?;
-        if let OperationKind::RestoreClaims { nodes, .. } = &plan.kind {
+        if !deleted.is_empty() {
             let scheduler = self.storage.scheduler().await.map_err(api_error)?;
-            let objects = export.map(|export| &export.objects[..]).unwrap_or_default();
-            let pods = restored_workloads::with_exported(scheduler, application, objects);
-            plan.omissions.obstacle =
-                restored_workloads::check(world, nodes, is_target_requested, &pods)?;
-            plan.omissions.uncovered =
-                uncovered::of_application(view, application, &[], &pods.scheduler);
+            restored_workloads::check(world, scheduler, export, is_target_requested, &mut plan)?;
         }
         for volume in &deleted {
             plan.instances.extend(databases::restored_instances(

@@ -1,17 +1,21 @@
 //! Checks that the workloads of deleted claims can run where those come back.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Scheduler, Template};
+use hepto_volume::command::Plan;
 use hepto_volume::core::checks::{Group, Pods};
 use hepto_volume::core::placement::World;
-use hepto_volume::model::VolumeId;
+use hepto_volume::core::uncovered;
+use hepto_volume::core::view::View;
+use hepto_volume::model::OperationKind;
 use hepto_volume::object::Object;
+use hepto_volume_objects::Export;
 use serde_json::Value;
 
 /// Adds the workloads that a restore of `objects` creates.
-pub fn with_exported(mut scheduler: Scheduler, application: &str, objects: &[Value]) -> Pods {
+fn with_exported(mut scheduler: Scheduler, application: &str, objects: &[Value]) -> Pods {
     let templates = &mut scheduler.templates;
     templates.retain(|template| template.namespace == application);
     for object in objects {
@@ -30,15 +34,38 @@ pub fn with_exported(mut scheduler: Scheduler, application: &str, objects: &[Val
     }
 }
 
-/// Returns an obstacle on the claims' `nodes`. Nobody can correct a workload inside a backup, so
-/// that is an error only if the nodes `are_requested`, and a claim's former node would do.
+/// Returns the view in which a deleted namespace has its annotations back.
+fn with_namespace(view: &View, application: &str, export: Option<&Export>) -> View {
+    let mut cluster = view.cluster.as_ref().clone();
+    if let Some(export) = export {
+        let annotations = export.namespace["metadata"]["annotations"].clone();
+        let annotations = serde_json::from_value(annotations).unwrap_or_default();
+        cluster
+            .namespaces
+            .entry(application.into())
+            .or_insert(annotations);
+    }
+    View::new(Arc::new(cluster))
+}
+
+/// Completes the plan's omissions. Nobody can correct a workload inside a backup, so an obstacle is
+/// an error only if the target `is_requested`, and a claim's former node would do.
 pub fn check(
     world: World,
-    nodes: &BTreeMap<VolumeId, String>,
-    are_requested: bool,
-    pods: &Pods,
-) -> Result<Option<Diagnostic>, Diagnostic> {
-    let mut first = None;
+    scheduler: Scheduler,
+    export: Option<&Export>,
+    is_requested: bool,
+    plan: &mut Plan,
+) -> Result<(), Diagnostic> {
+    let OperationKind::RestoreClaims { nodes, .. } = &plan.kind else {
+        return Ok(());
+    };
+    let application = &plan.application;
+    let objects = export.map(|export| &export.objects[..]).unwrap_or_default();
+    let pods = &with_exported(scheduler, application, objects);
+    let view = &with_namespace(world.view, application, export);
+    let world = World { view, ..world };
+    plan.omissions.uncovered = uncovered::of_application(view, application, &[], &pods.scheduler);
     for assignment in world.view.assignments() {
         let Some(node) = nodes.get(&assignment.id()) else {
             continue;
@@ -51,12 +78,11 @@ pub fn check(
         else {
             continue;
         };
-        if are_requested
+        if is_requested
             && group
                 .check_destination(group.primary(), pods, false)
                 .is_ok()
         {
-            let application = assignment.volume.application();
             let cause = obstacle.message();
             return Err(diagnostic!(
                 E_VOLUME_REFUSED::only_former_node,
@@ -64,7 +90,7 @@ pub fn check(
                 application
             ));
         }
-        first.get_or_insert(obstacle);
+        plan.omissions.obstacle.get_or_insert(obstacle);
     }
-    Ok(first)
+    Ok(())
 }

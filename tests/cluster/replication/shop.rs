@@ -105,7 +105,9 @@ impl Shop {
 
     fn deploy(&self, mut objects: Vec<Value>, policy: &Value) {
         homes::wait_until_ready(&self.cluster);
-        let metadata = json!({ "name": "shop", "annotations": policy });
+        let mut metadata = json!({ "name": "shop", "annotations": policy });
+        // Each node has its own log of the acknowledged transactions there.
+        metadata["annotations"]["hepto-node/portable-paths"] = crate::pods::DATA.into();
         objects.insert(
             0,
             json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata }),

@@ -105,9 +105,7 @@ pub(super) fn move_commands(
     if commands.is_empty() {
         return obstacles;
     }
-    format!(
-        "To keep them available with nothing lost, move them first. On a master:\n{commands}{obstacles}"
-    )
+    format!("To keep them available, move them first. On a master:\n{commands}{obstacles}")
 }
 
 /// Lists the backups that `node` stores for other nodes. `is_complete` is whether `status` covers

@@ -298,3 +298,49 @@ async fn finished_pod_is_listed_only_while_it_is_being_deleted() {
         .map(|pods| Vec::from_iter(pods.into_iter().map(|pod| pod.name)));
     assert_eq!(names, [["stopping"], ["stopped"]]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn nodes_of_a_foreign_volume_follow_their_labels() {
+    let cluster = cluster("mars");
+    let master = start(&cluster).await;
+    let view = master.kube.storage().watch();
+    let term = json!({ "matchExpressions": [{ "key": "disk", "operator": "Exists" }] });
+    let spec = json!({
+        "claimRef": { "uid": "claim-1" },
+        "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } },
+    });
+    cluster.put(VOLUME, json!({ "spec": spec }));
+    let watched = || view.borrow().as_ref().unwrap().foreign_volumes.clone();
+    pass(5).await;
+    assert_eq!(watched()["claim-1"].nodes, Some([].into()));
+    cluster.patch(
+        "nodes/mars",
+        json!({ "metadata": { "labels": { "disk": "usb" } } }),
+    );
+    pass(5).await;
+    assert_eq!(watched()["claim-1"].nodes, Some(["mars".into()].into()));
+    let listed = master.kube.storage().cluster().await.unwrap();
+    assert_eq!(listed.foreign_volumes, watched());
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_templates_that_may_yet_use_data_are_kept() {
+    let cluster = cluster("mars");
+    let pod = json!({ "volumes": [{ "hostPath": { "path": "/mnt/dumps" } }] });
+    let mut job = json!({ "spec": { "template": { "spec": pod } } });
+    cluster.put("cronjobs/dump", json!({ "spec": { "jobTemplate": job } }));
+    cluster.put("jobs/suspended", job.clone());
+    job["status"]["conditions"] = json!([{ "type": "Complete", "status": "True" }]);
+    cluster.put("jobs/finished", job);
+    cluster.put(
+        "deployments/stateless",
+        json!({ "spec": { "template": { "spec": {} } } }),
+    );
+    let master = start(&cluster).await;
+    let templates = master.kube.storage().scheduler().await.unwrap().templates;
+    let names: Vec<_> = templates
+        .iter()
+        .map(|template| &template.pod.workload)
+        .collect();
+    assert_eq!(names, ["CronJob/dump", "Job/suspended"]);
+}

@@ -165,7 +165,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
 /// Reports a backup node that would not respond after the loss of the primary's home.
 fn missing_backup_node(group: Group) -> Option<Diagnostic> {
     let primary = group.primary();
-    for node in group.backup_nodes().filter(|node| *node != primary) {
+    for node in group.remote_backup_nodes() {
         if !group.world.peers.is_reachable(node) {
             return Some(diagnostic!(W_VOLUME_RECOVERY::backup_node, node));
         }
@@ -178,10 +178,6 @@ fn missing_backup_node(group: Group) -> Option<Diagnostic> {
 
 fn caveats(group: Group, pods: &Pods) -> Vec<Diagnostic> {
     let node = group.primary();
-    let uncovered = group.uncovered(pods).into_iter();
-    let staying = uncovered
-        .filter(|data| data.node.as_deref() == Some(node))
-        .map(|data| diagnostic!(W_VOLUME_RECOVERY::uncovered, volume = data.name, node));
     let caveats = [
         holds_quorum(group).then(|| diagnostic!(W_VOLUME_RECOVERY::control_plane, node)),
         excluded_volume(group).map(|volume| diagnostic!(W_VOLUME_RECOVERY::excluded, volume, node)),
@@ -189,7 +185,16 @@ fn caveats(group: Group, pods: &Pods) -> Vec<Diagnostic> {
             .map(|paths| diagnostic!(W_VOLUME_RECOVERY::excluded_paths, paths)),
         missing_backup_node(group),
     ];
-    caveats.into_iter().flatten().chain(staying).collect()
+    let mut caveats: Vec<_> = caveats.into_iter().flatten().collect();
+    for data in group.uncovered(pods) {
+        let volume = data.name;
+        if data.is_external {
+            caveats.push(diagnostic!(W_VOLUME_RECOVERY::external, volume));
+        } else if data.node.as_deref() == Some(node) {
+            caveats.push(diagnostic!(W_VOLUME_RECOVERY::uncovered, volume, node));
+        }
+    }
+    caveats
 }
 
 /// Returns whether the control plane goes offline with the primary's home.

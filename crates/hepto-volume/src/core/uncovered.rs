@@ -25,6 +25,8 @@ pub struct Uncovered {
     pub node: Option<String>,
     /// Its host path, unless that is portable.
     pub path: Option<String>,
+    /// It is mounted over the network.
+    pub is_external: bool,
     /// The nodes that can mount it. `None` stands for all.
     pub allowed_nodes: Option<BTreeSet<String>>,
 }
@@ -63,6 +65,7 @@ fn classify(
     Uncovered {
         application: application.into(),
         name,
+        is_external: volume.path.is_none() && node.is_none(),
         node,
         path,
         allowed_nodes: volume.nodes.clone(),

@@ -2,6 +2,7 @@
 
 mod databases;
 mod takeover;
+mod uncovered;
 
 use std::sync::Arc;
 
