@@ -183,11 +183,9 @@ pub fn serve(target: &Target) -> anyhow::Result<ExitCode> {
     let session = Session::open(&LocalNode::find(target)?)?;
     let server = Server::new(&session.admin, &session.runtime)?;
     let store = MasterSnapshotStore::for_node(&config.node_directory());
-    // A master that has none of its own yet may store another master's.
+    // A master that has none of its own yet may store another master's. The last is the newest.
     let newest = store.list().into_iter().max_by_key(|snapshot| {
-        let is_own =
-            parse_name(&snapshot.name).is_some_and(|(master, _)| master == config.node.name);
-        (is_own, snapshot.made)
+        parse_name(&snapshot.name).is_some_and(|(master, _)| master == config.node.name)
     });
     let snapshot = newest.map(|snapshot| store.path(&snapshot.name));
     server.serve(

@@ -52,7 +52,9 @@ pub fn of(plan: &Plan) -> Vec<String> {
             });
             vec![newer, staying, intact, replicas]
         }
-        OperationKind::Move { .. } => vec![staying],
+        OperationKind::Move { .. } => {
+            vec![staying, plan.fewer_backups.as_ref().map(ToString::to_string)]
+        }
         _ => Vec::new(),
     };
     let unlisted = plan.unlisted_target.iter().map(|node| {

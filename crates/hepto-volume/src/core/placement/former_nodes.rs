@@ -97,7 +97,7 @@ impl World<'_> {
             let mut successors = assignment.backup_nodes.iter();
             let is_redundant =
                 successors.any(|other| self.has_history_of(other, assignment, repository));
-            if !is_kept && !is_redundant {
+            if !is_kept && !is_redundant && !assignment.is_backup_node(node) {
                 problems.push(diagnostic!(
                     W_VOLUME_COPY_REMAINS::history,
                     node,

@@ -303,7 +303,12 @@ fn running_one_part_does_not_allow_backups_of_another() {
         volume = "blog/db"
     );
     assert_eq!(
-        fixture.with_world(|world| world.restriction_problems("blog")),
+        fixture.with_world(|world| {
+            let volumes = world.view.assignments();
+            volumes
+                .flat_map(|volume| world.remaining_copies(volume))
+                .collect::<Vec<_>>()
+        }),
         [expected]
     );
 }
