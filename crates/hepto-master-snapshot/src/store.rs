@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use hepto_base::deletion::{DataCopy, Deletion};
 use hepto_base::name::NodeName;
 use hepto_base::{StateFile, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -180,6 +181,13 @@ impl MasterSnapshotStore {
                 false => older.push(snapshot),
             }
         }
+        // The masters share their datastore, so only a snapshot that is as recent replaces those.
+        let replacement = parse_name(new).map(|(_, made)| DataCopy {
+            version: made,
+            is_complete: true,
+            is_verified: true,
+        });
+        latest.retain(|old| Deletion::automatic(old.made).is_allowed(replacement));
         for old in older.into_iter().rev().chain(latest.into_iter().rev()) {
             let count = counts.entry(master(&old.name)).or_default();
             if *count <= retention.keep.max(1) && bytes <= retention.space {

@@ -159,6 +159,15 @@ fn retention_is_per_master_and_keeps_each_latest() {
     let last = name(&"venus".parse().unwrap(), Timestamp(1_800_000_009));
     store.commit(".draft", &last, tight).unwrap();
     assert_eq!(names(&store), [gone[1].clone(), left[6].clone(), last]);
+
+    // A master that returns with an old snapshot does not displace a newer one.
+    let newest = put("venus", 20);
+    let stale = name(&"mars".parse().unwrap(), Timestamp(1_800_000_010));
+    store.open_temp(".draft", true).unwrap();
+    store
+        .commit(".draft", &stale, Retention { keep: 2, space: 5 })
+        .unwrap();
+    assert_eq!(names(&store), [stale, newest]);
 }
 
 fn put_labeled(store: &MasterSnapshotStore, second: u64, generation: u64, interim: bool) -> String {
