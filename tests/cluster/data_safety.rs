@@ -6,6 +6,7 @@
 mod application;
 mod deletion;
 mod predictions;
+mod protection;
 mod rewind;
 
 use std::time::Duration;
@@ -29,6 +30,12 @@ struct Row {
 }
 
 const ROWS: &[Row] = &[
+    // First, because it needs an empty store on pluto.
+    Row {
+        name: "small-second-home",
+        expected: "a second home with room for two of four applications ends no backups",
+        run: protection::small_second_home,
+    },
     Row {
         name: "host-path",
         expected: "a host path blocks a move, also without a pod, until it is declared portable",

@@ -67,6 +67,8 @@ spec:
 pub fn check(report: &mut Report) {
     let cluster = homes::start(Provisioner::Enabled);
     homes::wait_until_ready(&cluster);
+    // Volumes without a snapshot are a warning.
+    cluster.master().run(&["snapshot", "now"]).success();
     let webhook = Webhook::start(&cluster.lab);
     let mut gitea = Gitea::install(cluster, "forge", "mars", "mars");
     report.step("`notify add` suggests a sender in another home", || {

@@ -72,6 +72,8 @@ fn check(report: &mut Report) {
     mirror.publish(&broken, b"#!/bin/sh\nexit 3\n");
     cluster.start(report);
     homes::wait_until_ready(&cluster);
+    // Volumes without a snapshot are a warning.
+    cluster.master().run(&["snapshot", "now"]).success();
     let webhook = Webhook::start(&cluster.lab);
     laptop.enroll(cluster.master(), &["alice"]);
     // Without --senders, the command would prompt for one in another home.

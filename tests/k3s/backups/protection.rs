@@ -3,12 +3,17 @@
 use std::fs;
 use std::process::Command;
 
-use hepto_tests::{Node, ensure, enter, isolated, local_path_volume, stdout, within};
+use hepto_tests::{
+    Families, Lab, Lan, Node, Outcome, ensure, enter, isolated, isolated_for, local_path_volume,
+    minutes, stand_in, stdout, within,
+};
 use serde_json::json;
 
 use super::OPERATION_TIMEOUT;
 use super::application::{BLOG, DATA};
-use super::fixture::{Cluster, NODES, OFFER};
+use super::fixture::{Cluster, NODES, OFFER, random_bytes};
+use crate::PROGRAM;
+use crate::master_snapshot::create_master_snapshot;
 
 /// Runs a script on a node's host.
 fn shell(node: &Node, script: &str) -> String {
@@ -59,6 +64,12 @@ fn strict_check_reports_claims_without_backups_and_a_stopped_node() {
         };
         cluster.create_namespace(BLOG, &json!({}));
         cluster.create_volume(DATA, &json!({}));
+        cluster.wait_for_problem("no snapshots", true);
+        cluster
+            .master()
+            .run(&["status", "--check"])
+            .assert(5, &["W-SNAPSHOT-NONE"]);
+        create_master_snapshot(cluster.master());
         assert_only_strict_check_fails(cluster.master(), "W-VOLUME-NO-SPACE");
         exclude(DATA);
 
@@ -92,6 +103,7 @@ fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
             "pluto" => spec.with("backup", OFFER).with("backup", &directory),
             _ => spec.with("backup", OFFER),
         });
+        create_master_snapshot(cluster.master());
         cluster.create_namespace(BLOG, &json!({ "hepto-node/backup-interval": "1h" }));
         cluster.create_volume(DATA, &json!({}));
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
@@ -119,5 +131,83 @@ fn backup_disk_that_is_not_mounted_after_a_reboot_is_reported() {
             wait_for_check(node, None);
         }
         cluster.stop();
+    });
+}
+
+#[test]
+fn small_or_full_second_home_ends_no_backups() {
+    isolated_for(minutes(6), || {
+        let cluster = Cluster::start_with(&NODES[..2], |spec| match spec.name.as_str() {
+            "mars" => spec.with("backup", OFFER),
+            _ => spec.with("backup", "space = \"0\""),
+        });
+        for name in ["a", "b"] {
+            let volume = &format!("{name}/data");
+            cluster.create_namespace(name, &json!({ "hepto-node/backup-interval": "5s" }));
+            let directory = cluster.create_volume_on("mars", volume, &json!({}));
+            fs::write(directory.join("file"), random_bytes(3 << 20)).unwrap();
+            cluster.wait_for_backups(volume, &["mars"]);
+            cluster.run(&format!("backup {name}"));
+        }
+        let venus = cluster.node("venus");
+        venus.edit_config("space = \"0\"", "space = \"6M\"");
+        venus.reload();
+        cluster.wait_for_backups("a/data", &["venus"]);
+        cluster.wait_for_backups("b/data", &["mars"]);
+
+        let grown = cluster.directory("a/data").join("more");
+        fs::write(grown, random_bytes(4 << 20)).unwrap();
+        cluster.wait_for_volume("a/data", "is backed up again", |volume| {
+            volume["size"].as_u64() >= Some(7 << 20)
+        });
+        for name in ["a", "b"] {
+            cluster.run(&format!("restore {name} --yes"));
+        }
+        cluster.stop();
+    });
+}
+
+#[test]
+fn create_protects_the_cluster_in_a_dialog_and_warns_a_script() {
+    isolated_for(minutes(4), || {
+        let lab = &Lab::new(PROGRAM);
+        lab.serve_dns_roots();
+        let lans = [1, 2].map(|number| Lan::new(lab, number, "192.168.1"));
+        let [first, second] = &lans
+            .each_ref()
+            .map(|lan| lan.machine(lab, 2, Families::Ipv4));
+        let k3s = &format!("--k3s={}", stand_in(PROGRAM).display());
+        first
+            .create("mars", &[k3s])
+            .assert(0, &["NO SNAPSHOTS", "NO BACKUP SPACE"]);
+
+        let directory = second.directory.display();
+        let create = format!(
+            "{PROGRAM} create {} --name venus {k3s} --out={directory}/etc --storage={directory}/srv",
+            lab.cluster
+        );
+        let script = format!(r"printf '1G\n\n' | script -qec '{create}' /dev/null");
+        let dialog = Outcome::in_space(
+            second.home.space(),
+            Command::new("sh").args(["-c", &script]),
+        );
+        println!("{}", dialog.text);
+        dialog.assert(0, &["How much disk space", "KEEP THE OPERATOR KEY"]);
+        assert!(!dialog.text.contains("W-SETUP-UNPROTECTED"));
+        let mut venus = second.start("venus");
+        let status = venus.wait_for_status(OPERATION_TIMEOUT, "a snapshot exists", |status| {
+            status["snapshot"]["last"].is_string()
+        });
+        assert!(
+            status["problems"]
+                .to_string()
+                .contains("W-SNAPSHOT-KEY-ON-NODE")
+        );
+        let key = format!("--identity={directory}/etc/{}.operator.key", lab.cluster);
+        let mut check = Command::new(PROGRAM);
+        check.args(["takeover", "--dry-run", &key, "--from"]);
+        check.arg(create_master_snapshot(&venus));
+        Outcome::in_space(second.home.space(), &mut check).assert(0, &["intact"]);
+        venus.shut_down();
     });
 }
