@@ -31,6 +31,7 @@ mod steps;
 mod switchover;
 mod takeover;
 mod unchanged;
+mod uncovered;
 
 use std::time::Duration;
 

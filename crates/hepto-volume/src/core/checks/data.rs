@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use hepto_config::secret_file::quote;
+use hepto_base::shell::quote;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Pod, Template};
 
