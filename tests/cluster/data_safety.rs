@@ -8,6 +8,7 @@ mod deletion;
 mod predictions;
 mod protection;
 mod rewind;
+mod selection;
 
 use std::time::Duration;
 
@@ -30,6 +31,21 @@ struct Row {
 }
 
 const ROWS: &[Row] = &[
+    Row {
+        name: "bad-upgrade",
+        expected: "a rollback offers the requested backup, and prints its undo",
+        run: selection::bad_upgrade,
+    },
+    Row {
+        name: "trial-claim",
+        expected: "--before-deletion lists a trial and the real claim",
+        run: selection::trial_claim,
+    },
+    Row {
+        name: "explicit-fields",
+        expected: "a manifest still applies after the restore of its namespace",
+        run: selection::explicit_fields,
+    },
     // First, because it needs an empty store on pluto.
     Row {
         name: "small-second-home",

@@ -103,6 +103,7 @@ mod tests {
         record.safety_backups.push(SafetyBackup {
             operation: TaskId(1),
             snapshots: snapshots.collect(),
+            restored_epochs: BTreeMap::new(),
         });
         narrow(&mut histories, &record, &Selector::Id("a100".into()));
         let remaining: Vec<_> = histories

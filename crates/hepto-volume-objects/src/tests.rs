@@ -1,3 +1,4 @@
+mod explicit;
 mod managers;
 mod members;
 mod restore;

@@ -132,6 +132,16 @@ impl Cluster {
         result.unwrap_or_else(|error| panic!("{error}"))
     }
 
+    /// Runs a `volume` command as another one has printed it.
+    pub fn run_printed(&self, command: &str) -> Value {
+        self.run(
+            command
+                .trim()
+                .strip_prefix("hepto-node volume ")
+                .expect(command),
+        )
+    }
+
     /// Repeats a `volume` command until it succeeds, for use while the cluster recovers from a fault.
     pub fn run_with_retries(&self, arguments: &str) -> Value {
         let run = || self.master().volume(arguments);

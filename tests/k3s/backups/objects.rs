@@ -172,15 +172,12 @@ fn upgrade_is_undone_and_redone_with_its_objects() {
             .api("POST", SECRETS, &json!({ "metadata": { "name": "added" } }))
             .unwrap();
         cluster.assert_refused("restore blog/data --to pluto --yes", "E-OBJECTS-REFUSED");
-        cluster.run("restore blog --objects --yes");
+        let report = cluster.run("restore blog --objects --yes");
         assert_eq!(versions(&cluster), "1111");
         assert!(cluster.get(&added).is_err());
 
         // The operation outlives the command and the leader.
-        let safety = newest_snapshot(&cluster, "safety");
-        cluster.run(&format!(
-            "restore blog --objects --snapshot {safety} --yes --no-wait"
-        ));
+        cluster.run_printed(&format!("{} --no-wait", text(&report, "undo")));
         cluster.node_mut("mars").power_off();
         cluster.restart("mars");
         cluster.wait_until_ready();

@@ -79,9 +79,16 @@ fn earlier_data_and_its_password_go_into_recreated_claims() {
         cluster.run(&format!("restore blog/data --at {time} --path post --yes"));
         assert_eq!(state(&cluster), "new old new new");
         cluster.wait_for_problem(WARNING, true);
-        cluster.run("restore blog/data --before-deletion --yes");
+        let report = cluster.run("restore blog/data --before-deletion --yes");
         assert_eq!(state(&cluster), "old old old new");
         cluster.wait_for_write("pluto");
+        cluster.wait_for_problem("recreated empty", false);
+
+        let report = cluster.run_printed(text(&report, "undo"));
+        assert_eq!(state(&cluster), "new old new new");
+        cluster.wait_for_problem(WARNING, true);
+        cluster.run_printed(text(&report, "undo"));
+        assert_eq!(state(&cluster), "old old old new");
         cluster.wait_for_problem("recreated empty", false);
 
         // The backups of the new installation are never the default again.

@@ -50,6 +50,27 @@ fn consecutive_restores_use_the_same_backup() {
 }
 
 #[test]
+fn printed_command_undoes_the_restore_of_a_deleted_file() {
+    isolated_for(minutes(5), || {
+        let cluster = start(&["data"]);
+        fs::create_dir(cluster.directory(DATA).join("album")).unwrap();
+        let exists = |file| cluster.directory(DATA).join(file).exists();
+        write(&cluster, DATA, "album/photo", "good");
+        cluster.run("backup blog");
+        fs::remove_file(cluster.directory(DATA).join("album/photo")).unwrap();
+        for (later, option) in [("first", ""), ("second", "--no-wait")] {
+            let report = cluster.run(&format!("restore {DATA} --path album/photo --yes {option}"));
+            cluster.wait_for_operations();
+            assert!(exists("album/photo"));
+            write(&cluster, DATA, later, "");
+            cluster.run_printed(text(&report, "undo"));
+            assert!(!exists("album/photo") && exists(later), "{report}");
+        }
+        cluster.stop();
+    });
+}
+
+#[test]
 fn backup_dated_five_years_ahead_is_not_the_newest() {
     isolated_for(minutes(4), || {
         let mut cluster = start(&["data"]);

@@ -109,9 +109,14 @@ impl Context<'_> {
             return;
         }
         let points = operation.safety_points.iter();
+        let epochs = points
+            .clone()
+            .filter_map(|(id, _)| Some((*id, self.old.volumes.get(id)?.restored_epoch?)));
+        let restored_epochs = epochs.collect();
         let backups = &mut self.record.safety_backups;
         backups.push(SafetyBackup {
             operation: operation.id,
+            restored_epochs,
             snapshots: points
                 .map(|(id, point)| (*id, point.snapshot.clone()))
                 .collect(),
@@ -119,7 +124,8 @@ impl Context<'_> {
         backups.drain(..backups.len().saturating_sub(MAX_FINISHED));
     }
 
-    /// Marks the claims that now have the data of an earlier claim.
+    /// Marks the claims that now have the data of an earlier claim. An undo removes the mark, so that
+    /// this data is reported again before it expires.
     fn record_restored_claims(&mut self, kind: &OperationKind) {
         let OperationKind::Restore {
             points, path: None, ..
@@ -128,8 +134,15 @@ impl Context<'_> {
             return;
         };
         for (id, entry) in &mut self.record.volumes {
-            if points.get(id).is_some_and(|point| point.source.is_some()) {
+            let Some(point) = points.get(id) else {
+                continue;
+            };
+            let mut backups = self.record.safety_backups.iter();
+            let undone = backups.find(|backup| backup.snapshots.get(id) == Some(&point.snapshot));
+            if point.source.is_some() {
                 entry.restored_epoch = Some(entry.assignment.version.epoch);
+            } else if let Some(backup) = undone {
+                entry.restored_epoch = backup.restored_epochs.get(id).copied();
             }
         }
     }
