@@ -7,6 +7,7 @@ mod application;
 mod deletion;
 mod predictions;
 mod protection;
+mod retention;
 mod rewind;
 mod selection;
 
@@ -76,6 +77,11 @@ const ROWS: &[Row] = &[
         name: "synapse",
         expected: "Synapse issues no used one-time key after a restore or a failover",
         run: rewind::synapse,
+    },
+    Row {
+        name: "retention",
+        expected: "a named backup and the retention outlast an erasure and the namespace",
+        run: retention::named_backup,
     },
 ];
 

@@ -21,6 +21,7 @@ mod reconciler;
 mod recreated;
 mod remote;
 mod restore;
+mod retention;
 mod scope;
 mod selection;
 mod sequences;

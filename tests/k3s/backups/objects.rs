@@ -18,7 +18,7 @@ const VOLUMES: [&str; 2] = ["blog/db", DATA];
 const RECLAIM_POLICY: &str = "persistentVolumeReclaimPolicy";
 
 /// Starts the application in version 1, and backs it up.
-fn start() -> Cluster {
+pub fn start() -> Cluster {
     let cluster = Cluster::start();
     cluster.deploy(&json!({ "owner": "club" }), &["db", "data"]);
     cluster
@@ -32,7 +32,7 @@ fn start() -> Cluster {
     cluster
 }
 
-fn set_version(cluster: &Cluster, version: &str) {
+pub fn set_version(cluster: &Cluster, version: &str) {
     let template = json!({ "metadata": { "labels": { "version": version } } });
     cluster
         .api("PATCH", SET, &json!({ "spec": { "template": template } }))
@@ -46,7 +46,7 @@ fn set_version(cluster: &Cluster, version: &str) {
 }
 
 /// Returns the versions of the pod, the Secret and the two volumes.
-fn versions(cluster: &Cluster) -> String {
+pub fn versions(cluster: &Cluster) -> String {
     let pod = cluster.get(POD).expect("an API response");
     let secret = cluster.get(SECRET).expect("an API response");
     assert_eq!(pod["status"]["conditions"][0]["status"], "True");
@@ -87,7 +87,7 @@ fn newest_snapshot(cluster: &Cluster, kind: &str) -> String {
     text(entry.expect("an entry"), "snapshot").into()
 }
 
-fn exports(cluster: &Cluster, node: &str) -> Vec<(PathBuf, Vec<u8>)> {
+pub fn exports(cluster: &Cluster, node: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let directories = VOLUMES.map(|volume| cluster.repository(volume, node).join("hepto/objects"));
     let entries = directories
         .iter()
