@@ -5,8 +5,9 @@ use std::fs;
 use hepto_tests::{isolated_for, minutes, until};
 use serde_json::json;
 
+use super::OPERATION_TIMEOUT;
 use super::application::DATA;
-use super::fixture::{Cluster, OPERATION_TIMEOUT};
+use super::fixture::Cluster;
 
 const EXCLUDE: &str = "hepto-node/backup-exclude";
 const CACHES: &str = "hepto-node/backup-caches";

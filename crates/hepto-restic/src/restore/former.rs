@@ -30,9 +30,7 @@ enum Omitted {
     Descendants,
     /// The contents of a cache, except for the tag.
     Untagged,
-    /// A file, or the contents of a directory.
-    Contents,
-    /// It is inside an excluded directory.
+    /// A pattern matches it, or it is inside an excluded directory.
     Everything,
 }
 
@@ -44,7 +42,7 @@ impl FormerDirectory {
     }
 
     /// Moves the excluded files into `live`, on the same file system. A file stays if its path is
-    /// taken, if its directory has been deleted from the volume, or if it cannot be renamed.
+    /// taken, if the parent of the excluded path has been deleted from the volume, or if it cannot be renamed.
     pub fn return_to(&self, live: &Path) -> Result<(), RestoreError> {
         let target = open(live).map_err(failed("open", live))?;
         self.with_root(|root| self.return_children(root, target.as_fd(), Omitted::Descendants, 0))
@@ -70,7 +68,7 @@ impl FormerDirectory {
     fn omitted(&self, entry: Entry<'_>) -> Omitted {
         let path = entry.path.strip_prefix(&self.path).unwrap_or(entry.path);
         if self.exclusions.matches(path) {
-            Omitted::Contents
+            Omitted::Everything
         } else if entry.path != self.path && is_cache(&self.exclusions, entry) {
             Omitted::Untagged
         } else {
@@ -90,7 +88,7 @@ impl FormerDirectory {
                 is_kept |= match omitted {
                     Omitted::Descendants => self.trim_entry(child, depth + 1)?,
                     Omitted::Untagged => !is_cache_tag(child.name),
-                    Omitted::Contents | Omitted::Everything => true,
+                    Omitted::Everything => true,
                 };
                 Ok(())
             })?;
@@ -141,15 +139,11 @@ impl FormerDirectory {
             name,
             path,
         };
-        let has_children = is_directory(entry)?;
-        // A backup has each excluded directory, so one that the volume lacks was deleted on purpose.
-        if omitted == Omitted::Everything || (omitted == Omitted::Contents && !has_children) {
-            // Not every file system has RENAME_NOREPLACE. Nothing else writes to the target.
-            if destination.stat()?.is_none() {
-                return fs::renameat(directory, name, target, name).map_err(failed("move", path));
-            }
+        // Not every file system has RENAME_NOREPLACE. Nothing else writes to the target.
+        if omitted != Omitted::Descendants && destination.stat()?.is_none() {
+            return fs::renameat(directory, name, target, name).map_err(failed("move", path));
         }
-        if has_children {
+        if is_directory(entry)? {
             let destination = destination.open_directory()?;
             self.return_children(entry, destination.as_fd(), omitted, depth)?;
             if omitted == Omitted::Everything {
