@@ -10,6 +10,7 @@
 //!
 //! It repeats steps 2 and 4 at [`Node::next_wakeup`], and sends [`Node::renewal_requests`].
 
+mod contact;
 mod copies;
 mod failures;
 mod job;
@@ -27,6 +28,7 @@ use std::time::Duration;
 
 use hepto_restic::{Exclusions, Password};
 
+use self::contact::Contact;
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
 pub use self::standby::STANDBY_RESERVE_PERCENT;
@@ -57,6 +59,7 @@ pub struct Node {
     evictions: Vec<(VolumeId, Version)>,
     /// When this node may next request leases.
     next_renewal: Duration,
+    contact: Contact,
     failures: Vec<Failure>,
     /// Permanent failures of jobs that are no longer wanted.
     abandoned: Vec<Failure>,
@@ -95,6 +98,7 @@ impl Node {
             renewed_at: BTreeMap::new(),
             evictions: Vec::new(),
             next_renewal: Duration::ZERO,
+            contact: Contact::default(),
             failures: Vec::new(),
             abandoned: Vec::new(),
             transfers: Vec::new(),
@@ -193,6 +197,7 @@ impl Node {
 
     /// Handles [`crate::requests::SyncRequest`]. The caller has verified that a master sent it.
     pub fn sync(&mut self, request: SyncRequest, now: Now) -> SyncResponse {
+        self.contact.record(now.boot);
         for delivery in request.deliveries {
             self.accept(delivery, now);
         }

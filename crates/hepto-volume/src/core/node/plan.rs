@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use hepto_base::deletion::{DataCopy, Deletion};
+
 use super::Node;
 use super::job::{Capture, Job, Outcome};
 use super::state::{Directory, Entry, OldCopy, Staging};
@@ -200,13 +202,18 @@ impl Node {
         let is_evicted = self
             .evictions
             .contains(&(assignment.id(), assignment.version));
-        let is_obsolete = match assignment.lifecycle {
-            Lifecycle::Discarded => true,
-            Lifecycle::Expired => is_old,
-            Lifecycle::Bound => is_replaced && (is_old || is_evicted),
-            Lifecycle::Orphaned | Lifecycle::Deleted(_) => false,
+        let deletion = Deletion {
+            version: (),
+            is_requested: assignment.lifecycle == Lifecycle::Discarded
+                || (assignment.lifecycle == Lifecycle::Expired && is_old),
         };
-        let is_obsolete = is_obsolete && repository.diverged.is_empty();
+        let successors = DataCopy {
+            version: (),
+            is_complete: assignment.lifecycle == Lifecycle::Bound && (is_old || is_evicted),
+            // While no master was reachable, this may have become the last copy.
+            is_verified: is_replaced && (is_evicted || self.contact.is_current(now.boot)),
+        };
+        let is_obsolete = deletion.is_allowed([successors]) && repository.diverged.is_empty();
         is_obsolete.then(|| Job::DeleteRepository(assignment.id()))
     }
 

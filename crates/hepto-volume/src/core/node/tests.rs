@@ -140,3 +140,20 @@ fn former_primary_keeps_what_its_final_backup_has_excluded_until_a_discard() {
     finish(node, Outcome::Done);
     assert!(!report(node).holds_data);
 }
+
+#[test]
+fn former_backup_node_keeps_an_expired_repository_while_it_reaches_no_master() {
+    let mut assignment = Assignment::new(fixtures::claim("data"), "sleepy");
+    let id = assignment.id();
+    assignment.is_replicated = true;
+    let mut node = Node::new("happy", Saved::default(), true, 1);
+    node.recover(assignment);
+    node.facts.volumes.entry(id).or_default().repository = Some(Default::default());
+    for start in [0, 86_400] {
+        assert_eq!(node.jobs(at(start)), []);
+        node.sync(SyncRequest::default(), at(start));
+        assert_eq!(node.jobs(at(start + 60)), []);
+        node.sync(SyncRequest::default(), at(start + 300));
+        assert_eq!(node.jobs(at(start + 300)), [Job::DeleteRepository(id)]);
+    }
+}
