@@ -30,7 +30,9 @@ fn host_path_of_a_stopped_workload_blocks_moves_and_automatic_failover() {
         assert_eq!(list["node_local"][0]["name"], NAME, "{list}");
         cluster.wait_for_problem("does not protect blog: the pod of StatefulSet/dump", true);
         // A lease would only stop the application during an outage.
-        cluster.wait_for_volume(DATA, |volume| volume["failover"] == "manual");
+        cluster.wait_for_volume(DATA, "has no lease", |volume| {
+            volume["failover"] == "manual"
+        });
         until(OPERATION_TIMEOUT, "the loss is predicted", || {
             let status = cluster
                 .master()
