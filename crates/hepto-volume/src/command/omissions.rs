@@ -31,7 +31,8 @@ impl Omissions {
                 | OperationKind::Failover { .. }
                 | OperationKind::Restore { .. }
         ) {
-            omissions.ephemeral = group.ephemeral_volumes(pods);
+            let is_rewind = !matches!(kind, OperationKind::Move { .. });
+            omissions.ephemeral = group.ephemeral_volumes(pods, is_rewind);
         }
         if let OperationKind::Failover {
             to: Some(to),

@@ -52,10 +52,11 @@ impl Group<'_> {
         )
     }
 
-    /// Returns the ephemeral volumes of the pods that use the volumes, as `VOLUME of WORKLOAD`.
-    pub fn ephemeral_volumes(&self, pods: &Pods) -> Vec<String> {
+    /// Returns the ephemeral volumes of the pods that an operation replaces, as `VOLUME of WORKLOAD`.
+    pub fn ephemeral_volumes(&self, pods: &Pods, is_rewind: bool) -> Vec<String> {
         let mut names = Vec::new();
-        for pod in self.users(pods) {
+        let is_replaced = |pod: &&Pod| self.is_used_by(pod) || (is_rewind && pod.reads_rewind_id);
+        for pod in pods.workloads.pods.iter().filter(is_replaced) {
             let volumes = pod.volumes.ephemeral.iter();
             names.extend(volumes.map(|name| format!("{name} of {}", pod.workload)));
         }
