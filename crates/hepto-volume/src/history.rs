@@ -284,14 +284,17 @@ fn newest_captures<'a>(
     histories.iter().map(select).collect()
 }
 
-/// Selects the capture of `anchor`, and for the other volumes the captures closest to it.
+/// Selects the capture of `anchor`, and for the other volumes those of the same request, or else the closest.
 fn around<'a>(histories: &[&'a [Point]], anchor: &'a Point) -> Vec<Option<&'a Point>> {
     let mut selected = vec![anchor];
     let select = |&history: &&'a [Point]| {
         let shared = selected
             .iter()
             .find_map(|point| same_capture(history, point));
-        let point = shared.or_else(|| closest(history, &anchor.1));
+        let requested = history
+            .iter()
+            .find(|(_, other)| other.is_requested() && other.label == anchor.1.label);
+        let point = shared.or(requested).or_else(|| closest(history, &anchor.1));
         selected.extend(point);
         point
     };

@@ -145,3 +145,33 @@ fn name_is_neither_a_path_nor_the_start_of_an_id() {
         add(name).unwrap();
     }
 }
+
+#[test]
+fn expensive_repack_is_deferred_for_a_week_but_not_by_an_erasure() {
+    let mut fixture = Fixture::new();
+    for round in 0..10 {
+        fixture.write("members", round.to_string());
+        if round == 1 {
+            fixture.write("members", SECRET);
+        }
+        if round < 6 {
+            fixture.write(format!("photo{round}"), noise(round, 300_000));
+        }
+        fixture.back_up(START + round);
+    }
+    // Not enough to rewrite all five packs at once.
+    fixture.store.space.offered = fixture.store.usage().unwrap().used + 800_000;
+    for _ in 0..6 {
+        fixture.maintain(START).unwrap();
+        assert!(has_secret(&fixture));
+    }
+    let erased = fixture.fork();
+    Health::update(&erased.layout(), |health| health.partial_prunes = None).unwrap();
+    erased
+        .store
+        .erase(VOLUME, &erased.password, &[], START)
+        .unwrap();
+    assert!(!has_secret(&erased));
+    fixture.maintain(START).unwrap();
+    assert!(!has_secret(&fixture));
+}

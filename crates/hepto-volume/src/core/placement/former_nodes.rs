@@ -28,12 +28,18 @@ impl World<'_> {
         self.repository(node, assignment)
     }
 
-    /// Returns whether the history on `node` reaches as far back as that of `former`.
+    /// Returns whether the history on `node` reaches as far back as that of `former`, and has its named backups.
     fn has_history_of(&self, node: &str, assignment: &Assignment, former: &Repository) -> bool {
         let oldest = self.repository(node, assignment).and_then(|own| own.oldest);
         let times = former.oldest.zip(oldest);
         let is_as_long = times.is_some_and(|(former, own)| former.until(own) <= MAX_START_OFFSET);
-        !former.has_safety_backup && (former.newest.is_empty() || is_as_long)
+        let has_name = |name| {
+            let own = self.repository(node, assignment);
+            own.is_some_and(|own| own.names().any(|other| other == name))
+        };
+        former.names().all(has_name)
+            && !former.has_safety_backup
+            && (former.newest.is_empty() || is_as_long)
     }
 
     /// Returns whether a backup node in another home is online or expected back, and has not
