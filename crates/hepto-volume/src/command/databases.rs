@@ -68,7 +68,7 @@ pub fn impact(group: Group, kind: &OperationKind, pods: &Pods) -> Impact {
             let data = if impact.is_failover {
                 sibling.disposal_in_failover()
             } else {
-                sibling.disposal_in_restore(group.world, member.is_online(group.world))
+                sibling.disposal_in_restore(member.is_online(group.world))
             };
             if sibling.claim.has_operator {
                 impact.remove(sibling, data);

@@ -10,7 +10,7 @@ mod staleness;
 use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::Claim;
+use hepto_kube::storage::{Claim, Workloads};
 
 use super::placement::World;
 use super::view::View;
@@ -98,6 +98,12 @@ impl<'a> Member<'a> {
             .map(|assignment| assignment.primary.as_str());
         let is_online = |node| world.peers.is_reachable(node) && world.view.is_ready(node);
         self.has_data(world) && node.or(self.node()).is_some_and(is_online)
+    }
+
+    /// Returns whether PostgreSQL accepts connections in it.
+    pub fn has_ready_pod(self, workloads: &Workloads) -> bool {
+        let mut pods = workloads.pods.iter();
+        pods.any(|pod| pod.name == self.instance.name && pod.is_ready())
     }
 
     /// Returns the node that its volume is attached to.

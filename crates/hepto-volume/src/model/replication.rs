@@ -14,6 +14,8 @@ pub struct Replication {
     pub source: Option<VolumeId>,
     /// It has not caught up since the primary instance changed, so it may have commits of its own.
     pub may_be_ahead: bool,
+    /// On an online node, its pod was not Ready while that of the primary instance was.
+    pub is_pod_down: bool,
     /// Its last outage, until it has caught up.
     pub outage: Option<Outage>,
     /// Since when both it and the source have been online, while it has to catch up.
@@ -24,7 +26,7 @@ pub struct Replication {
     pub retired_origin: Option<TaskId>,
 }
 
-/// A time during which a replica's node was offline.
+/// A time during which a replica's node was offline, or its pod was down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
     /// When the controller noticed it, so never before its real start.

@@ -120,6 +120,8 @@ pub struct Timers {
     pub inherited_wait: Option<Duration>,
     /// When to check [`Record::unready`] again.
     pub next_readiness_check: Duration,
+    /// When the pods of the replicas were last checked.
+    pub replicas_checked_at: Option<Duration>,
     /// By primary: the last time at which it is known to have run the application.
     pub alive_at: BTreeMap<String, Duration>,
     /// By primary.

@@ -19,13 +19,7 @@ pub fn run(context: &mut Context) -> bool {
         };
         let members = volumes.iter().filter_map(|it| world.view.member(it.id()));
         let mut sources = members.filter_map(|member| member.upstream());
-        let is_running = |name: &str| {
-            pods.workloads
-                .pods
-                .iter()
-                .any(|pod| pod.name == name && pod.is_ready())
-        };
-        if sources.all(|source| is_running(source.instance.name)) {
+        if sources.all(|source| source.has_ready_pod(&pods.workloads)) {
             let note = format!("{} is unreachable", group.primary());
             context.publish(volumes[0].id(), true, "ReplacementStarted", &note);
             context.start(

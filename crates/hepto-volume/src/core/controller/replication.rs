@@ -1,6 +1,6 @@
 //! Tracks which instances of a database are behind its primary instance, or may be ahead of it.
 //!
-//! No WAL position is read. Two instances count as replicating while both their nodes are online.
+//! No WAL position is read. A replica counts as replicating while its pod is Ready, and both nodes are online.
 
 use std::time::Duration;
 
@@ -15,6 +15,46 @@ const MIN_CATCH_UP_SECONDS: u64 = 60;
 const MAX_CATCH_UP_SECONDS: u64 = 3600;
 /// How long a stale promotion is still reported after the former primary instance has returned.
 const REPORT_SECONDS: u64 = 7 * 86_400;
+const POD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// Several checks must fit into [`MIN_CATCH_UP_SECONDS`].
+const CATCH_UP_POD_CHECK_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Updates [`Replication::is_pod_down`], if that is due.
+pub fn check_pods(context: &mut Context) {
+    let world = context.world;
+    let ids = context.old.volumes.keys();
+    let members = ids.filter_map(|id| world.view.member(*id));
+    let replicas: Vec<_> = members
+        .filter(|member| member.upstream().is_some())
+        .collect();
+    let interval = if replicas.iter().any(|replica| replica.is_any_catching_up()) {
+        CATCH_UP_POD_CHECK_INTERVAL
+    } else {
+        POD_CHECK_INTERVAL
+    };
+    let last_check = context.timers.replicas_checked_at;
+    if replicas.is_empty() || last_check.is_some_and(|time| world.now.boot < time + interval) {
+        return;
+    }
+    let Some(pods) = context.pods() else {
+        return;
+    };
+    context.timers.replicas_checked_at = Some(world.now.boot);
+    for replica in replicas {
+        let entry = context.record.volumes.get_mut(&replica.id);
+        let Some(state) = entry.and_then(|entry| entry.replication.as_mut()) else {
+            continue;
+        };
+        if replica.has_ready_pod(&pods.workloads) || !replica.is_online(world) {
+            state.is_pod_down = false;
+        } else if replica
+            .upstream()
+            .is_some_and(|primary| primary.has_ready_pod(&pods.workloads))
+        {
+            state.is_pod_down = true;
+        }
+    }
+}
 
 /// Updates [`crate::model::Entry::replication`].
 pub fn track(context: &mut Context) {
@@ -123,7 +163,7 @@ fn update_replica(state: &mut Replication, world: World, member: Member, primary
         state.may_be_ahead = true;
         state.resumed_at = None;
     }
-    let is_online = member.is_online(world);
+    let is_online = member.is_online(world) && !state.is_pod_down;
     match &mut state.outage {
         Some(outage) if is_online => outage.end = outage.end.or(Some(now)),
         None if is_online => {}

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::Context;
-use super::{automatic_failover, lost_replicas, record_size, repair};
+use super::{automatic_failover, lost_replicas, record_size, repair, replication};
 use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
@@ -22,6 +22,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
         return;
     }
     update_unready(context);
+    replication::check_pods(context);
     if context.plan.needs_pods {
         return;
     }

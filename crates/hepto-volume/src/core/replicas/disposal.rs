@@ -20,27 +20,20 @@ impl Member<'_> {
     }
 
     /// In a restore, the copy is the safety backup of the primary instance.
-    pub fn disposal_in_restore(self, world: World, has_safety_backup: bool) -> Disposal {
-        let has_outage = self
-            .replication()
-            .is_some_and(|state| state.outage.is_some());
+    pub fn disposal_in_restore(self, has_safety_backup: bool) -> Disposal {
         self.disposal(Some(DataCopy {
             version: (),
-            is_complete: self.follows_primary() || (self.is_online(world) && !has_outage),
+            is_complete: self.follows_primary(),
             is_verified: has_safety_backup,
         }))
     }
 
     /// In a replacement, the copy is the primary instance, if PostgreSQL runs on it.
     pub fn disposal_in_replacement(self, world: World, workloads: &Workloads) -> Disposal {
-        self.disposal(self.upstream().map(|primary| {
-            let mut pods = workloads.pods.iter();
-            let is_ready = pods.any(|pod| pod.name == primary.instance.name && pod.is_ready());
-            DataCopy {
-                version: (),
-                is_complete: self.follows_primary(),
-                is_verified: is_ready && primary.is_online(world),
-            }
+        self.disposal(self.upstream().map(|primary| DataCopy {
+            version: (),
+            is_complete: self.follows_primary(),
+            is_verified: primary.has_ready_pod(workloads) && primary.is_online(world),
         }))
     }
 

@@ -162,7 +162,7 @@ impl<'c> Run<'c, '_> {
                 let data = if self.is_failover() {
                     member.disposal_in_failover()
                 } else {
-                    member.disposal_in_restore(world, has_safety_backup)
+                    member.disposal_in_restore(has_safety_backup)
                 };
                 removals.push((member, data));
             }

@@ -214,3 +214,24 @@ fn restore_keeps_the_instances_that_its_safety_backup_does_not_cover() {
     assert_eq!(kept(&fixture, "db-1"), 1);
     assert_eq!(kept(&with_stale_survivor("db-2"), "db-2"), 1);
 }
+
+#[test]
+fn crashing_instance_on_an_online_node_does_not_catch_up() {
+    let mut fixture = running("db-2");
+    fixture.pods.workloads.pods[1].readiness = Readiness::Crashing;
+    fixture.promote("db-1");
+    for seconds in [10, 20, 30, 600] {
+        fixture.observe(seconds);
+        assert!(
+            fixture
+                .restore("db-1")
+                .unwrap()
+                .kept_replicas
+                .contains("blog/db-2")
+        );
+    }
+    assert!(fixture.forced_failover().is_err());
+    fixture.back_up("db-1", WEEKS);
+    fixture.observe(WEEKS);
+    assert!(fixture.forced_failover().is_ok());
+}
