@@ -79,15 +79,20 @@ impl Choice<'_> {
                     .command
                     .candidate(snapshot.name().unwrap_or("requested"), volume, snapshot);
         }
-        if candidates.is_empty() {
+        // A later request usually supersedes those without a name.
+        let is_superseded = selected.iter().all(|(_, snapshot)| snapshot.is_requested())
+            && requested
+                .iter()
+                .all(|(_, snapshot)| snapshot.name().is_none());
+        if candidates.is_empty() || (is_superseded && !is_rollback) {
             return Ok(None);
         }
-        if is_rollback {
+        if is_rollback && !is_superseded {
             candidates += &self.command.candidate("newest", &first.name, newest);
             return Err(diagnostic!(E_VOLUME_AMBIGUOUS::requested, candidates));
         }
         Ok(Some(format!(
-            "The newest backup is used, NOT one that was requested with `volume backup`. To use such a backup instead:{candidates}"
+            "The newest backup is used, NOT one that was requested earlier with `volume backup`. To use that instead:{candidates}"
         )))
     }
 
@@ -111,8 +116,13 @@ impl Choice<'_> {
             return Ok(());
         }
         let volume = &self.histories[0].name;
-        Err(diagnostic!(E_VOLUME_NO_SNAPSHOT::ambiguous, volume, id)
-            .with_fix(text!(volume_candidates, candidates)))
+        let mut snapshots = self.histories.iter().flat_map(|history| &history.snapshots);
+        let error = if snapshots.any(|(_, snapshot)| snapshot.name() == Some(id.as_str())) {
+            diagnostic!(E_BACKUP_NAME::ambiguous, volume, name = id)
+        } else {
+            diagnostic!(E_VOLUME_NO_SNAPSHOT::ambiguous, volume, id)
+        };
+        Err(error.with_fix(text!(volume_candidates, candidates)))
     }
 
     /// Neither size nor age tells a trial from the real data, or that from a fresh installation.
@@ -256,17 +266,16 @@ impl Choice<'_> {
     }
 }
 
-/// Returns the recent requested backups other than the selected one. A requested backup supersedes
-/// earlier ones, unless only they have a name.
+/// Returns the recent requested backups other than the selected one.
 fn passed_over(history: &History, selected: &Snapshot) -> Vec<Snapshot> {
     let (_, points) = history.candidates(&Selector::Newest);
     let mut snapshots: Vec<_> = points.into_iter().map(|(_, snapshot)| snapshot).collect();
-    let rank = |snapshot: &Snapshot| (snapshot.is_requested(), snapshot.name().is_some());
     snapshots.retain(|snapshot| {
         snapshot.kind == SnapshotKind::Regular
+            && snapshot.is_requested()
+            && snapshot.label != selected.label
             && snapshot.capture != selected.capture
             && snapshot.time.until(selected.time) <= RECENT_SECONDS
-            && rank(snapshot) > rank(selected)
     });
     snapshots
 }

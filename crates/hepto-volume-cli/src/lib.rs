@@ -220,7 +220,8 @@ fn discard(args: &DiscardArgs) -> anyhow::Result<ExitCode> {
     let session = open(&args.operation.common)?;
     let status = session.volumes()?;
     let volume = names::volume(&status, &args.volume)?;
-    names::check_discard(&status, volume, args)?;
+    let options = suggestions::environment(&args.operation);
+    names::check_discard(&status, volume, &args.volume, &options)?;
     let command = Command::Discard {
         volume: names::selector(volume),
     };

@@ -4,9 +4,6 @@ use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_status::format::{bytes, duration};
 use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
 
-use crate::args::DiscardArgs;
-use crate::suggestions;
-
 /// The minimum Jaro-Winkler similarity of a suggestion.
 const MIN_SIMILARITY: f64 = 0.8;
 
@@ -31,13 +28,15 @@ pub fn volume<'a>(status: &'a VolumesStatus, name: &str) -> Result<&'a VolumeSta
     })
 }
 
-/// Fails if a name stands for several deleted claims, of which `found` is only the newest.
+/// Fails if a name stands for several deleted claims, of which `found` is only the newest. The
+/// commands that it offers end with `options`.
 pub fn check_discard(
     status: &VolumesStatus,
     found: &VolumeStatus,
-    args: &DiscardArgs,
+    argument: &str,
+    options: &str,
 ) -> Result<(), Diagnostic> {
-    let volume = args.volume.trim_end_matches('/');
+    let volume = argument.trim_end_matches('/');
     let namesakes: Vec<_> = status
         .volumes
         .iter()
@@ -46,7 +45,6 @@ pub fn check_discard(
     if found.state != VolumeState::Deleted || namesakes.len() < 2 {
         return Ok(());
     }
-    let options = suggestions::environment(&args.operation);
     let mut candidates = String::new();
     for other in namesakes {
         let size = other.size.map_or("unknown".into(), bytes);

@@ -139,7 +139,8 @@ fn requested_backup_stops_a_rollback_and_warns_otherwise() {
     assert_eq!(explicit, Ok(None));
 
     history.snapshots[0].1.label = label(2, None);
-    assert_eq!(requested(&history, true), Ok(None));
+    assert_eq!(requested(&history, false), Ok(None));
+    assert!(requested(&history, true).unwrap().is_some());
     history.snapshots[2].1.label = label(1, Some("before-v2"));
     assert!(
         requested(&history, true)
