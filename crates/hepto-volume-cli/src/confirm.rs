@@ -168,6 +168,17 @@ pub fn ephemeral(plan: &Plan) -> String {
     format!("\nThese emptyDir and ephemeral volumes start EMPTY: {volumes}.")
 }
 
+/// Returns a further line if the application may not be notified of its older data.
+pub fn rewind(plan: &Plan) -> String {
+    let Some(master) = &plan.omissions.master_without_rewinds else {
+        return String::new();
+    };
+    format!(
+        "\nThe master {master} runs an earlier release. If it is the leader, the ConfigMap hepto-rewind \
+         does NOT change, and the pods serve the older data unprepared. Upgrade {master} first."
+    )
+}
+
 /// Describes a failover from the backup of this `time`.
 pub fn failover(
     volumes: &[String],

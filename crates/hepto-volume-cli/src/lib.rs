@@ -286,7 +286,7 @@ fn start(
         warnings.push(doubt.into());
     }
     if let Some(description) = description {
-        let lines = [description + &confirm::ephemeral(&plan)]
+        let lines = [description + &confirm::ephemeral(&plan) + &confirm::rewind(&plan)]
             .into_iter()
             .chain(warnings.iter().filter(|_| !args.yes).cloned());
         if !confirm::confirm(&Vec::from_iter(lines).join("\n"), args.yes)? {

@@ -17,12 +17,15 @@ pub struct Omissions {
     pub without_backup: Vec<String>,
     /// A failed check of the pods that does not stop the operation, as with `--force`.
     pub obstacle: Option<Diagnostic>,
+    /// A master that would not change the rewind ID, although a pod reads it.
+    pub master_without_rewinds: Option<String>,
 }
 
 impl Omissions {
     pub(super) fn of(group: Group, kind: &OperationKind, pods: &Pods) -> Omissions {
         let mut omissions = Omissions {
             uncovered: group.uncovered(pods),
+            master_without_rewinds: master_without_rewinds(group, kind, pods),
             ..Omissions::default()
         };
         if matches!(
@@ -51,4 +54,22 @@ impl Omissions {
         }
         omissions
     }
+}
+
+fn master_without_rewinds(group: Group, kind: &OperationKind, pods: &Pods) -> Option<String> {
+    let is_rewind = matches!(
+        kind,
+        OperationKind::Failover { .. }
+            | OperationKind::Restore { .. }
+            | OperationKind::RestoreClaims { .. }
+            | OperationKind::RestoreInto { .. }
+    );
+    if !is_rewind || !pods.workloads.pods.iter().any(|pod| pod.reads_rewind_id) {
+        return None;
+    }
+    let peers = group.world.peers;
+    let mut nodes = group.world.view.cluster.nodes.iter();
+    // The same release added both features.
+    let (name, _) = nodes.find(|(name, node)| node.is_master && peers.precedes_retention(name))?;
+    Some(name.clone())
 }

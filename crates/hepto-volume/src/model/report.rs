@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::Timestamp;
-use hepto_base::Timestamp;
 use hepto_restic::{Exclusions, Label, Retention};
 use serde::{Deserialize, Serialize};
 

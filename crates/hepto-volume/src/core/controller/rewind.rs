@@ -14,8 +14,6 @@ use super::context::{Context, Effect, RewindProgress};
 use crate::model::{Cancel, Operation, OperationKind, Record, Rewind, Step};
 
 const BACKOFF: Backoff = Backoff::from_secs(1, 60);
-/// An operation waits for this many attempts even if no pod reads the ID, since it may create one.
-const MIN_ATTEMPTS: u32 = 3;
 /// How long the pods may take to exit.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_ERROR_CHARS: usize = 500;
@@ -44,8 +42,10 @@ pub fn run(context: &mut Context) -> bool {
     }
     match progress.result.clone() {
         None if context.world.now.boot < progress.retry_at => {
-            let is_needed = rewind.problem.is_some() || progress.failures < MIN_ATTEMPTS;
-            return is_needed && operation.is_some_and(can_wait);
+            return operation.is_some_and(|operation| {
+                let is_needed = rewind.problem.is_some();
+                can_wait(operation) && (is_needed || progress.failures < min_attempts(operation))
+            });
         }
         None => context.plan.rewind = Some(rewind.id),
         Some(Err(error)) => schedule_retry(context, rewind, &error),
@@ -66,6 +66,15 @@ fn allows_publication(operation: &Operation) -> bool {
 /// Returns whether delaying the operation keeps pods from starting, and nobody has objected to that.
 fn can_wait(operation: &Operation) -> bool {
     operation.cancel == Cancel::No && operation.waiting_for_pods.is_none()
+}
+
+/// Returns how many attempts an operation waits for although no pod reads the ID.
+fn min_attempts(operation: &Operation) -> u32 {
+    match operation.kind {
+        // The pods of a deleted application do not exist yet.
+        OperationKind::RestoreClaims { .. } => 6,
+        _ => 3,
+    }
 }
 
 fn schedule_retry(context: &mut Context, rewind: &Rewind, error: &str) {
