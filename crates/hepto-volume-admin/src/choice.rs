@@ -96,6 +96,23 @@ impl Choice<'_> {
         )))
     }
 
+    /// Returns a warning if a claim comes back empty because it was emptied before its deletion, as by
+    /// the hook of a chart.
+    pub(crate) fn emptied_claims(&self) -> Option<String> {
+        let mut candidates = String::new();
+        for (history, point) in self.histories.iter().zip(self.points) {
+            if matches!(self.selector, Selector::Newest | Selector::BeforeDeletion)
+                && history.present.is_none()
+                && point
+                    .as_ref()
+                    .is_some_and(|(_, snapshot)| snapshot.files == 0)
+            {
+                candidates += &deleted_claims(history, self.command);
+            }
+        }
+        (!candidates.is_empty()).then(|| format!("A claim comes back EMPTY, as it was before its deletion. For its last data:{candidates}"))
+    }
+
     fn check_prefix(&self) -> Result<(), Diagnostic> {
         let (Selector::Id(id), []) = (self.selector, self.points) else {
             return Ok(());

@@ -41,6 +41,12 @@ pub async fn find<'a>(
     let size = world.size(volumes);
     let node = &points.get(&first.id())?.node;
     let application = &first.volume.application();
+    let is_backed_up = |id| {
+        world
+            .view
+            .assignments()
+            .any(|volume| volume.id() == id && volume.interval.is_some())
+    };
     let is_suitable = size >= MIN_BYTES
         && volumes.iter().all(|volume| volume.primary == first.primary)
         && world.view.may_hold(application, node)
@@ -48,6 +54,8 @@ pub async fn find<'a>(
         && Group { world, volumes }
             .check_space_for_copies(node)
             .is_ok()
+        // A claim without a backup may get its former volume again.
+        && export.claims.values().copied().all(is_backed_up)
         && images::has_all(world, application, node)
         && !export
             .objects

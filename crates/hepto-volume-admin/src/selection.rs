@@ -64,7 +64,7 @@ pub struct ApplicationBackup {
     pub left_out: BTreeMap<String, Snapshot>,
     /// The backup nodes that have not responded.
     pub unreachable: BTreeSet<String>,
-    /// See [`Choice::check_requested`].
+    /// Why it may not be the backup that the person means.
     pub warning: Option<String>,
     /// Set if the request has a filter.
     pub(super) members: Option<Members>,
@@ -395,7 +395,9 @@ impl Search<'_> {
             has_intact_claims: self.histories.iter().any(is_intact),
         };
         choice.check()?;
-        choice.check_requested(self.request.mode == ObjectMode::Revert)
+        let requested = choice.check_requested(self.request.mode == ObjectMode::Revert)?;
+        let warnings = requested.into_iter().chain(choice.emptied_claims());
+        Ok(warnings.reduce(|first, second| format!("{first}\n{second}")))
     }
 
     fn check(&self, names: &Names, backup: &ApplicationBackup) -> Result<(), Diagnostic> {

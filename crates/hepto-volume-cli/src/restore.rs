@@ -250,9 +250,9 @@ impl Restore<'_> {
             restore: Some(&command),
             force: args.force,
         }))?;
+        self.doubt = backup.warning.clone().or(self.doubt.take());
         // Other selectors lead to the same backups again, whatever was recreated meanwhile.
         if *selector == Selector::Newest {
-            self.doubt.clone_from(&backup.warning);
             self.selected = backup.points.values().next().map(|it| it.snapshot.clone());
         }
         for node in &backup.unreachable {
@@ -288,7 +288,8 @@ impl Restore<'_> {
             to,
         ))?;
         if args.objects && *selector == Selector::Newest && !preview.has_changes() {
-            self.doubt = Some("The objects already equal the newest backup, so no upgrade is undone. To undo one, select a backup from before it with --at or --snapshot.".into());
+            let text = "The objects already equal the newest backup, so no upgrade is undone. To undo one, select a backup from before it with --at or --snapshot.";
+            self.doubt.get_or_insert_with(|| text.into());
         }
         Ok((plan, preview))
     }

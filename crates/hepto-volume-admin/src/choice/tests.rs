@@ -179,3 +179,12 @@ fn empty_backup_is_the_default_only_while_no_data_has_arrived() {
     history.latest.as_mut().unwrap().has_unsaved_data = true;
     check(&[&history], &Selector::Newest).unwrap_err();
 }
+
+#[test]
+fn last_data_of_an_emptied_claim_is_pointed_out() {
+    let history = history("a", "venus", &[(Some(250), &[(200, 0), (100, 6)])], 1);
+    let warning = choose(&[&history], &Selector::BeforeDeletion, |choice| {
+        choice.emptied_claims()
+    });
+    assert_eq!(offered(&warning.unwrap()), ["blog a100"]);
+}
