@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::{Scheduler, Template};
+use hepto_kube::storage::{Claim, Scheduler, Template};
 use hepto_volume::command::Plan;
 use hepto_volume::core::checks::{Group, Pods};
 use hepto_volume::core::placement::World;
@@ -34,7 +34,8 @@ fn with_exported(mut scheduler: Scheduler, application: &str, objects: &[Value])
     }
 }
 
-/// Returns the view in which a deleted namespace has its annotations back.
+/// Returns the view in which a deleted namespace has its annotations back, and the claims that name
+/// a foreign PersistentVolume.
 fn with_namespace(view: &View, application: &str, export: Option<&Export>) -> View {
     let mut cluster = view.cluster.as_ref().clone();
     if let Some(export) = export {
@@ -44,6 +45,18 @@ fn with_namespace(view: &View, application: &str, export: Option<&Export>) -> Vi
             .namespaces
             .entry(application.into())
             .or_insert(annotations);
+        for (uid, volume) in &cluster.foreign_volumes {
+            let mut objects = export.objects.iter();
+            if let Some(claim) =
+                objects.find(|object| object.text("/spec/volumeName") == volume.name)
+            {
+                cluster.claims.entry(uid.clone()).or_insert_with(|| Claim {
+                    namespace: application.into(),
+                    name: claim.name().into(),
+                    ..Claim::default()
+                });
+            }
+        }
     }
     View::new(Arc::new(cluster))
 }

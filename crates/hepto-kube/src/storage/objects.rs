@@ -102,6 +102,8 @@ pub struct LocalVolume {
 /// A PersistentVolume that is hand-written, or from another provisioner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForeignVolume {
+    /// Its name.
+    pub name: String,
     /// The Nodes that its node affinity selects, if it has one.
     pub nodes: Option<BTreeSet<String>>,
     /// Set for a `local` or `hostPath` volume.

@@ -85,6 +85,7 @@ fn parse_foreign(
     let local = spec.local.as_ref().map(|source| &source.path);
     let host_path = spec.host_path.as_ref().map(|source| &source.path);
     let volume = ForeignVolume {
+        name: object.name_any(),
         nodes: selector.map(|selector| {
             let selected = nodes.iter().filter(|node| selects_node(selector, node));
             selected.map(|node| node.name().to_owned()).collect()

@@ -228,19 +228,22 @@ fn estimate(Group { world, volumes }: Group, points: &Points, node: &str) -> Dur
         {
             return Duration::from_secs(snapshot.files / INSPECTED_FILES_PER_SECOND);
         }
-        let has_backup = world.peers.volume(node, *id).is_some_and(|report| {
-            report
-                .newest()
-                .iter()
-                .any(|own| own.capture == snapshot.capture)
-        });
-        let rate = if has_backup || world.view.is_same_home(node, source) {
-            RESTORED_BYTES_PER_SECOND
-        } else {
-            DOWNLOADED_BYTES_PER_SECOND
-        };
         let size = snapshot.data_bytes();
-        Duration::from_secs(size / rate + snapshot.files / RESTORED_FILES_PER_SECOND)
+        // A node starts from its own backup, and downloads at least the growth since then.
+        let own = world
+            .peers
+            .volume(node, *id)
+            .and_then(|report| report.newest().first());
+        let local = if world.view.is_same_home(node, source) {
+            size
+        } else {
+            own.map_or(0, |own| own.data_bytes().min(size))
+        };
+        Duration::from_secs(
+            local / RESTORED_BYTES_PER_SECOND
+                + (size - local) / DOWNLOADED_BYTES_PER_SECOND
+                + snapshot.files / RESTORED_FILES_PER_SECOND,
+        )
     });
     times.fold(STARTUP_TIME, Duration::saturating_add)
 }

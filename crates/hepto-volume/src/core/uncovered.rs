@@ -103,8 +103,8 @@ pub fn of_pod(view: &View, application: &str, pod: &Pod) -> Vec<Uncovered> {
     let mut all = of_claims(view, node, is_mounted);
     for path in &pod.volumes.host_paths {
         let volume = ForeignVolume {
-            nodes: None,
             path: Some(path.clone()),
+            ..ForeignVolume::default()
         };
         let name = host_path_name(application, path);
         all.push(classify(view, application, name, &volume, node));

@@ -36,6 +36,7 @@ fn mount_foreign(fixture: &mut Fixture, nodes: &[&str], path: Option<&str>) {
     claim.namespace = "blog".into();
     claim.name = "media".into();
     let volume = ForeignVolume {
+        name: "media".into(),
         nodes: (!nodes.is_empty()).then(|| nodes.iter().map(ToString::to_string).collect()),
         path: path.map(String::from),
     };
