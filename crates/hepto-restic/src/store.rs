@@ -252,7 +252,7 @@ impl Store {
 
     /// Returns the retention that maintenance applies.
     pub fn retention(&self, volume: &str) -> Result<Retention, StoreError> {
-        Retention::load(&self.layout(volume)?)
+        Ok(Retention::load(&self.layout(volume)?))
     }
 
     /// Replaces the retention, unless the stored one has the same or a higher revision.

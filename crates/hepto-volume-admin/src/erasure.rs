@@ -171,7 +171,8 @@ impl Admin {
 }
 
 /// A person has selected a part of the history, not the volume's last copy. So a backup is erased
-/// only if a newer regular one exists: on the same node, unless that is a former backup node.
+/// only if a newer regular one exists: on the same node or, for a former backup node, on any but the
+/// primary. A live copy does not replace a consistent one.
 fn target(assignment: &Assignment, node: &str, history: &[Point], erasure: &Erasure) -> Target {
     let mut target = Target {
         assignment: assignment.clone(),
@@ -183,12 +184,13 @@ fn target(assignment: &Assignment, node: &str, history: &[Point], erasure: &Eras
         if holder != node || !erasure.matches(snapshot) {
             continue;
         }
-        let newer = history[..position]
-            .iter()
-            .filter(|(other, _)| other == node || !assignment.is_backup_node(node));
+        let newer = history[..position].iter().filter(|(other, _)| {
+            other == node || (!assignment.is_backup_node(node) && *other != assignment.primary)
+        });
         let copies = newer.map(|(_, copy)| DataCopy {
             version: copy.age_key(),
-            is_complete: copy.kind == SnapshotKind::Regular,
+            is_complete: copy.kind == SnapshotKind::Regular
+                && (copy.is_consistent || !snapshot.is_consistent),
             // A history lists no damaged snapshot.
             is_verified: true,
         });
@@ -239,6 +241,18 @@ mod tests {
         }
         assert!(
             target(&assignment, "former", &history[5..], &before(9))
+                .erased
+                .is_empty()
+        );
+        history[4].0 = "sleepy".into();
+        assert!(
+            target(&assignment, "former", &history[4..], &before(9))
+                .erased
+                .is_empty()
+        );
+        history[0].1.is_consistent = false;
+        assert!(
+            target(&assignment, "happy", &history, &before(9))
                 .erased
                 .is_empty()
         );

@@ -161,7 +161,8 @@ fn why_kept(target: &Target, snapshot: &Snapshot, erasure: &Erasure) -> String {
         }
         _ if target.assignment.lifecycle == Lifecycle::Bound => {
             format!(
-                "its newest backup; run `hepto-node volume backup {application}`, and erase again"
+                "its newest backup, or its newest consistent one; to erase that too, first run `hepto-node volume backup {application}`, \
+                 which must reach another node without a live copy"
             )
         }
         _ => format!("its last backup; {discard}"),

@@ -66,7 +66,7 @@ fn verify_and_add(
         .filter(|other| other.kind == SnapshotKind::Diverged)
         .count();
     // A day or a month may keep a triggered backup beside the scheduled one.
-    let allowance = 2 * Retention::load(layout)?.additional_backups();
+    let allowance = 2 * Retention::load(layout).additional_backups();
     if entries.len() >= MAX_SNAPSHOTS + allowance
         || (entry.kind == SnapshotKind::Diverged && diverged >= MAX_DIVERGED)
     {

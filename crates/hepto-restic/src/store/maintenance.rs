@@ -156,7 +156,7 @@ fn run_steps(
 
 fn expired_snapshots(layout: &Layout, entries: &[catalog::CatalogEntry]) -> Result<Vec<Id>> {
     let pinned = Health::load(layout)?.pinned;
-    let retained = retain(entries, &Retention::load(layout)?, &labels::load(layout)?);
+    let retained = retain(entries, &Retention::load(layout), &labels::load(layout)?);
     Ok((0..entries.len())
         .filter(|position| !retained.contains(position))
         .map(|position| entries[position].snapshot)

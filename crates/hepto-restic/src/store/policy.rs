@@ -65,19 +65,26 @@ impl Retention {
         usize::from(self.days.saturating_sub(Self::default().days)) + usize::from(self.months)
     }
 
-    /// A damaged file stands for the longest retention, until a master replaces it.
-    pub(super) fn load(layout: &Layout) -> Result<Self> {
-        let Some(json) = disk::read(&layout.path(FILE))? else {
-            return Ok(Self::default());
+    /// Returns what stands in for a retention that is unknown.
+    pub fn longest() -> Self {
+        Self::new(Self::MAX_DAYS, Self::MAX_MONTHS)
+    }
+
+    /// A damaged or unreadable file stands for the longest retention, until a master replaces it.
+    pub(super) fn load(layout: &Layout) -> Self {
+        let stored = match disk::read(&layout.path(FILE)) {
+            Ok(None) => return Self::default(),
+            Ok(Some(json)) => serde_json::from_slice::<Self>(&json).ok(),
+            Err(_) => None,
         };
-        let stored = serde_json::from_slice::<Self>(&json).ok();
-        let valid = stored.filter(|stored| stored.days > 0);
-        Ok(valid.unwrap_or_else(|| Self::new(Self::MAX_DAYS, Self::MAX_MONTHS)))
+        stored
+            .filter(|stored| stored.days > 0)
+            .unwrap_or_else(Self::longest)
     }
 
     pub(super) fn save_if_newer(&self, layout: &Layout) -> Result<()> {
         let _state = layout.lock_state()?;
-        if self.revision > Self::load(layout)?.revision {
+        if self.revision > Self::load(layout).revision {
             disk::write(&layout.path(FILE), &to_json(self))?;
         }
         Ok(())

@@ -8,7 +8,7 @@ use std::sync::MutexGuard;
 use hepto_base::Timestamp;
 use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_restic::{CatalogEntry, StoreError};
+use hepto_restic::{CatalogEntry, Retention, StoreError};
 use hepto_volume::clock::correct_catalog;
 use hepto_volume::core::node::Job;
 use hepto_volume::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, VolumeId};
@@ -304,7 +304,11 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
         0 => is_suspect.then(|| diagnostic!(W_BACKUP_DAMAGED, volume, count = "≥ 1")),
         _ => Some(diagnostic!(W_BACKUP_DAMAGED, volume, count)),
     };
-    let mut stored_labels = store.labels(&id)?;
+    // Unreadable labels must neither hide the backups nor let them expire. Maintenance reports the error.
+    let (mut stored_labels, retention) = match store.labels(&id) {
+        Ok(labels) => (labels, store.retention(&id)?),
+        Err(_) => (Default::default(), Retention::longest()),
+    };
     let mut labels = BTreeMap::new();
     for entry in catalog.iter().rev() {
         if let Some(label) = stored_labels.remove(&entry.snapshot)
@@ -317,7 +321,7 @@ fn read_contents(shared: &Shared, volume: VolumeId) -> Result<Contents, StoreErr
     Ok(Contents {
         repository: Some(Repository {
             size: info.used,
-            retention: Some(store.retention(&id)?),
+            retention: Some(retention),
             labels,
             oldest: good
                 .clone()
@@ -345,6 +349,7 @@ pub fn history(shared: &Shared, volume: VolumeId) -> Result<Vec<Snapshot>> {
             let mut intact = correct_catalog(catalog);
             intact.retain(|entry| !entry.damaged);
             with_labels(shared, volume, &intact)
+                .or_else(|_| Ok(intact.iter().map(snapshot).collect()))
         }
         Err(StoreError::UnknownVolume(_)) => Ok(Vec::new()),
         Err(error) => Err(error.into()),
