@@ -141,7 +141,7 @@ pub fn about_objects(objects: &Preview) -> Vec<String> {
             &objects.empty_claims,
         ),
         (
-            "These claims have no data in the backup. They are bound to their former PersistentVolumes, whose data stays as it is",
+            "These claims have no data in the backup. They are bound to their former PersistentVolumes, whose data stays as it is. If that is on the disk of one node, their pods need that node",
             &objects.rebound_claims,
         ),
         (
