@@ -155,7 +155,7 @@ impl World {
         while let Some(next) = self.events.first_entry().filter(|it| it.key().0 <= end) {
             self.time = next.key().0;
             next.remove()(self);
-            self.check_last_copies();
+            self.check_for_deletions();
         }
         self.time = end;
     }

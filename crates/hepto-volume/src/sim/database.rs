@@ -49,6 +49,10 @@ impl World {
         for id in volume_ids() {
             ceres.disk(id).live = None;
         }
+        // The service keeps the cluster time within 30 s.
+        for machine in &mut world.machines {
+            machine.clock_offset %= 30;
+        }
         world.api.annotate("failover", failover);
         world.database.primary = INSTANCES[0].into();
         for (name, node) in INSTANCES.into_iter().zip(["ceres", "pluto"]) {

@@ -39,7 +39,7 @@ pub struct Disk {
     pub has_exceeded_offer: bool,
     /// When the last snapshot arrived.
     pub last_commit: u64,
-    /// See [`World::check_last_copies`].
+    /// See [`World::check_for_deletions`].
     pub checked_counts: [usize; 3],
 }
 
@@ -379,6 +379,7 @@ impl World {
         let result = self.execute(index, job);
         let result = result.map_err(|error| JobError::Transient(error.to_string()));
         self.log(|| format!("{} {job:?}: {result:?}", NAMES[index]));
+        self.check_last_copies();
         if self.maybe_crash(index) {
             return;
         }

@@ -126,7 +126,7 @@ impl World {
             plan = core.reconcile(view, application, Some(&pods), now);
         }
         if let Some(id) = plan.rewind {
-                self.ledger.rewind_ids.insert(id);
+            self.ledger.rewind_ids.insert(id);
             core.published_rewind(application, Ok(()));
             master.wake_at = 0;
         }

@@ -7,8 +7,9 @@ use crate::sim::data::Data;
 use crate::sim::machine::Disk;
 use crate::sim::{SECOND, TICK, World, time_of};
 
-/// A replica that lacks more of a backup than this is stale, rather than lagging.
-const MAX_REPLICA_LAG: u64 = 60 * SECOND;
+/// A replica that lacks more of a backup than this is stale, rather than lagging. It covers the
+/// detection of an outage, a backup interval and the clock skew.
+const MAX_REPLICA_LAG: u64 = 75 * SECOND;
 
 /// Returns numbers of which one falls whenever a file or a snapshot is deleted.
 fn counts(disk: &Disk) -> [usize; 3] {
@@ -35,8 +36,8 @@ impl World {
             .map(move |machine| &machine.disks[&volume])
     }
 
-    /// Runs after every event. A staging directory is no copy, since it is deleted without a check.
-    pub fn check_last_copies(&mut self) {
+    /// Runs after every event. Most events delete nothing, and a search for every file is slow.
+    pub fn check_for_deletions(&mut self) {
         let mut has_shrunk = false;
         for machine in &mut self.machines {
             for disk in machine.disks.values_mut() {
@@ -45,9 +46,13 @@ impl World {
                 has_shrunk |= new != old && new.iter().zip(old).any(|(new, old)| *new < old);
             }
         }
-        if !has_shrunk {
-            return;
+        if has_shrunk {
+            self.check_last_copies();
         }
+    }
+
+    /// A staging directory is no copy, since it is deleted without a check.
+    pub fn check_last_copies(&self) {
         for (volume, history) in &self.ledger.volumes {
             let related = self.related_volumes(*volume);
             let disks = related.iter().flat_map(|id| self.disks_of(*id));

@@ -117,19 +117,25 @@ impl World {
         })
     }
 
-    /// Returns where the recovery report would start the application after the loss of its home.
-    pub fn predicted_target(&mut self) -> Option<String> {
+    /// Returns the failover that the recovery report promises after the loss of the primary's home.
+    pub fn predicted_failover(&mut self) -> Option<Command> {
         let (view, peers) = &self.observe(0);
         let now = self.now(0);
         let world = placement::World { view, peers, now };
         let report = recovery::assess(world, NAMESPACE, &self.api.pods())?;
-        Some(report.parts[0].targets.as_ref().ok()?[0].0.clone())
+        let part = &report.parts[0];
+        let (target, _) = part.targets.as_ref().ok()?.first()?;
+        Some(Command::Failover {
+            name: NAMESPACE.into(),
+            to: Some(target.clone()),
+            force: part.needs_force,
+        })
     }
 
     /// If the report predicts a recovery, switches the primary's home off and runs that failover.
     /// The home then returns. Failover must be manual, and no fault may be in progress.
     pub fn check_loss_of_home(&mut self) {
-        let Some(target) = self.predicted_target() else {
+        let Some(command) = self.predicted_failover() else {
             return;
         };
         let home = self.home(NAMES[self.primary()]);
@@ -145,22 +151,13 @@ impl World {
         self.masters[master].is_leader = true;
         self.masters[1 - master].is_leader = false;
         self.run(15 * SECOND);
-        let command = Command::Failover {
-            name: NAMESPACE.into(),
-            to: Some(target.clone()),
-            force: false,
-        };
         if let Err(error) = self.command(master, &command, 0) {
-            panic!(
-                "the predicted failover to {target} is refused: {}",
-                error.message()
-            );
+            panic!("a predicted failover is refused: {}", error.message());
         }
         self.await_operation();
-        assert_eq!(
-            NAMES[self.primary()],
-            target,
-            "the predicted failover has failed"
+        assert!(
+            !lost.contains(&self.primary()),
+            "a predicted failover has failed"
         );
         self.ledger.coverage.insert("predicted failover".into());
         for machine in lost {

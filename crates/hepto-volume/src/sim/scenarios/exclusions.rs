@@ -95,5 +95,5 @@ fn invariant_notices_the_deletion_of_an_excluded_file() {
     let (mut world, _) = with_media();
     let disk = world.machines[CERES].disk(volume_ids()[0]);
     disk.live.as_mut().unwrap().files.clear();
-    world.check_last_copies();
+    world.run(SECOND);
 }
