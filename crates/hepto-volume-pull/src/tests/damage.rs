@@ -138,9 +138,14 @@ fn intact_copy_does_not_expire_while_the_newest_is_damaged() {
 #[test]
 fn master_without_a_snapshot_is_only_a_warning() {
     let mut fixture = Fixture::new();
+    fixture.keep_days = Some(1);
+    fixture.complete_pull();
+    let with_snapshot = fixture.complete_pull();
     fixture.parts.insert(None, BTreeMap::new());
+    fixture.complete_pull();
     let pulled = fixture.pull().unwrap();
     assert_eq!(pulled.errors, []);
+    assert!(with_snapshot.exists());
     assert_eq!(codes(&pulled.warnings), [Code::W_PULL_NO_SNAPSHOT]);
     assert_eq!(
         read_all(&repository(&pulled.copy.unwrap())),
