@@ -4,7 +4,7 @@ use hepto_tests::{isolated_for, minutes, until};
 use serde_json::json;
 
 use super::application::{DATA, STATEFUL_SETS};
-use super::fixture::{Cluster, OPERATION_TIMEOUT};
+use super::fixture::Cluster;
 
 const NAME: &str = "blog (hostPath /mnt/dumps)";
 
@@ -33,7 +33,7 @@ fn host_path_of_a_stopped_workload_blocks_moves_and_automatic_failover() {
         cluster.wait_for_volume(DATA, "has no lease", |volume| {
             volume["failover"] == "manual"
         });
-        until(OPERATION_TIMEOUT, "the loss is predicted", || {
+        until(minutes(3), "the loss is predicted", || {
             let status = cluster
                 .master()
                 .run(&["cluster", "status", "--json"])
