@@ -239,7 +239,13 @@ impl Context<'_> {
         for copy in copies {
             let live = hide::locate(&paths.marked.directory);
             let task = Task::ReturnExcluded(self.former_directory(id, copy)?, live);
-            self.0.run::<()>(task, &mut drop)?;
+            match self.0.run::<()>(task, &mut drop) {
+                // An unreadable copy must not block a failover. Its files stay, and are reported.
+                Err(error) if !self.0.cancel.is_cancelled() => {
+                    tracing::info!(volume = %id, copy, %error, "cannot take back the excluded paths");
+                }
+                result => result?,
+            }
         }
         Ok(())
     }

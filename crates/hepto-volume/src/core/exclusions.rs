@@ -64,11 +64,11 @@ fn list_paths(copy: &LeftBehind) -> String {
     paths.join(", ")
 }
 
-/// Returns the branches that `volume discard` deletes. Without any, it deletes a deleted claim's
-/// history, and with it the excluded paths.
+/// Returns the branches that `volume discard` deletes: the diverged ones, or else those that moves
+/// have left behind. The latter go with the history if the claim was deleted.
 pub fn discardable(peers: &Peers, assignment: &Assignment) -> BTreeSet<Branch> {
     let mut branches = assignment.diverged.clone();
-    if assignment.lifecycle == Lifecycle::Bound || !branches.is_empty() {
+    if assignment.lifecycle == Lifecycle::Bound && branches.is_empty() {
         branches.extend(
             left_behind(peers, assignment)
                 .into_iter()
@@ -78,9 +78,12 @@ pub fn discardable(peers: &Peers, assignment: &Assignment) -> BTreeSet<Branch> {
     branches
 }
 
-/// Returns `PATH, PATH on NODE` for each former directory that has any.
+/// Returns `PATH, PATH on NODE` for each former directory that `volume discard` deletes.
 pub fn describe_left_behind(peers: &Peers, assignment: &Assignment) -> Option<String> {
-    let copies = left_behind(peers, assignment).into_iter();
+    let diverged = &assignment.diverged;
+    let copies = left_behind(peers, assignment)
+        .into_iter()
+        .filter(|(branch, _)| diverged.is_empty() || diverged.contains(branch));
     let parts: Vec<_> = copies
         .map(|(branch, copy)| format!("{} on {}", list_paths(copy), branch.node))
         .collect();

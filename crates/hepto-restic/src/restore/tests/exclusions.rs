@@ -161,7 +161,7 @@ fn former_directory_keeps_its_excluded_files_until_all_have_returned() {
     let returning = ["media/a/b", "app/x.log", "cache/a"];
     let staying = ["cache/taken", "deleted/x.log", "link/x.log"];
     for path in returning.iter().chain(&staying).chain(&["app/data"]) {
-        fixture.write(&format!("former/{path}"), "old");
+        fixture.write(format!("former/{path}"), "old");
     }
     fixture.write("former/cache/CACHEDIR.TAG", TAG);
     for path in ["live/media/a/c", "live/app/other", "live/cache/taken"] {

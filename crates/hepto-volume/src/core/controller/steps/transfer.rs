@@ -6,6 +6,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Run;
 use crate::core::controller::transitions::Outcome;
+use crate::core::exclusions;
 use crate::core::images;
 use crate::core::labels;
 use crate::core::placement::World;
@@ -199,6 +200,8 @@ impl Run<'_, '_> {
             };
             self.group.check_reachable(self.group.primary())?;
             self.group.check_destination(to, pods, false)?;
+            // A target that is no backup node has not reported on these volumes before.
+            exclusions::check_release(world, to, self.group.volumes)?;
             self.record_expected_pods(pods);
             let is_slow = self.operation.is_backup_slow || self.elapsed() > MAX_PRE_COPY_STEP;
             match &self.group.volumes[0].restore {
