@@ -32,6 +32,12 @@ struct Row {
 }
 
 const ROWS: &[Row] = &[
+    // First, because it needs an empty store on pluto.
+    Row {
+        name: "small-second-home",
+        expected: "a second home with room for two of four applications ends no backups",
+        run: protection::small_second_home,
+    },
     Row {
         name: "bad-upgrade",
         expected: "a rollback offers the requested backup, and prints its undo",
@@ -46,12 +52,6 @@ const ROWS: &[Row] = &[
         name: "explicit-fields",
         expected: "a manifest still applies after the restore of its namespace",
         run: selection::explicit_fields,
-    },
-    // First, because it needs an empty store on pluto.
-    Row {
-        name: "small-second-home",
-        expected: "a second home with room for two of four applications ends no backups",
-        run: protection::small_second_home,
     },
     Row {
         name: "host-path",

@@ -1,10 +1,12 @@
 //! An application with a claim of each storage class. Only venus has a bulk disk, and its main disk
 //! turns read-only.
 
+use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 
 use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Disk, directory};
+use rustix::fs::{Advice, fadvise, major, minor};
 use serde_json::json;
 
 use super::homes::{self, Provisioner};
@@ -60,6 +62,27 @@ pub fn check(report: &mut Report) {
         volume("restore notes")?;
         check_application(&cluster, "venus")
     });
+    report.step("a restart with fsGroup causes no reread", || {
+        shell(&cluster, "head -c 50000000 /dev/urandom >/files/large")?;
+        // The second backup reads the files that were too new for the first to trust their times.
+        for _ in 0..2 {
+            volume("backup notes")?;
+        }
+        let (_, files) = homes::locate(&cluster, NAMESPACE, "files").map_err(Error::msg)?;
+        let large = File::open(files.join("large"))?;
+        let before = large.metadata()?.ctime();
+        kubectl(cluster.master(), "delete -n notes pods --all").map_err(Error::msg)?;
+        check_application(&cluster, "venus")?;
+        ensure!(large.metadata()?.ctime() > before, "the ctime is unchanged");
+        large.sync_all()?;
+        fadvise(&large, 0, None, Advice::DontNeed)?;
+        let before = read_bytes(&large)?;
+        volume("backup notes")?;
+        let read = read_bytes(&large)? - before;
+        ensure!(read < large.metadata()?.len() / 2, "it read {read} bytes");
+        shell(&cluster, "rm /files/large")?;
+        volume("backup notes").map(drop)
+    });
     report.step("they move to a node with one disk, and back", || {
         for node in ["pluto", "venus"] {
             volume(&format!("move notes {node}"))?;
@@ -110,11 +133,21 @@ pub fn check(report: &mut Report) {
     cluster.stop(report);
 }
 
+/// Returns how much has been read from a file's block device.
+fn read_bytes(file: &File) -> Result<u64> {
+    let device = file.metadata()?.dev();
+    let path = format!("/sys/dev/block/{}:{}/stat", major(device), minor(device));
+    let counters = fs::read_to_string(path)?;
+    let sectors = counters.split_whitespace().nth(2).context("no counter")?;
+    Ok(sectors.parse::<u64>()? * 512)
+}
+
 fn deploy(cluster: &Cluster) -> Result<()> {
     let image = shell_image(cluster.master()).map_err(Error::msg)?;
     let mut writer = deployment("writer", &image);
     let pod = &mut writer["spec"]["template"]["spec"];
     pod["affinity"] = pods::spec_preferring("venus")["affinity"].take();
+    pod["securityContext"]["fsGroup"] = 33.into();
     let source =
         |(name, _)| json!({ "name": name, "persistentVolumeClaim": { "claimName": name } });
     let mount = |(name, _)| json!({ "name": name, "mountPath": format!("/{name}") });
