@@ -12,7 +12,7 @@ use super::api::{CLAIMS, Datastore, NAMESPACE, volume_ids};
 use super::data::DIRECTORIES;
 use super::{Faults, MAX_DELAY, NAMES, SECOND, World, index};
 use crate::command::Command;
-use crate::model::{RestorePoint, RestorePoints, SnapshotKind};
+use crate::model::{RestorePoint, RestorePoints, SnapshotKind, Step};
 
 const MAX_FAULT_TIME: u64 = 60 * SECOND;
 const CHAOS_TIME: u64 = 200 * SECOND;
@@ -256,7 +256,19 @@ fn run(seed: u64) -> World {
         if world.random.percent(world.faults.at_step) {
             world.inject_fault();
         }
+        // Few random faults fall into the seconds in which the directories are closed.
+        let operation = world.api.data.record.operation.as_ref();
+        let is_closing = operation.is_some_and(|operation| operation.step == Step::FinalBackup);
+        if is_closing && world.random.percent(2 * world.faults.at_step) {
+            world.cancel();
+        }
     };
+    if is_automatic && seed % 4 == 2 {
+        // Most other faults end before a lease has expired.
+        let primary = world.primary();
+        world.sides[primary] = 1;
+        world.after(2 * MAX_FAULT_TIME, move |world| world.sides[primary] = 0);
+    }
     for _ in 0..CHAOS_TIME / SECOND {
         match world.random.below(200) {
             0..=5 => world.inject_fault(),

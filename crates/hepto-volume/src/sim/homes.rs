@@ -105,6 +105,9 @@ impl World {
         is_sliced: bool,
     ) -> Result<(), &'static str> {
         let machine = &mut self.machines[to];
+        if machine.offer == 0 {
+            return Err("the node offers no space");
+        }
         let free = machine.offer.saturating_sub(machine.used_bytes());
         let disk = machine.disk(volume);
         let mut growth = bytes.saturating_sub(disk.stored_bytes);

@@ -49,13 +49,13 @@ fn id_precedes_a_new_claim() {
     let command = restore(&mut world, Some("copy"));
     assert_rewinds(&mut world, &command, |world| has_claim(world, "copy"));
 
-    let Command::Restore { name, points, .. } = restore(&mut world, None) else {
+    let Command::Restore { points, .. } = restore(&mut world, None) else {
         unreachable!()
     };
     world.api.data.cluster.claims.remove("db");
     world.run(10 * SECOND);
     let command = Command::Undelete {
-        name,
+        name: NAMESPACE.into(),
         points,
         in_place: Default::default(),
         nodes: [(volume_ids()[0], "ceres".into())].into(),
