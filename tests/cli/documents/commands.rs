@@ -88,7 +88,7 @@ fn fill_in(word: &str) -> String {
         "--CHART-chart" => "--traefik-chart".into(),
         "VERSION" => "v1.36.5+k3s1".into(),
         "TIME" => "1m".into(),
-        "N" | "PORT" => "3".into(),
+        "N" | "PORT" | "DAYS" | "MONTHS" => "3".into(),
         "ADDRESS" => "192.0.2.1".into(),
         _ if word.starts_with('$') || word.chars().all(|c| c.is_ascii_uppercase()) => "name".into(),
         _ => word.into(),
@@ -109,7 +109,7 @@ fn own_arguments(call: &[String]) -> Vec<String> {
         .filter(|(word, _)| !matches!(word.as_str(), "..." | "…"))
         .map(|(word, previous)| match (previous, word.as_str()) {
             // Everywhere else, TIME is a duration.
-            ("--at", "TIME") => "18:00".into(),
+            ("--at" | "--before", "TIME") => "18:00".into(),
             _ => fill_in(word),
         })
         .collect()
