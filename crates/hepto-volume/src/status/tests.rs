@@ -51,6 +51,7 @@ impl Fixture {
         for name in assignment.participants() {
             let mut node = Node::new(name, Saved::default(), true, 0);
             node.recover(assignment.clone());
+            node.facts.offered = 1 << 30;
             let facts = node.facts.volumes.entry(id).or_default();
             facts.repository = assignment.is_backup_node(name).then(|| repository.clone());
             peers.0.entry(name.into()).or_default().report =

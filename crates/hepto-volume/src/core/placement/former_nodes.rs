@@ -110,7 +110,7 @@ impl World<'_> {
                     volume,
                     id
                 ));
-            } else if !self.view.allows_backups(application, node) {
+            } else if !self.is_allowed(node, &assignment.primary, &[assignment]) {
                 problems.push(if is_kept {
                     diagnostic!(W_VOLUME_COPY_REMAINS::kept, node, volume, id)
                 } else {
