@@ -103,7 +103,12 @@ impl World<'_> {
             let mut successors = assignment.backup_nodes.iter();
             let is_redundant =
                 successors.any(|other| self.has_history_of(other, assignment, repository));
-            if !is_kept && !is_redundant && !assignment.is_backup_node(node) {
+            // Without a successor, these may be the only backups, which nobody should be advised to erase.
+            if assignment.is_replicated
+                && !is_kept
+                && !is_redundant
+                && !assignment.is_backup_node(node)
+            {
                 problems.push(diagnostic!(
                     W_VOLUME_COPY_REMAINS::history,
                     node,
