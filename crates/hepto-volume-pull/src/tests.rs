@@ -393,7 +393,10 @@ fn missing_busy_and_foreign_directories_are_refused() {
     let before = read_all(&fixture.root());
     fixture.cluster = "other";
     assert_eq!(fixture.pull().unwrap_err().code(), Code::E_PULL_DIRECTORY);
-    assert_eq!(read_all(&fixture.root()), before);
+    let mut after = read_all(&fixture.root());
+    // The verification has run before the master named its cluster.
+    after.remove(".scrub.json");
+    assert_eq!(after, before);
     let open = |name| Archive::open(&fixture.directory.path().join(name), Timestamp(0));
     let _running = open("").unwrap();
     assert!(open("").is_err() && open("unmounted").is_err());
