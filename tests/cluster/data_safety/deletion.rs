@@ -76,6 +76,8 @@ pub fn undone_move(cluster: &mut Cluster) -> Result<String> {
     ensure!(app.shell("cat /data/media/film")? == "only");
     app.kubectl("rollout status deployment/app --timeout=60s")?;
     eventually(|| {
+        // This also makes the master poll the nodes.
+        app.back_up()?;
         let problems = app
             .cluster
             .master()

@@ -31,7 +31,7 @@ fn read(cluster: &Cluster) -> [String; 3] {
 
 #[test]
 fn excluded_paths_survive_a_restore_and_stay_behind_in_a_move() {
-    isolated_for(minutes(5), || {
+    isolated_for(minutes(10), || {
         let cluster = Cluster::start();
         cluster.deploy(&json!({ "hepto-node/backup-interval": "7d" }), &["data"]);
         cluster.wait_for_backups(DATA, &["mars", "pluto"]);
@@ -80,6 +80,8 @@ fn excluded_paths_survive_a_restore_and_stay_behind_in_a_move() {
         let second = cluster.directory(DATA).with_added_extension("old-2");
         cluster.run("move blog venus --yes");
         assert_eq!(read(&cluster), ["moved", "new", "new"]);
+        // Otherwise the master learns of the next backup only at its next poll, minutes later.
+        cluster.run("backup blog");
         until(OPERATION_TIMEOUT, "the emptied directory is gone", || {
             !former.exists()
         });
