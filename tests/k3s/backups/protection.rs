@@ -64,11 +64,7 @@ fn strict_check_reports_claims_without_backups_and_a_stopped_node() {
         };
         cluster.create_namespace(BLOG, &json!({}));
         cluster.create_volume(DATA, &json!({}));
-        cluster.wait_for_problem("no snapshots", true);
-        cluster
-            .master()
-            .run(&["status", "--check"])
-            .assert(5, &["W-SNAPSHOT-NONE"]);
+        assert_only_strict_check_fails(cluster.master(), "problem  [W-SNAPSHOT-NONE]");
         create_master_snapshot(cluster.master());
         assert_only_strict_check_fails(cluster.master(), "W-VOLUME-NO-SPACE");
         exclude(DATA);
