@@ -78,6 +78,19 @@ class CheckerTest(unittest.TestCase):
         self.assert_violates()
         self.assertIn("| outages of CloudNativePG | 1, 341 s in total", checker.report(self.scenario.events(), []))
 
+    def test_power_cut_excuses_only_the_last_pushes_in_its_home(self) -> None:
+        self.scenario.command["text"] = ""
+        self.scenario.stores = ["git", "database"]
+        self.scenario.losses = {460: [60, 80]}
+        for kind, home, expected in (
+            ("power-cut", "venus", [("git", [80])]),
+            ("power-cut", "pluto", []),
+            ("offline", "venus", []),
+        ):
+            self.scenario.fault |= {"kind": kind, "home": home}
+            losses = safety.losses(self.scenario.events())
+            self.assertEqual([(loss.store, loss.numbers) for loss in losses if loss.is_announced], expected)
+
     def test_command_excuses_neither_earlier_nor_later_losses(self) -> None:
         for losses in ({80: [60]}, {2000: [80]}, {2000: [1980]}):
             self.scenario.losses = losses
@@ -245,7 +258,7 @@ class AlertsTest(unittest.TestCase):
             ("W-NOTIFY-OFFLINE.applications", "venus", ["volume failover blog", "volume failover forge"]),
             ("W-NOTIFY-OFFLINE.replicas", "venus", [None]),
             ("W-NOTIFY-OFFLINE.only_master", "venus", ["takeover --identity operator.key"]),
-            ("W-VOLUME-DIVERGED", None, ["volume discard {volume}"]),
+            ("W-VOLUME-DIVERGED", None, ["volume discard {selector}"]),
             # A restore would roll back a replicated database.
             ("W-VOLUME-MISSING", None, ["volume failover {volume}"]),
             ("W-VOLUME-FAILOVER.backup_node", None, [None]),

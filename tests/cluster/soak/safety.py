@@ -16,6 +16,8 @@ BACKUP_TIME = re.compile(r"(?:backup,? of|captured at|: backup [0-9a-f]+ of) (\d
 DEMOTION_TIMEOUT = 120
 # Seconds by which the notification of a loss may follow it.
 NOTIFICATION_TIMEOUT = 900
+# Git confirms a push without syncing its reference. The kernel writes it back within this many seconds.
+GIT_WRITEBACK_SECONDS = 35
 
 
 @dataclass(frozen=True)
@@ -78,10 +80,21 @@ def windows(events: list[Event]) -> Iterator[Window]:
             yield Window(min(times), event["start"], end)
 
 
+def unsynced_pushes(events: list[Event]) -> Iterator[Window]:
+    """The pushes that Git itself loses when the disk of its home stops."""
+    for fault in faults(events):
+        since = fault["time"] - GIT_WRITEBACK_SECONDS
+        periods = (period for period in writer_periods(events) if period["time"] <= fault["time"] and period["end"] >= since)
+        if fault["kind"] in ("power-cut", "read-only-disk") and any(fault["home"] in period["homes"] for period in periods):
+            yield Window(since, fault["time"], fault["end"])
+
+
 def losses(events: list[Event]) -> Iterator[Loss]:
     """A store's requests are sequential. A write without a response counts as confirmed once a read has returned it."""
     for store in events[0]["stores"]:
         announced = [] if store == REPLICATED else list(windows(events))
+        if store == "git":
+            announced += unsynced_pushes(events)
         confirmed_at: dict[int, float] = {}
         last_seen: dict[int, float] = {}
         for event in events:
