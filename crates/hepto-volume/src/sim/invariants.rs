@@ -376,9 +376,12 @@ impl World {
                 }
             }
             assert!(lost.is_empty(), "{claim} has lost the writes {lost:?}");
-            let volume = format!("{NAMESPACE}/{claim}");
-            if self.command(0, &Command::Discard { volume }, 0).is_ok() {
-                self.run_until(60 * SECOND, |it| it.api.data.record.operation.is_none());
+            // The first discards the diverged data, and the second what moves have left behind.
+            for _ in 0..2 {
+                let volume = format!("{NAMESPACE}/{claim}");
+                if self.command(0, &Command::Discard { volume }, 0).is_ok() {
+                    self.run_until(60 * SECOND, |it| it.api.data.record.operation.is_none());
+                }
             }
         }
         let is_clean = |world: &mut World| {
