@@ -444,6 +444,13 @@ fn advance(entry: &mut Entry, new: Assignment, node: &str, last_copy: &mut CopyI
                 .get_or_insert_with(|| old.volume.path.clone());
         }
     }
+    if new.origin != old.origin && new.handover.is_none() && !old.has_backup {
+        // A move's target was lost before its first backup, and its successor may start from older data.
+        for copy in entry.copies.values_mut().filter(|copy| !copy.is_trimmed) {
+            copy.is_superseded = false;
+            copy.is_handed_over = false;
+        }
+    }
     let is_same_data = new.primary == node && new.origin == old.origin;
     let mut retire = |epoch, final_backup| {
         *last_copy += 1;
