@@ -15,7 +15,7 @@ use crate::error::{Error, Result};
 const MAX_RING_READS: u32 = 50;
 const RING_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Adds the regular files that a process has open or mapped shared, on any file system.
+/// Adds the regular files that a process has open for writing or mapped shared, on any file system.
 /// Clears `is_complete` if it may hold more as the registered files of an io_uring. Once that is false, no ring is inspected.
 pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bool) -> Result<()> {
     let pid = procfs::live_thread(pid)?;
@@ -32,7 +32,9 @@ pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bo
         if stat.stx_size == 0 && fs::read_link(&path).is_ok_and(is_ring) {
             let read_info = || procfs::read(pid, &format!("fdinfo/{descriptor}"));
             *is_complete = *is_complete && has_no_registered_files(read_info)?;
-        } else if FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile {
+        } else if FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile
+            && !is_read_only(&path)
+        {
             inodes.insert(stat.stx_ino);
         }
     }
@@ -40,6 +42,11 @@ pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bo
     let maps = procfs::read(pid, "maps")?;
     inodes.extend(maps.lines().filter_map(mappings::shared_inode));
     Ok(())
+}
+
+/// The mode of a link in `/proc/PID/fd` shows how the file was opened.
+fn is_read_only(link: &str) -> bool {
+    fs::symlink_metadata(link).is_ok_and(|status| status.permissions().readonly())
 }
 
 /// The kernel omits the count while the ring is locked: by a submission, a completion or another reader.
@@ -62,6 +69,19 @@ pub fn all_pids() -> Result<Vec<u32>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_files_that_are_open_for_writing_are_found() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("read"), "data").unwrap();
+        let read = fs::File::open(directory.path().join("read")).unwrap();
+        let written = fs::File::create(directory.path().join("written")).unwrap();
+        let mut inodes = HashSet::new();
+        add_open_inodes(std::process::id(), &mut inodes, &mut true).unwrap();
+        let is_found = |file| inodes.contains(&rustix::fs::fstat(file).unwrap().st_ino);
+        assert!(is_found(&written));
+        assert!(!is_found(&read));
+    }
 
     #[test]
     fn locked_ring_is_read_again() {
