@@ -5,6 +5,7 @@ pub(crate) mod any_path;
 mod assignment;
 mod compat;
 mod disk;
+mod displacement;
 mod export;
 mod fencing_timeouts;
 #[cfg(any(test, feature = "testing"))]

@@ -177,6 +177,9 @@ pub struct Entry {
     /// Set for an instance of a database that has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// The nodes to which it can fail back, oldest first. Earlier releases do not record them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub displaced_from: Option<Vec<String>>,
 }
 
 impl Entry {
@@ -193,6 +196,7 @@ impl Entry {
             has_unsaved_data: false,
             is_superseded: false,
             replication: None,
+            displaced_from: None,
         }
     }
 }
@@ -450,6 +454,9 @@ pub struct Operation {
     /// From `volume backup --name`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_name: Option<String>,
+    /// For a move: `volume failback` reverses it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_temporary: bool,
 }
 
 impl Operation {
@@ -477,6 +484,7 @@ impl Operation {
             objects: None,
             parent: None,
             backup_name: None,
+            is_temporary: false,
         }
     }
 

@@ -61,6 +61,7 @@ impl Context<'_> {
             return;
         };
         self.record_safety_backup(&operation);
+        self.record.record_displacement(&operation);
         let undone =
             operation
                 .undo_cause
