@@ -73,16 +73,14 @@ pub fn store_has_room(offered: u64, existing: &[Share], added: &[Share]) -> bool
     {
         return false;
     }
-    let growth = |shares: &[Share], index: usize| {
-        let mut others = shares.to_vec();
-        let own = others.swap_remove(index);
-        upload_allowance(offered, own, &others)
-            .0
-            .min(own.used / 10 + 1)
-    };
-    (0..added.len()).all(|index| growth(&all, index) > added[index].used / 10)
-        && (0..existing.len())
-            .all(|index| growth(&all, added.len() + index) >= growth(existing, index) / 2)
+    let before = Division::new(offered, existing);
+    let after = Division::new(offered, &all);
+    let growth =
+        |division: &Division, own: &Share| division.allowance(own).0.min(own.used / 10 + 1);
+    added.iter().all(|own| growth(&after, own) > own.used / 10)
+        && existing
+            .iter()
+            .all(|own| growth(&after, own) >= growth(&before, own) / 2)
 }
 
 /// Returns how many more bytes a volume may upload, and the limit that determines this.
@@ -91,27 +89,70 @@ pub fn store_has_room(offered: u64, existing: &[Share], added: &[Share]) -> bool
 /// Within twice its claim and an equal share, a volume is limited only by the offer. Within twice its claim, it may
 /// also use nine tenths of the room that others have only claimed, so that a new claim does not end its backups.
 pub(super) fn upload_allowance(offered: u64, own: Share, others: &[Share]) -> (u64, Limit) {
-    let usable = offered - working_space(offered);
-    let equal_share = usable / (others.len() as u64 + 1);
-    let guaranteed = |size: u64| size.saturating_mul(2).min(equal_share);
-    let for_data = |other: &Share| guaranteed(other.used).max(other.used + other.used / 10);
-    let reserved = |other: &Share| for_data(other).max(guaranteed(other.claim));
-    let min_reserved = |other: &Share| for_data(other).max(guaranteed(other.claim) / 10);
-    let within_claim = usable
-        .saturating_sub(others.iter().map(min_reserved).sum())
-        .min(own.claim.saturating_mul(2));
-    let free = usable.saturating_sub(own.used + others.iter().map(|other| other.used).sum::<u64>());
-    let ceiling = usable
-        .saturating_sub(others.iter().map(reserved).sum())
-        .max(guaranteed(own.claim))
-        .max(within_claim);
-    let share = ceiling
-        .min(own.quota.unwrap_or(u64::MAX))
-        .saturating_sub(own.used);
-    if share < free {
-        (share, Limit::Share)
-    } else {
-        (free, Limit::Offer)
+    Division::new(offered, &[others, &[own]].concat()).allowance(&own)
+}
+
+/// The sums over all repositories of a store, from which each allowance follows in constant time.
+#[derive(Default)]
+struct Division {
+    usable: u64,
+    equal_share: u64,
+    used: u64,
+    total_reserved: u64,
+    total_min_reserved: u64,
+}
+
+impl Division {
+    fn new(offered: u64, shares: &[Share]) -> Division {
+        let usable = offered - working_space(offered);
+        let mut division = Division {
+            usable,
+            equal_share: usable / shares.len().max(1) as u64,
+            ..Division::default()
+        };
+        for share in shares {
+            division.used += share.used;
+            division.total_reserved += division.reserved(share);
+            division.total_min_reserved += division.min_reserved(share);
+        }
+        division
+    }
+
+    fn guaranteed(&self, size: u64) -> u64 {
+        size.saturating_mul(2).min(self.equal_share)
+    }
+
+    fn min_reserved(&self, share: &Share) -> u64 {
+        let for_data = self
+            .guaranteed(share.used)
+            .max(share.used + share.used / 10);
+        for_data.max(self.guaranteed(share.claim) / 10)
+    }
+
+    fn reserved(&self, share: &Share) -> u64 {
+        self.min_reserved(share).max(self.guaranteed(share.claim))
+    }
+
+    /// `own` must be one of the division's shares.
+    fn allowance(&self, own: &Share) -> (u64, Limit) {
+        let within_claim = self
+            .usable
+            .saturating_sub(self.total_min_reserved - self.min_reserved(own))
+            .min(own.claim.saturating_mul(2));
+        let free = self.usable.saturating_sub(self.used);
+        let ceiling = self
+            .usable
+            .saturating_sub(self.total_reserved - self.reserved(own))
+            .max(self.guaranteed(own.claim))
+            .max(within_claim);
+        let share = ceiling
+            .min(own.quota.unwrap_or(u64::MAX))
+            .saturating_sub(own.used);
+        if share < free {
+            (share, Limit::Share)
+        } else {
+            (free, Limit::Offer)
+        }
     }
 }
 
