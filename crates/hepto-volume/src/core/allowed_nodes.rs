@@ -11,7 +11,7 @@ use hepto_kube::storage::Cluster;
 const ANNOTATION: &str = "hepto-node/backup-nodes";
 
 /// The nodes that may store an application's backups.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct AllowedNodes {
     pub nodes: BTreeSet<String>,
     /// While it is set, `nodes` may lack a node that was meant, so no copy is deleted.

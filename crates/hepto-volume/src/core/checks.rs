@@ -81,10 +81,8 @@ impl<'a> Group<'a> {
     /// Returns the application's other volumes.
     pub fn others(self) -> impl Iterator<Item = &'a Found> + Clone {
         let application = self.volumes[0].volume.application();
-        self.world.view.found.values().filter(move |found| {
-            found.volume.application() == application
-                && self.volumes.iter().all(|own| own.id() != found.volume.id)
-        })
+        let all = self.world.view.found_in(&application);
+        all.filter(move |found| self.volumes.iter().all(|own| own.id() != found.volume.id))
     }
 
     /// Returns whether the master or a backup node reaches the primary, which has all its data.

@@ -4,6 +4,7 @@
 //! connection to the datastore was lost, since it trusts every report that it has ever received.
 
 mod adoption;
+mod assumed;
 mod automatic_failover;
 mod context;
 mod lost_replicas;
@@ -19,11 +20,13 @@ mod steps;
 mod tests;
 mod transitions;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_diagnostic::Diagnostic;
 
+use self::assumed::AssumedRecords;
 use self::context::{Context, Ids, Timers};
 pub use self::context::{Effect, ObjectTask, Plan};
 pub use self::polling::Poll;
@@ -46,6 +49,7 @@ pub struct Controller {
     schedules: BTreeMap<String, Schedule>,
     /// By application.
     timers: BTreeMap<String, Timers>,
+    assumed: AssumedRecords,
 }
 
 impl Controller {
@@ -58,21 +62,27 @@ impl Controller {
             peers: Peers::default(),
             schedules: BTreeMap::new(),
             timers: BTreeMap::new(),
+            assumed: AssumedRecords::default(),
         }
     }
 
     /// Returns the applications to reconcile.
     pub fn applications(&self, view: &View) -> BTreeSet<String> {
         let found = view.found.values().map(|found| &found.volume);
-        let reported = self.peers.volumes().map(|(_, it)| &it.assignment.volume);
-        let mut all: BTreeSet<_> = found.chain(reported).map(|it| it.application()).collect();
+        let mut all: BTreeSet<_> = found.map(|volume| volume.application()).collect();
+        let reported = self
+            .peers
+            .0
+            .values()
+            .flat_map(|peer| peer.volume_ids.keys());
+        all.extend(reported.cloned());
         all.extend(view.records.keys().cloned());
         all.retain(|it| view.is_in_use() && !view.unreadable.contains(it));
         all
     }
 
     /// Returns the next change for one application. If the plan needs the namespace's pods, call it
-    /// again with a fresh list of them.
+    /// again with them. `view` must not be older than in any earlier call.
     pub fn reconcile(
         &mut self,
         view: &View,
@@ -80,6 +90,12 @@ impl Controller {
         pods: Option<&Pods>,
         now: Now,
     ) -> Plan {
+        // No target is selected without the pods.
+        let view = match pods {
+            Some(_) => self.assumed.apply(view, application, now),
+            None => Cow::Borrowed(view),
+        };
+        let view = &*view;
         let empty = Record::default();
         let old = view.records.get(application).unwrap_or(&empty);
         let peers = &self.peers;
@@ -115,8 +131,16 @@ impl Controller {
             }
         }
         placement::reserve(&mut self.peers, old, &record, now);
+        if plan.needs_scheduler && record.operation.is_some() && record != *old {
+            self.assumed.insert(application, old, &record, now);
+        }
         plan.record = (record != *old).then_some(record);
         plan
+    }
+
+    /// Drops the state of an application that no longer exists.
+    pub fn forget(&mut self, application: &str) {
+        self.timers.remove(application);
     }
 
     /// Records that the API server keeps rejecting a request of the application's current step.

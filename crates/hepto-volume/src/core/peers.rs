@@ -20,6 +20,8 @@ pub struct Peer {
     /// The last response, if the node cannot store its state. It counts as a failed request,
     /// because a restart would make the node forget these assignments.
     pub unstored: Option<Report>,
+    /// The volumes in `report`, by application.
+    pub volume_ids: BTreeMap<String, Vec<VolumeId>>,
     /// The digest of `report`.
     pub digest: Option<u64>,
     /// From the last response.
@@ -73,6 +75,11 @@ impl Peers {
             peer.failing_since = None;
             peer.time = response.time;
             peer.report = response.report.or(peer.report.take());
+            peer.volume_ids.clear();
+            for (id, volume) in peer.report.iter().flat_map(|report| &report.volumes) {
+                let application = volume.assignment.volume.application();
+                peer.volume_ids.entry(application).or_default().push(*id);
+            }
             let track = |old: &BTreeMap<VolumeId, Duration>, holds: fn(&VolumeFacts) -> bool| {
                 let volumes = peer.report.iter().flat_map(|it| &it.volumes);
                 let ids = volumes
@@ -153,6 +160,14 @@ impl Peers {
         self.0.iter().flat_map(|(node, peer)| {
             let volumes = peer.report.iter().flat_map(|it| it.volumes.values());
             volumes.map(move |it| (node.as_str(), it))
+        })
+    }
+
+    /// Returns every node's reports of one application's volumes.
+    pub fn volumes_in(&self, application: &str) -> impl Iterator<Item = &VolumeReport> {
+        self.0.values().flat_map(move |peer| {
+            let ids = peer.volume_ids.get(application).into_iter().flatten();
+            ids.filter_map(move |id| peer.report.as_ref()?.volumes.get(id))
         })
     }
 

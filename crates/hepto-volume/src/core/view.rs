@@ -18,7 +18,7 @@ use crate::model::{
 const MAX_DIRECTORIES: usize = 64;
 
 /// What Kubernetes knows.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub struct View {
     /// The objects that it is derived from.
     pub cluster: Arc<Cluster>,
@@ -32,10 +32,12 @@ pub struct View {
     pub found: BTreeMap<VolumeId, Found>,
     /// By application. One without an entry may use any node.
     pub allowed: BTreeMap<String, AllowedNodes>,
+    /// The keys of `found`, by application.
+    found_ids: BTreeMap<String, Vec<VolumeId>>,
 }
 
 /// A volume that exists.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Found {
     /// Its identity and its source.
     pub volume: Volume,
@@ -50,9 +52,19 @@ pub struct Found {
 impl View {
     /// Parses the records, and finds the volumes.
     pub fn new(cluster: Arc<Cluster>) -> View {
+        View::default().updated(cluster)
+    }
+
+    /// Like [`View::new`], but parses only the records that differ from this view's.
+    pub fn updated(&self, cluster: Arc<Cluster>) -> View {
         let mut view = View::default();
         for (application, stored) in &cluster.records {
-            match parse_record(&stored.json) {
+            let record = if self.cluster.records.get(application) == Some(stored) {
+                self.records.get(application).cloned()
+            } else {
+                parse_record(&stored.json)
+            };
+            match record {
                 Some(record) => drop(view.records.insert(application.clone(), record)),
                 None => drop(view.unreadable.insert(application.clone())),
             }
@@ -95,8 +107,23 @@ impl View {
                 view.found.insert(found.volume.id, found);
             }
         }
+        for (id, found) in &view.found {
+            view.found_ids
+                .entry(found.volume.application())
+                .or_default()
+                .push(*id);
+        }
         view.allowed = allowed_nodes::parse(&cluster);
         View { cluster, ..view }
+    }
+
+    /// Returns one application's part of [`View::found`].
+    pub fn found_in<'a>(
+        &'a self,
+        application: &str,
+    ) -> impl Iterator<Item = &'a Found> + Clone + use<'a> {
+        let ids = self.found_ids.get(application).into_iter().flatten();
+        ids.filter_map(|id| self.found.get(id))
     }
 
     /// Returns the assignments of all records.

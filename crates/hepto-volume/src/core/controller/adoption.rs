@@ -24,7 +24,7 @@ fn must_override(own: &Assignment, reported: &Assignment) -> bool {
 pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
     let view = context.world.view;
     let mut adopted = BTreeSet::new();
-    for (_, report) in context.world.peers.volumes() {
+    for report in context.world.peers.volumes_in(context.application) {
         let reported = &report.assignment;
         let id = report.assignment.id();
         if let Some(Entry {
@@ -47,11 +47,7 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         }
         let is_news = match context.record.volumes.get(&id).map(|it| &it.assignment) {
             Some(own) => reported.version >= own.version && reported.signature != own.signature,
-            None => {
-                reported.volume.application() == context.application
-                    && !reported.is_purged()
-                    && (report.holds_data || view.exists(id))
-            }
+            None => !reported.is_purged() && (report.holds_data || view.exists(id)),
         };
         if !is_news || !keys.verify(reported) {
             continue;

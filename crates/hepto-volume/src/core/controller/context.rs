@@ -19,6 +19,8 @@ pub struct Plan {
     pub needs_pods: bool,
     /// They must include [`Pods::scheduler`].
     pub needs_scheduler: bool,
+    /// If the pods came from a cache, discard this plan, and decide again after a linearizable list.
+    pub needs_current_pods: bool,
     /// Run them only after a linearizable read has shown that the record is unchanged.
     pub effects: Vec<Effect>,
     /// Then run it, and report the result to the controller.
@@ -103,6 +105,8 @@ pub struct Timers {
     pub backed_up: Option<(TaskId, Duration)>,
     /// Since when a PersistentVolume has differed from the record.
     pub misplaced: Option<Duration>,
+    /// The assignments whose backup nodes needed no change, and when to check them again.
+    pub backup_nodes_checked: Option<(Vec<Version>, Duration)>,
     /// The messages about invalid annotations that were published.
     pub published: BTreeSet<String>,
     /// The API server's response to a request of the current step.
@@ -181,6 +185,12 @@ impl<'a> Context<'a> {
     pub fn pods_with_scheduler(&mut self) -> Option<&'a Pods> {
         self.plan.needs_scheduler = true;
         self.pods()
+    }
+
+    /// Marks a decision that an outdated cache of the pods could make wrong. If it stores anything
+    /// about them in the timers, call this before [`Context::pods`].
+    pub fn require_current_pods(&mut self) {
+        self.plan.needs_current_pods = true;
     }
 
     pub fn publish(

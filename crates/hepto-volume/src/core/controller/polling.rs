@@ -34,6 +34,8 @@ pub(super) struct Schedule {
     /// What concerns the node, and when it last changed.
     inputs: Inputs,
     changed_at: Duration,
+    /// The leases that were last granted count from this time or later.
+    granted_from: Option<Duration>,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -71,7 +73,9 @@ impl Controller {
             match self.due_time(view, node, now) {
                 Some(due) if due <= now.boot => {
                     self.schedules.entry(node.into()).or_default().in_flight = Some(now.boot);
-                    polls.push((node.to_owned(), self.poll(view, node, now)));
+                    let mut poll = self.poll(view, node, now);
+                    self.limit_grants(view, node, &mut poll, now);
+                    polls.push((node.to_owned(), poll));
                 }
                 due => next = next.into_iter().chain(due).min(),
             }
@@ -291,6 +295,33 @@ impl Controller {
             fork: record.and_then(|record| record.volumes.get(&volume)?.fork),
             password: uses_password.then(|| self.keys.password(volume)),
             recovery_key: recipient.and_then(|it| self.keys.recovery_key(volume, it)),
+        }
+    }
+
+    /// Drops the grants while all of the node's leases are recent. They cost a linearizable read,
+    /// and an operation causes several polls a second.
+    fn limit_grants(&mut self, view: &View, node: &str, poll: &mut Poll, now: Now) {
+        let peers = &self.peers;
+        let schedule = self.schedules.entry(node.into()).or_default();
+        let is_recent = |application: &str, grant: &Lease| {
+            let assignment = &view
+                .records
+                .get(application)?
+                .volumes
+                .get(&grant.volume)?
+                .assignment;
+            let is_open = peers.confirmed(node, assignment)?.state == LocalState::Open;
+            Some(is_open && now.boot < schedule.granted_from? + assignment.lease()? / 10)
+        };
+        let are_recent = poll.grants.iter().all(|(application, grants)| {
+            grants
+                .iter()
+                .all(|grant| is_recent(application, grant) == Some(true))
+        });
+        if are_recent {
+            poll.grants.clear();
+        } else {
+            schedule.granted_from = peers.0.get(node).and_then(|peer| peer.last_contact);
         }
     }
 

@@ -95,6 +95,9 @@ fn schedule_retry(context: &mut Context, rewind: &Rewind, error: &str) {
 }
 
 fn replace_readers(context: &mut Context) {
+    if context.timers.rewind.outdated_pods.is_none() {
+        context.require_current_pods();
+    }
     let Some(pods) = context.pods() else {
         return;
     };
@@ -126,6 +129,7 @@ fn replace_readers(context: &mut Context) {
         }
     }
     if !is_any_running || !old.operation.as_ref().is_some_and(can_wait) {
+        context.require_current_pods();
         context.record.rewind = None;
     }
 }

@@ -12,10 +12,13 @@ use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
 use crate::core::recovery;
 use crate::core::retention;
-use crate::model::{Assignment, Branch, Entry, Lifecycle, LocalState, Source};
+use crate::model::{Assignment, Branch, Entry, Lifecycle, LocalState, Source, VolumeId};
 
 /// Between checks of the pods that an operation has left not Ready.
 const READINESS_INTERVAL: Duration = Duration::from_secs(15);
+/// Selecting backup nodes may visit every volume in the cluster. So only this many unchanged
+/// applications repeat it per second.
+const SELECTIONS_PER_SECOND: u64 = 10;
 
 pub fn run(context: &mut Context, recipient: Option<&str>) {
     if repair::run(context) || automatic_failover::run(context) || lost_replicas::run(context) {
@@ -30,16 +33,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
         add_volumes(context);
     }
     let world = context.world;
-    let before = context.record.clone();
-    let is_included = |it: &&Assignment| {
-        let found = world.view.found.get(&it.id());
-        found.is_some_and(|found| found.policy.interval.is_some())
-    };
-    let mut placements = BTreeMap::new();
-    for (primary, group) in by_primary(before.assignments().filter(is_included)) {
-        let nodes = world.backup_nodes(primary, &group);
-        placements.extend(group.iter().map(|it| (it.id(), nodes.clone())));
-    }
+    let mut placements = select_backup_nodes(context);
     for (id, entry) in &mut context.record.volumes {
         if let Some(found) = world.view.found.get(id) {
             entry.manifest.clone_from(&found.manifest);
@@ -71,6 +65,34 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
     publish_changes(context);
 }
 
+/// A volume without an entry keeps its backup nodes.
+fn select_backup_nodes(context: &mut Context) -> BTreeMap<VolumeId, Vec<String>> {
+    let world = context.world;
+    let is_included = |volume: &&Assignment| {
+        let found = world.view.found.get(&volume.id());
+        found.is_some_and(|found| found.policy.interval.is_some())
+    };
+    let included = context.record.assignments().filter(is_included);
+    let versions: Vec<_> = included.clone().map(|volume| volume.version).collect();
+    let mut changes = BTreeMap::new();
+    if let Some((checked, until)) = &context.timers.backup_nodes_checked
+        && *checked == versions
+        && world.now.boot < *until
+    {
+        return changes;
+    }
+    for (primary, group) in by_primary(included) {
+        let nodes = world.backup_nodes(primary, &group);
+        let changed = group.iter().filter(|volume| volume.backup_nodes != nodes);
+        changes.extend(changed.map(|volume| (volume.id(), nodes.clone())));
+    }
+    let interval = Duration::from_secs(world.view.records.len() as u64 / SELECTIONS_PER_SECOND);
+    context.timers.backup_nodes_checked = changes
+        .is_empty()
+        .then_some((versions, world.now.boot + interval));
+    changes
+}
+
 fn update_unready(context: &mut Context) {
     let World { view, now, .. } = context.world;
     if context.record.unready.is_some()
@@ -89,10 +111,10 @@ fn update_unready(context: &mut Context) {
 
 fn add_volumes(context: &mut Context) {
     let World { view, peers, .. } = context.world;
-    for (id, found) in &view.found {
+    for found in view.found_in(context.application) {
+        let id = &found.volume.id;
         // The primary's report comes first, since the volume may have to be adopted instead.
         if !context.record.volumes.contains_key(id)
-            && found.volume.application() == context.application
             && found.policy.interval.is_some()
             && let Some(node) = &found.node
             && peers.is_reachable(node)
@@ -257,7 +279,7 @@ fn publish_changes(context: &mut Context) {
             events.push((*id, true, "VolumeDiverged", problem.message()));
         }
     }
-    for (id, found) in &context.world.view.found {
+    for found in context.world.view.found_in(context.application) {
         let error = context.world.view.restriction_error(context.application);
         for note in found
             .policy
@@ -266,9 +288,8 @@ fn publish_changes(context: &mut Context) {
             .chain(error)
             .map(Diagnostic::message)
         {
-            let is_own = found.volume.application() == context.application;
-            if is_own && context.timers.published.insert(note.clone()) {
-                events.push((*id, true, "InvalidBackupPolicy", note));
+            if context.timers.published.insert(note.clone()) {
+                events.push((found.volume.id, true, "InvalidBackupPolicy", note));
             }
         }
     }

@@ -175,6 +175,7 @@ impl<'c> Run<'c, '_> {
             }
             _ => group.check(kind, pods)?,
         }
+        self.context.require_current_pods();
         self.record_expected_pods(pods);
         // An adopted assignment may still have the tasks of another operation.
         self.context.edit_volumes(|it| {

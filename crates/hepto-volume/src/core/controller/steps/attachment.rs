@@ -61,6 +61,7 @@ impl Run<'_, '_> {
             if !self.rebuild_databases() {
                 return Ok(());
             }
+            self.context.require_current_pods();
             self.delete_pods(running.into_iter(), true);
             self.context.advance(Outcome::Done);
             return Ok(());
@@ -80,6 +81,7 @@ impl Run<'_, '_> {
             self.delete_pods(running.into_iter(), false);
             return Ok(());
         }
+        self.context.require_current_pods();
         match (&self.operation.kind, &self.group.volumes[0].restore) {
             (OperationKind::Restore { points, .. }, _) => {
                 // A promotion may have been in progress when the database was fenced.
@@ -116,6 +118,7 @@ impl Run<'_, '_> {
         if (!is_ready && is_waiting && is_online) || !self.ensure_attached() {
             return;
         }
+        self.context.require_current_pods();
         let Some(pods) = self.context.pods() else {
             return;
         };

@@ -94,6 +94,9 @@ impl Run<'_, '_> {
     /// Returns whether the pods that were made from the newer objects are gone. Those without a
     /// claim count too: they would migrate the restored database again.
     fn replace_pods(&mut self) -> Result<bool, Diagnostic> {
+        if self.context.timers.outdated_pods.is_none() {
+            self.context.require_current_pods();
+        }
         let Some(pods) = self.context.pods() else {
             return Ok(false);
         };
@@ -126,7 +129,10 @@ impl Run<'_, '_> {
             Some((pod, node)) => self
                 .check_stop_timeout(node, &format!("the pod {}", pod.name))
                 .map(|()| false),
-            None => Ok(true),
+            None => {
+                self.context.require_current_pods();
+                Ok(true)
+            }
         }
     }
 }

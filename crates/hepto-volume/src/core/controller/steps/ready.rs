@@ -55,6 +55,7 @@ impl Run<'_, '_> {
         let unchanged = world.now.boot - timer.get_or_insert((readiness, world.now.boot)).1;
         let Some(cause) = lacking.first().map(Shortfall::describe) else {
             if unchanged >= MIN_READY_TIME {
+                self.context.require_current_pods();
                 self.context.finish(None);
             }
             return;
@@ -63,6 +64,9 @@ impl Run<'_, '_> {
         let is_overdue = is_timed_out
             || (readiness == Readiness::Blocked && unchanged >= BLOCKED_TIMEOUT)
             || (readiness == Readiness::Crashing && unchanged >= CRASH_TIMEOUT);
+        if is_overdue {
+            self.context.require_current_pods();
+        }
         let mut primaries = self.primaries().into_iter();
         let interruption = match operation.cancel {
             Cancel::No => primaries.find_map(|node| self.wait_for(node).err()),
