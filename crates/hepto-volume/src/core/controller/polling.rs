@@ -52,9 +52,23 @@ struct Inputs {
 pub struct Poll {
     /// The request, without the grants.
     pub request: SyncRequest,
-    /// By application. Add them to the request only if a linearizable read shows that the
-    /// application's record is still the one in the view.
+    /// By application. See [`Poll::into_request`].
     pub grants: BTreeMap<String, Vec<Lease>>,
+}
+
+impl Poll {
+    /// Adds the grants of the applications whose records are still those in the poll's `view`.
+    /// `versions` must come from a linearizable read that started after the poll was created.
+    pub fn into_request(mut self, view: &View, versions: &BTreeMap<String, String>) -> SyncRequest {
+        for (application, grants) in self.grants {
+            if let Some(version) = versions.get(&application)
+                && view.version(&application) == Some(version.as_str())
+            {
+                self.request.grants.extend(grants);
+            }
+        }
+        self.request
+    }
 }
 
 /// Returns what the node must leave out of its backups, if it is the primary and that is known.
@@ -153,6 +167,9 @@ impl Controller {
             .iter()
             .filter_map(|it| self.interval_for(view, node, it, now));
         let intervals = intervals.chain(limit.map(|limit| backoff.min(limit)));
+        // Placement needs the usage of every node that could become a target.
+        let may_be_target = view.is_ready(node) && !view.records.is_empty();
+        let intervals = intervals.chain(may_be_target.then_some(MAX_INTERVAL));
         let interval = intervals.chain(self.operation_interval(view, node)).min()?;
         Some(last + interval)
     }
