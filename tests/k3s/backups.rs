@@ -33,6 +33,7 @@ mod switchover;
 mod takeover;
 mod unchanged;
 mod uncovered;
+mod whole_node;
 
 use std::time::Duration;
 

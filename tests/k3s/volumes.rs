@@ -28,7 +28,7 @@ fn bind_volume(master: &Node, node: &str) {
     write_objects(master, &json!([volume]));
 }
 
-fn run_on_terminal(node: &Node, arguments: &str, input: &str) -> Outcome {
+pub fn run_on_terminal(node: &Node, arguments: &str, input: &str) -> Outcome {
     let line = format!("{PROGRAM} {arguments} --config {}", node.config.display());
     let mut script = Command::new("sh");
     script.args(["-c", r#"printf %s "$0" | script -qec "$1" /dev/null"#]);

@@ -126,7 +126,7 @@ pub fn outage_warning(run: &RunDirectory, directory: &Path, outage: Outage) -> S
     let mut text = describe(node, &volumes, outage.consequence());
     text += &backups::describe(node, &backed_up, outage.consequence_with_backup());
     if !matches!(outage, Outage::Stop) {
-        text += &backups::move_commands(&backed_up, &known.status, &tied);
+        text += &backups::move_commands(node, &backed_up, &tied);
     }
     let stored = outage.consequence_for_store();
     text.extend(stored.map(|consequence| known.describe_stored(node, consequence)));
@@ -178,7 +178,7 @@ pub fn purge_warning(
             let since_backup = "Their data is DELETED here: excluded paths and whatever was written since the last backup are lost.";
             backups::describe(node, &lost, since_backup)
                 + &backups::describe(node, &others, unavailable)
-                + &backups::move_commands(&[lost, others].concat(), &known.status, &tied)
+                + &backups::move_commands(node, &[lost, others].concat(), &tied)
                 + &backups::describe_diverged(node, &known.status)
                 + &backups::describe_left_behind(node, &known.problems)
                 + &known.describe_stored(node, &stored_loss)
@@ -225,8 +225,8 @@ pub fn removal_warning(target: &Target, node: &str) -> String {
         let mut none = Volumes::new();
         let listed = volumes.as_mut().unwrap_or(&mut none);
         let backed_up = backups::take_backed_up(node, listed, &known.status, true);
-        let loss = "Excluded paths and whatever was written since the last backup are lost with the machine. To start them from that backup: \
-                    hepto-node volume failover NAMESPACE\nIf the machine still runs, hepto-node volume move keeps those writes.";
+        let loss = &format!("Excluded paths and whatever was written since the last backup are lost with the machine. To start them from that backup: \
+                    hepto-node volume failover --all-from {node}\nIf the machine still runs, hepto-node volume move keeps those writes.");
         let replaced = "The cluster loses these backups. New ones go to another home, if one offers space.";
         backups::describe(node, &backed_up, loss) + &backups::describe_diverged(node, &known.status)
             + &backups::describe_left_behind(node, &known.problems)

@@ -112,6 +112,16 @@ impl Storage {
         self.run(|client| record::read(client, application)).await
     }
 
+    /// Reads all records with one linearizable request, by application.
+    pub async fn records(&self) -> Result<std::collections::BTreeMap<String, StoredRecord>, Error> {
+        self.run(|client| async {
+            let labelled = kube::api::ListParams::default().labels(record::LABEL);
+            let objects = record::api(client).list(&labelled).await?;
+            Ok(objects.iter().filter_map(record::parse).collect())
+        })
+        .await
+    }
+
     /// Writes a record, or deletes it if `json` is `None`, unless it has changed since `version`
     /// was read. Without a version, it must not exist. Returns false on a conflict.
     pub async fn write_record(

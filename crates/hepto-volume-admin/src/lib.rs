@@ -4,6 +4,7 @@
 //! so it continues if the command is interrupted.
 
 mod application;
+mod batch;
 pub mod browse;
 mod choice;
 mod claim_history;
@@ -36,12 +37,13 @@ use hepto_volume::core::readiness::{Shortfall, shortfalls};
 use hepto_volume::core::recovery;
 use hepto_volume::core::view::{View, parse_record};
 use hepto_volume::keys::Keys;
-use hepto_volume::model::{Operation, Progress, Record, Step, TaskId};
+use hepto_volume::model::{Operation, Progress, Record, Step, TaskId, VolumeId};
 use hepto_volume::requests::SyncRequest;
 use hepto_volume::status::{self, Status};
 use hepto_volume::system::{now, random};
 use zeroize::Zeroizing;
 
+pub use self::batch::Batch;
 pub use self::choice::Choice;
 pub use self::claim_history::History;
 pub use self::command_line::CommandLine;
@@ -215,7 +217,7 @@ impl Admin {
         {
             return Ok(State::Running {
                 operation: Box::new(operation.clone()),
-                progress: self.progress(&record, operation).await,
+                progress: self.progress(&[&record]).await,
             });
         }
         let finished = record.finished.into_iter().find(|old| old.id == ticket.id);
@@ -231,19 +233,15 @@ impl Admin {
         })
     }
 
-    async fn progress(&self, record: &Record, operation: &Operation) -> Option<Progress> {
-        let volumes = record
-            .assignments()
-            .filter(|volume| operation.volumes.contains(&volume.id()));
-        let jobs = volumes.filter_map(|volume| match operation.step {
-            Step::Backup | Step::FinalBackup => Some((&*volume.primary, volume.id())),
-            Step::Prefetch | Step::Restore => Some((&*volume.restore.as_ref()?.node, volume.id())),
-            _ => None,
-        });
-        let jobs = jobs.filter(|(node, _)| !operation.waiting_for.contains(*node));
-        let nodes: BTreeSet<&str> = jobs.clone().map(|(node, _)| node).collect();
+    /// Returns the sum of the transfers of these records' operations.
+    async fn progress(&self, records: &[&Record]) -> Option<Progress> {
+        let jobs: Vec<_> = records
+            .iter()
+            .flat_map(|record| transfers(record))
+            .collect();
+        let nodes = jobs.iter().map(|(node, _)| *node).collect();
         let peers = self.reports(nodes).await;
-        let reports = jobs.map(|(node, id)| peers.volume(node, id));
+        let reports = jobs.into_iter().map(|(node, id)| peers.volume(node, id));
         let parts = reports.filter_map(|report| report?.facts.progress);
         parts.reduce(|sum, part| Progress {
             done: sum.done.saturating_add(part.done),
@@ -297,6 +295,23 @@ impl Admin {
             }
         }
     }
+}
+
+/// Returns the reachable nodes that transfer a volume for the record's operation.
+fn transfers(record: &Record) -> Vec<(&str, VolumeId)> {
+    let Some(operation) = &record.operation else {
+        return Vec::new();
+    };
+    record
+        .assignments()
+        .filter(|volume| operation.volumes.contains(&volume.id()))
+        .filter_map(|volume| match operation.step {
+            Step::Backup | Step::FinalBackup => Some((&*volume.primary, volume.id())),
+            Step::Prefetch | Step::Restore => Some((&*volume.restore.as_ref()?.node, volume.id())),
+            _ => None,
+        })
+        .filter(|(node, _)| !operation.waiting_for.contains(*node))
+        .collect()
 }
 
 /// Returns [`View::nodes`] without those that were removed from the cluster.

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_kube::storage::{Scheduler, Workloads};
 use hepto_volume::command::Plan;
 use hepto_volume::command::takeover::outcome::{LostClaim, lost_claims, outcome};
 use hepto_volume::command::takeover::{Action, lost_nodes, next_action, plan_failover};
 use hepto_volume::core::checks::Pods;
+use hepto_volume::core::evacuation::{self, Goal, Item};
 use hepto_volume::core::placement::World;
 use hepto_volume::core::replicas::may_fail_over;
 use hepto_volume::core::uncovered;
@@ -21,6 +23,7 @@ use hepto_volume::model::{Step, VolumeId};
 use hepto_volume::status;
 use hepto_volume::system::now;
 
+use crate::batch::read_workloads;
 use crate::{Admin, ObjectMode, api_error, databases, without_removed};
 
 /// For the nodes to follow the new master. `--force` applies only afterwards.
@@ -47,10 +50,18 @@ pub struct Takeover {
     pub recovered: BTreeMap<String, Timestamp>,
     /// By application.
     pub failed: BTreeMap<String, Diagnostic>,
-    /// By application and unreachable primary: one of its volumes there.
-    pub offline: BTreeMap<(String, String), String>,
+    /// By unreachable primary: its applications.
+    pub offline: BTreeMap<String, BTreeSet<String>>,
     /// What is lost or unprotected.
     pub warnings: Vec<Diagnostic>,
+}
+
+/// The plan for the failovers that are due, and what it was made from.
+#[derive(Default)]
+struct Failovers {
+    scheduler: Scheduler,
+    workloads: BTreeMap<String, Workloads>,
+    placements: Vec<Item>,
 }
 
 impl Takeover {
@@ -94,12 +105,21 @@ impl Takeover {
             .assignments()
             .chain(reported)
             .map(|assignment| assignment.volume.application());
-        for application in BTreeSet::from_iter(names) {
+        let names: BTreeSet<_> = names.collect();
+        let failovers = &self.plan_failovers(admin, world, master, &names).await?;
+        let mut names: Vec<_> = names.into_iter().collect();
+        names.sort_by_cached_key(|name| {
+            failovers
+                .placements
+                .iter()
+                .position(|item| item.application == *name)
+        });
+        for application in names {
             if self.failed.contains_key(&application) {
                 continue;
             }
             match self
-                .advance_one(admin, world, master, &application, force)
+                .advance_one(admin, world, master, &application, force, failovers)
                 .await
             {
                 Ok(step) => steps.extend(step.map(|step| format!("{application}: {step}"))),
@@ -141,7 +161,7 @@ impl Takeover {
                 && may_fail_over(world, *id)
                 && (!self.is_rebuild || view.cluster.nodes.contains_key(&node))
             {
-                self.offline.insert((namespace, node), found.volume.name());
+                self.offline.entry(node).or_default().insert(namespace);
             }
         }
         let has_zone = view
@@ -165,6 +185,37 @@ impl Takeover {
         Ok(steps)
     }
 
+    async fn plan_failovers(
+        &self,
+        admin: &Admin,
+        world: World<'_>,
+        master: &str,
+        applications: &BTreeSet<String>,
+    ) -> Result<Failovers, Diagnostic> {
+        let mut due = Vec::new();
+        for application in applications {
+            let attempt = self.attempts.get(application);
+            let may_wait = attempt.is_none_or(|(since, _)| since.elapsed() < NODE_TIMEOUT);
+            let action = next_action(world, master, application, may_wait);
+            if matches!(action, Action::Failover(_)) && !self.failed.contains_key(application) {
+                due.push(application.clone());
+            }
+        }
+        if due.is_empty() {
+            return Ok(Failovers::default());
+        }
+        let scheduler = admin.storage.scheduler().await.map_err(api_error)?;
+        let workloads = read_workloads(admin, due).await?;
+        let is_due = |name: &str| workloads.contains_key(name);
+        let placements =
+            evacuation::plan_selected(world, Goal::Outage, &scheduler, &workloads, &is_due);
+        Ok(Failovers {
+            scheduler,
+            workloads,
+            placements,
+        })
+    }
+
     /// An application that has already failed keeps that error.
     fn report_lost(&mut self, claims: Vec<LostClaim>) {
         for claim in claims {
@@ -186,6 +237,7 @@ impl Takeover {
         master: &str,
         application: &str,
         force: bool,
+        failovers: &Failovers,
     ) -> Result<Option<&'static str>, Diagnostic> {
         let (since, attempts) = self
             .attempts
@@ -260,16 +312,16 @@ impl Takeover {
                 return Ok(None);
             }
             Action::Failover(name) => {
+                // The wait for the nodes has ended since the plan was made.
+                let Some(workloads) = failovers.workloads.get(application) else {
+                    return Ok(Some(Step::Start.describe()));
+                };
                 let pods = &Pods {
-                    workloads: admin
-                        .storage
-                        .workloads(application)
-                        .await
-                        .map_err(api_error)?,
-                    scheduler: admin.storage.scheduler().await.map_err(api_error)?,
+                    workloads: workloads.clone(),
+                    scheduler: failovers.scheduler.clone(),
                 };
                 let force = force && since.elapsed() >= NODE_TIMEOUT;
-                let mut plan = plan_failover(world, &name, force, pods)?;
+                let mut plan = plan_failover(world, &name, force, pods, &failovers.placements)?;
                 databases::expect_instances(&admin.storage, world, &mut plan).await?;
                 plan
             }

@@ -34,6 +34,8 @@ pub enum VolumeCommand {
     Move(MoveArgs),
     /// Start an application from its newest backup after its node is lost (on a master)
     Failover(FailoverArgs),
+    /// Move the applications back to a node after a failover or `move --all-from` (on a master)
+    Failback(FailbackArgs),
     /// Cancel the operation in progress on a namespace (on a master)
     Cancel(CancelArgs),
     /// Delete a volume's diverged copies and left-behind paths, or the backups of a deleted claim (on a master)
@@ -73,6 +75,20 @@ pub struct OperationArgs {
     #[command(flatten)]
     pub common: CommonArgs,
 }
+
+/// Options of the subcommands for a whole node.
+#[derive(Debug, Args)]
+pub struct BatchArgs {
+    /// For a whole node: show the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// For a whole node: leave out these namespaces, separated by commas
+    #[arg(long, value_name = "NAMESPACES", value_delimiter = ',')]
+    pub except: Vec<String>,
+}
+
+/// The arguments that exclude a single namespace or volume.
+const WHOLE_NODE: [&str; 3] = ["all_from", "dry_run", "except"];
 
 /// Arguments of `volume list`.
 #[derive(Debug, Args)]
@@ -150,10 +166,19 @@ pub struct RestoreArgs {
 #[derive(Debug, Args)]
 pub struct MoveArgs {
     /// The namespace, or one of its volumes if they are on several nodes
-    pub namespace: String,
+    #[arg(required_unless_present = "all_from", conflicts_with_all = WHOLE_NODE)]
+    pub namespace: Option<String>,
     /// The node to move them to
-    #[arg(value_name = "NODE")]
-    pub to: String,
+    #[arg(value_name = "NODE", required_unless_present = "all_from")]
+    pub destination: Option<String>,
+    /// Move every application off this node, until `volume failback`
+    #[arg(long, value_name = "NODE")]
+    pub all_from: Option<String>,
+    #[command(flatten)]
+    pub batch: BatchArgs,
+    /// For a whole node: the node to move them to; by default they are spread over the others
+    #[arg(long, value_name = "NODE", conflicts_with = "namespace")]
+    pub to: Option<String>,
     #[command(flatten)]
     pub operation: OperationArgs,
 }
@@ -162,13 +187,31 @@ pub struct MoveArgs {
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
     /// The namespace, or one of its volumes if they are on several nodes
-    pub namespace: String,
+    #[arg(required_unless_present = "all_from", conflicts_with_all = WHOLE_NODE)]
+    pub namespace: Option<String>,
+    /// Fail over every application of this node
+    #[arg(long, value_name = "NODE")]
+    pub all_from: Option<String>,
+    #[command(flatten)]
+    pub batch: BatchArgs,
     /// The node to start the application on; by default one is selected
     #[arg(long, value_name = "NODE")]
     pub to: Option<String>,
     /// Proceed although the primary is reachable or a backup node is offline; two nodes may then write
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub operation: OperationArgs,
+}
+
+/// Arguments of `volume failback`.
+#[derive(Debug, Args)]
+pub struct FailbackArgs {
+    /// The node that has returned
+    #[arg(value_name = "NODE")]
+    pub destination: String,
+    #[command(flatten)]
+    pub batch: BatchArgs,
     #[command(flatten)]
     pub operation: OperationArgs,
 }
@@ -186,7 +229,13 @@ pub struct CancelArgs {
 #[derive(Debug, Args)]
 pub struct DiscardArgs {
     /// NAMESPACE/CLAIM
-    pub volume: String,
+    #[arg(required_unless_present = "all_from", conflicts_with_all = WHOLE_NODE)]
+    pub volume: Option<String>,
+    /// Delete all diverged copies from this node, and nothing else
+    #[arg(long, value_name = "NODE")]
+    pub all_from: Option<String>,
+    #[command(flatten)]
+    pub batch: BatchArgs,
     #[command(flatten)]
     pub operation: OperationArgs,
 }
@@ -268,6 +317,35 @@ pub fn relative_path(path: &Path) -> Result<PathBuf, PathError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn options_for_a_whole_node_are_never_ignored() {
+        for (line, is_valid) in [
+            ("move blog happy", true),
+            (
+                "move --all-from doc --to happy --except a,b --dry-run",
+                true,
+            ),
+            ("failover --all-from doc --force", true),
+            ("failback doc --dry-run --node mars", true),
+            ("discard --all-from doc", true),
+            ("move blog", false),
+            ("move blog happy --to doc", false),
+            ("move --all-from doc happy", false),
+            ("move blog happy --dry-run", false),
+            ("failover blog --dry-run", false),
+            ("failover --dry-run", false),
+            ("discard --except blog", false),
+            ("discard blog/data --dry-run", false),
+            ("discard blog/data --all-from doc", false),
+        ] {
+            let parser = VolumeCommand::augment_subcommands(clap::Command::new("volume"));
+            let result = parser
+                .no_binary_name(true)
+                .try_get_matches_from(line.split(' '));
+            assert_eq!(result.is_ok(), is_valid, "{line}");
+        }
+    }
 
     #[test]
     fn path_is_normalized_and_stays_inside_the_volume() {

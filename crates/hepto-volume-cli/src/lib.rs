@@ -4,6 +4,7 @@
 //! the operation. The leading master carries it out, so it continues without the command.
 
 mod args;
+mod batch;
 mod browse;
 mod confirm;
 mod erase;
@@ -28,6 +29,7 @@ use std::process::ExitCode;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::Exit;
 use hepto_status::VolumesStatus;
+use hepto_volume::command::batch::Action;
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::model::OperationKind;
 use hepto_volume_objects::Preview;
@@ -42,6 +44,7 @@ use self::session::{LocalNode, Session};
 use self::undo::{Submitted, Undo};
 
 pub use args::VolumeCommand;
+pub use batch::{NodeReport, preview_move};
 pub use browse::FileEntry;
 pub use browse::export;
 pub use erase::ErasureReport;
@@ -92,6 +95,12 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::Rehearse(args) => rehearse::run(&args),
         VolumeCommand::Move(args) => switchover(&args),
         VolumeCommand::Failover(args) => failover(&args),
+        VolumeCommand::Failback(args) => batch::run(
+            Action::Failback,
+            &args.destination,
+            &args.batch,
+            &args.operation,
+        ),
         VolumeCommand::Cancel(args) => cancel(&args),
         VolumeCommand::Discard(args) => discard(&args),
         VolumeCommand::Retention(args) => retention::run(&args),
@@ -187,24 +196,41 @@ fn backup(args: &BackupArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn switchover(args: &MoveArgs) -> anyhow::Result<ExitCode> {
+    if let Some(node) = &args.all_from {
+        let to = args.to.clone();
+        return batch::run(Action::Move { to }, node, &args.batch, &args.operation);
+    }
+    let namespace = args.namespace.as_ref().expect("clap requires it");
+    let to = args.destination.as_ref().expect("clap requires it");
     let session = open(&args.operation.common)?;
-    let name = names::group(&session.volumes()?, &args.namespace)?;
-    names::node(&session.nodes, &args.to)?;
-    let to = args.to.clone();
-    let command = Command::Move { name, to };
+    let name = names::group(&session.volumes()?, namespace)?;
+    names::node(&session.nodes, to)?;
+    let command = Command::Move {
+        name,
+        to: to.clone(),
+    };
     execute(&session, command, &args.operation, |plan| {
-        Some(confirm::switchover(plan, &args.to))
+        Some(confirm::switchover(plan, to))
     })
 }
 
 fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
+    let to = args.to.clone();
+    let force = args.force;
+    if let Some(node) = &args.all_from {
+        return batch::run(
+            Action::Failover { to, force },
+            node,
+            &args.batch,
+            &args.operation,
+        );
+    }
+    let namespace = args.namespace.as_ref().expect("clap requires it");
     let session = open(&args.operation.common)?;
-    let name = names::group(&session.volumes()?, &args.namespace)?;
+    let name = names::group(&session.volumes()?, namespace)?;
     if let Some(to) = &args.to {
         names::node(&session.nodes, to)?;
     }
-    let to = args.to.clone();
-    let force = args.force;
     let command = Command::Failover { name, to, force };
     execute(&session, command, &args.operation, |plan| {
         if matches!(plan.kind, OperationKind::Replace { .. }) {
@@ -217,11 +243,15 @@ fn failover(args: &FailoverArgs) -> anyhow::Result<ExitCode> {
 }
 
 fn discard(args: &DiscardArgs) -> anyhow::Result<ExitCode> {
+    if let Some(node) = &args.all_from {
+        return batch::run(Action::Discard, node, &args.batch, &args.operation);
+    }
+    let name = args.volume.as_ref().expect("clap requires it");
     let session = open(&args.operation.common)?;
     let status = session.volumes()?;
-    let volume = names::volume(&status, &args.volume)?;
+    let volume = names::volume(&status, name)?;
     let options = suggestions::environment(&args.operation);
-    names::check_discard(&status, volume, &args.volume, &options)?;
+    names::check_discard(&status, volume, name, &options)?;
     let command = Command::Discard {
         volume: names::selector(volume),
     };

@@ -23,7 +23,7 @@ use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a command waits for an API server that has stopped responding, such as for a restart.
-const API_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
+pub const API_OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a command waits for the pods that were not Ready before its operation either.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Until then, the reasons why a pod is not Ready are routine, and would only alarm.
@@ -40,7 +40,11 @@ pub struct LocalNode {
 impl LocalNode {
     /// Queries the node's status.
     pub fn find(target: &Target) -> anyhow::Result<LocalNode> {
-        let run = node_selection::resolve_master(target)?;
+        LocalNode::query(node_selection::resolve_master(target)?)
+    }
+
+    /// Like [`LocalNode::find`], for a node that is already selected.
+    pub fn query(run: RunDirectory) -> anyhow::Result<LocalNode> {
         let mut status = node_selection::status(&run)?;
         let volumes = status.volumes.take().ok_or_else(|| no_service(&run))?;
         Ok(LocalNode {
@@ -84,6 +88,20 @@ impl Session {
     /// # Errors
     /// `E-VOLUME-COMMAND` if the node is not a master.
     pub fn open(node: &LocalNode) -> anyhow::Result<Session> {
+        Session::open_with(node, |run| {
+            sandbox::enter_network(&run.namespace(), &run.path).map_err(sandbox_error)
+        })
+    }
+
+    /// Like [`Session::open`], for a process that is already in that namespace.
+    pub fn open_inside(node: &LocalNode) -> anyhow::Result<Session> {
+        Session::open_with(node, |_| Ok(()))
+    }
+
+    fn open_with(
+        node: &LocalNode,
+        enter: fn(&RunDirectory) -> Result<(), Diagnostic>,
+    ) -> anyhow::Result<Session> {
         let run = &node.run;
         if !node.is_master() {
             return Err(diagnostic!(E_VOLUME_COMMAND::agent, node = run.name()).into());
@@ -92,7 +110,7 @@ impl Session {
         let api = api.ok_or_else(|| no_service(run))?;
         let members = node_selection::members(run)?;
         let key = cluster_key(run);
-        sandbox::enter_network(&run.namespace(), &run.path).map_err(sandbox_error)?;
+        enter(run)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -214,7 +232,8 @@ impl Session {
     }
 }
 
-fn describe(operation: &Operation) -> String {
+/// Returns the current step.
+pub fn describe(operation: &Operation) -> String {
     if operation.undo_cause.is_some() || operation.error.is_some() {
         return format!(
             "undoing the {}: {}",
@@ -226,7 +245,7 @@ fn describe(operation: &Operation) -> String {
 }
 
 /// `waited` is how long the operation has been waiting for its pods.
-fn obstacle(operation: &Operation, waited: Duration) -> Option<String> {
+pub fn obstacle(operation: &Operation, waited: Duration) -> Option<String> {
     if !operation.waiting_for.is_empty() {
         let nodes = Vec::from_iter(operation.waiting_for.iter().map(String::as_str));
         return Some(format!("waiting for {}", nodes.join(", ")));

@@ -14,6 +14,7 @@ use crate::progress::Progress;
 use crate::session::{LocalNode, Session};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_SHOWN_STEPS: usize = 4;
 /// k3s may have to be downloaded first.
 const API_TIMEOUT: Duration = Duration::from_secs(600);
 /// The warnings about data that has not come back.
@@ -51,7 +52,11 @@ pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow:
             Ok(steps) if steps.is_empty() => break,
             Ok(steps) => {
                 last_response = Instant::now();
-                display.update(&steps.join("; "), None);
+                let mut line = steps[..steps.len().min(MAX_SHOWN_STEPS)].join("; ");
+                if steps.len() > MAX_SHOWN_STEPS {
+                    line += &format!("; and {} more", steps.len() - MAX_SHOWN_STEPS);
+                }
+                display.update(&line, None);
             }
             Err(error) if last_response.elapsed() > API_TIMEOUT => return Err(error),
             // The master stops if another takeover has won.
@@ -73,9 +78,16 @@ pub fn recover_master(target: &Target, force: bool, is_rebuild: bool) -> anyhow:
     for warning in takeover.warnings.iter().filter(needs_action) {
         println!("warning: {warning}");
     }
-    for ((application, node), volume) in &takeover.offline {
-        println!("warning: {application} is on {node}, which does not respond");
-        println!("  fix: if that machine is lost too, run `hepto-node volume failover {volume}`");
+    for (node, applications) in &takeover.offline {
+        let names: Vec<_> = applications.iter().map(String::as_str).collect();
+        let verb = if names.len() == 1 { "is" } else { "are" };
+        println!(
+            "warning: {} {verb} on {node}, which does not respond",
+            names.join(", ")
+        );
+        println!(
+            "  fix: if that machine is lost too, run `hepto-node volume failover --all-from {node}`"
+        );
     }
     for (application, error) in &takeover.failed {
         eprintln!("error: {application} has not recovered: {error}");

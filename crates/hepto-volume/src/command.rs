@@ -1,5 +1,6 @@
 //! Turns a command into an operation. No I/O.
 
+pub mod batch;
 mod databases;
 mod omissions;
 mod planning;

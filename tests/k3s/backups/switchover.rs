@@ -48,7 +48,7 @@ fn move_loses_nothing() {
         assert_eq!(acknowledged.writers(), ["venus", "pluto", "ceres"]);
 
         let drained = cluster.node("ceres").run(&["drain"]);
-        assert_contains(drained.text, &["volume move blog"]);
+        assert_contains(drained.text, &["volume move --all-from ceres"]);
         cluster.stop();
     });
 }

@@ -16,7 +16,7 @@ pub const COMMANDS: &[&str] = &[
     "notify unmute",
     "volume backup", "volume cancel", "volume discard", "volume erase", "volume export", "volume failover",
     "volume files", "volume history", "volume list", "volume move", "volume rehearse", "volume restore",
-    "volume retention", SERVE_PULL,
+    "volume retention", "volume failback", SERVE_PULL,
 ];
 
 /// Returns the subcommand and its own arguments, if `scope` allows them.
@@ -56,6 +56,7 @@ mod tests {
             ("volume export blog/data", 1),
             ("volume retention blog --days 1", 1),
             ("volume erase blog --before today", 1),
+            ("volume failback mars", 1),
             ("logs mars", 1),
             ("volume pull x", 0),
             ("volume", 0),

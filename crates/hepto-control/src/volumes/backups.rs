@@ -1,7 +1,7 @@
 //! The parts of a warning that concern backups: those of a node's volumes, and those that it stores
 //! for other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_kube::node_local_volumes::{Kind, Volumes};
@@ -52,60 +52,29 @@ pub(super) fn tied_namespaces(volumes: &Volumes, status: &VolumesStatus) -> BTre
         .collect()
 }
 
-/// Returns the node to move a volume to, or why there is none. A master has checked the targets. An
-/// agent suggests the node with the newest backup, because that can restore from its own disk.
-fn move_target<'a>(
-    volume: &'a VolumeStatus,
-    status: &'a VolumesStatus,
-    tied: &BTreeSet<String>,
-) -> Result<&'a str, String> {
-    let mut parts = status
-        .applications
-        .iter()
-        .flat_map(|application| &application.parts);
-    if let Some(part) = parts.find(|part| !part.replicated && part.volumes.contains(&volume.name)) {
-        if let Some(target) = part.targets.first() {
-            return Ok(&target.node);
-        }
-        if let Some(obstacle) = &part.obstacle {
-            return Err(obstacle.message());
-        }
-    }
-    if tied.contains(volume.namespace()) {
-        return Err("its pods also use data that a move does not copy".into());
-    }
-    let newest = volume.remote_copies().min_by_key(|(_, age)| *age);
-    let (node, _) = newest.ok_or("its backup nodes have no backup yet")?;
-    Ok(node)
-}
-
-/// Returns a `volume move` command for each namespace, or what may prevent it.
+/// Returns the command that moves the volumes, and what may prevent that. Only a master can plan it.
 pub(super) fn move_commands(
+    node: &str,
     volumes: &[&VolumeStatus],
-    status: &VolumesStatus,
     tied: &BTreeSet<String>,
 ) -> String {
-    let targets: BTreeMap<_, _> = volumes
+    let namespaces: BTreeSet<_> = volumes
         .iter()
         .filter(|volume| volume.needs_backups() && !volume.namespace().ends_with(':'))
-        .map(|volume| (volume.namespace(), move_target(volume, status, tied)))
+        .map(|volume| volume.namespace().to_owned())
         .collect();
-    let mut commands = String::new();
-    let mut obstacles = String::new();
-    for (namespace, target) in targets {
-        match target {
-            Ok(node) => commands += &format!("  hepto-node volume move {namespace} {node}\n"),
-            Err(cause) => {
-                obstacles += &format!(
-                    "{namespace} may be unable to move: {cause}. On a master: hepto-node volume list {namespace}\n"
-                )
-            }
-        }
+    let mut text = String::new();
+    if !namespaces.is_subset(tied) {
+        text = format!(
+            "To keep them available, move them first. On a master:\n  hepto-node volume move --all-from {node}\n"
+        );
     }
-    if commands.is_empty() {
-        return obstacles;
+    for namespace in namespaces.intersection(tied) {
+        text += &format!(
+            "{namespace} may be unable to move: its pods also use data that a move does not copy. On a master: hepto-node volume list {namespace}\n"
+        );
     }
-    format!("To keep them available, move them first. On a master:\n{commands}{obstacles}")
+    text
 }
 
 /// Lists the backups that `node` stores for other nodes. `is_complete` is whether `status` covers
@@ -184,14 +153,13 @@ mod tests {
         assert!(take_backed_up("happy", &mut volumes, &status, true).is_empty());
         let backed_up = take_backed_up("grumpy", &mut volumes, &status, true);
         assert!(volumes.keys().eq(["blog/cache", "old/data", "wiki/data"]));
-        insta::assert_snapshot!(describe("grumpy", &backed_up, "So.") + &move_commands(&backed_up, &status, &BTreeSet::new()), @r"
+        insta::assert_snapshot!(describe("grumpy", &backed_up, "So.") + &move_commands("grumpy", &backed_up, &BTreeSet::new()), @r"
         grumpy is the primary of these volumes:
           blog/data, backups: happy 4 min ago, dopey 11 min ago
           chat/db, backups: happy 2 h ago, dopey none yet
         So.
         To keep them available, move them first. On a master:
-          hepto-node volume move blog happy
-          hepto-node volume move chat happy
+          hepto-node volume move --all-from grumpy
         ");
     }
 
@@ -222,8 +190,8 @@ mod tests {
             }
             let tied = tied_namespaces(&volumes, &status);
             let backed_up = take_backed_up("grumpy", &mut volumes, &status, false);
-            let text = move_commands(&backed_up, &status, &tied);
-            assert_eq!(text.contains("volume move chat"), can_move, "{text}");
+            let text = move_commands("grumpy", &backed_up, &tied);
+            assert_eq!(text.contains("volume move"), can_move, "{text}");
         }
     }
 

@@ -36,11 +36,19 @@ pub struct DrainArgs {
 pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let (run, node) = find(&args.target)?;
     let name = run.name();
-    let warning = volumes::outage_warning(&run, &node.directory, Outage::Drain);
+    let mut warning = volumes::outage_warning(&run, &node.directory, Outage::Drain);
+    enter(&run)?;
+    if !warning.is_empty() && matches!(node.role, hepto_kube::Role::Master) {
+        match hepto_volume_cli::preview_move(&run) {
+            Ok(plan) => warning += &plan,
+            Err(error) => {
+                warning += &format!("Cannot check where its applications could move: {error}\n")
+            }
+        }
+    }
     if !accepts_outage(&warning, &name, args.yes)? {
         return Ok(Exit::Failed.into());
     }
-    enter(&run)?;
     let on_evict = |pod: &str| {
         eprintln!("evicting {pod}");
         if pod.contains("local-path-provisioner") {

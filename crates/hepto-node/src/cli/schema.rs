@@ -55,7 +55,7 @@ mod tests {
     }
 
     /// The schemas of the config file and of every `--json` output.
-    fn all() -> [(&'static str, Schema); 21] {
+    fn all() -> [(&'static str, Schema); 22] {
         [
             (
                 "cluster-status",
@@ -80,6 +80,7 @@ mod tests {
             ("volume-rehearse", output::<RehearsalReport>()),
             ("volume-history", output::<Vec<HistoryEntry>>()),
             ("volume-list", output::<hepto_status::VolumesStatus>()),
+            ("volume-node", output::<hepto_volume_cli::NodeReport>()),
             ("volume-operation", output::<OperationReport>()),
         ]
     }

@@ -9,6 +9,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::{Command, Plan, plan, select};
 use crate::core::checks::{Group, Pods};
+use crate::core::evacuation::{Item, Outcome};
 use crate::core::placement::World;
 use crate::core::replicas::may_fail_over;
 use crate::model::{Assignment, Cancel, Entry, Lifecycle, Operation, Step};
@@ -181,11 +182,13 @@ pub fn next_action<'a>(
 }
 
 /// Unlike in `volume failover`, `force` only overrides an unreachable backup node.
+/// `placements` is the plan for all lost applications.
 pub fn plan_failover(
     world: World,
     name: &str,
     force: bool,
     pods: &Pods,
+    placements: &[Item],
 ) -> Result<Plan, Diagnostic> {
     let command = |to, force| Command::Failover {
         name: name.into(),
@@ -197,6 +200,13 @@ pub fn plan_failover(
     let force = force && group.check_failover(false).is_err();
     group.check_failover(force)?;
     group.check_no_host_data(pods)?;
-    let (to, _) = group.failover_plan(None, false, pods)?;
+    let first = volumes[0].volume.name();
+    let placement = placements.iter().find(|item| item.volumes.contains(&first));
+    let planned = match placement.map(|item| &item.outcome) {
+        Some(Outcome::Planned(target)) => Some(target.node.as_str()),
+        Some(Outcome::NoRoom(error)) => return Err(error.clone()),
+        _ => None,
+    };
+    let (to, _) = group.failover_plan(planned, false, pods)?;
     plan(world, &command(Some(to.into()), force), pods)
 }

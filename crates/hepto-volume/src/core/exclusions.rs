@@ -81,9 +81,20 @@ pub fn discardable(peers: &Peers, assignment: &Assignment) -> BTreeSet<Branch> {
 /// Returns `PATH, PATH on NODE` for each former directory that `volume discard` deletes.
 pub fn describe_left_behind(peers: &Peers, assignment: &Assignment) -> Option<String> {
     let diverged = &assignment.diverged;
+    describe_branches(peers, assignment, |branch| {
+        diverged.is_empty() || diverged.contains(branch)
+    })
+}
+
+/// Like [`describe_left_behind`], for the directories of the selected branches.
+pub fn describe_branches(
+    peers: &Peers,
+    assignment: &Assignment,
+    is_selected: impl Fn(&Branch) -> bool,
+) -> Option<String> {
     let copies = left_behind(peers, assignment)
         .into_iter()
-        .filter(|(branch, _)| diverged.is_empty() || diverged.contains(branch));
+        .filter(|(branch, _)| is_selected(branch));
     let parts: Vec<_> = copies
         .map(|(branch, copy)| format!("{} on {}", list_paths(copy), branch.node))
         .collect();

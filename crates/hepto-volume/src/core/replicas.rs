@@ -147,7 +147,7 @@ impl<'a> Member<'a> {
     }
 
     /// The last poll of its node decides. Before the first one, the Ready condition does.
-    fn is_alive(self, world: World) -> bool {
+    pub(crate) fn is_alive(self, world: World) -> bool {
         let World { view, peers, .. } = world;
         let is_online =
             |node| peers.is_reachable(node) || (view.is_ready(node) && !peers.is_failing(node));

@@ -1,5 +1,6 @@
 //! Each claim has a StatefulSet, and backups on happy.
 
+mod batch;
 mod databases;
 mod takeover;
 mod uncovered;

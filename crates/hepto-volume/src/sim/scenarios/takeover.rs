@@ -318,11 +318,11 @@ fn force_overrides_an_unreachable_backup_node_but_not_the_checks_of_the_pods() {
     let now = world.now(MARS);
     let mut pods = world.api.pods();
     let world = placement::World { view, peers, now };
-    assert!(plan_failover(world, "blog/db", false, &pods).is_err());
-    let plan = plan_failover(world, "blog/db", true, &pods).unwrap();
+    assert!(plan_failover(world, "blog/db", false, &pods, &[]).is_err());
+    let plan = plan_failover(world, "blog/db", true, &pods, &[]).unwrap();
     assert_eq!(plan.target.as_deref(), Some("ceres"));
     pods.workloads.pods[0].workload = "Pod/blog-0".into();
-    assert!(plan_failover(world, "blog/db", true, &pods).is_err());
+    assert!(plan_failover(world, "blog/db", true, &pods, &[]).is_err());
 }
 
 #[test]

@@ -276,7 +276,8 @@ fn rebuild_needs_only_the_backup_of_the_primary_instance() {
 fn pod_of_a_lost_replica_is_no_obstacle_to_a_failover() {
     let mut fixture = rebuilt();
     fixture.spread_pods(["doc", "happy"]);
-    let plan = fixture.with_world(|world| plan_failover(world, "blog/db-1", true, &fixture.pods));
+    let plan =
+        fixture.with_world(|world| plan_failover(world, "blog/db-1", true, &fixture.pods, &[]));
     assert_eq!(plan.unwrap().target.unwrap(), "happy");
 }
 
@@ -298,7 +299,8 @@ fn refused_takeover_names_the_obstacle_on_the_master() {
     let mut fixture = rebuilt();
     let report = fixture.peers.0.get_mut("happy").unwrap().report.as_mut();
     report.unwrap().available = Some(0);
-    let plan = fixture.with_world(|world| plan_failover(world, "blog/db-1", true, &fixture.pods));
+    let plan =
+        fixture.with_world(|world| plan_failover(world, "blog/db-1", true, &fixture.pods, &[]));
     let expected = diagnostic!(
         E_VOLUME_REFUSED::too_small,
         node = "happy",

@@ -236,7 +236,7 @@ fn takeover_does_not_start_pods_on_a_lost_host_path() {
     let mut fixture = fixture();
     fixture.report("doc", CLAIM).state = LocalState::Missing;
     let take_over = |fixture: &Fixture| {
-        fixture.with_world(|world| plan_failover(world, "blog", false, &fixture.pods))
+        fixture.with_world(|world| plan_failover(world, "blog", false, &fixture.pods, &[]))
     };
     take_over(&fixture).unwrap();
     mount_host_path(&mut fixture);
