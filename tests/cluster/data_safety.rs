@@ -4,6 +4,7 @@
 //! Each row uses its own namespaces, and leaves all nodes online with their original settings.
 
 mod application;
+mod capacity;
 mod deletion;
 mod predictions;
 mod protection;
@@ -62,6 +63,11 @@ const ROWS: &[Row] = &[
         name: "local-volume",
         expected: "a hand-written volume blocks a failover as predicted, and its pod returns",
         run: predictions::local_volume,
+    },
+    Row {
+        name: "room-for-one",
+        expected: "of two applications with room for one, the other waits and loses nothing",
+        run: capacity::room_for_one,
     },
     Row {
         name: "tagged-directory",

@@ -2,6 +2,7 @@
 //!
 //! Every request needs a master's credentials.
 
+mod demand;
 mod objects;
 mod persistent_volume;
 mod pods;
@@ -20,12 +21,14 @@ use kube::{Client, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
 
+pub use self::demand::Demand;
 pub use self::objects::{
     Annotations, Claim, ClaimTemplate, Cluster, ForeignVolume, LocalVolume, NewClaim, Node,
     StoredRecord,
 };
 pub use self::persistent_volume::retained_volume;
 pub use self::pods::{Pod, Readiness, Workloads};
+pub use self::resources::Resources;
 pub use self::scheduling::{Obstacle, Scheduler};
 pub use self::template::Template;
 pub use crate::backup_offer::Offer;

@@ -7,6 +7,7 @@
 
 mod oom_kill;
 mod pod_memory;
+mod pod_usage;
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -20,6 +21,7 @@ use super::cgroup::{Hierarchy, children};
 use super::cleanup_record::CleanupRecord;
 pub use oom_kill::{OomKill, OomKills, OomScope};
 pub use pod_memory::{PodMemory, limit_of_pods, pod_memory};
+pub use pod_usage::{PodUsage, pod_usage};
 
 /// Limits for the node as a whole; `None` means unlimited.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

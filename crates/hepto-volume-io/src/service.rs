@@ -23,6 +23,7 @@ mod jobs;
 mod live_directory;
 mod main_loop;
 mod offer;
+mod pod_usage;
 mod repositories;
 mod repository_permit;
 mod repository_session;

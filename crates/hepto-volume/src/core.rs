@@ -16,6 +16,7 @@ pub mod backup_policy;
 pub mod checks;
 pub mod controller;
 pub mod disk_failure;
+pub mod evacuation;
 pub(crate) mod exclusions;
 mod followers;
 pub mod generations;

@@ -1,14 +1,69 @@
 //! Compares the resource requests of pods with what a node can allocate.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::AddAssign;
 
 use k8s_openapi::api::core::v1::{Node, PodSpec, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use serde::{Deserialize, Serialize};
 
 /// Every pod takes one unit of this resource.
 const PODS: &str = "pods";
 
-type Resources = BTreeMap<String, Quantity>;
+type Quantities = BTreeMap<String, Quantity>;
+
+/// An amount of memory and CPU.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resources {
+    /// In bytes.
+    pub memory: u64,
+    /// In millicores.
+    pub cpu: u64,
+}
+
+impl Resources {
+    pub(super) fn requested_by(pod: &PodSpec) -> Resources {
+        Resources {
+            memory: (request(pod, "memory") / 1000.0) as u64,
+            cpu: request(pod, "cpu") as u64,
+        }
+    }
+
+    pub(super) fn allocatable_on(node: &Node) -> Option<Resources> {
+        let allocatable = node.status.as_ref()?.allocatable.as_ref();
+        let memory = (amount(allocatable, "memory") / 1000.0) as u64;
+        let cpu = amount(allocatable, "cpu") as u64;
+        (memory > 0).then_some(Resources { memory, cpu })
+    }
+
+    /// Returns whether both amounts are zero.
+    pub fn is_zero(&self) -> bool {
+        *self == Resources::default()
+    }
+
+    /// Returns the larger amount of each resource.
+    pub fn max(self, other: Resources) -> Resources {
+        Resources {
+            memory: self.memory.max(other.memory),
+            cpu: self.cpu.max(other.cpu),
+        }
+    }
+
+    /// Returns the larger of its two shares of `total`, in thousandths.
+    pub fn permille_of(self, total: Resources) -> u64 {
+        let share = |part: u64, total: u64| part.saturating_mul(1000).div_ceil(total.max(1));
+        share(self.memory, total.memory).max(share(self.cpu, total.cpu))
+    }
+}
+
+/// Saturates, because nodes and pods may state any amount.
+impl AddAssign for Resources {
+    fn add_assign(&mut self, other: Resources) {
+        self.memory = self.memory.saturating_add(other.memory);
+        self.cpu = self.cpu.saturating_add(other.cpu);
+    }
+}
 
 /// Returns a resource of which the node has too little for `pod` beside its `neighbours`.
 pub fn lacking<'a>(
@@ -24,7 +79,7 @@ pub fn lacking<'a>(
     let requested = containers.filter_map(|container| requests(&container.resources));
     let names: BTreeSet<&String> = requested
         .chain([allocatable])
-        .flat_map(Resources::keys)
+        .flat_map(Quantities::keys)
         .collect();
     let is_lacking = |name: &&String| {
         let own = request(pod, name);
@@ -56,12 +111,12 @@ fn request(pod: &PodSpec, name: &str) -> f64 {
     peak.max(sidecars + running) + amount(pod.overhead.as_ref(), name)
 }
 
-fn requests(resources: &Option<ResourceRequirements>) -> Option<&Resources> {
+fn requests(resources: &Option<ResourceRequirements>) -> Option<&Quantities> {
     resources.as_ref()?.requests.as_ref()
 }
 
 /// Returns whole thousandths, so that sums are exact.
-fn amount(resources: Option<&Resources>, name: &str) -> f64 {
+fn amount(resources: Option<&Quantities>, name: &str) -> f64 {
     let value = resources.and_then(|resources| parse(&resources.get(name)?.0));
     (value.unwrap_or(0.0) * 1000.0).round()
 }

@@ -130,14 +130,45 @@ impl Scheduler {
             .collect()
     }
 
+    /// Returns whether the selectors and tolerations of the pod with this UID allow `target`.
+    pub fn accepts(&self, uid: &str, target: &str) -> bool {
+        if let Some(pod) = self
+            .pods
+            .iter()
+            .find(|pod| pod.metadata.uid.as_deref() == Some(uid))
+            && let Some(spec) = &pod.spec
+            && let Some(node) = self.nodes.iter().find(|node| node.name() == target)
+        {
+            return Placed { pod, spec, node }.check_node(false).is_ok();
+        }
+        false
+    }
+
     /// Returns a pod that could not start if all of `pods` were deleted, and replaced on `target`.
     pub fn obstacle<'p>(&self, pods: &[&'p Pod], target: &str) -> Option<(&'p Pod, Obstacle)> {
+        self.obstacle_after(pods, target, &BTreeMap::new())
+    }
+
+    /// Like [`Scheduler::obstacle`], once other pods are on the nodes in `relocated`, by UID.
+    pub fn obstacle_after<'p>(
+        &self,
+        pods: &[&'p Pod],
+        target: &str,
+        relocated: &BTreeMap<String, String>,
+    ) -> Option<(&'p Pod, Obstacle)> {
         let is_same =
             |pod: &Pod, object: &core::Pod| object.metadata.uid.as_ref() == Some(&pod.uid);
         let place = self.pods.iter().filter_map(|object| {
             let spec = object.spec.as_ref()?;
             let name = if pods.iter().any(|pod| is_same(pod, object)) {
                 target
+            } else if let Some(node) = object
+                .metadata
+                .uid
+                .as_ref()
+                .and_then(|uid| relocated.get(uid))
+            {
+                node.as_str()
             } else {
                 let is_staying = object.metadata.deletion_timestamp.is_none();
                 spec.node_name.as_deref().filter(|_| is_staying)?

@@ -3,9 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::cgroup::{Hierarchy, children};
+use super::super::cgroup::Hierarchy;
 use super::super::cleanup_record::CleanupRecord;
-use super::{find_controller, read_counter, read_number};
+use super::pod_usage::{pod_cgroups, unreclaimable};
+use super::{find_controller, read_number};
 
 /// A memory limit that is nearly exhausted.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,22 +68,11 @@ impl MemoryCgroups {
         read_number(&group.join(file)).filter(|limit| *limit < 1 << 60)
     }
 
-    /// Returns the anonymous and shared memory of a cgroup and its descendants, without the page
-    /// cache.
-    fn unreclaimable(&self, group: &Path) -> u64 {
-        let names = match self.version1 {
-            true => ["total_rss", "total_shmem"],
-            false => ["anon", "shmem"],
-        };
-        let value = |name| read_counter(&group.join("memory.stat"), name);
-        names.into_iter().filter_map(value).sum()
-    }
-
     fn pressure(&self, percent: u64) -> Option<PodMemory> {
         let groups = [(true, self.pods()), (false, self.limited.clone())];
         groups.into_iter().find_map(|(is_pods_limit, group)| {
             let limit = self.limit(&group)?;
-            let nearly_full = self.unreclaimable(&group) >= limit / 100 * percent;
+            let nearly_full = unreclaimable(&group, self.version1) >= limit / 100 * percent;
             nearly_full.then(|| PodMemory {
                 is_pods_limit,
                 limit,
@@ -91,14 +81,10 @@ impl MemoryCgroups {
         })
     }
 
-    /// Pod cgroups are one level below `kubepods` (Guaranteed QoS) or two.
     fn largest_pod(&self) -> Option<(String, u64)> {
-        let pods = children(&self.pods()).flat_map(|class| children(&class).chain([class]));
-        pods.filter_map(|group| {
-            let name = group.file_name()?.to_str()?.strip_prefix("pod")?.to_owned();
-            Some((name, self.unreclaimable(&group)))
-        })
-        .max_by_key(|(_, held)| *held)
+        pod_cgroups(&self.pods())
+            .map(|(uid, group)| (uid, unreclaimable(&group, self.version1)))
+            .max_by_key(|(_, held)| *held)
     }
 }
 

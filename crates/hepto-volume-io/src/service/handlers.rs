@@ -84,6 +84,12 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     shared.update(|state| {
         // The core must know whether a directory exists before it acts on a new assignment.
         state.observe(&shared.settings);
+        if let Some(sandbox) = &state.sandbox {
+            let usage = &mut state.node.facts.usage;
+            state
+                .meter
+                .sample(&shared.settings.run_directory, sandbox, usage);
+        }
         state.node.sync(request, now());
         if !delivered.is_empty() {
             state.observe(&shared.settings);

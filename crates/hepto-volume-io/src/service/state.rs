@@ -23,6 +23,7 @@ use super::backup_schedule::{EMPTY_INTERVAL, Schedule};
 use super::first_backups::{Captures, Seeds};
 use super::first_data::has_data;
 use super::live_directory::inspect;
+use super::pod_usage::Meter;
 use super::round::Round;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
@@ -111,6 +112,7 @@ pub struct State {
     pub node: Node,
     pub schedule: Schedule,
     pub seeds: Seeds,
+    pub meter: Meter,
     /// See [`Stored::evicting`].
     pub evicting: BTreeSet<PathBuf>,
     /// See [`Stored::histories`].
@@ -164,6 +166,7 @@ impl State {
             node,
             schedule: stored.schedule,
             seeds: Seeds::default(),
+            meter: Meter::default(),
             evicting: stored.evicting,
             histories: stored.histories,
             disk: None,

@@ -50,7 +50,8 @@ impl Omissions {
                 .filter(|own| !points.contains_key(&own.id()));
             omissions.without_backup = staying.map(|own| own.volume.name()).collect();
             let pods = group.without_replaced_instances(pods);
-            omissions.obstacle = group.check_destination(to, &pods, false).err();
+            let result = group.check_destination(to, &pods, false);
+            omissions.obstacle = result.and_then(|()| group.check_room(to, &pods)).err();
         }
         omissions
     }

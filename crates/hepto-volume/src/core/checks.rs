@@ -1,18 +1,23 @@
 //! The preconditions of operations, and the selection of their sources and targets. A command
 //! checks them before it prompts, and the controller again before the first step.
 
+mod capacity;
 mod colocation;
 mod data;
 mod disks;
 mod failover;
+mod in_progress;
 mod pods;
+mod targets;
 
 use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
+pub use self::capacity::Capacity;
 pub use self::colocation::{Affinity, is_replica_component};
 pub use self::failover::{Candidates, Points};
+pub use self::in_progress::destination;
 pub use self::pods::Pods;
 use super::exclusions;
 use super::placement::World;
@@ -154,21 +159,7 @@ impl<'a> Group<'a> {
                 self.check_reachable(node)?;
                 self.check_disks(node)
             }
-            OperationKind::Move { to } => {
-                self.check_bound()?;
-                self.check_claims()?;
-                let is_other = to != self.primary();
-                require(is_other, || {
-                    diagnostic!(E_VOLUME_REFUSED::same_node, node = to)
-                })?;
-                self.check_reachable(self.primary())?;
-                self.check_intact()?;
-                exclusions::check_release(self.world, self.primary(), self.volumes)?;
-                // The move may have to be undone.
-                exclusions::check_release(self.world, to, self.volumes)?;
-                self.source(to)?;
-                self.check_target(to, pods, false)
-            }
+            OperationKind::Move { to } => self.check_move(to, pods, &self.capacity(pods)),
             OperationKind::Failover { to, force, .. } => {
                 self.check_failover(*force)?;
                 self.failover_plan(to.as_deref(), *force, pods).map(drop)
@@ -424,12 +415,5 @@ impl<'a> Group<'a> {
         } else {
             self.check_pods(pods, node)
         }
-    }
-
-    fn check_target(&self, node: &str, pods: &Pods, force: bool) -> Result<(), Diagnostic> {
-        self.check_destination(node, pods, force)?;
-        self.check_space(node, |volumes| {
-            self.world.size_beyond_standby(node, volumes)
-        })
     }
 }

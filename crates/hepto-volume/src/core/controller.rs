@@ -9,6 +9,7 @@ mod automatic_failover;
 mod context;
 mod lost_replicas;
 mod operation;
+pub(super) mod outage_plan;
 mod polling;
 mod record_size;
 mod repair;
@@ -19,6 +20,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod transitions;
+mod usage;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +31,7 @@ use hepto_diagnostic::Diagnostic;
 use self::assumed::AssumedRecords;
 use self::context::{Context, Ids, Timers};
 pub use self::context::{Effect, ObjectTask, Plan};
+use self::outage_plan::OutagePlan;
 pub use self::polling::Poll;
 use self::polling::Schedule;
 pub use self::record_size::check_record_size;
@@ -50,6 +53,7 @@ pub struct Controller {
     /// By application.
     timers: BTreeMap<String, Timers>,
     assumed: AssumedRecords,
+    outage_plan: OutagePlan,
 }
 
 impl Controller {
@@ -63,6 +67,7 @@ impl Controller {
             schedules: BTreeMap::new(),
             timers: BTreeMap::new(),
             assumed: AssumedRecords::default(),
+            outage_plan: OutagePlan::default(),
         }
     }
 
@@ -107,6 +112,7 @@ impl Controller {
             pods,
             timers: self.timers.entry(application.into()).or_default(),
             ids: &mut self.ids,
+            outage_plan: &mut self.outage_plan,
             plan: Plan::default(),
         };
         // Each change is written before the next one builds on it.

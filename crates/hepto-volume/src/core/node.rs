@@ -392,6 +392,7 @@ impl Node {
             disk_failures: self.facts.disk_failures.clone(),
             volumes: volumes.collect(),
             images: Some(self.facts.images.clone()),
+            usage: self.facts.usage.clone(),
         }
     }
 

@@ -1,32 +1,29 @@
 //! Whether an application can recover from the loss of a home: where, how fast, or why not.
 //!
-//! [`Group::recovery`] decides, as it does for a failover. This module adds what is only reported.
+//! [`evacuation::plan`] decides, as it does for the failovers. This module adds what is only reported.
 
 mod databases;
 #[cfg(test)]
 mod tests;
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
+use hepto_kube::storage::{Scheduler, Workloads};
 use serde::{Deserialize, Serialize};
 
-use super::checks::{Affinity, Candidates, Group, Pods, Points, by_primary};
+use super::checks::{Affinity, Group, Pods};
+pub use super::evacuation::parts;
+use super::evacuation::{self, Goal, Item, Outcome};
 use super::placement::World;
 use super::{exclusions, images, objects};
+use crate::model::OperationKind;
 use crate::model::rehearsal::LastRehearsal;
-use crate::model::{Assignment, Lifecycle, OperationKind};
 
-/// The steps of a failover besides the restore, and the start of the pods.
-const STARTUP_TIME: Duration = Duration::from_secs(30);
-/// With [`STARTUP_TIME`], a little slower than the failover in docs/benchmarks/cluster.md.
-const RESTORED_BYTES_PER_SECOND: u64 = 50_000_000;
-const RESTORED_FILES_PER_SECOND: u64 = 2_000;
-/// In a standby copy.
-const INSPECTED_FILES_PER_SECOND: u64 = 20_000;
-/// An uplink of 20 Mbit/s.
-const DOWNLOADED_BYTES_PER_SECOND: u64 = 2_500_000;
+/// In one message.
+const MAX_NAMES: usize = 8;
 
 /// How one application would recover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,21 +60,78 @@ pub struct Part {
     pub needs_command: bool,
 }
 
-/// Returns the claims that have an assignment and are not excluded, grouped by primary.
-pub fn parts<'a>(world: World<'a>, application: &str) -> Vec<Vec<&'a Assignment>> {
-    let record = world.view.records.get(application).into_iter();
-    let included = record
-        .flat_map(|record| record.assignments())
-        .filter(|volume| {
-            volume.lifecycle == Lifecycle::Bound
-                && volume.interval.is_some()
-                && volume.volume.claim().is_some()
-        });
-    by_primary(included).into_values().collect()
+/// Assesses the applications in `workloads`. Those of one home share the room in the others.
+pub fn assess_all(
+    world: World,
+    scheduler: &Scheduler,
+    workloads: &BTreeMap<String, Workloads>,
+) -> Vec<Recovery> {
+    let mut homes: Vec<&str> = Vec::new();
+    for volume in world.view.assignments() {
+        if !homes
+            .iter()
+            .any(|node| world.view.is_same_home(node, &volume.primary))
+        {
+            homes.push(&volume.primary);
+        }
+    }
+    let mut items = Vec::new();
+    let mut shortages = Vec::new();
+    let is_selected = |name: &str| workloads.contains_key(name);
+    for node in homes {
+        let plan = evacuation::plan_selected(
+            world,
+            Goal::HomeLoss { node },
+            scheduler,
+            workloads,
+            &is_selected,
+        );
+        shortages.extend(shortage(&plan));
+        items.extend(plan);
+    }
+    let mut pods = Pods {
+        scheduler: scheduler.clone(),
+        ..Pods::default()
+    };
+    let mut all = Vec::new();
+    for (application, own) in workloads {
+        pods.workloads.clone_from(own);
+        if let Some(mut recovery) = describe(world, application, &pods, &items) {
+            let own = shortages.extract_if(.., |(first, _)| *first == *application);
+            recovery.problems.extend(own.map(|(_, problem)| problem));
+            all.push(recovery);
+        }
+    }
+    all
 }
 
-/// Returns `None` if the application has no such claims.
+/// Assesses one application, as if no other needed room. Returns `None` if it has no [`parts`].
 pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> {
+    let workloads = BTreeMap::from([(application.to_owned(), pods.workloads.clone())]);
+    assess_all(world, &pods.scheduler, &workloads).pop()
+}
+
+/// Returns one problem for all applications of a plan that lack room, with the first of them.
+fn shortage(plan: &[Item]) -> Option<(String, Diagnostic)> {
+    let lacking: BTreeMap<&str, &str> = plan
+        .iter()
+        .filter(|item| matches!(item.outcome, Outcome::NoRoom(_)))
+        .map(|item| (item.application.as_str(), item.primary.as_str()))
+        .collect();
+    let (&first, &node) = lacking.first_key_value()?;
+    let names: Vec<_> = lacking.keys().copied().take(MAX_NAMES).collect();
+    let mut applications = names.join(", ");
+    if lacking.len() > MAX_NAMES {
+        applications += &format!(" (+{})", lacking.len() - MAX_NAMES);
+    }
+    Some((
+        first.into(),
+        diagnostic!(W_VOLUME_CAPACITY, node, applications, application = first),
+    ))
+}
+
+/// `items` are the plans for the loss of each home.
+fn describe(world: World, application: &str, pods: &Pods, items: &[Item]) -> Option<Recovery> {
     let view = world.view;
     let record = world.view.records.get(application)?;
     let mut problems = Vec::from_iter(split(world, application, pods));
@@ -108,7 +162,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
             world,
             volumes: &volumes,
         }));
-        volumes.retain(|volume| databases::needs_backup(view, volume.id()));
+        volumes.retain(|volume| evacuation::needs_backup(view, volume.id()));
         if volumes.is_empty() {
             continue;
         }
@@ -119,15 +173,25 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
         let node = group.primary();
         let names = Vec::from_iter(volumes.iter().map(|it| it.volume.name()));
         let is_local = volumes.iter().any(|it| it.has_only_local_backups());
-        let result = if is_local {
-            Err(diagnostic!(W_VOLUME_NO_SPACE, volumes = names.join(", ")))
-        } else {
-            group.recovery(Candidates::OtherHomes, false, pods)
+        let item = items
+            .iter()
+            .find(|item| item.primary == node && item.volumes == names)?;
+        let result = match &item.outcome {
+            _ if is_local => Err(diagnostic!(W_VOLUME_NO_SPACE, volumes = names.join(", "))),
+            Outcome::Planned(target) | Outcome::InProgress(target) => {
+                let mut targets = vec![(target.node.clone(), target.estimate)];
+                targets.extend_from_slice(&target.alternatives);
+                Ok(targets)
+            }
+            Outcome::NoRoom(error) | Outcome::Blocked(error) => Err(error.clone()),
+            Outcome::Replica => continue,
         };
         match &result {
             Ok(_) => recovery.warnings.extend(caveats(group, pods)),
             // The status of the volumes has the same warning.
             Err(_) if is_local => {}
+            // The home has one warning for all of these.
+            Err(_) if matches!(item.outcome, Outcome::NoRoom(_)) => {}
             // A missing backup and a blocked automatic failover have warnings of their own.
             Err(error) if group.has_backups() && record.failover_problems.is_empty() => {
                 let cause = error.message();
@@ -149,10 +213,7 @@ pub fn assess(world: World, application: &str, pods: &Pods) -> Option<Recovery> 
         recovery.parts.push(Part {
             primary: node.into(),
             volumes: names,
-            targets: result.map(|(nodes, points)| {
-                let target = |node: &str| (node.into(), estimate(group, &points, node));
-                nodes.into_iter().map(target).collect()
-            }),
+            targets: result,
             is_replicated: false,
             needs_force,
             needs_command,
@@ -217,35 +278,6 @@ pub fn excluded_volume(group: Group) -> Option<String> {
             .volume
             .name(),
     )
-}
-
-/// Returns the time from the start of a failover until the pods run on `node`.
-fn estimate(Group { world, volumes }: Group, points: &Points, node: &str) -> Duration {
-    let times = points.iter().map(|(id, (source, snapshot))| {
-        if volumes
-            .iter()
-            .any(|volume| volume.id() == *id && world.peers.has_standby(node, volume))
-        {
-            return Duration::from_secs(snapshot.files / INSPECTED_FILES_PER_SECOND);
-        }
-        let size = snapshot.data_bytes();
-        // A node starts from its own backup, and downloads at least the growth since then.
-        let own = world
-            .peers
-            .volume(node, *id)
-            .and_then(|report| report.newest().first());
-        let local = if world.view.is_same_home(node, source) {
-            size
-        } else {
-            own.map_or(0, |own| own.data_bytes().min(size))
-        };
-        Duration::from_secs(
-            local / RESTORED_BYTES_PER_SECOND
-                + (size - local) / DOWNLOADED_BYTES_PER_SECOND
-                + snapshot.files / RESTORED_FILES_PER_SECOND,
-        )
-    });
-    times.fold(STARTUP_TIME, Duration::saturating_add)
 }
 
 /// Reports volumes that belong together but are on several nodes, with the moves that reunite them.

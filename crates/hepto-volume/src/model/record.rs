@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::storage::ClaimTemplate;
+use hepto_kube::storage::{ClaimTemplate, Resources};
 use hepto_restic::Retention;
 use serde::{Deserialize, Serialize};
 
@@ -177,6 +177,9 @@ pub struct Entry {
     /// Set for an instance of a database that has several.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<Replication>,
+    /// What all the namespace's pods use on the primary.
+    #[serde(default, skip_serializing_if = "Resources::is_zero")]
+    pub usage: Resources,
     /// The nodes to which it can fail back, oldest first. Earlier releases do not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaced_from: Option<Vec<String>>,
@@ -196,6 +199,7 @@ impl Entry {
             has_unsaved_data: false,
             is_superseded: false,
             replication: None,
+            usage: Resources::default(),
             displaced_from: None,
         }
     }
@@ -445,6 +449,9 @@ pub struct Operation {
     pub undo_cause: Option<String>,
     /// An automatic failover restores no backup from before this time.
     pub oldest_backup: Option<Timestamp>,
+    /// The node on which an automatic failover has its room while it fences the primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub planned_target: Option<String>,
     /// The objects that a restore brings back after the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub objects: Option<ObjectRestore>,
@@ -481,6 +488,7 @@ impl Operation {
             moved_from: None,
             undo_cause: None,
             oldest_backup: None,
+            planned_target: None,
             objects: None,
             parent: None,
             backup_name: None,

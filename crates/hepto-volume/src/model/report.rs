@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_base::Timestamp;
+use hepto_kube::storage::Resources;
 use hepto_restic::{Exclusions, Label, Retention};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,8 @@ pub struct Facts {
     pub volumes: BTreeMap<VolumeId, VolumeFacts>,
     /// By application.
     pub images: BTreeMap<String, ImageReport>,
+    /// What the pods use, by namespace.
+    pub usage: BTreeMap<String, Resources>,
 }
 
 impl Facts {
@@ -318,4 +321,7 @@ pub struct Report {
     /// By application. `None` from a release that keeps no images.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub images: Option<BTreeMap<String, ImageReport>>,
+    /// What the pods use, by namespace, rounded up. Older releases do not report it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub usage: BTreeMap<String, Resources>,
 }

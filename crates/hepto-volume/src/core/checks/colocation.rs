@@ -28,10 +28,8 @@ impl Group<'_> {
     /// Returns whether the application has a volume with this affinity on `node`.
     pub fn has_volume(&self, node: &str, affinity: Affinity, pods: &Pods) -> bool {
         let application = self.volumes[0].volume.application();
-        self.world.view.found.values().any(|found| {
-            found.node.as_deref() == Some(node)
-                && found.volume.application() == application
-                && self.affinity(found, pods) == Some(affinity)
+        self.world.view.found_in(&application).any(|found| {
+            found.node.as_deref() == Some(node) && self.affinity(found, pods) == Some(affinity)
         })
     }
 

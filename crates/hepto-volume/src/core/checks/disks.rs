@@ -2,7 +2,8 @@
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-use super::Group;
+use super::capacity::Incoming;
+use super::{Group, Pods};
 use crate::model::Assignment;
 
 const MIB: u64 = 1 << 20;
@@ -17,13 +18,15 @@ impl Group<'_> {
     /// Checks that `node` can hold new copies of the volumes.
     pub fn check_space_for_copies(&self, node: &str) -> Result<(), Diagnostic> {
         self.check_disks(node)?;
-        self.check_space(node, |volumes| self.world.size(volumes))
+        let incoming = self.capacity(&Pods::default()).incoming(node);
+        self.check_space(node, incoming, |volumes| self.world.size(volumes))
     }
 
     /// Checks each disk. `size` returns the bytes that some of the volumes add to it.
     pub(super) fn check_space(
         &self,
         node: &str,
+        mut incoming: Incoming,
         size: impl Fn(&[&Assignment]) -> u64,
     ) -> Result<(), Diagnostic> {
         let Some(report) = self.world.peers.report(node) else {
@@ -33,6 +36,21 @@ impl Group<'_> {
             |own: &&Assignment| own.volume.is_bulk() && report.bulk_available.is_some();
         let (bulk, main): (Vec<_>, Vec<_>) =
             self.volumes.iter().copied().partition(is_on_bulk_disk);
+        if report.bulk_available.is_none() {
+            incoming.main = incoming.main.saturating_add(incoming.bulk);
+        }
+        let disks = [
+            (report.available, incoming.main, size(&main)),
+            (report.bulk_available, incoming.bulk, size(&bulk)),
+        ];
+        for (available, reserved, needed) in disks {
+            if available
+                .is_some_and(|bytes| needed <= bytes && needed > bytes.saturating_sub(reserved))
+            {
+                let needed = needed.div_ceil(MIB);
+                return Err(diagnostic!(E_VOLUME_REFUSED::disk_taken, node, needed));
+            }
+        }
         let shortfall = |available: Option<u64>, needed: u64| {
             let available = available.filter(|bytes| *bytes < needed)?;
             Some((available / MIB, needed.div_ceil(MIB)))

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
-use super::colocation::Affinity;
+use super::capacity::Capacity;
 use super::{Group, Pods, require};
-use crate::core::images;
 use crate::model::{Assignment, Snapshot, VolumeId};
 
 /// How much older than the newest capture a failover's may be, in seconds.
@@ -41,74 +40,47 @@ impl<'a> Group<'a> {
         force: bool,
         pods: &Pods,
     ) -> Result<(Vec<&'a str>, Points<'a>), Diagnostic> {
+        self.recovery_within(candidates, force, pods, &self.capacity(pods))
+    }
+
+    /// Like [`Group::recovery`], beside the other applications of a plan.
+    pub fn recovery_within(
+        &self,
+        candidates: Candidates<'a>,
+        force: bool,
+        pods: &Pods,
+        capacity: &Capacity,
+    ) -> Result<(Vec<&'a str>, Points<'a>), Diagnostic> {
         let pods = &*self.without_replaced_instances(pods);
+        let points = self.best_capture_for(candidates, force)?;
         if let Candidates::Node(node) = candidates {
-            let points = self.best_capture(Some(node), force)?;
-            self.check_target(node, pods, force)?;
+            self.check_target(node, pods, force, capacity)?;
             return Ok((vec![node], points));
         }
         let view = self.world.view;
-        let application = &self.volumes[0].volume.application();
-        let points = self.best_capture_for(candidates, force)?;
         let source = points.values().next().map_or("", |(node, _)| node);
-        let is_primary_plausible = self.world.peers.is_reachable(self.primary())
-            && !self.is_primary_healthy()
-            && self.check_disks(self.primary()).is_ok();
-        let mut targets = Vec::new();
-        let mut errors = Vec::new();
-        for node in view.cluster.nodes.keys().map(String::as_str) {
-            if candidates == Candidates::OtherHomes && view.is_same_home(node, self.primary()) {
-                continue;
-            }
-            let is_allowed = view.may_hold(application, node);
-            let result = self.check_target(node, pods, force).and_then(|()| {
-                require(is_allowed, || {
-                    diagnostic!(E_VOLUME_REFUSED::not_allowed, application, node)
-                })
+        let nodes = view
+            .cluster
+            .nodes
+            .keys()
+            .map(String::as_str)
+            .filter(|node| {
+                candidates != Candidates::OtherHomes || !view.is_same_home(node, self.primary())
             });
-            match result {
-                Ok(()) => targets.push(node),
-                // The error of the most plausible target is the one to fix.
-                Err(error) => errors.push((
-                    (
-                        node == self.primary() && !is_primary_plausible,
-                        !is_allowed,
-                        !view.is_ready(node),
-                        node != source,
-                    ),
-                    error,
-                )),
-            }
-        }
-        targets.sort_by_cached_key(|&node| {
-            [
-                force && self.check_target(node, pods, false).is_err(),
-                node == self.primary(),
-                self.shares_affinity(node, Affinity::Apart, pods),
-                // A node of an earlier release would depend on the registries.
-                !images::keeps_images(self.world, node),
-                !self.shares_affinity(node, Affinity::Together, pods),
-                !images::has_all(self.world, application, node),
-                // The closer a node is to a backup, the faster it restores.
-                !self.has_standby(node),
-                node != source && !self.volumes[0].is_backup_node(node),
-                self.lacks_bulk_disk(node),
-                node != source,
-                !view.is_same_home(node, source),
-            ]
-        });
-        require(!targets.is_empty(), || {
-            match errors.into_iter().min_by_key(|(rank, _)| *rank) {
-                Some((_, error)) => error,
-                None => diagnostic!(E_VOLUME_REFUSED::no_target),
+        let mut targets = self.usable_nodes(nodes, source, |node| {
+            self.check_target(node, pods, force, capacity)?;
+            // An offline backup node needs --force too. Only a person who names a node overloads it.
+            if force {
+                capacity.check(*self, pods, node)
+            } else {
+                Ok(())
             }
         })?;
+        self.rank(&mut targets, source, pods, capacity);
+        if force {
+            targets.sort_by_cached_key(|node| self.check_pods(pods, node).is_err());
+        }
         Ok((targets, points))
-    }
-
-    fn has_standby(&self, node: &str) -> bool {
-        let mut volumes = self.volumes.iter();
-        volumes.any(|volume| self.world.peers.has_standby(node, volume))
     }
 
     /// Returns the target of a failover, and what it restores.
@@ -118,8 +90,8 @@ impl<'a> Group<'a> {
         force: bool,
         pods: &Pods,
     ) -> Result<(&'a str, Points<'a>), Diagnostic> {
-        let (nodes, points) = self.recovery(Candidates::new(to), force, pods)?;
-        Ok((nodes[0], points))
+        let (nodes, _) = self.recovery(Candidates::new(to), force, pods)?;
+        Ok((nodes[0], self.best_capture(Some(nodes[0]), force)?))
     }
 
     /// Returns whether any node has reported a backup of each volume.

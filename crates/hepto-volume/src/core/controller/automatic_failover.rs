@@ -143,7 +143,7 @@ fn start(context: &mut Context, group: Group, oldest: Timestamp) -> Result<(), D
     let Some(pods) = context.pods_with_scheduler() else {
         return Ok(());
     };
-    group.failover_plan(None, false, pods)?;
+    let target = context.outage_plan.target(group, pods)?;
     let primary = group.primary();
     let note = if let Err(error) = group.check_disks(primary) {
         error.message()
@@ -159,7 +159,10 @@ fn start(context: &mut Context, group: Group, oldest: Timestamp) -> Result<(), D
         is_automatic: true,
     };
     context.start(kind, Step::Start, group.volumes);
-    context.edit_operation(|operation| operation.oldest_backup = Some(oldest));
+    context.edit_operation(|operation| {
+        operation.oldest_backup = Some(oldest);
+        operation.planned_target = Some(target);
+    });
     Ok(())
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::storage::{NewClaim, Pod, Readiness};
 
+use super::outage_plan::OutagePlan;
 use crate::cloudnative_pg::requests::Change;
 use crate::core::checks::Pods;
 use crate::core::placement::World;
@@ -126,6 +127,8 @@ pub struct Timers {
     pub next_readiness_check: Duration,
     /// When the pods of the replicas were last checked.
     pub replicas_checked_at: Option<Duration>,
+    /// Since when the pods have used less than the record says.
+    pub lower_usage_since: Option<Duration>,
     /// By primary: the last time at which it is known to have run the application.
     pub alive_at: BTreeMap<String, Duration>,
     /// By primary.
@@ -167,6 +170,7 @@ pub struct Context<'a> {
     pub pods: Option<&'a Pods>,
     pub timers: &'a mut Timers,
     pub ids: &'a mut Ids,
+    pub outage_plan: &'a mut OutagePlan,
     pub plan: Plan,
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::context::Context;
-use super::{automatic_failover, lost_replicas, record_size, repair, replication};
+use super::{automatic_failover, lost_replicas, record_size, repair, replication, usage};
 use crate::core::checks::by_primary;
 use crate::core::placement::World;
 use crate::core::readiness::shortfalls;
@@ -55,6 +55,7 @@ pub fn run(context: &mut Context, recipient: Option<&str>) {
             assignment.recipient = recipient.map(str::to_owned);
         }
     }
+    usage::track(context);
     record_size::purge(&mut context.record, world);
     let is_gone = |it: &Assignment| it.is_purged() && world.peers.holders(it.id()).next().is_none();
     let is_known = |node: &str| world.peers.report(node).is_some() || world.is_lost(node);

@@ -7,17 +7,9 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use super::{Part, holds_quorum};
 use crate::cloudnative_pg::{OPERATOR_LABEL, OPERATOR_NAME};
 use crate::core::checks::{Group, Pods};
-use crate::core::view::View;
-use crate::model::VolumeId;
 
 /// About the time in docs/benchmarks/cluster.md.
 const TAKEOVER_TIME: Duration = Duration::from_secs(100);
-
-/// Returns whether the volume would come back from its backup after the loss of its home.
-pub fn needs_backup(view: &View, id: VolumeId) -> bool {
-    let member = view.member(id);
-    member.is_none_or(|member| member.successors().is_empty() && member.upstream().is_none())
-}
 
 /// Returns a part for each of the volumes that an instance in another home has too.
 pub fn parts(group: Group) -> Vec<Part> {

@@ -106,8 +106,8 @@ impl<'a> Run<'_, 'a> {
     /// Requests the fallback capture on `target`. Returns false if there is none, or if that is
     /// the one that has failed.
     fn fall_back(&mut self, target: &str) -> bool {
-        let (to, force, _) = self.options();
-        let points = self.group.fallback_capture(to, force);
+        let (_, force, _) = self.options();
+        let points = self.group.fallback_capture(Some(target), force);
         let points = points.filter(|points| !is_too_old(points, self.operation.oldest_backup));
         let Some(points) = points.map(restore_points) else {
             return false;
