@@ -123,10 +123,9 @@ impl Admin {
         let view = &self.view().await?;
         let peers = &self.reports(all_nodes(view)).await;
         let now = now();
-        let assess =
-            |name: &str, pods: &Pods| recovery::assess(World { view, peers, now }, name, pods);
-        let applications = status::recovery::read(&self.storage, view, &assess).await;
-        Ok(status::cluster(view, peers, now).with_applications(applications.map_err(api_error)?))
+        let pods = status::recovery::ClusterPods::read(&self.storage, view).await;
+        let assessment = pods.map_err(api_error)?.assess(World { view, peers, now });
+        Ok(status::cluster(view, peers, now).with_applications(assessment))
     }
 
     /// Checks a command, and returns what it would do. Changes nothing.

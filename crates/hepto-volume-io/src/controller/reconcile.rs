@@ -72,6 +72,7 @@ impl Driver<'_> {
     ) -> Result<Option<Plan>, Error> {
         let mut pods = None::<Pods>;
         let mut are_pods_current = false;
+        let mut has_scheduler = false;
         // Each attempt uses the latest view, since other applications may have taken room.
         while self.view().version(application) == version {
             let plan =
@@ -79,18 +80,25 @@ impl Driver<'_> {
                     .borrow_mut()
                     .reconcile(&self.view(), application, pods.as_ref(), now());
             let needs_list = plan.needs_current_pods && !are_pods_current;
-            let lacks_input = plan.needs_pods || (pods.is_some() && needs_list);
+            let needs_scheduler = plan.needs_scheduler && !has_scheduler;
+            let lacks_input = match pods {
+                None => plan.needs_pods,
+                Some(_) => needs_list || needs_scheduler,
+            };
             if !lacks_input {
                 return Ok(Some(plan));
             }
             let pods = pods.get_or_insert_default();
-            pods.workloads = if needs_list {
-                self.storage.workloads(application).await?
-            } else {
-                self.storage.cached_workloads(application).await?
-            };
-            are_pods_current = needs_list;
-            pods.scheduler = self.storage.cached_scheduler().await?;
+            if needs_list {
+                pods.workloads = self.storage.workloads(application).await?;
+                are_pods_current = true;
+            } else if plan.needs_pods {
+                pods.workloads = self.storage.cached_workloads(application).await?;
+            }
+            if plan.needs_scheduler {
+                pods.scheduler = self.storage.cached_scheduler().await?;
+                has_scheduler = true;
+            }
         }
         Ok(None)
     }

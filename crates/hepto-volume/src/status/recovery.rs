@@ -1,23 +1,28 @@
-//! Reads the pods that the assessment of the applications needs, and keeps only the results.
+//! Assesses the applications with the cached pods, and keeps only the results.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use hepto_kube::Error;
-use hepto_kube::storage::Storage;
+use hepto_kube::storage::{Scheduler, Storage, Workloads};
 use tokio::time::{Instant, sleep};
 
 use super::Status;
-use crate::core::checks::Pods;
-use crate::core::recovery::{Recovery, assess};
+use crate::core::placement::World;
+use crate::core::recovery::{Recovery, assess_all};
 use crate::core::uncovered::{self, Uncovered};
 use crate::core::view::View;
 use crate::leader::Leader;
 
-/// Between assessments, which list all pods.
+/// Between assessments.
 const MIN_INTERVAL: Duration = Duration::from_secs(10);
-/// Pods are not watched, so a change to them takes this long to show.
+/// The same in a large cluster, where each takes more CPU time.
+const INTERVAL_PER_APPLICATION: Duration = Duration::from_millis(500);
+/// Pods change often, so that alone causes no earlier assessment.
 const MAX_INTERVAL: Duration = Duration::from_secs(120);
+/// How long an assessment is kept while the pods cannot be read.
+const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The part of the status that depends on pods.
 #[derive(Debug, Clone, Default)]
@@ -26,60 +31,76 @@ pub struct Assessment {
     node_local: Vec<Uncovered>,
 }
 
-/// Calls `assess` with the pods of each application that has claims.
-pub async fn read(
-    storage: &Storage,
-    view: &View,
-    assess: &dyn Fn(&str, &Pods) -> Option<Recovery>,
-) -> Result<Assessment, Error> {
-    let mut pods = Pods {
-        scheduler: storage.cached_scheduler().await?,
-        ..Pods::default()
-    };
-    let mut all = Vec::new();
-    for (application, record) in &view.records {
-        if record.volumes.keys().any(|id| view.claims.contains_key(id)) {
-            pods.workloads = storage.cached_workloads(application).await?;
-            all.extend(assess(application, &pods));
+/// The pods of all applications that have claims.
+pub struct ClusterPods {
+    scheduler: Scheduler,
+    workloads: BTreeMap<String, Workloads>,
+}
+
+impl ClusterPods {
+    /// Reads them from the cache.
+    pub async fn read(storage: &Storage, view: &View) -> Result<ClusterPods, Error> {
+        let scheduler = storage.cached_scheduler().await?;
+        let mut workloads = BTreeMap::new();
+        for (application, record) in &view.records {
+            if record.volumes.keys().any(|id| view.claims.contains_key(id)) {
+                workloads.insert(
+                    application.clone(),
+                    storage.cached_workloads(application).await?,
+                );
+            }
+        }
+        Ok(ClusterPods {
+            scheduler,
+            workloads,
+        })
+    }
+
+    /// Assesses the applications together, so that no two count on the same room.
+    pub fn assess(&self, world: World) -> Assessment {
+        Assessment {
+            applications: assess_all(world, &self.scheduler, &self.workloads),
+            node_local: uncovered::node_local(world.view, &self.scheduler),
         }
     }
-    Ok(Assessment {
-        applications: all,
-        node_local: uncovered::node_local(view, &pods.scheduler),
-    })
 }
 
 /// Publishes a new assessment when the view or a report has changed. Never completes.
 pub async fn watch(master: Leader<'_>, publish: impl Fn(Assessment)) {
-    let reports = || {
-        let peers = &master.core.borrow().peers;
-        Vec::from_iter(
-            peers
-                .0
-                .values()
-                .map(|peer| (peer.digest, peer.failing_since)),
-        )
-    };
-    let assess = |name: &str, pods: &Pods| master.with_world(|world| assess(world, name, pods));
+    let mut assessed_at = Instant::now();
+    let mut assessed_view = Weak::new();
+    let mut assessed_reports = Vec::new();
     // Until the first responses, every node would count as unreachable.
-    sleep(MIN_INTERVAL).await;
+    let mut interval = MIN_INTERVAL;
     loop {
+        sleep(interval).await;
         let view = master.view();
-        let known = reports();
-        let start = Instant::now();
-        let result = read(master.storage, &view, &assess).await;
-        let result =
-            result.inspect_err(|error| tracing::debug!(%error, "cannot assess the applications"));
-        let lifetime = if result.is_ok() {
-            MAX_INTERVAL
-        } else {
-            Duration::ZERO
-        };
-        publish(result.unwrap_or_default());
-        sleep(MIN_INTERVAL).await;
-        while Arc::ptr_eq(&view, &master.view()) && known == reports() && start.elapsed() < lifetime
-        {
-            sleep(MIN_INTERVAL).await;
+        interval = (INTERVAL_PER_APPLICATION * view.records.len() as u32)
+            .clamp(MIN_INTERVAL, MAX_INTERVAL);
+        let reports: Vec<_> = master.with_world(|world| {
+            let peers = world.peers.0.values();
+            peers
+                .map(|peer| (peer.digest, peer.failing_since))
+                .collect()
+        });
+        let is_unchanged =
+            Arc::downgrade(&view).ptr_eq(&assessed_view) && reports == assessed_reports;
+        if is_unchanged && assessed_at.elapsed() + interval <= MAX_INTERVAL {
+            continue;
+        }
+        match ClusterPods::read(master.storage, &view).await {
+            Ok(pods) => {
+                publish(master.with_world(|world| pods.assess(world)));
+                assessed_at = Instant::now();
+                assessed_view = Arc::downgrade(&view);
+                assessed_reports = reports;
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot assess the applications");
+                if assessed_at.elapsed() >= MAX_AGE {
+                    publish(Assessment::default());
+                }
+            }
         }
     }
 }
