@@ -4,6 +4,7 @@ mod access;
 mod application;
 mod browse;
 mod cluster_status;
+mod concurrency;
 mod disaster;
 mod disks;
 mod exclusions;

@@ -1,7 +1,8 @@
 //! The API on port 6443: its state, and the routing of requests.
 //!
 //! Requests of clients other than the stand-in are appended to `stand-in.requests` in the data
-//! directory, one JSON object per line.
+//! directory, one JSON object per line. Their writes hang while `stand-in.webhook` there holds a
+//! prefix of their path.
 
 mod assignments;
 mod auth;
@@ -96,6 +97,7 @@ impl Api {
         if request.header("user-agent") != client::USER_AGENT {
             // A test may have filled the disk.
             let _ = self.log(&identity, request);
+            self.wait_for_webhook(request);
         }
         match (request.method.as_str(), request.path.as_str()) {
             ("GET", "/cacerts") => match std::fs::read_to_string(self.cas.path("server-ca.crt")) {
@@ -169,6 +171,15 @@ impl Api {
                 self.write(request, route)
             }
             _ => status(405, "not implemented by the stand-in"),
+        }
+    }
+
+    fn wait_for_webhook(&self, request: &Request) {
+        let file = self.data.join("stand-in.webhook");
+        while request.method != "GET"
+            && std::fs::read_to_string(&file).is_ok_and(|prefix| request.path.starts_with(&prefix))
+        {
+            std::thread::sleep(Duration::from_millis(100));
         }
     }
 

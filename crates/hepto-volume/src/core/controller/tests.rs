@@ -1,5 +1,6 @@
 //! Single reconciliations, for what the simulation does not model.
 
+mod leases;
 mod objects;
 mod rewind;
 
@@ -258,4 +259,27 @@ fn backups_of_a_host_directory_do_not_expire_after_its_machine_is_replaced() {
     let record = reconcile_steady(cluster, vec![Entry::new(assignment, None)]);
     let lifecycle = record.assignments().next().unwrap().lifecycle;
     assert_eq!(lifecycle, Lifecycle::Orphaned);
+}
+
+#[test]
+fn cached_pods_suffice_to_wait_but_not_to_conclude_that_they_have_stopped() {
+    let running = Pod {
+        node: Some("ceres".into()),
+        claims: ["db".into()].into(),
+        ..Pod::default()
+    };
+    for (cached, needs_list) in [(vec![running], false), (vec![], true)] {
+        let mut pods = Pods::default();
+        pods.workloads.pods = cached;
+        let volume = fixtures::claim("db");
+        let mut cluster = Cluster::default();
+        cluster.claims.insert("db".into(), Claim::default());
+        let kind = OperationKind::Move { to: "mars".into() };
+        let operation = Operation {
+            step: Step::StopPods,
+            ..Operation::new(TaskId(1), kind, [volume.id].into())
+        };
+        let (_, plan) = plan(cluster, volume, operation, &pods);
+        assert_eq!(plan.needs_current_pods, needs_list);
+    }
 }

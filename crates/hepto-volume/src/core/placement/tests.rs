@@ -314,3 +314,21 @@ fn former_node_is_needed_again_when_its_successor_is_damaged() {
     fixture.run(1);
     assert!(!fixture.assignment("blog").is_replicated);
 }
+
+#[test]
+fn large_cluster_selects_less_often_and_shares_no_room() {
+    let names: Vec<_> = (0..30).map(|index| format!("site{index}")).collect();
+    let names: Vec<_> = names.iter().map(String::as_str).collect();
+    let mut fixture = Fixture::new(&names);
+    let count = |fixture: &Fixture| {
+        let assignments = fixture.records.values().flat_map(Record::assignments);
+        assignments
+            .filter(|volume| volume.is_backup_node("sleepy"))
+            .count()
+    };
+    fixture.run(60);
+    fixture.offer("sleepy", 400);
+    assert_eq!(count(&fixture), 0);
+    fixture.run(2);
+    assert_eq!(count(&fixture), 2);
+}
