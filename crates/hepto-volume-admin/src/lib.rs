@@ -34,7 +34,6 @@ use hepto_volume::core::checks::Pods;
 use hepto_volume::core::peers::Peers;
 use hepto_volume::core::placement::World;
 use hepto_volume::core::readiness::{Shortfall, shortfalls};
-use hepto_volume::core::recovery;
 use hepto_volume::core::view::{View, parse_record};
 use hepto_volume::keys::Keys;
 use hepto_volume::model::{Operation, Progress, Record, Step, TaskId, VolumeId};
