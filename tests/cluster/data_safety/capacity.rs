@@ -37,7 +37,11 @@ fn install(first: Application, second: Application, ballast: Application) -> Res
     }
     first.kubectl("cordon mars")?;
     eventually(|| {
-        let status = first.cluster.master().run(&["cluster", "status"]).stdout;
+        let status = first
+            .cluster
+            .master()
+            .run(&["cluster", "status", "--json"])
+            .stdout;
         ensure!(status.contains("no room for room-b"), "{status}");
         Ok(())
     })

@@ -304,7 +304,7 @@ impl Capacity {
     }
 
     /// Checks that the pods fit on the node beside all others.
-    pub(super) fn check(&self, group: Group, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
+    pub fn check(&self, group: Group, pods: &Pods, node: &str) -> Result<(), Diagnostic> {
         self.check_resources(group, pods, node)?;
         let users = group.users_to_replace(pods);
         // This covers CPU requests, the number of pods, host ports and anti-affinities. What holds

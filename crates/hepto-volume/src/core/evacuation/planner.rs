@@ -197,6 +197,14 @@ impl<'a> Planner<'a> {
         };
         let (nodes, _) =
             group.recovery_within(candidates, self.is_forced(), &self.pods, capacity)?;
+        if self.is_forced() {
+            // Only the command for one application overloads a node, after a warning.
+            capacity.check(
+                group,
+                &group.without_replaced_instances(&self.pods),
+                nodes[0],
+            )?;
+        }
         Ok(nodes)
     }
 

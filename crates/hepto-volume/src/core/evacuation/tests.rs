@@ -9,10 +9,12 @@ use serde_json::{Value, from_value, json};
 
 use super::*;
 use crate::core::checks::Pods;
+use crate::core::controller::Controller;
 use crate::core::controller::outage_plan::OutagePlan;
 use crate::core::node::{Node, Saved};
 use crate::core::peers::Peers;
 use crate::core::recovery::assess_all;
+use crate::keys::Keys;
 use crate::model::{Entry, Operation, OperationKind, Record, Report, Step, TaskId};
 use crate::requests::SyncRequest;
 use crate::system::now;
@@ -233,17 +235,50 @@ fn room_for_one_is_promised_once_with_one_warning() {
 }
 
 #[test]
-fn force_overloads_only_a_named_node() {
-    let fixture = Fixture::room_for_one();
-    let forced = |to| {
-        fixture.targets(Goal::Failover {
+fn force_overloads_only_with_a_named_application_and_node() {
+    let mut fixture = Fixture::room_for_one();
+    for to in [None, Some("happy")] {
+        let goal = Goal::Failover {
             from: "doc",
             to,
             force: true,
-        })
-    };
-    assert_eq!(forced(None), "a:happy b:-");
-    assert_eq!(forced(Some("happy")), "a:happy b:happy");
+        };
+        assert_eq!(fixture.targets(goal), "a:happy b:-");
+    }
+    fixture.start("a", "happy", Step::Fence);
+    fixture.with_group("b", |group, pods| {
+        assert!(group.failover_plan(None, true, pods).is_err());
+        assert!(group.failover_plan(Some("happy"), true, pods).is_ok());
+        assert!(group.check_room("happy", pods).is_err());
+    });
+}
+
+#[test]
+fn recorded_usage_rises_at_once_falls_slowly_and_outlasts_the_pods() {
+    let mut fixture = Fixture::new(&[("a", 1, json!({}))]);
+    let mut controller = Controller::new(Keys::new("key".to_owned().into()), None, 0);
+    let mut doc = Node::new("doc", Saved::default(), true, 0);
+    let mut time = now();
+    for (reported, expected) in [
+        (Some(5), 5),
+        (Some(9), 9),
+        (Some(2), 9),
+        (Some(2), 9),
+        (Some(2), 2),
+        (None, 2),
+    ] {
+        time.boot += Duration::from_secs(400);
+        let usage = reported.map(|memory| ("a".to_owned(), Resources { memory, cpu: 0 }));
+        doc.facts.usage = usage.into_iter().collect();
+        controller
+            .peers
+            .update("doc", time.boot, Ok(doc.sync(SyncRequest::default(), time)));
+        let plan = controller.reconcile(&fixture.view, "a", Some(&Pods::default()), time);
+        if let Some(record) = plan.record {
+            *fixture.record("a") = record;
+        }
+        assert_eq!(fixture.entry("a").usage.memory, expected);
+    }
 }
 
 #[test]
