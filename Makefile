@@ -32,7 +32,7 @@ CARGO_DENY := $(TOOLS)/cargo-deny-$(CARGO_DENY_VERSION)/bin/cargo-deny
 NEXTEST := $(TOOLS)/nextest-$(NEXTEST_VERSION)/bin/cargo-nextest
 LINT_VENV := $(TOOLS)/lint-venv
 
-.PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks processors scale rules picture page
+.PHONY: help demo test sim fuzz test-k3s test-apps test-ingress test-released build static dist dist-check lint lint-format vm clean toolchain deny ansible bench bench-bufferbloat bench-backup bench-disks bench-applications processors scale rules picture page
 .PHONY: test-all test-rest build-node soak check test-notify messages test-slow install uninstall test-scripts test-k3s-release lint-scripts lint-fuzz lint-workflows doc advisories check-tag release
 
 help: ## List the targets
@@ -230,6 +230,9 @@ bench-backup: static ## Benchmark volume backups against restic (root; 20 GB of 
 
 bench-disks: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark Gitea's backups and failover on rotating disks (root; 40 GB of disk); needs HEPTO_K3S and HEPTO_K3S_IMAGES
 	@HEPTO_NODE="$${HEPTO_NODE:-target/hepto-node}" scripts/cluster.sh disks
+
+bench-applications: toolchain $(if $(HEPTO_NODE),,static) ## Benchmark the loss of a home with many applications (root); needs HEPTO_K3S and HEPTO_K3S_IMAGES
+	@HEPTO_NODE="$${HEPTO_NODE:-target/hepto-node}" scripts/cluster.sh applications
 
 processors: toolchain ## Measure the cost per packet on old PCs and ARM, against a native build
 	@scripts/toolchain.sh qemu-aarch64-static:qemu-user-static >/dev/null

@@ -29,6 +29,8 @@
 #                                   Gitea under random faults; see tests/cluster/soak/README.md
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh disks
 #                                   the benchmark on rotating disks; see docs/benchmarks/disks.md
+#   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh applications
+#                                   the benchmark of a lost home; see docs/benchmarks/applications.md
 #   HEPTO_K3S=... scripts/cluster.sh images
 #                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail
@@ -40,9 +42,9 @@ fail() { say "$*"; exit 1; }
 kind=${1:-}
 target=test-$kind
 [ "$kind" != soak ] || target=soak
-[ "$kind" != disks ] || target=bench-disks
+[[ ! $kind =~ disks|applications ]] || target=bench-$kind
 case $kind in
-k3s | apps | ingress | soak | disks | images)
+k3s | apps | ingress | soak | disks | applications | images)
     page=target/cluster-test-$kind.md
     [ -n "${HEPTO_K3S:-}" ] || fail "HEPTO_K3S names no program; try: HEPTO_K3S=/usr/local/bin/k3s make $target"
     [ -x "$HEPTO_K3S" ] || fail "HEPTO_K3S=$HEPTO_K3S is not a program; install k3s there, executable"
@@ -52,7 +54,7 @@ k3s | apps | ingress | soak | disks | images)
         fail "HEPTO_K3S_NEXT=$HEPTO_K3S_NEXT is not a program; put the next release's k3s there, executable"
     [ -d "${HEPTO_K3S_IMAGES:-/}" ] || fail "HEPTO_K3S_IMAGES=$HEPTO_K3S_IMAGES is not a folder of image archives"
     ;;
-*) fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|disks|images" ;;
+*) fail "usage: scripts/cluster.sh k3s|apps|ingress|soak|disks|applications|images" ;;
 esac
 if [[ $kind =~ ingress|soak ]]; then
     [ -n "${HEPTO_K3S_IMAGES:-}" ] ||
@@ -90,14 +92,16 @@ if [ "$kind" = soak ]; then
     trap 'rm -rf "$images"' EXIT
 fi
 
-disk_benchmark() { PYTHONPATH=tests/cluster python3 -B -m disk_benchmark "$@"; }
+# The name of both the test and the Python package.
+benchmark_name=${kind%s}_benchmark
+benchmark() { PYTHONPATH=tests/cluster python3 -B -m "$benchmark_name" "$@"; }
 
-if [ "$kind" = disks ]; then
+if [[ $target == bench-* ]]; then
     [ -n "${HEPTO_K3S_IMAGES:-}" ] || fail "HEPTO_K3S_IMAGES is not set; point it to a directory with the image archives of k3s"
     resolve_paths HEPTO_NODE HEPTO_K3S_IMAGES
-    HEPTO_BENCH_OUTPUT=$PWD/target/bench-disks/$(date -u +%Y%m%dT%H%M%S)
+    HEPTO_BENCH_OUTPUT=$PWD/target/$target/$(date -u +%Y%m%dT%H%M%S)
     export HEPTO_BENCH_OUTPUT
-    disk_benchmark plan
+    benchmark plan
 fi
 
 # Programs and their Debian packages. k3s brings its own containerd, runc and CNI plugins.
@@ -171,11 +175,14 @@ fi
 if [ "$kind" = disks ]; then
     export HEPTO_ROTATING_DISK=$built/rotating-disk
     gcc -O2 -I/usr/include/fuse3 -o "$HEPTO_ROTATING_DISK" tests/cluster/disk_benchmark/rotating-disk.c -lfuse3
+fi
+if [[ $target == bench-* ]]; then
+    export HEPTO_K3S HEPTO_TEST_IMAGES=$images/images.tar
     cargo build --workspace --bins --test cluster --locked
     say "the progress is in $HEPTO_BENCH_OUTPUT/benchmark.log"
-    cargo test --workspace --locked --test cluster -- --ignored --exact disk_benchmark >"$HEPTO_BENCH_OUTPUT/lab.log" ||
+    cargo test --workspace --locked --test cluster -- --ignored --exact "$benchmark_name" >"$HEPTO_BENCH_OUTPUT/lab.log" ||
         fail "a step has failed; see benchmark.log and lab.log in $HEPTO_BENCH_OUTPUT"
-    disk_benchmark check
+    benchmark check
     exit
 fi
 if [ "$kind" = soak ]; then

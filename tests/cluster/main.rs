@@ -6,6 +6,7 @@
 
 mod admin;
 mod apps;
+mod benchmark;
 mod certificates;
 mod check;
 mod cluster;
@@ -14,7 +15,6 @@ mod coredns;
 mod damaged_files;
 mod data_safety;
 mod demo;
-mod disk_benchmark;
 mod disk_full;
 mod disk_layouts;
 mod disk_pressure;
@@ -498,7 +498,13 @@ fn ingress_after_a_takeover() {
 #[test]
 #[ignore = "make bench-disks"]
 fn disk_benchmark() {
-    isolated_for(python_lab::TIMEOUT, disk_benchmark::run);
+    isolated_for(python_lab::TIMEOUT, benchmark::disks);
+}
+
+#[test]
+#[ignore = "make bench-applications"]
+fn application_benchmark() {
+    isolated_for(python_lab::TIMEOUT, benchmark::applications);
 }
 
 #[test]

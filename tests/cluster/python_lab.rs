@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use hepto_tests::{Lab, Machine, Namespaces};
+use hepto_tests::{Lab, Machine, Namespaces, SlowLink, shell};
 use serde_json::{Value, json};
 
 use crate::cluster::program_under_test;
@@ -13,6 +13,18 @@ use crate::ingress::homes::Homes;
 const PYTHON_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/cluster");
 /// Only guards against a hang: the packages have a timeout for every step.
 pub const TIMEOUT: Duration = Duration::from_secs(7 * 86_400);
+/// The slow link adds a bridge to the router, which must neither respond to ARP nor filter.
+const TRANSPARENT_BRIDGES: &str = "cd /proc/sys/net; echo 1 >ipv4/conf/all/arp_ignore
+    [ ! -d bridge ] || echo 0 | tee bridge/bridge-nf-call-*";
+
+/// Sets the round-trip time between any two homes.
+pub fn add_delay(homes: &Homes, machines: &[Machine<'_>; 3], round_trip: Duration) {
+    for (lan, machine) in homes.lans.iter().zip(machines) {
+        shell(lan.router(), TRANSPARENT_BRIDGES);
+        // A round trip crosses two links twice.
+        SlowLink::insert(lan.segment(), &machine.home, round_trip / 4);
+    }
+}
 
 /// Writes `lab.json`: the fields of `description`, and those that every lab has.
 pub fn describe(lab: &Lab, homes: &Homes, machines: &[Machine<'_>; 3], mut description: Value) {

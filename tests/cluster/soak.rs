@@ -4,7 +4,7 @@
 use std::env;
 use std::time::Duration;
 
-use hepto_tests::{Lab, SlowLink, shell};
+use hepto_tests::{Lab, SlowLink};
 use serde_json::json;
 
 use crate::ingress::dns::DNS_TOKEN;
@@ -16,12 +16,8 @@ use crate::report::selected_rows;
 
 /// Selects the package's commands; see [`selected_rows`]. With a FIFO, the cluster outlives a run.
 const STEPS_ENV: &str = "HEPTO_SOAK_STEPS";
-/// A round trip between two homes has four of these.
-const LINK_DELAY: Duration = Duration::from_millis(10);
+const ROUND_TRIP: Duration = Duration::from_millis(40);
 const UPLOAD_MBITS: u32 = 20;
-/// The slow link adds a bridge to the router, which must neither respond to ARP nor filter.
-const TRANSPARENT_BRIDGES: &str = "cd /proc/sys/net; echo 1 >ipv4/conf/all/arp_ignore
-    [ ! -d bridge ] || echo 0 | tee bridge/bridge-nf-call-*";
 
 pub fn run(program: &str) {
     let lab = Lab::new(program).with_disks();
@@ -29,9 +25,8 @@ pub fn run(program: &str) {
     let homes = Homes::new(&lab);
     let visitor = Visitor::new(&lab);
     let machines = homes.machines(&lab);
+    python_lab::add_delay(&homes, &machines, ROUND_TRIP);
     for (lan, machine) in homes.lans.iter().zip(&machines) {
-        shell(lan.router(), TRANSPARENT_BRIDGES);
-        SlowLink::insert(lan.segment(), &machine.home, LINK_DELAY);
         SlowLink::limit_upload(lan.segment(), &machine.home, Some(UPLOAD_MBITS));
     }
     let description = json!({

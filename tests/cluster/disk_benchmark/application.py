@@ -9,10 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property
 from pathlib import Path
 
+from benchmark.cluster import network_namespace, sandbox_root
 from soak.lab import CLUSTER_TESTS, NAMESPACE
 from soak.processes import require, retry
 
-from .homes import Homes, sandbox_root
+from .homes import Homes
 from .settings import MB
 
 GITEA = "deployment/gitea"
@@ -65,8 +66,7 @@ class Application:
         host = f"[{self._address}]" if ":" in self._address else self._address
         options = "-u tester:test-password -H 'Content-Type: application/json' --data @-" if body else ""
         curl = f"curl -qgfsS --connect-timeout 2 -m {timeout} {options} http://{host}:3000/api/v1/{path}"
-        namespace = f"/run/netns/hepto-{self.master.machine.cluster}.{self.master.name}"
-        return self.master.machine.run(f"nsenter --net={namespace} {curl}", json.dumps(body))
+        return self.master.machine.run(f"nsenter --net={network_namespace(self.master)} {curl}", json.dumps(body))
 
     def deploy(self) -> None:
         annotations = {"hepto-node/backup": "false", "hepto-node/backup-interval": "7d"}

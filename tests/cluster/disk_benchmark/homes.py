@@ -1,24 +1,19 @@
 """Three machines with two rotating disks each, and their cluster."""
 
-import json
 import os
 import re
-import shlex
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from benchmark.cluster import DISK_BYTES, Cluster
 from soak.disk import Disk
-from soak.lab import read_description
-from soak.machine import Machine, Node
-from soak.processes import retry
-from soak.schedule import HOMES
+from soak.machine import Node
 
-from .settings import MB, Settings
+from .settings import Settings
 
-DISK_BYTES = 500_000 * MB
 SECTOR_BYTES = 512
 # Fields of /sys/block/DEVICE/stat; see block/stat.rst in the kernel documentation.
 SECTORS_READ = 2
@@ -28,18 +23,13 @@ ROTATING_WBT_MICROSECONDS = 75_000
 DEFAULT_WBT = -1
 
 
-class Homes:
+class Homes(Cluster):
     def __init__(self, settings: Settings) -> None:
+        super().__init__(settings.output)
         self.settings = settings
-        self.description = read_description()
-        self.directory = Path(os.environ["HEPTO_LAB"])
         self.no_delay_file = self.directory / "no-delay"
-        self.nodes = []
-        for name, pid, directory in zip(HOMES, self.description["machines"], self.description["directories"], strict=True):
-            machine = Machine(name, pid, Path(directory), self.description["cluster"], settings.output)
-            machine.disks.append(Disk(machine.directory / "bulk", machine))
-            self.nodes.append(Node(machine, name))
-        self.master, self.primary, self.successor = self.nodes
+        for node in self.nodes:
+            node.machine.disks.append(Disk(node.machine.directory / "bulk", node.machine))
 
     @contextmanager
     def delays(self) -> Iterator[None]:
@@ -69,33 +59,10 @@ class Homes:
             for disk in node.machine.disks:
                 # A loop device keeps this setting for its next user.
                 set_writeback_latency(disk, DEFAULT_WBT)
-            node.machine.save_logs()
-            node.machine.power_off()
-
-    def create_cluster(self) -> None:
-        for node in self.nodes:
-            node.machine.install(self.description["program"])
-            if not node.config.exists():
-                self._configure(node)
-            node.install_images()
-            node.start()
-        for node in self.nodes:
-            retry(lambda node=node: node.run("wait --for ready --timeout 10m"), interval=2)
-        # The lab does not need its image.
-        retry(lambda: self.master.kubectl("-n kube-system scale deployment metrics-server --replicas 0"))
+        super().stop()
 
     def _configure(self, node: Node) -> None:
-        machine = node.machine
-        if node == self.master:
-            recipient = machine.run("rm -f operator.key; hepto-node keys generate operator --out operator.key").split('"')[1]
-            options = f"--name {node.name} --anchor {self.description['anchor']} --snapshot-recipient {recipient}"
-            command = f"hepto-node create {machine.cluster} {options}"
-        else:
-            invitation = retry(lambda: self.master.run(f"invite {node.name} 2>&1"), interval=2)
-            command = re.findall(r"^hepto-node join .*", invitation, re.MULTILINE)[0]
-        storage, bulk = machine.disks
-        paths = f"--out {node.config.parent} --storage {storage.path} --bulk-storage {bulk.path}"
-        machine.run(f"{command} --yes {paths} --k3s {shlex.quote(os.environ['HEPTO_K3S'])} --backup-space 200G")
+        super()._configure(node)
         limit = f'memory = "{self.settings.memory_mb}M"'
         text = re.sub(r"^memory = .*\n", "", node.config.read_text(), flags=re.MULTILINE)
         before, _, after = text.partition("\n[limits]\n")
@@ -116,10 +83,6 @@ def transferred_bytes(node: Node, field: int) -> int:
 
 def sync(node: Node) -> None:
     node.machine.run("sync --file-system " + " ".join(str(disk.path) for disk in node.machine.disks))
-
-
-def sandbox_root(node: Node) -> Path:
-    return Path(f"/proc/{json.loads(node.run('status --json'))['k3s']['pid']}/root")
 
 
 def evict_from_page_cache(files: list[Path]) -> None:

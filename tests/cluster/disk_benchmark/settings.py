@@ -1,25 +1,20 @@
 """The variables that select a run."""
 
-import re
 from collections.abc import Mapping
 from pathlib import Path
+
+from benchmark.runner import read_number
 
 MB = 1_000_000
 
 
 class Settings:
     def __init__(self, environment: Mapping[str, str]) -> None:
-        def number(name: str, default: int) -> int:
-            value = environment.get(name) or str(default)
-            if not re.fullmatch(r"[1-9]\d*", value):
-                raise ValueError(f"{name}={value} is invalid; set it to a positive integer")
-            return int(value)
-
-        self.files_mb = number("FILES_MB", 5000)
-        self.database_mb = number("DATABASE_MB", 5000)
-        self.memory_mb = number("MEMORY_MB", 2000)
-        self.backups = number("BACKUPS", 10)
-        self.transactions_per_second = number("RATE", 5)
+        self.files_mb = read_number(environment, "FILES_MB", 5000)
+        self.database_mb = read_number(environment, "DATABASE_MB", 5000)
+        self.memory_mb = read_number(environment, "MEMORY_MB", 2000)
+        self.backups = read_number(environment, "BACKUPS", 10)
+        self.transactions_per_second = read_number(environment, "RATE", 5)
         self.output = Path(environment["HEPTO_BENCH_OUTPUT"])
 
     def required_bytes(self) -> int:

@@ -1,14 +1,15 @@
-"""The steps of a run, and their targets. Results are stored at once, so that a run can resume."""
+"""The steps of a run, and their targets."""
 
 import json
 import re
 import shlex
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
+from benchmark.runner import Runner, Steps
 from soak.history import log
 from soak.lab import NAMESPACE
 from soak.processes import StepError, require, retry
@@ -21,26 +22,16 @@ MAX_FREEZE_MS = 1000
 MAX_WRITTEN_SHARE = 0.1
 MAX_TIME_RATIO = 1.5
 BACKUP_NODES = 2
-MISSED = "MISSED"
 
 
-class Benchmark:
+class Benchmark(Runner):
     def __init__(self, homes: Homes) -> None:
+        super().__init__(homes.settings.output)
         self.homes = homes
         self.settings = homes.settings
         self.application = Application(homes)
-        self.state_file = homes.directory / "state.json"
-        self.state = json.loads(self.state_file.read_text()) if self.state_file.exists() else {"done": []}
 
-    def run(self) -> None:
-        for name, step in self._steps():
-            if name not in self.state["done"]:
-                log(f"step: {name}")
-                step()
-                self.state["done"].append(name)
-                self.state_file.write_text(json.dumps(self.state))
-
-    def _steps(self) -> Iterator[tuple[str, Callable[[], None]]]:
+    def _steps(self) -> Steps:
         yield "disks", self.homes.create_disks
         yield "cluster", self.homes.create_cluster
         yield "application", self.application.deploy
@@ -56,13 +47,6 @@ class Benchmark:
         yield "failover", self._measure_failover
         yield "integrity", self._check_integrity
         yield "boot", self._measure_boot
-
-    def _record(self, what: str, value: str, is_met: bool | None = None) -> None:
-        verdict = {None: "", True: "met", False: MISSED}[is_met]
-        row = f"| {what} | {' '.join(value.split())} | {verdict} |"
-        log(row)
-        with (self.settings.output / "results.md").open("a") as results:
-            print(row, file=results)
 
     def _volume(self, arguments: str) -> str:
         master = self.homes.master

@@ -33,7 +33,7 @@ def anchor(home: str) -> str:
 def read_description() -> dict:
     """See ../python_lab.rs."""
     is_inside = "HEPTO_LAB" in os.environ and os.path.realpath("/proc/self") == f"/proc/{os.getpid()}"
-    require(is_inside, "this command runs only inside the lab; use make soak or make bench-disks")
+    require(is_inside, "this command runs only inside the lab; use its make target")
     return json.loads(Path(os.environ["HEPTO_LAB"], "lab.json").read_text())
 
 

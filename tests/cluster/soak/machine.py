@@ -128,7 +128,7 @@ class Node:
         images.mkdir(parents=True, exist_ok=True)
         if not (self.directory / "cluster").exists():
             (self.directory / "cluster").write_text(self.machine.cluster)
-        directories = [Path(os.environ[name]) for name in ("HEPTO_K3S_IMAGES", "HEPTO_APP_IMAGES")]
+        directories = [Path(os.environ[name]) for name in ("HEPTO_K3S_IMAGES", "HEPTO_APP_IMAGES") if name in os.environ]
         for archive in [Path(os.environ["HEPTO_TEST_IMAGES"]), *(file for path in directories for file in path.iterdir())]:
             if not (images / archive.name).exists():
                 # k3s watches the directory.

@@ -1,0 +1,1 @@
+"""The benchmark of `make bench-applications`; see docs/benchmarks/applications.md."""
