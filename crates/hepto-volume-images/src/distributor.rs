@@ -7,11 +7,13 @@ use futures_util::future::join_all;
 use hepto_kube::Error;
 use hepto_volume::client;
 use hepto_volume::core::images::{keeps_images, protected_volumes};
+use hepto_volume::core::view::View;
 use hepto_volume::leader::Leader;
 use hepto_volume::model::image::{Image, Images, MAX_IMAGES, Usage, revision};
 use hepto_volume::model::rehearsal::{copy_name, is_copy};
 use hepto_volume::model::{OperationKind, Record};
 use hepto_volume::system::now;
+use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::inventory::{Container, Inventory, merge, normalize};
@@ -28,11 +30,11 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(3600);
 const TAG_RETENTION: Duration = Duration::from_secs(3600);
 /// One slow node must not delay a failover to another.
 const SEND_TIMEOUT: Duration = Duration::from_secs(5);
-const COLLECTIONS: [(&str, &str); 4] = [
-    ("api/v1", "pods"),
-    ("apis/apps/v1", "deployments"),
-    ("apis/apps/v1", "statefulsets"),
-    ("apis/batch/v1", "cronjobs"),
+const COLLECTIONS: [&str; 4] = [
+    "/api/v1/pods",
+    "/apis/apps/v1/deployments",
+    "/apis/apps/v1/statefulsets",
+    "/apis/batch/v1/cronjobs",
 ];
 const HELPER_CONFIG: &str =
     "/api/v1/namespaces/kube-system/configmaps/local-path-config?resourceVersion=0";
@@ -40,7 +42,8 @@ const HELPER_CONFIG: &str =
 /// What the leader remembers of one application. Times are by `CLOCK_BOOTTIME`.
 #[derive(Default)]
 pub struct Tracker {
-    scanned_at: Option<Duration>,
+    /// Whether it has had anything to scan yet.
+    is_started: bool,
     resolve_at: Duration,
     /// Of the primaries. One that returns or is upgraded is queried again.
     sessions: Vec<Option<u64>>,
@@ -54,14 +57,26 @@ pub struct Tracker {
 pub async fn run(leader: Leader<'_>) {
     let mut trackers = BTreeMap::<String, Tracker>::new();
     let mut sent = BTreeMap::new();
+    let mut scanned_at: Option<Duration> = None;
     loop {
         sleep(TICK).await;
         let view = leader.view();
         let mut requests = BTreeMap::<String, KeepImages>::new();
         trackers.retain(|application, _| view.records.contains_key(application));
+        let interval = scan_interval(leader, &mut trackers);
+        let mut inventories = None;
+        if !trackers.is_empty() && scanned_at.is_none_or(|last| now().boot >= last + interval) {
+            scanned_at = Some(now().boot);
+            match read(leader).await {
+                Ok(all) => inventories = Some(all),
+                Err(error) => tracing::debug!(%error, "cannot read the workloads' images"),
+            }
+        }
         for (application, record) in &view.records {
             let tracker = trackers.entry(application.clone()).or_default();
-            if let Err(error) = Box::pin(tracker.scan(leader, application, record)).await {
+            if let Some(all) = &inventories
+                && let Err(error) = Box::pin(tracker.scan(leader, application, record, all)).await
+            {
                 tracing::debug!(application, %error, "cannot record the images");
             }
             for (node, list) in tracker.lists(record, now().boot) {
@@ -87,6 +102,35 @@ pub async fn run(leader: Leader<'_>) {
     }
 }
 
+/// Returns the shortest interval that any application needs. One scan covers them all.
+fn scan_interval(leader: Leader, trackers: &mut BTreeMap<String, Tracker>) -> Duration {
+    let view = leader.view();
+    let mut interval = SCAN_INTERVAL;
+    for (application, record) in &view.records {
+        let tracker = trackers.entry(application.clone()).or_default();
+        if !tracker.is_started && !primaries(leader, application).is_empty() {
+            tracker.is_started = true;
+            interval = Duration::ZERO;
+        } else if record.operation.is_some() || rehearsal_copy(&view, application).is_some() {
+            interval = interval.min(BUSY_SCAN_INTERVAL);
+        }
+    }
+    interval
+}
+
+/// Returns the namespace in which the application is being rehearsed.
+fn rehearsal_copy(view: &View, application: &str) -> Option<String> {
+    let copy = copy_name(application);
+    is_copy(&copy, view.cluster.namespaces.get(&copy)?).then_some(copy)
+}
+
+fn primaries(leader: Leader, application: &str) -> Vec<String> {
+    leader.with_world(|world| {
+        let volumes = protected_volumes(world, application).into_iter();
+        volumes.map(|volume| volume.primary.clone()).collect()
+    })
+}
+
 /// Returns a value that changes when the node restarts, or `None` if it cannot keep images now.
 fn session(leader: Leader, node: &str) -> Option<u64> {
     leader.with_world(|world| {
@@ -96,44 +140,25 @@ fn session(leader: Leader, node: &str) -> Option<u64> {
 }
 
 impl Tracker {
-    /// Reads the application's workloads if that is due, and updates its record.
+    /// Updates the application's record from the inventories of all namespaces.
     async fn scan(
         &mut self,
         leader: Leader<'_>,
         application: &str,
         record: &Record,
+        inventories: &BTreeMap<String, Inventory>,
     ) -> Result<(), Error> {
-        let view = leader.view();
         let time = now();
-        let copy = copy_name(application);
-        let has_copy = view
-            .cluster
-            .namespaces
-            .get(&copy)
-            .is_some_and(|annotations| is_copy(&copy, annotations));
-        let interval = if has_copy || record.operation.is_some() {
-            BUSY_SCAN_INTERVAL
-        } else {
-            SCAN_INTERVAL
-        };
-        let primaries = leader.with_world(|world| {
-            let volumes = protected_volumes(world, application).into_iter();
-            Vec::from_iter(volumes.map(|volume| volume.primary.clone()))
-        });
-        if self
-            .scanned_at
-            .is_some_and(|last| time.boot < last + interval)
-            || (primaries.is_empty() && record.images.is_empty())
-        {
+        let primaries = primaries(leader, application);
+        if primaries.is_empty() && record.images.is_empty() {
             return Ok(());
         }
-        self.scanned_at = Some(time.boot);
-        let inventory = read(leader, application).await?;
-        let of_copy = if has_copy {
-            read(leader, &copy).await?
-        } else {
-            Inventory::default()
-        };
+        let empty = Inventory::default();
+        let inventory = inventories.get(application).unwrap_or(&empty);
+        let copy = rehearsal_copy(&leader.view(), application);
+        let of_copy = copy
+            .and_then(|copy| inventories.get(&copy))
+            .unwrap_or(&empty);
         for container in inventory.containers.union(&of_copy.containers) {
             if self
                 .containers
@@ -155,12 +180,15 @@ impl Tracker {
         let mut images = merge(&record.images, inventory.images.clone(), time.wall);
         let mut next = self.resolve_at;
         if time.boot >= next || (images != record.images && !record.images.is_empty()) {
-            let (current, is_complete) = resolve(leader, &inventory, &primaries).await?;
+            let (current, is_complete) = resolve(leader, inventory, &primaries).await?;
             images = merge(&record.images, current, time.wall);
             next = if is_complete {
                 time.boot + RESOLVE_INTERVAL
-            } else {
+            } else if record.operation.is_some() {
                 Duration::ZERO
+            } else {
+                // Another application's operation must not multiply the retries.
+                time.boot + SCAN_INTERVAL / 2
             };
         }
         if images == record.images || store(leader, application, images).await? {
@@ -227,17 +255,20 @@ fn targets(record: &Record) -> Vec<&String> {
     }
 }
 
-async fn read(leader: Leader<'_>, namespace: &str) -> Result<Inventory, Error> {
-    let mut inventory = Inventory::default();
-    for (group, resource) in COLLECTIONS {
-        let path = format!("/{group}/namespaces/{namespace}/{resource}?resourceVersion=0");
-        leader
-            .storage
-            .json
-            .visit(&path, &mut |object| inventory.add(&object))
-            .await?;
+/// Returns the inventory of each namespace, from the watched cache.
+async fn read(leader: Leader<'_>) -> Result<BTreeMap<String, Inventory>, Error> {
+    let mut inventories = BTreeMap::<String, Inventory>::new();
+    let mut add = |object: Value| {
+        let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
+        inventories
+            .entry(namespace.into())
+            .or_default()
+            .add(&object);
+    };
+    for path in COLLECTIONS {
+        leader.storage.cache.visit(path, &mut add).await?;
     }
-    Ok(inventory)
+    Ok(inventories)
 }
 
 /// Returns the images in use with their digests, and whether all sources have responded.

@@ -33,6 +33,8 @@ pub struct Churn {
     /// By the hash of the object's key.
     objects: BTreeMap<u64, Seen>,
     sent_at: Duration,
+    /// Between two exports for changes of volatile objects.
+    interval: Duration,
     has_unsent_change: bool,
 }
 
@@ -64,14 +66,13 @@ impl Churn {
             };
             self.objects.insert(key, seen);
         }
-        let interval = Duration::from_secs((size / BYTES_PER_SECOND) as u64);
-        is_urgent
-            || !previous.is_empty()
-            || (self.has_unsent_change && now >= self.sent_at + interval)
+        self.interval = Duration::from_secs((size / BYTES_PER_SECOND) as u64);
+        is_urgent || !previous.is_empty() || self.has_overdue_change(now)
     }
 
-    pub fn has_unsent_change(&self) -> bool {
-        self.has_unsent_change
+    /// Returns whether a change that was held back must be sent now.
+    pub fn has_overdue_change(&self, now: Duration) -> bool {
+        self.has_unsent_change && now >= self.sent_at + self.interval
     }
 
     pub fn sent(&mut self, now: Duration) {

@@ -72,8 +72,8 @@ pub async fn list(storage: &Storage, namespace: &str) -> Result<BTreeSet<String>
                 paths.insert(format!("{collection}/{}", object.name()));
             }
         };
-        let mut result = storage.json.visit_cached(collection, &mut add).await;
-        // The cache returns a single page, which may be too large for a response.
+        let mut result = storage.cache.visit(collection, &mut add).await;
+        // The collection may be too large for the cache.
         if result.is_err() {
             result = storage.json.visit(collection, &mut add).await;
         }

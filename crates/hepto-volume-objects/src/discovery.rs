@@ -37,6 +37,13 @@ impl Resource {
         format!("/{root}/{}{scope}/{}", self.api_version, self.plural)
     }
 
+    /// Adds `apiVersion` and `kind`, which the items of a list may lack.
+    pub fn with_type(&self, mut object: Value) -> Value {
+        object["apiVersion"] = self.api_version.as_str().into();
+        object["kind"] = self.kind.as_str().into();
+        object
+    }
+
     /// Returns whether it is one of the kinds from which k3s installs charts.
     pub fn is_helm(&self) -> bool {
         self.group == "helm.cattle.io"

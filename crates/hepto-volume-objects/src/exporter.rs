@@ -14,14 +14,17 @@ use hepto_volume::model::{ExportId, Step, StoredExport};
 use hepto_volume::system::now;
 use tokio::time::sleep;
 
-use crate::churn::{Churn, hash};
-use crate::discovery::{Resources, unreadable};
+use crate::baseline::{Baseline, skip_irrelevant_changes};
+use crate::churn::Churn;
+use crate::discovery::Resources;
 use crate::export::Export;
-use crate::live::{CHART_NAMESPACE, Live, Purpose};
+use crate::index::Index;
+use crate::live::{Live, Purpose};
 use crate::remote::{Remote, StoreExport, all_ids, nodes_with};
 
 /// Between checks of the records, which need no request.
 const TICK: Duration = Duration::from_secs(2);
+/// Between checks of the watched cache. It limits how often an application is exported.
 const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Between checks that the backup nodes still have an unchanged export.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
@@ -162,12 +165,28 @@ async fn store(
 #[derive(Default)]
 struct Progress {
     holders: Holders,
-    /// Of the resource versions that it has last read.
-    fingerprint: Option<u64>,
+    baseline: Baseline,
     churn: Churn,
     /// When to contact the backup nodes even without a change.
     verify_at: Duration,
     failures: u32,
+}
+
+impl Progress {
+    /// Returns whether to export at once, because a repository may lack the objects.
+    fn set_holders(&mut self, holders: Holders) -> bool {
+        let has_new_repository = holders.iter().any(|(node, volumes)| {
+            let known = self.holders.get(node);
+            known.is_none_or(|known| !volumes.is_subset(known))
+        });
+        // A node that is gone may have caused the failure.
+        let is_urgent = has_new_repository || (self.failures > 0 && holders != self.holders);
+        if is_urgent {
+            self.verify_at = Duration::ZERO;
+        }
+        self.holders = holders;
+        is_urgent
+    }
 }
 
 /// Runs on the leading master until it is dropped.
@@ -176,6 +195,8 @@ pub async fn run(leader: Leader<'_>) {
     let mut poll_at = Duration::ZERO;
     loop {
         sleep(TICK).await;
+        let is_poll_due = now().boot >= poll_at;
+        let mut due = BTreeSet::new();
         let mut previous = std::mem::take(&mut applications);
         for application in leader.view().records.keys() {
             let holders = leader.with_world(|world| destinations(world, application));
@@ -183,15 +204,20 @@ pub async fn run(leader: Leader<'_>) {
                 continue;
             }
             let mut progress = previous.remove(application).unwrap_or_default();
-            if progress.holders != holders {
-                progress.holders = holders;
-                progress.verify_at = Duration::ZERO;
-                poll_at = Duration::ZERO;
+            if progress.set_holders(holders) || is_poll_due {
+                due.insert(application.clone());
             }
             applications.insert(application.clone(), progress);
         }
-        if !applications.is_empty() && now().boot >= poll_at {
-            Box::pin(poll(leader, &mut applications)).await;
+        if due.is_empty() {
+            continue;
+        }
+        let selected = applications
+            .iter_mut()
+            .filter(|(application, _)| due.contains(*application))
+            .collect();
+        Box::pin(poll(leader, selected)).await;
+        if is_poll_due {
             poll_at = now().boot + POLL_INTERVAL;
         }
     }
@@ -207,13 +233,29 @@ fn is_being_restored(leader: Leader, application: &str) -> bool {
     operation.is_some_and(|operation| operation.objects.is_some() && operation.step < Step::Reopen)
 }
 
-async fn poll(leader: Leader<'_>, applications: &mut BTreeMap<String, Progress>) {
-    let scan = scan(leader.storage).await;
+async fn poll(leader: Leader<'_>, mut applications: Vec<(&String, &mut Progress)>) {
+    // Timeouts come last.
+    applications.sort_by_key(|(_, progress)| progress.failures);
+    let mut index = Index::read(leader.storage).await;
+    if let Ok(index) = &index {
+        let baselines = applications
+            .iter_mut()
+            .filter(|(_, progress)| now().boot < progress.verify_at)
+            .map(|(application, progress)| (application.as_str(), &mut progress.baseline))
+            .collect();
+        skip_irrelevant_changes(leader.storage, index, baselines).await;
+        applications.retain(|(application, progress)| {
+            let time = now().boot;
+            time >= progress.verify_at
+                || progress.churn.has_overdue_change(time)
+                || progress.baseline.is_outdated(index, application)
+        });
+    }
     for (application, progress) in applications {
-        let result = match &scan {
-            Ok((resources, sums)) => {
-                let fingerprint = hash(&(sums.get(application), sums.get(CHART_NAMESPACE)));
-                update(leader, resources, application, fingerprint, progress).await
+        let result = match &mut index {
+            Ok(index) => {
+                index.refresh(leader.storage).await;
+                update(leader, index, application, progress).await
             }
             Err(error) => Err(error.clone()),
         };
@@ -239,51 +281,22 @@ async fn poll(leader: Leader<'_>, applications: &mut BTreeMap<String, Progress>)
     }
 }
 
-/// Returns the kinds, and for each namespace a sum that changes with any of its objects.
-async fn scan(storage: &Storage) -> Result<(Resources, BTreeMap<String, u64>), Diagnostic> {
-    let resources = Resources::discover(storage).await?;
-    let mut sums = BTreeMap::new();
-    let path = "/api/v1/namespaces";
-    for namespace in storage
-        .json
-        .versions(path)
-        .await
-        .map_err(unreadable(path))?
-    {
-        sums.insert(namespace.name.clone(), hash(&namespace));
-    }
-    for resource in resources.preferred() {
-        // Reading a namespace reports a kind that cannot be listed.
-        for object in storage
-            .json
-            .versions(&resource.path(None))
-            .await
-            .unwrap_or_default()
-        {
-            if object.namespace != CHART_NAMESPACE || resource.is_helm() {
-                *sums.entry(object.namespace.clone()).or_default() ^= hash(&object);
-            }
-        }
-    }
-    Ok((resources, sums))
-}
-
 /// Returns whether it has confirmed that all the nodes have the current objects.
 async fn update(
     leader: Leader<'_>,
-    resources: &Resources,
+    index: &Index,
     application: &str,
-    fingerprint: u64,
     progress: &mut Progress,
 ) -> Result<bool, Diagnostic> {
     let time = now();
     let is_verifying = time.boot >= progress.verify_at;
-    let is_changed = progress.fingerprint.replace(fingerprint) != Some(fingerprint);
-    if !is_verifying && !is_changed && !progress.churn.has_unsent_change() {
+    let baseline = &mut progress.baseline;
+    let live = baseline.read(leader.storage, index, application).await?;
+    if !live.exists() {
         return Ok(false);
     }
-    let live = Live::read(leader.storage, resources, application, Purpose::Poll).await?;
-    if !live.exists() || is_being_restored(leader, application) {
+    if is_being_restored(leader, application) {
+        progress.verify_at = Duration::ZERO;
         return Ok(false);
     }
     if !progress.churn.is_due(&Export::of(&live), time.boot) && !is_verifying {

@@ -6,6 +6,7 @@
 
 mod addresses;
 pub mod apply;
+mod baseline;
 mod bindings;
 mod changes;
 mod churn;
@@ -18,6 +19,7 @@ mod explicit;
 mod export;
 pub mod exporter;
 pub mod file;
+mod index;
 mod labels;
 pub mod live;
 mod losses;

@@ -1,17 +1,20 @@
 //! Reads an application's objects from the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_kube::Error;
 use hepto_kube::storage::Storage;
 use hepto_volume::model::MAX_EXPORT_BYTES;
 use hepto_volume::object::{BUILT_IN_GROUPS, CLAIM, Object};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::clean::{is_excluded, is_exported, is_finished_job};
+use crate::churn::hash;
+use crate::clean::{clean, is_excluded, is_exported, is_finished_job};
 use crate::discovery::{Resource, Resources, unreadable};
 use crate::{bindings, cluster_scoped, explicit};
 
@@ -22,12 +25,15 @@ const MAX_FINISHED_JOBS: usize = 20;
 const MAX_EDITED_OBJECTS: usize = 20;
 /// The query that reads from the API server's cache.
 const CACHED: &str = "?resourceVersion=0";
+/// How long a hanging webhook may delay the periodic exports of other namespaces.
+pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the objects are read.
 #[derive(Clone, Copy)]
 pub enum Purpose<'a> {
-    /// A periodic export. The result may lag, but causes no traffic between masters.
-    Poll,
+    /// A periodic export, from the collections with these paths. The result may lag, but causes no
+    /// traffic between masters.
+    Poll(&'a BTreeSet<String>),
     /// An export for a command.
     Export,
     /// A comparison with these exported objects.
@@ -73,6 +79,8 @@ pub struct Live {
     pub unreadable: BTreeMap<String, String>,
     /// Those of `unreadable` that are whole groups, which may have no namespaced kind.
     pub unavailable_groups: Vec<String>,
+    /// For the path of each listed collection, a hash of what it adds to an export.
+    pub digests: BTreeMap<String, u64>,
 }
 
 /// `kind` is `KIND.GROUP`, or `GROUP` for all kinds of a group.
@@ -100,6 +108,48 @@ fn has_unsaved_edit(object: &Value) -> bool {
         && !is_exported(object, &[])
 }
 
+fn is_omitted_job(object: &Value) -> bool {
+    is_finished_job(object) && object.owners().is_empty() && !is_excluded(object)
+}
+
+/// Kubernetes rewrites these whenever a pod changes. Their Service decides whether they are exported.
+fn is_generated_endpoints(object: &Value) -> bool {
+    let manager = &object["metadata"]["labels"]["endpoints.kubernetes.io/managed-by"];
+    object.built_in_kind() == "Endpoints"
+        && manager == "endpoint-controller"
+        && object.items("/metadata/managedFields").len() == 1
+        && !explicit::is_edited(object)
+}
+
+/// For each namespace, a hash of all that its export takes from some objects.
+#[derive(Default)]
+pub(crate) struct Digests(BTreeMap<String, u64>);
+
+impl Digests {
+    /// The export is the same without these objects.
+    pub const EMPTY: u64 = 0;
+
+    pub fn add(&mut self, object: &Value) {
+        let selects_others = matches!(object.text("/kind"), "Service" | "HelmChart");
+        let digest = if is_generated_endpoints(object) || is_omitted_job(object) {
+            hash(&object.name())
+        } else if selects_others || is_exported(object, &[]) {
+            let uid = object.text("/metadata/uid");
+            hash(&(uid, object.is_terminating(), clean(object).to_string()))
+        } else if has_unsaved_edit(object) {
+            hash(&object.name())
+        } else {
+            return;
+        };
+        let namespace = object.text("/metadata/namespace");
+        *self.0.entry(namespace.into()).or_default() ^= digest;
+    }
+
+    pub fn get(&self, namespace: &str) -> u64 {
+        self.0.get(namespace).copied().unwrap_or(Digests::EMPTY)
+    }
+}
+
 /// Collects the objects, and keeps its memory within the limit of an export.
 struct Reader<'a> {
     storage: &'a Storage,
@@ -114,50 +164,72 @@ struct Reader<'a> {
 impl Reader<'_> {
     fn query(&self) -> &'static str {
         match self.purpose {
-            Purpose::Poll => CACHED,
+            Purpose::Poll(_) => CACHED,
             _ => "",
         }
     }
 
     async fn list(&mut self, resource: &Resource, namespace: &str) -> Result<(), Diagnostic> {
         let path = resource.path(Some(namespace));
-        let storage = self.storage;
+        let is_custom = !BUILT_IN_GROUPS.contains(&resource.group.as_str());
+        let result = match self.purpose {
+            Purpose::Poll(paths) if !paths.contains(&path) => return Ok(()),
+            Purpose::Poll(_) if is_custom => {
+                let result = timeout(LIST_TIMEOUT, self.visit_with_retry(resource, &path)).await;
+                result.unwrap_or(Err(Error::Timeout))
+            }
+            _ => self.visit_with_retry(resource, &path).await,
+        };
+        match result {
+            Ok(digests) => {
+                self.live.digests.insert(path, digests.get(namespace));
+            }
+            // A broken conversion webhook or extension API server affects only its own kinds.
+            Err(error) if is_custom => {
+                let kind = format!("{}.{}", resource.kind, resource.group);
+                self.live.unreadable.insert(kind, error.to_string());
+            }
+            Err(error) => return Err(unreadable(&path)(error)),
+        }
+        Ok(())
+    }
+
+    async fn visit_with_retry(
+        &mut self,
+        resource: &Resource,
+        path: &str,
+    ) -> Result<Digests, Error> {
         let first_path = format!("{path}{}", self.query());
         let count = self.live.objects.len();
         let size = self.size;
-        let mut result = storage
-            .json
-            .visit(&first_path, &mut |it| self.add(resource, it))
-            .await;
+        if let Ok(digests) = self.visit(resource, &first_path).await {
+            return Ok(digests);
+        }
         // The cache returns a single page, which may be too large for a response, and the API server
         // rejects requests while it initializes the cache of a kind.
-        if result.is_err() {
-            self.live.objects.truncate(count);
-            self.size = size;
-            result = storage
-                .json
-                .visit(&path, &mut |it| self.add(resource, it))
-                .await;
-        }
-        match result {
-            // A broken conversion webhook or extension API server affects only its own kinds.
-            Err(error) if !BUILT_IN_GROUPS.contains(&resource.group.as_str()) => {
-                let kind = format!("{}.{}", resource.kind, resource.group);
-                self.live.unreadable.insert(kind, error.to_string());
-                Ok(())
-            }
-            result => result.map_err(unreadable(&path)),
-        }
+        self.live.objects.truncate(count);
+        self.size = size;
+        self.visit(resource, path).await
+    }
+
+    async fn visit(&mut self, resource: &Resource, path: &str) -> Result<Digests, Error> {
+        let storage = self.storage;
+        let mut digests = Digests::default();
+        let mut add = |object: Value| {
+            let object = resource.with_type(object);
+            digests.add(&object);
+            self.add(resource, object);
+        };
+        storage.json.visit(path, &mut add).await?;
+        Ok(digests)
     }
 
     fn add(&mut self, resource: &Resource, mut object: Value) {
-        object["apiVersion"] = resource.api_version.as_str().into();
-        object["kind"] = resource.kind.as_str().into();
         if is_excluded(&object) {
             object.remove("", &["data", "binaryData"]);
         }
         let jobs = &mut self.live.omitted.finished_jobs;
-        if is_finished_job(&object) && object.owners().is_empty() && !is_excluded(&object) {
+        if is_omitted_job(&object) {
             jobs.extend((jobs.len() < MAX_FINISHED_JOBS).then(|| object.title()));
         }
         let edited = &mut self.live.omitted.edited_objects;
@@ -180,7 +252,7 @@ impl Reader<'_> {
 }
 
 impl Live {
-    /// Reads the namespace's objects of every kind.
+    /// Reads the namespace's objects.
     pub async fn read(
         storage: &Storage,
         resources: &Resources,

@@ -71,10 +71,8 @@ impl Managers {
                 continue;
             }
             let path = resource.path(None);
-            for mut object in storage.json.list(&path).await.map_err(unreadable(&path))? {
-                object["apiVersion"] = resource.api_version.as_str().into();
-                object["kind"] = resource.kind.as_str().into();
-                all.push(object);
+            for object in storage.json.list(&path).await.map_err(unreadable(&path))? {
+                all.push(resource.with_type(object));
             }
         }
         let saved = export.objects.iter();

@@ -1,3 +1,4 @@
+mod baseline;
 mod explicit;
 mod managers;
 mod members;
