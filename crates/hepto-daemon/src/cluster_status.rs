@@ -1,6 +1,7 @@
-//! Exchanges summaries with the other nodes, and on a master polls Kubernetes for the inventory.
+//! Exchanges summaries with the other nodes, and on a master scans the cache for the inventory.
 //! `hepto-cluster-status` makes the decisions.
 
+mod collections;
 mod convert;
 mod scales;
 
@@ -17,8 +18,8 @@ use hepto_config::Config;
 use hepto_control::PendingRequest;
 use hepto_control::{Request, RequestSender, Response};
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_kube::JsonClient;
 use hepto_kube::Kube;
+use hepto_kube::storage::Storage;
 use hepto_mesh::core::Report;
 use hepto_rpc::access;
 use hepto_rpc::{Members, Reason};
@@ -27,6 +28,8 @@ use hepto_status::Status;
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
+
+use self::collections::Collections;
 
 /// How often a node checks whether its summary has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -50,6 +53,8 @@ pub struct Service {
     path: PathBuf,
     store: Mutex<Store>,
     kubernetes: Mutex<Kubernetes>,
+    /// Locked during a poll.
+    collections: tokio::sync::Mutex<Collections>,
     /// The end of the last query. Locked during a query, so that concurrent callers share it.
     last_query: tokio::sync::Mutex<Option<Instant>>,
 }
@@ -57,12 +62,12 @@ pub struct Service {
 #[derive(Default)]
 struct Kubernetes {
     /// Set on a master that is ready.
-    client: Option<JsonClient>,
+    client: Option<Storage>,
     /// The result of the last poll, until the next summary takes it.
     inventory: Option<hepto_cluster_status::Inventory>,
     problems: Option<(Instant, Vec<Diagnostic>)>,
     scan_state: ScanState,
-    /// Counts the polls since the last complete one.
+    /// Counts the periodic polls since the last complete scan. Queries do not count.
     failed_polls: u32,
     error: Option<String>,
 }
@@ -84,6 +89,7 @@ impl Service {
             path,
             store: Mutex::new(store),
             kubernetes: Mutex::default(),
+            collections: Default::default(),
             last_query: Default::default(),
         });
         let server = service.clone();
@@ -107,7 +113,11 @@ impl Service {
     pub fn observe(&self, config: &Config, status: &Status, mesh: &Report, kube: Option<&Kube>) {
         let mut kubernetes = lock(&self.kubernetes);
         let mut store = lock(&self.store);
-        kubernetes.client = (kube.filter(|_| config.is_master() && status.ready)).map(Kube::json);
+        kubernetes.client = if config.is_master() && status.ready {
+            kube.map(Kube::storage)
+        } else {
+            None
+        };
         store.set_members(convert::members(config, mesh), Instant::now());
         let summary = convert::summary(status, mesh, kubernetes.inventory.take());
         store.set_own(summary, Timestamp::now());
@@ -123,7 +133,7 @@ impl Service {
         };
         if is_ready && kubernetes.failed_polls > MAX_FAILED_POLLS {
             let error = kubernetes.error.as_deref().unwrap_or("timeout");
-            problems.push(diagnostic!(W_CLUSTER_INVENTORY, error));
+            problems.push(diagnostic!(W_CLUSTER_INVENTORY::all, error));
         }
         problems
     }
@@ -152,12 +162,15 @@ impl Service {
     }
 
     /// Returns `None` if the node is stopping.
-    async fn query(&self) -> Option<ClusterStatus> {
+    async fn query(self: &Arc<Self>) -> Option<ClusterStatus> {
         let mut last_query = self.last_query.lock().await;
         if last_query.is_none_or(|time| time.elapsed() >= MIN_QUERY_INTERVAL) {
             let status = self.refresh().await?;
             let requests = lock(&self.store).queries();
-            let poll = timeout(QUERY_TIMEOUT, self.poll_kubernetes(&status));
+            // A slow poll continues, and the next query has its result.
+            let service = self.clone();
+            let poll = async move { service.poll_kubernetes(&status).await };
+            let poll = timeout(QUERY_TIMEOUT, self.runtime.spawn(poll));
             let _ = tokio::join!(self.send(requests, QUERY_TIMEOUT), poll);
             *last_query = Some(Instant::now());
         }
@@ -172,7 +185,8 @@ impl Service {
                 return;
             };
             if round % CHECKS_PER_POLL == 0 {
-                let _ = timeout(BACKGROUND_TIMEOUT, self.poll_kubernetes(&status)).await;
+                self.count_poll();
+                self.poll_kubernetes(&status).await;
                 if !self.is_serving {
                     let requests = lock(&self.store).queries();
                     self.send(requests, BACKGROUND_TIMEOUT).await;
@@ -200,34 +214,50 @@ impl Service {
         }
     }
 
-    async fn poll_kubernetes(&self, status: &Status) -> Option<()> {
+    fn count_poll(&self) {
+        let mut kubernetes = lock(&self.kubernetes);
+        if kubernetes.client.is_some() {
+            kubernetes.failed_polls += 1;
+        }
+    }
+
+    /// Scans the cluster, or waits for the scan that is in progress.
+    async fn poll_kubernetes(&self, status: &Status) {
+        if let Ok(mut collections) = self.collections.try_lock() {
+            let _ = timeout(BACKGROUND_TIMEOUT, self.scan(status, &mut collections)).await;
+        } else {
+            drop(self.collections.lock().await);
+        }
+    }
+
+    async fn scan(&self, status: &Status, collections: &mut Collections) -> Option<()> {
         let client = lock(&self.kubernetes).client.clone()?;
-        lock(&self.kubernetes).failed_polls += 1;
         let volumes = convert::volumes(status);
         let now = Timestamp::now();
         let mut scan = Scan::new(volumes, &lock(&self.kubernetes).scan_state, now);
         for operation in status.volumes.iter().flat_map(|it| &it.operations) {
             scan.add_operation(&operation.namespace);
         }
-        for (path, add) in Scan::COLLECTIONS {
-            let mut visitor = |object| add(&mut scan, &object);
-            if let Err(error) = client.visit_cached(path, &mut visitor).await {
+        let warnings = match collections.read(&client.cache, &mut scan).await {
+            Ok(warnings) => warnings,
+            Err(error) => {
                 lock(&self.kubernetes).error = Some(error.to_string());
                 return None;
             }
-        }
+        };
         scales::read(&client, &mut scan).await;
         // They only explain, so the problems are reported without them too.
         if let Some(path) = scan.events() {
             let mut visitor = |event| scan.add_event(&event);
             let _ = timeout(
                 OPTIONAL_READ_TIMEOUT,
-                client.visit_cached(path, &mut visitor),
+                client.json.visit_cached(path, &mut visitor),
             )
             .await;
         }
         let previous = lock(&self.store).own_inventory(Timestamp::now());
-        let (inventory, problems, scan_state) = scan.finish(&previous.unwrap_or_default());
+        let (inventory, mut problems, scan_state) = scan.finish(&previous.unwrap_or_default());
+        problems.extend(warnings);
         *lock(&self.kubernetes) = Kubernetes {
             client: Some(client),
             inventory: Some(inventory),
