@@ -81,7 +81,8 @@ impl Kind {
         Ok(list(client, &path).await?.unwrap_or_default())
     }
 
-    fn path(self, namespace: &str) -> String {
+    /// Returns the path of the collection. An empty namespace means all namespaces.
+    pub fn path(self, namespace: &str) -> String {
         let plural = ApiResource::from_gvk(&GroupVersionKind::gvk("", "", self.name)).plural;
         let version = self.api_version;
         let root = if version == "v1" { "api" } else { "apis" };

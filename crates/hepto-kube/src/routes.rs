@@ -156,6 +156,8 @@ fn of_http_route(route: &Value, gateways: &[Value]) -> Vec<Route> {
     } else if hosts.is_empty() {
         let listeners = parents.iter().flat_map(|it| it.listeners(gateways));
         hosts.extend(listeners.filter_map(|listener| listener["hostname"].as_str()));
+        // Such listeners of hepto-node's Gateway only load certificates.
+        hosts.retain(|host| !host.ends_with(".invalid"));
     }
     let mut routes = Vec::new();
     for rule in items(&route["spec"]["rules"]) {

@@ -4,11 +4,12 @@
 //! a site needs no change outside its namespace, as with an Ingress.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use hepto_ddns::is_valid_name;
-use hepto_kube::Error;
 use hepto_kube::field::{items, text};
 use hepto_kube::routes::{Parent, RouteKind, parents};
+use hepto_kube::{Cache, Error};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -18,7 +19,9 @@ use crate::model::object_names::{ISSUER, NAMESPACE, TRAEFIK};
 use crate::rest::{self, Object};
 
 /// The Gateway API's limit for one listener.
-const MAX_CERTIFICATES: usize = 64;
+const LISTENER_CERTIFICATES: usize = 64;
+/// A Gateway has at most 64 listeners.
+const MAX_CERTIFICATES: usize = 64 * LISTENER_CERTIFICATES;
 const MAX_NAME_BYTES: usize = 253;
 /// A listener needs a reference. No such Secret exists.
 const PLACEHOLDER: &str = "no-certificate-yet";
@@ -34,6 +37,20 @@ pub fn certificate_name(host: &str) -> Option<String> {
     // The prefix keeps a route from naming another Secret of the namespace.
     let name = format!("site-{host}");
     (is_valid_name(host) && name.len() <= MAX_NAME_BYTES).then_some(name)
+}
+
+/// Returns a value that changes with any object that [`reconcile`] reads.
+pub async fn fingerprint(cache: &Cache) -> Result<u64, Error> {
+    let mut hasher = DefaultHasher::new();
+    for path in [
+        rest::GATEWAY.path(""),
+        RouteKind::HttpRoute.collection().to_owned(),
+        rest::CERTIFICATE.path(""),
+        rest::SECRET.path(NAMESPACE),
+    ] {
+        cache.versions(&path).await?.hash(&mut hasher);
+    }
+    Ok(hasher.finish())
 }
 
 /// Writes only what differs, because every write reaches the other masters.
@@ -77,21 +94,37 @@ fn wanted_hosts(mut routes: Vec<Value>) -> BTreeSet<String> {
 }
 
 fn referenced_secrets(gateway: &Value) -> BTreeSet<String> {
-    let references = items(&gateway["spec"]["listeners"][0]["tls"]["certificateRefs"]);
-    BTreeSet::from_iter(references.iter().map(|it| text(&it["name"]).to_owned()))
+    items(&gateway["spec"]["listeners"])
+        .iter()
+        .flat_map(|listener| items(&listener["tls"]["certificateRefs"]))
+        .map(|reference| text(&reference["name"]).to_owned())
+        .collect()
 }
 
 /// Port 80 has no listener: Traefik redirects it, except for ACME challenges.
+///
+/// All routes attach to `https`. Further listeners only load certificates: Traefik keeps those of all
+/// listeners in one store, and selects by SNI.
 fn manifest(secrets: &BTreeSet<String>) -> Value {
-    let references = Vec::from_iter(secrets.iter().map(|name| json!({ "name": name })));
-    let listener = json!({
-        "name": "https",
-        "port": 443,
-        "protocol": "HTTPS",
-        "allowedRoutes": { "namespaces": { "from": "All" } },
-        "tls": { "certificateRefs": references },
-    });
-    json!({ "spec": { "gatewayClassName": TRAEFIK, "listeners": [listener] } })
+    let references: Vec<_> = secrets.iter().map(|name| json!({ "name": name })).collect();
+    let mut listeners = Vec::new();
+    for (number, references) in references.chunks(LISTENER_CERTIFICATES).enumerate() {
+        let mut listener = json!({
+            "name": "https",
+            "port": 443,
+            "protocol": "HTTPS",
+            "allowedRoutes": { "namespaces": { "from": "All" } },
+            "tls": { "certificateRefs": references },
+        });
+        if number > 0 {
+            listener["name"] = format!("certificates-{number}").into();
+            // The listeners of one port must differ in their host names.
+            listener["hostname"] = format!("certificates-{number}.invalid").into();
+            listener["allowedRoutes"]["namespaces"]["from"] = "Same".into();
+        }
+        listeners.push(listener);
+    }
+    json!({ "spec": { "gatewayClassName": TRAEFIK, "listeners": listeners } })
 }
 
 /// A Secret outlives its Certificate, so a route that returns needs no new certificate.

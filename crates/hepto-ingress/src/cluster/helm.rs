@@ -6,9 +6,9 @@
 use std::io::{BufReader, Read};
 
 use flate2::read::GzDecoder;
-use hepto_kube::Error;
 use hepto_kube::feature::SYSTEM_NAMESPACE;
 use hepto_kube::field::is_terminating;
+use hepto_kube::{Cache, Error};
 use k8s_openapi::ByteString;
 use kube::Client;
 use serde::Deserialize;
@@ -29,6 +29,14 @@ pub struct FailedRelease {
 }
 
 impl FailedRelease {
+    /// Returns false if the cache shows that no chart has a failed revision.
+    pub async fn may_exist(cache: &Cache) -> bool {
+        let secrets = rest::SECRET.path(NAMESPACE);
+        let path = format!("{secrets}?labelSelector=status%3Dfailed");
+        let revisions = cache.versions(&path).await;
+        !revisions.is_ok_and(|revisions| revisions.is_empty())
+    }
+
     pub async fn find(client: &Client, chart: Chart) -> Result<Option<FailedRelease>, Error> {
         let name = chart.release();
         let labels = [("owner", "helm"), ("name", name), ("status", "failed")];

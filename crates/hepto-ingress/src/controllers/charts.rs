@@ -54,6 +54,7 @@ impl Reconciler for IngressCharts {
                 *retried == specs && time.elapsed() < RETRY_INTERVAL
             };
             if !self.retries.get(&chart).is_some_and(is_recent)
+                && FailedRelease::may_exist(&context.cache).await
                 && let Some(release) = FailedRelease::find(client, chart).await?
             {
                 let object = rest::HELM_CHART.object(SYSTEM_NAMESPACE, chart.release());

@@ -99,3 +99,33 @@ async fn gateway_api_is_enabled_only_once_its_kinds_exist() {
     pass(60).await;
     assert!(provider()["enabled"] == true && !cluster.get(GATEWAY).is_null());
 }
+
+#[tokio::test(start_paused = true)]
+async fn hosts_beyond_one_listener_get_certificates_and_cause_no_idle_requests() {
+    let (cluster, _nodes) = start_with_ingress().await;
+    let hosts: Vec<_> = (10..76).map(|number| format!("h{number}.org")).collect();
+    let mut hosts: Vec<_> = hosts.iter().map(String::as_str).collect();
+    put_route(&cluster, "hepto-traefik", &hosts);
+    pass(30).await;
+    for host in &hosts {
+        assert!(!cluster.get(&format!("certificates/site-{host}")).is_null());
+        put_secret(&cluster, &format!("site-{host}"), host);
+    }
+    pass(60).await;
+    assert_eq!(references(&cluster).as_array().unwrap().len(), 64);
+    let second = || cluster.get(GATEWAY)["spec"]["listeners"].get(1).cloned();
+    let listener = second().unwrap();
+    assert_eq!(listener["hostname"], "certificates-1.invalid");
+    let expected = json!([{ "name": "site-h74.org" }, { "name": "site-h75.org" }]);
+    assert_eq!(listener["tls"]["certificateRefs"], expected);
+
+    let lists = || cluster.count("/hepto-ingress/certificates?");
+    let before = lists();
+    pass(120).await;
+    assert!(before > 0 && lists() == before);
+
+    hosts.truncate(64);
+    put_route(&cluster, "hepto-traefik", &hosts);
+    pass(30).await;
+    assert_eq!(second(), None);
+}
