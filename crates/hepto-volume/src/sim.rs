@@ -9,6 +9,7 @@ mod api;
 mod chaos;
 mod data;
 mod database;
+mod heap;
 mod homes;
 mod invariants;
 mod jobs;
@@ -29,7 +30,7 @@ use self::database::Database;
 use self::invariants::Ledger;
 use self::machine::Machine;
 use self::machine::Served;
-use self::master::Master;
+use self::master::{Master, Requests};
 use crate::model::Now;
 
 /// Each node is in a home of its own. The first two are masters.
@@ -106,6 +107,9 @@ pub struct World {
     /// Called when an operation enters a step.
     pub on_step: fn(&mut World),
     pub messages: u64,
+    pub requests: Requests,
+    /// For hundreds of namespaces. What visits every volume runs at intervals, not after each event.
+    pub is_large: bool,
     events: BTreeMap<(u64, u64), Event>,
     sequence: u64,
     is_verbose: bool,
@@ -128,6 +132,8 @@ impl World {
             downgraded: None,
             on_step: |_| {},
             messages: 0,
+            requests: Requests::default(),
+            is_large: false,
             events: BTreeMap::new(),
             sequence: 0,
             is_verbose: std::env::var_os("HEPTO_SIM_VERBOSE").is_some(),
@@ -155,7 +161,9 @@ impl World {
         while let Some(next) = self.events.first_entry().filter(|it| it.key().0 <= end) {
             self.time = next.key().0;
             next.remove()(self);
-            self.check_for_deletions();
+            if !self.is_large {
+                self.check_for_deletions();
+            }
         }
         self.time = end;
     }
@@ -173,10 +181,13 @@ impl World {
         self.run_kubernetes();
         self.run_database();
         for machine in 0..NAMES.len() {
+            self.flush_facts(machine);
             self.run_pod(machine);
             self.wake_service(machine);
         }
-        (0..self.masters.len()).for_each(|master| self.wake_master(master));
+        if !self.is_large || self.time.is_multiple_of(2 * SECOND) {
+            (0..self.masters.len()).for_each(|master| self.wake_master(master));
+        }
         self.after(TICK, World::tick);
     }
 

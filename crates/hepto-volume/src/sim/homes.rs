@@ -28,9 +28,15 @@ impl World {
         let ceres = index("ceres");
         let files = world.machines[ceres].disk(volume_ids()[1]);
         files.live.as_mut().unwrap().bytes = bytes;
-        for number in 1..count {
+        world.add_namespaces(ceres, count - 1, bytes);
+        world
+    }
+
+    /// Adds namespaces with the first one's annotations, a volume of `bytes` and no pod.
+    pub fn add_namespaces(&mut self, machine: usize, count: usize, bytes: u64) {
+        for number in 1..=count {
             let namespace = format!("site-{number}");
-            let namespaces = &mut world.api.data.cluster.namespaces;
+            let namespaces = &mut self.api.data.cluster.namespaces;
             namespaces.insert(namespace.clone(), namespaces[NAMESPACE].clone());
             let claim = Claim {
                 uid: namespace.clone(),
@@ -42,9 +48,8 @@ impl World {
                 bytes,
                 ..Data::default()
             };
-            world.add_volume(ceres, claim, data);
+            self.add_volume(machine, claim, data);
         }
-        world
     }
 
     /// Creates a claim and its directory.

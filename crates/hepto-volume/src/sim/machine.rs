@@ -80,6 +80,7 @@ pub struct Machine {
     /// With the number of each run.
     jobs: Vec<(Job, u64)>,
     next_backup: u64,
+    has_stale_facts: bool,
 }
 
 impl Machine {
@@ -103,6 +104,7 @@ impl Machine {
             saved: Saved::default(),
             jobs: Vec::new(),
             next_backup: 0,
+            has_stale_facts: false,
         }
     }
 
@@ -282,6 +284,7 @@ impl World {
     }
 
     pub fn serve<R: Served>(&mut self, from: usize, to: usize, request: R) -> Option<R::Response> {
+        self.flush_facts(to);
         let now = self.now(to);
         let node = self.machines[to].node.as_mut()?;
         let response = request.serve(node, NAMES[from], now);
@@ -305,8 +308,17 @@ impl World {
 
     /// Updates the facts after a change on the disk.
     pub fn refresh(&mut self, index: usize) {
-        self.machines[index].update_facts();
-        self.settle(index);
+        self.machines[index].has_stale_facts = true;
+        if !self.is_large {
+            self.flush_facts(index);
+        }
+    }
+
+    pub fn flush_facts(&mut self, index: usize) {
+        if std::mem::take(&mut self.machines[index].has_stale_facts) {
+            self.machines[index].update_facts();
+            self.settle(index);
+        }
     }
 
     /// Does what [`Node`] requires after each call.
@@ -379,7 +391,9 @@ impl World {
         let result = self.execute(index, job);
         let result = result.map_err(|error| JobError::Transient(error.to_string()));
         self.log(|| format!("{} {job:?}: {result:?}", NAMES[index]));
-        self.check_last_copies();
+        if !self.is_large {
+            self.check_last_copies();
+        }
         if self.maybe_crash(index) {
             return;
         }

@@ -1,6 +1,6 @@
 //! A model of the controller's driver around the real [`Controller`], and of the commands.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -20,13 +20,23 @@ use crate::model::{Record, TaskId};
 use crate::requests::SyncRequest;
 use crate::status::{self, Status};
 
+/// What the masters have sent.
+#[derive(Debug, Default)]
+pub struct Requests {
+    /// To the API server. An effect counts as one, and a read of the cache as none.
+    pub api: usize,
+    pub polls: usize,
+    /// As JSON, with the responses. Counted only in a large world.
+    pub poll_bytes: usize,
+}
+
 pub struct Master {
     /// Both may believe it.
     pub is_leader: bool,
     /// Its watches deliver nothing until then, and it does not notice.
     pub stalled_until: u64,
     core: Option<Controller>,
-    view: Rc<View>,
+    pub view: Rc<View>,
     /// Counts the controllers, so that the results of an earlier one's requests are dropped.
     term: u64,
     /// The applications whose plans are being applied.
@@ -78,7 +88,7 @@ impl World {
         let current = &mut self.api.data.cluster;
         current.is_leader = true;
         if master.core.is_none() || (!is_stalled && *master.view.cluster != *current) {
-            master.view = Rc::new(View::new(Arc::new(current.clone())));
+            master.view = Rc::new(master.view.updated(Arc::new(current.clone())));
             master.wake_at = 0;
         }
         let keys = || Keys::new("cluster key".to_owned().into());
@@ -125,6 +135,11 @@ impl World {
             };
             plan = core.reconcile(view, application, Some(&pods), now);
         }
+        self.requests.api += usize::from(plan.needs_current_pods)
+            + usize::from(plan.record.is_some())
+            + plan.events.len();
+        // A read of the record precedes each of these.
+        self.requests.api += 2 * (plan.effects.len() + usize::from(plan.rewind.is_some()));
         if let Some(id) = plan.rewind {
             self.ledger.rewind_ids.insert(id);
             core.published_rewind(application, Ok(()));
@@ -142,12 +157,20 @@ impl World {
 
     fn send_poll(&mut self, master: usize, view: &View, node: String, poll: Poll) {
         let term = self.masters[master].term;
-        let mut request = poll.request;
-        let is_current = self.api.record_version().as_deref() == view.version(NAMESPACE);
-        if self.reaches_api(master) && is_current {
-            request.grants.extend(poll.grants.into_values().flatten());
+        let mut versions = BTreeMap::new();
+        if self.reaches_api(master) && !poll.grants.is_empty() {
+            self.requests.api += 1;
+            for (application, record) in &self.api.data.cluster.records {
+                versions.insert(application.clone(), record.version.clone());
+            }
         }
+        let request = poll.into_request(view, &versions);
+        self.requests.polls += 1;
+        self.count_bytes(&request);
         self.call((master, index(&node)), request, move |world, result| {
+            if let Ok(response) = &result {
+                world.count_bytes(response);
+            }
             let now = world.now(master);
             let state = &mut world.masters[master];
             if let Some(core) = state.core.as_mut().filter(|_| state.term == term) {
@@ -155,6 +178,12 @@ impl World {
                 state.wake_at = 0;
             }
         });
+    }
+
+    fn count_bytes(&mut self, message: &impl serde::Serialize) {
+        if self.is_large {
+            self.requests.poll_bytes += serde_json::to_vec(message).unwrap().len();
+        }
     }
 
     /// Sends the plan's next request. It may take effect long after the record was last read.

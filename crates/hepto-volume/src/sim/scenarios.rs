@@ -6,6 +6,8 @@ mod exclusions;
 mod failover;
 mod instances;
 mod joining_homes;
+mod many_namespaces;
+mod overlapping_faults;
 mod placement;
 mod readiness;
 mod restore;
