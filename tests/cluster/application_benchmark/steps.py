@@ -42,7 +42,7 @@ EFFECT_TIMEOUT = 90
 
 # The lost node writes this file after its last backup.
 DIVERGED_FILE = "after-the-last-backup"
-PROBLEM = re.compile(r"^\s*problem: .*?\[([WE]-[A-Z0-9-]+)\]", re.MULTILINE)
+PROBLEM = re.compile(r"^\s*problem:? +\[([WE]-[A-Z0-9-]+)\]", re.MULTILINE)
 
 
 class Benchmark(Runner):
