@@ -6,6 +6,8 @@ use hepto_base::Backoff;
 use tokio::time::Instant;
 
 const BACKOFF: Backoff = Backoff::from_secs(1, 30);
+/// A watch that fails sooner than this continues the series of failures.
+pub const STABLE_WATCH: Duration = Duration::from_secs(30);
 
 /// Tracks a series of consecutive failures.
 #[derive(Debug, Default)]

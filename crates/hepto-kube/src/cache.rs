@@ -1,140 +1,258 @@
-//! Keeps objects in memory with a list and a watch.
+//! A master's watched cache of objects of any kind.
+//!
+//! The first read of a collection starts its watch, which runs until nothing reads it any more.
+//! Where no watch runs, as on agents and in commands, each read is a list.
 
-use std::fmt::Debug;
+mod objects;
+mod reflector;
+mod watcher;
+
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use futures_util::stream::BoxStream;
-use k8s_openapi::api::core::v1::Node;
-use kube::runtime::WatchStreamExt;
-use kube::runtime::reflector::{self, Store};
-use kube::runtime::watcher::{self, Config, Event};
-use kube::{Api, Resource};
-use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
+use hepto_base::sync::lock;
+use kube::Client;
+use serde_json::Value;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::backoff::Failures;
-use crate::context::Context;
-use crate::state::State;
+pub use self::objects::{Object, Objects, Parsed};
+use self::reflector::{Content, Reflector};
+use self::watcher::Query;
+pub use self::watcher::{Detail, WATCH_TIMEOUT_SECS};
+use crate::client::Transport;
+use crate::json::{Consistency, JsonClient, ObjectVersion};
+use crate::spawner::Spawner;
+use crate::state::{SharedState, State};
 use crate::{Error, Role};
 
-/// A watch that fails sooner than this continues the series of failures.
-const STABLE_WATCH: Duration = Duration::from_secs(30);
-/// An API server that fails to list the Nodes for this long is tried last, although it is ready.
-const DEMOTION_DELAY: Duration = Duration::from_secs(15);
-const DEMOTION_PERIOD: Duration = Duration::from_secs(600);
-/// Limits the memory needed to list a large cluster.
-const PAGE_SIZE: u32 = 25;
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+/// A watch stops when its collection has not been read for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
+/// Limits the memory for responses when many watches start.
+const MAX_CONCURRENT_LISTS: usize = 4;
+/// A kind can also appear without a CustomResourceDefinition, from an aggregated API.
+const MISSING_KIND_INTERVAL: Duration = Duration::from_secs(300);
+/// The API server serves a kind shortly after its definition has changed.
+const DEFINITION_DELAY: Duration = Duration::from_secs(2);
 
-/// One list and the watch that follows it.
-pub struct Watch<K: Resource<DynamicType = ()> + 'static> {
-    events: BoxStream<'static, watcher::Result<Event<K>>>,
-    store: Store<K>,
+/// A handle that may be used from any thread.
+///
+/// A read may miss the latest writes, including the caller's. A path may have selectors. A kind
+/// that does not exist is empty, and one that cannot be listed fails only its own reads.
+#[derive(Clone)]
+pub struct Cache {
+    shared: Arc<Shared>,
+    spawner: Spawner,
 }
 
-impl<K> Watch<K>
-where
-    K: Resource<DynamicType = ()> + Clone + Debug + DeserializeOwned + Send + Sync + 'static,
-{
-    /// `strip` removes the fields that need not be kept.
-    pub fn new(api: Api<K>, config: Config, strip: fn(&mut K)) -> Watch<K> {
-        let (store, writer) = reflector::store();
-        let events = watcher::watcher(api, config).modify(strip).reflect(writer);
-        let events = events.boxed();
-        Watch { events, store }
+struct Shared {
+    state: SharedState,
+    client: Client,
+    transport: Arc<dyn Transport>,
+    /// Each is owned by its task.
+    collections: Mutex<BTreeMap<Query, Weak<Collection>>>,
+    list_permits: Semaphore,
+}
+
+/// What a watch is valid for. The datastore may be restored while k3s is stopped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Source {
+    endpoint: SocketAddr,
+    k3s_stops: u64,
+}
+
+impl Source {
+    fn of(state: &State) -> Option<Source> {
+        if state.target.role != Role::Master {
+            return None;
+        }
+        Some(Source {
+            endpoint: state.endpoint?,
+            k3s_stops: state.k3s_stops,
+        })
+    }
+}
+
+struct Collection {
+    source: Source,
+    content: watch::Sender<Content>,
+    read_at: Mutex<Instant>,
+}
+
+impl Collection {
+    async fn wait_until_unused(&self) {
+        let deadline = || *lock(&self.read_at) + IDLE_TIMEOUT;
+        while Instant::now() < deadline() {
+            sleep_until(deadline()).await;
+        }
+    }
+}
+
+impl Cache {
+    /// Call it inside the runtime.
+    pub(crate) fn new(state: SharedState, client: Client, transport: Arc<dyn Transport>) -> Cache {
+        let shared = Shared {
+            state,
+            client,
+            transport,
+            collections: Mutex::default(),
+            list_permits: Semaphore::new(MAX_CONCURRENT_LISTS),
+        };
+        Cache {
+            shared: Arc::new(shared),
+            spawner: Spawner::current(),
+        }
     }
 
-    /// Returns all objects, sorted by name, after the list and after each change. Cancel-safe.
+    pub(crate) fn set_spawner(&mut self, spawner: Spawner) {
+        self.spawner = spawner;
+    }
+
+    /// Parses the objects one at a time. They lack `managedFields` and kubectl's last applied
+    /// configuration. One that is nested too deeply is null.
     ///
-    /// # Errors
-    /// Create a new watch after an error. This one would keep its resource version, which a
-    /// datastore that was restored from a snapshot never accepts.
-    pub async fn next(&mut self) -> Result<Vec<Arc<K>>, Error> {
-        while let Some(event) = self.events.next().await {
-            if !matches!(event?, Event::Init | Event::InitApply(_)) {
-                let mut objects = self.store.state();
-                objects.sort_by(|a, b| a.meta().name.cmp(&b.meta().name));
-                return Ok(objects);
+    /// The collection stays in memory, so use [`Cache::versions`] for Secrets and other large kinds.
+    pub async fn visit(
+        &self,
+        path: &str,
+        visitor: &mut (dyn FnMut(Value) + Send),
+    ) -> Result<(), Error> {
+        for object in self.objects(path).await?.iter() {
+            visitor(object.parse().unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Like [`Cache::visit`], but fails if any object cannot be parsed.
+    pub async fn list(&self, path: &str) -> Result<Vec<Value>, Error> {
+        self.objects(path)
+            .await?
+            .iter()
+            .map(Object::parse)
+            .collect()
+    }
+
+    /// Returns the objects' versions, sorted by namespace and name. It watches only their metadata.
+    pub async fn versions(&self, path: &str) -> Result<Vec<ObjectVersion>, Error> {
+        match self.watched(path, Detail::Metadata).await? {
+            Some(objects) => Ok(objects
+                .iter()
+                .map(|object| object.version.clone())
+                .collect()),
+            None => self.json().versions(path).await,
+        }
+    }
+
+    pub(crate) async fn objects(&self, path: &str) -> Result<Objects, Error> {
+        match self.watched(path, Detail::Full).await? {
+            Some(objects) => Ok(objects),
+            None => self.fetch(path, Consistency::Cached).await,
+        }
+    }
+
+    /// Lists a collection, whether or not it is watched.
+    pub(crate) async fn fetch(
+        &self,
+        path: &str,
+        consistency: Consistency,
+    ) -> Result<Objects, Error> {
+        let mut objects = Objects::default();
+        let mut insert = |json: &str| {
+            objects.insert(Arc::new(Object::new(json)?));
+            Ok(())
+        };
+        self.json()
+            .visit_text(path, consistency, &mut insert)
+            .await?;
+        Ok(objects)
+    }
+
+    /// Waits for the first list. Returns `None` if the collection cannot be watched.
+    pub(crate) async fn watched(
+        &self,
+        path: &str,
+        detail: Detail,
+    ) -> Result<Option<Objects>, Error> {
+        let Some(mut receiver) = self.subscribe(path, detail) else {
+            return Ok(None);
+        };
+        let content = receiver
+            .wait_for(|content| !matches!(content, Content::Loading))
+            .await;
+        match content.as_deref() {
+            Ok(Content::Ready(objects)) => Ok(Some(objects.clone())),
+            Ok(Content::Failed(error)) => Err(error.clone()),
+            Ok(Content::Loading | Content::Uncacheable) | Err(_) => Ok(None),
+        }
+    }
+
+    fn json(&self) -> JsonClient {
+        JsonClient::with_spawner(self.shared.client.clone(), self.spawner.clone())
+    }
+
+    fn subscribe(&self, path: &str, detail: Detail) -> Option<watch::Receiver<Content>> {
+        let source = self.shared.state.read(Source::of)?;
+        let query = |detail| Query {
+            path: path.to_owned(),
+            detail,
+        };
+        let mut collections = lock(&self.shared.collections);
+        // Full objects include their metadata.
+        for candidate in [Detail::Full, detail] {
+            if let Some(collection) = collections.get(&query(candidate)).and_then(Weak::upgrade)
+                && collection.source == source
+            {
+                *lock(&collection.read_at) = Instant::now();
+                return Some(collection.content.subscribe());
             }
         }
-        Err(Error::Protocol("the watch has ended".into()))
+        let (content, receiver) = watch::channel(Content::Loading);
+        let collection = Arc::new(Collection {
+            source,
+            content,
+            read_at: Mutex::new(Instant::now()),
+        });
+        collections.retain(|_, collection| collection.strong_count() > 0);
+        collections.insert(query(detail), Arc::downgrade(&collection));
+        self.spawner
+            .spawn(Box::pin(self.clone().run(query(detail), collection)));
+        Some(receiver)
     }
-}
 
-/// Keeps the Nodes in the shared state current, from the API server that the monitor has selected.
-pub async fn run(context: &Context) {
-    let state = &context.state;
-    loop {
-        state.wait(|state| state.endpoint.is_some()).await;
-        let source = |state: &State| (state.endpoint, state.k3s_stops);
-        let current @ (Some(endpoint), k3s_stops) = state.read(source) else {
-            continue;
+    async fn run(self, query: Query, collection: Arc<Collection>) {
+        let shared = &self.shared;
+        let reflector = Reflector {
+            client: query.client(shared.transport.clone(), collection.source.endpoint),
+            query: &query,
+            content: &collection.content,
+            list_permits: &shared.list_permits,
         };
-        let watch = watch_nodes(context, endpoint, k3s_stops);
-        state.run_while(|new| source(new) == current, watch).await;
-    }
-}
-
-async fn watch_nodes(context: &Context, endpoint: SocketAddr, k3s_stops: u64) {
-    let api = Api::<Node>::all(context.client_for([endpoint]));
-    let config = match context.target.role {
-        Role::Master => Config::default().page_size(PAGE_SIZE),
-        // The Node authorizer allows a list or watch only with this selector. Bookmarks would cost
-        // traffic every minute, and only prevent an occasional list of one object.
-        Role::Agent => Config::default()
-            .fields(&format!("metadata.name={}", context.target.node))
-            .disable_bookmarks(),
-    };
-    let mut backoff = Failures::default();
-    loop {
-        let mut watch = Watch::new(api.clone(), config.clone(), strip);
-        let mut listed_at = None;
-        let error = loop {
-            match watch.next().await {
-                Ok(nodes) => {
-                    listed_at.get_or_insert_with(Instant::now);
-                    context.state.update(|state| {
-                        // Another thread may have reported a stop of k3s just now.
-                        if state.k3s_stops == k3s_stops {
-                            state.nodes = Some(nodes);
-                            state.api_error = None;
-                            state.demoted.remove(&endpoint);
-                        }
-                    });
-                }
-                Err(error) => break error,
+        let reflect = async {
+            loop {
+                reflector.run_while_kind_exists().await;
+                let _ = timeout(MISSING_KIND_INTERVAL, self.wait_for_definition(&query)).await;
+                sleep(DEFINITION_DELAY).await;
             }
         };
-        tracing::debug!(%error, "the watch of the Nodes has failed");
-        match listed_at {
-            // Watches expire routinely. The cache stays in use unless the next list fails too.
-            Some(at) if at.elapsed() >= STABLE_WATCH => backoff.reset(),
-            Some(_) => {}
-            None => context.state.update(|state| {
-                state.nodes = None;
-                state.api_error = Some(error);
-                let now = Instant::now();
-                let should_demote = match state.demoted.get(&endpoint) {
-                    // After a demotion, it gets only one attempt.
-                    Some(until) => *until <= now,
-                    None => backoff.elapsed() >= DEMOTION_DELAY,
-                };
-                if should_demote {
-                    state.demoted.insert(endpoint, now + DEMOTION_PERIOD);
-                }
-            }),
+        tokio::select! {
+            biased;
+            () = shared.state.wait(|state| Source::of(state) != Some(collection.source)) => {}
+            () = collection.wait_until_unused() => {}
+            () = reflect => {}
         }
-        context.recheck.notify_one();
-        sleep(backoff.fail()).await;
     }
-}
 
-/// Removes the two largest fields, which no controller reads from the cache.
-fn strip(node: &mut Node) {
-    node.metadata.managed_fields = None;
-    if let Some(status) = &mut node.status {
-        status.images = None;
+    /// Waits until any CustomResourceDefinition changes.
+    async fn wait_for_definition(&self, missing: &Query) {
+        if missing.path != DEFINITIONS
+            && let Some(mut definitions) = self.subscribe(DEFINITIONS, Detail::Metadata)
+            && definitions.changed().await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
     }
 }

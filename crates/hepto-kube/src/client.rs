@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::timeout;
 
-pub use self::failover::Route;
+pub use self::failover::{Route, is_watch};
 pub use self::https::Https;
 use crate::{Error, Target};
 

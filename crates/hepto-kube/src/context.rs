@@ -10,6 +10,7 @@ use kube::{Api, Client};
 use serde_json::Value;
 use tokio::sync::Notify;
 
+use crate::cache::Cache;
 use crate::client::{self, FIELD_MANAGER, Route, Transport, within};
 use crate::state::SharedState;
 use crate::{MeshView, Target};
@@ -26,6 +27,8 @@ pub struct Context {
     pub state: SharedState,
     /// Uses the selected API server, and fails over to the other live ones.
     pub client: Client,
+    /// For periodic reads.
+    pub cache: Cache,
     /// Makes the monitor check the API servers now.
     pub(crate) recheck: Arc<Notify>,
     transport: Arc<dyn Transport>,
@@ -36,8 +39,10 @@ impl Context {
     pub(crate) fn new(target: Target, view: MeshView, transport: Arc<dyn Transport>) -> Context {
         let target = Arc::new(target);
         let state = SharedState::new(target.clone(), view);
+        let client = client::new(transport.clone(), Route::Live(state.clone()));
         Context {
-            client: client::new(transport.clone(), Route::Live(state.clone())),
+            cache: Cache::new(state.clone(), client.clone(), transport.clone()),
+            client,
             recheck: Arc::default(),
             target,
             state,

@@ -127,6 +127,12 @@ impl From<kube::Error> for Error {
     }
 }
 
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Error {
+        Error::Protocol(error.to_string())
+    }
+}
+
 impl From<watcher::Error> for Error {
     fn from(error: watcher::Error) -> Error {
         match error {

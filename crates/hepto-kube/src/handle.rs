@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use crate::cache::Cache;
 use crate::client::{self, Https, Route};
 use crate::context::Context;
 use crate::drain::{self, Drained, Initiator};
@@ -23,8 +24,8 @@ use crate::state::SharedState;
 use crate::storage::{Offer, Storage};
 use crate::task::Updates;
 use crate::{
-    Credentials, K3sState, MeshView, Report, Target, Task, api_server_selection, cache,
-    controllers, election, pod_cidr, startup_heartbeat,
+    Credentials, K3sState, MeshView, Report, Target, Task, api_server_selection, controllers,
+    election, node_cache, pod_cidr, startup_heartbeat,
 };
 
 /// Moves the calling thread permanently into the node's network namespace.
@@ -52,11 +53,12 @@ impl Kube {
     }
 
     pub(crate) fn with_context(
-        context: Context,
+        mut context: Context,
         view: watch::Receiver<MeshView>,
         runtime: &Handle,
     ) -> Kube {
         let (spawner, stop) = Spawner::cancellable(runtime.clone());
+        context.cache.set_spawner(spawner.clone());
         let jobs = spawner.spawn(Box::pin(run_jobs(context.clone(), view)));
         Kube {
             context,
@@ -118,6 +120,11 @@ impl Kube {
     /// Returns a client for objects of any kind. Its requests fail once this is dropped.
     pub fn json(&self) -> JsonClient {
         JsonClient::with_spawner(self.context.client.clone(), self.spawner.clone())
+    }
+
+    /// Returns the watched cache. Its reads fail once this is dropped.
+    pub fn cache(&self) -> Cache {
+        self.context.cache.clone()
     }
 
     /// Returns the current report.
@@ -230,7 +237,7 @@ async fn run_jobs(context: Context, mut view: watch::Receiver<MeshView>) {
     tokio::join!(
         forward_view,
         api_server_selection::run(context),
-        cache::run(context),
+        node_cache::run(context),
         election::run(context),
         controllers::run(context),
     );

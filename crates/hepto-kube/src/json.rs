@@ -19,11 +19,21 @@ use crate::{Error, Target};
 const JSON: &str = "application/json";
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
-const METADATA_LIST: &str =
+pub const METADATA_LIST: &str =
     "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 const DISCOVERY: &str = "application/json;as=APIGroupDiscoveryList;g=apidiscovery.k8s.io;v=v2";
+const PAGE_OBJECTS: u32 = 500;
 /// Eight objects of the maximum size fit into a response.
-const PAGE_OBJECTS: usize = 8;
+pub const MIN_PAGE_OBJECTS: u32 = 8;
+
+/// How current a list must be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Consistency {
+    /// It may miss the latest writes, and causes no traffic between masters.
+    Cached,
+    /// It has every write that completed before it.
+    Linearizable,
+}
 
 /// The one from [`crate::Kube::json`] may be used from any thread.
 /// A path may have a query. Every method fails if the
@@ -45,14 +55,14 @@ pub struct Applied {
 }
 
 /// The part of an object's metadata that shows whether it has changed.
-#[derive(Debug, Default, Hash, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ObjectVersion {
     /// Empty for a cluster-scoped object.
     pub namespace: String,
     /// Its name.
     pub name: String,
-    resource_version: String,
+    pub(crate) resource_version: String,
 }
 
 #[derive(Deserialize)]
@@ -66,8 +76,11 @@ struct VersionItem {
 }
 
 #[derive(Deserialize)]
-struct RawList {
-    items: Option<Vec<Box<RawValue>>>,
+struct Page<'a> {
+    #[serde(default)]
+    metadata: Value,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
 }
 
 fn with_query(path: &str, query: &str) -> String {
@@ -143,36 +156,64 @@ impl JsonClient {
         path: &str,
         visitor: &mut (dyn FnMut(Value) + Send),
     ) -> Result<(), Error> {
-        let first = with_query(path, &format!("limit={PAGE_OBJECTS}"));
-        let mut next = Some(first.clone());
-        while let Some(path) = next.take() {
-            let page = self.require(&path).await;
-            let mut page: Value = tolerate(&[NOT_FOUND], page)?.unwrap_or_default();
-            if let Some(Value::Array(items)) = page.get_mut("items") {
-                items.drain(..).for_each(&mut *visitor);
-            }
-            // The token is URL-safe base64.
-            let token = page["metadata"]["continue"].as_str();
-            let token = token.filter(|token| !token.is_empty());
-            next = token.map(|token| format!("{first}&continue={token}"));
-        }
-        Ok(())
+        let mut parse = |json: &str| {
+            visitor(serde_json::from_str(json)?);
+            Ok(())
+        };
+        self.visit_text(path, Consistency::Linearizable, &mut parse)
+            .await
     }
 
-    /// Like [`JsonClient::visit`], from the API server's cache. That ignores `limit`, so the objects are
-    /// parsed one at a time.
+    /// Passes each object as JSON text.
+    pub(crate) async fn visit_text(
+        &self,
+        path: &str,
+        consistency: Consistency,
+        visitor: &mut (dyn FnMut(&str) -> Result<(), Error> + Send),
+    ) -> Result<(), Error> {
+        let small_pages = format!("limit={MIN_PAGE_OBJECTS}");
+        let mut query = match consistency {
+            // The API server's cache ignores `limit`.
+            Consistency::Cached => "resourceVersion=0".to_owned(),
+            Consistency::Linearizable => format!("limit={PAGE_OBJECTS}"),
+        };
+        let mut position = String::new();
+        loop {
+            let path = with_query(path, &query) + &position;
+            let response = match self.send(Method::GET, &path, JSON, None).await {
+                Err(Error::Status {
+                    code: NOT_FOUND, ..
+                }) => return Ok(()),
+                // The response may have been too large.
+                Err(Error::Protocol(_)) if query != small_pages => {
+                    query.clone_from(&small_pages);
+                    continue;
+                }
+                response => response?,
+            };
+            let page: Page = serde_json::from_slice(response.body())?;
+            for item in page.items.into_iter().flatten() {
+                visitor(item.get())?;
+            }
+            match page.metadata["continue"].as_str() {
+                None | Some("") => return Ok(()),
+                // The token is URL-safe base64.
+                Some(token) => position = format!("&continue={token}"),
+            }
+        }
+    }
+
+    /// Like [`JsonClient::visit`], from the API server's cache. An object that cannot be parsed is null.
     pub async fn visit_cached(
         &self,
         path: &str,
         visitor: &mut (dyn FnMut(Value) + Send),
     ) -> Result<(), Error> {
-        let path = with_query(path, "resourceVersion=0");
-        let list = self.read::<RawList>(&path, JSON).await;
-        let items = tolerate(&[NOT_FOUND], list)?.and_then(|list| list.items);
-        for item in items.into_iter().flatten() {
-            visitor(serde_json::from_str(item.get()).unwrap_or_default());
-        }
-        Ok(())
+        let mut parse = |json: &str| {
+            visitor(serde_json::from_str(json).unwrap_or_default());
+            Ok(())
+        };
+        self.visit_text(path, Consistency::Cached, &mut parse).await
     }
 
     /// Like [`JsonClient::list`], from the API server's cache. It fails if any object cannot be parsed.
@@ -186,14 +227,21 @@ impl JsonClient {
 
     /// Lists a collection from the API server's cache, which causes no traffic between masters.
     pub async fn versions(&self, path: &str) -> Result<Vec<ObjectVersion>, Error> {
-        let path = with_query(path, "resourceVersion=0");
-        let list = self.read::<VersionList>(&path, METADATA_LIST);
+        self.current_versions(&with_query(path, "resourceVersion=0"))
+            .await
+    }
+
+    /// Returns the versions sorted by namespace and name. Linearizable, unless the path has a resource version.
+    pub(crate) async fn current_versions(&self, path: &str) -> Result<Vec<ObjectVersion>, Error> {
+        let list = self.read::<VersionList>(path, METADATA_LIST);
         let items = tolerate(&[NOT_FOUND], list.await)?.and_then(|list| list.items);
-        Ok(items
+        let mut versions: Vec<_> = items
             .into_iter()
             .flatten()
             .map(|item| item.metadata)
-            .collect())
+            .collect();
+        versions.sort_unstable();
+        Ok(versions)
     }
 
     /// Creates an object in a collection, and returns it.
@@ -313,5 +361,5 @@ async fn exchange(client: Client, request: Request<Vec<u8>>) -> Result<Response<
 }
 
 fn parse<T: DeserializeOwned>(response: &Response<Bytes>) -> Result<T, Error> {
-    serde_json::from_slice(response.body()).map_err(|error| Error::Protocol(error.to_string()))
+    Ok(serde_json::from_slice(response.body())?)
 }

@@ -2,8 +2,8 @@
 //!
 //! [`Kube`] runs on a runtime in the node's network namespace. The caller publishes a [`MeshView`]
 //! and the [`K3sState`], and reads a [`Report`]. It keeps one connection to an API server
-//! (`api_server_selection`), one cache of Nodes (`cache`), and runs each job in `controllers` as a reconciler.
-//! On masters, `election` decides who runs the cluster-wide ones.
+//! (`api_server_selection`), one cache of Nodes (`node_cache`), and runs each job in `controllers` as a reconciler.
+//! On masters, `election` decides who runs the cluster-wide ones, and periodic reads use the [`Cache`].
 //!
 //! Jobs with a beginning and an end, such as a [`drain`] or the masters' restart lock ([`ha`]), are
 //! [`Task`]s on the same runtime. Commands that run in another process use [`blocking`].
@@ -33,6 +33,7 @@ mod input;
 mod json;
 mod lease;
 mod node;
+mod node_cache;
 pub mod node_local_volumes;
 mod pod;
 mod pod_cidr;
@@ -53,6 +54,7 @@ pub mod testing;
 mod tests;
 pub mod x509;
 
+pub use self::cache::Cache;
 pub use self::error::Error;
 pub use self::handle::{Enter, Kube};
 pub use self::input::{Credentials, Home, K3sState, Master, MeshView, PathMetrics, Role, Target};

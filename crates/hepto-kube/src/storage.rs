@@ -6,6 +6,7 @@ mod demand;
 mod objects;
 mod persistent_volume;
 mod pods;
+mod reader;
 mod record;
 mod resources;
 mod rewind;
@@ -16,7 +17,6 @@ mod view;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;
-use kube::api::ListParams;
 use kube::{Client, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
@@ -28,14 +28,16 @@ pub use self::objects::{
 };
 pub use self::persistent_volume::retained_volume;
 pub use self::pods::{Pod, Readiness, Workloads};
+use self::reader::Reader;
 pub use self::resources::Resources;
 pub use self::scheduling::{Obstacle, Scheduler};
 pub use self::template::Template;
 pub use crate::backup_offer::Offer;
+use crate::cache::Cache;
 pub use crate::client::FIELD_MANAGER;
 use crate::client::Https;
 use crate::context::{Change, Context};
-use crate::json::JsonClient;
+use crate::json::{Consistency, JsonClient};
 use crate::node::{ASSIGNED_ZONE_ANNOTATION, ZONE};
 use crate::spawner::Spawner;
 use crate::{Error, MeshView, Target};
@@ -45,6 +47,9 @@ use crate::{Error, MeshView, Target};
 pub struct Storage {
     /// For the objects that have no method here.
     pub json: JsonClient,
+    /// For periodic reads of those objects.
+    pub cache: Cache,
+    reader: Reader,
     context: Context,
     spawner: Spawner,
 }
@@ -54,6 +59,8 @@ impl Storage {
         let json = JsonClient::with_spawner(context.client.clone(), spawner.clone());
         Storage {
             json,
+            cache: context.cache.clone(),
+            reader: Reader::new(context.cache.clone()),
             context,
             spawner,
         }
@@ -125,6 +132,11 @@ impl Storage {
         .await
     }
 
+    /// Returns the version of each application's record, from one linearizable list.
+    pub async fn record_versions(&self) -> Result<BTreeMap<String, String>, Error> {
+        record::versions(&self.json).await
+    }
+
     /// Writes a record, or deletes it if `json` is `None`, unless it has changed since `version`
     /// was read. Without a version, it must not exist. Returns false on a conflict.
     pub async fn write_record(
@@ -138,31 +150,27 @@ impl Storage {
             .await
     }
 
-    /// Reads all Nodes, pods and pod templates.
+    /// Lists all Nodes, pods and pod templates.
     pub async fn scheduler(&self) -> Result<Scheduler, Error> {
-        self.run(|client| scheduling::list(client, ListParams::default()))
-            .await
+        self.reader.scheduler(Consistency::Linearizable).await
     }
 
-    /// Returns what runs in a namespace.
+    /// Returns what runs in a namespace. The list of pods is linearizable. In a running master, their
+    /// controllers come from the [`Cache`], unless it lacks one.
     pub async fn workloads(&self, namespace: &str) -> Result<Workloads, Error> {
-        let namespace = namespace.to_owned();
-        self.run(|client| pods::list(client, namespace, ListParams::default()))
+        self.reader
+            .workloads(namespace, Consistency::Linearizable)
             .await
     }
 
-    /// Like [`Storage::scheduler`], from the API server's cache: no traffic between masters.
+    /// Like [`Storage::scheduler`], from the [`Cache`]. It parses only what has changed.
     pub async fn cached_scheduler(&self) -> Result<Scheduler, Error> {
-        let cached = ListParams::default().match_any();
-        self.run(|client| scheduling::list(client, cached)).await
+        self.reader.scheduler(Consistency::Cached).await
     }
 
-    /// Like [`Storage::workloads`], from the API server's cache.
+    /// Like [`Storage::workloads`], from the [`Cache`].
     pub async fn cached_workloads(&self, namespace: &str) -> Result<Workloads, Error> {
-        let namespace = namespace.to_owned();
-        let cached = ListParams::default().match_any();
-        self.run(|client| pods::list(client, namespace, cached))
-            .await
+        self.reader.workloads(namespace, Consistency::Cached).await
     }
 
     /// Deletes a pod if it still exists. With `force`, does not wait for its kubelet.

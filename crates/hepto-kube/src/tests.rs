@@ -5,6 +5,7 @@ mod controllers;
 mod drain;
 mod election;
 mod ha;
+mod node_cache;
 mod own_node;
 mod storage;
 

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 /// Adds the workloads that a restore of `objects` creates.
 fn with_exported(mut scheduler: Scheduler, application: &str, objects: &[Value]) -> Pods {
-    let templates = &mut scheduler.templates;
+    let templates = Arc::make_mut(&mut scheduler.templates);
     templates.retain(|template| template.namespace == application);
     for object in objects {
         if let Some(new) =

@@ -93,7 +93,7 @@ fn is_server_failure(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::UNAUTHORIZED
 }
 
-fn is_watch(request: &Request<Bytes>) -> bool {
+pub fn is_watch(request: &Request<Bytes>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     query.split('&').any(|pair| pair == "watch=true")
 }

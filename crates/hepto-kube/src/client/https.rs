@@ -36,7 +36,11 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(3);
 const KEEPALIVE_RETRIES: u32 = 4;
 /// Longer than the monitor's interval, so that an idle node needs no TLS handshake.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-const MAX_IDLE_CONNECTIONS_PER_SERVER: usize = 2;
+/// The volume controller reconciles this many namespaces at a time.
+const MAX_IDLE_CONNECTIONS_PER_SERVER: usize = 8;
+/// Each watch has its own connection, whose buffer keeps the size that an earlier list gave it.
+/// This also limits the response headers.
+const MAX_BUFFER_BYTES: usize = 32 << 10;
 
 type Pool = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 /// Inode and change time of each credential file.
@@ -102,6 +106,7 @@ fn new_pool(tls: ClientConfig) -> Pool {
     // TCP_USER_TIMEOUT would override this count, and requests have their own timeouts.
     tcp.set_keepalive_retries(Some(KEEPALIVE_RETRIES));
     Client::builder(TokioExecutor::new())
+        .http1_max_buf_size(MAX_BUFFER_BYTES)
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(POOL_IDLE_TIMEOUT)
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS_PER_SERVER)

@@ -10,9 +10,9 @@ use kube::{Api, Client, ResourceExt};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{Drained, Error};
-use crate::cache::Watch;
 use crate::client::within;
 use crate::error::{CONFLICT, NOT_FOUND, TOO_MANY_REQUESTS};
+use crate::node_cache::Watch;
 use crate::pod::{evict_params, has_finished, on_node, qualified_name};
 
 /// Interval between attempts to evict a pod.

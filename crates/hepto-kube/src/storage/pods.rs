@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PodCondition};
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
+use kube::api::ObjectMeta;
 use kube::{Api, Client, ResourceExt};
+use serde::Deserialize;
 
 use crate::Error;
 use crate::Ready;
+use crate::cache::Objects;
 use crate::client::delete_params;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
 use crate::pod::has_finished;
 use crate::pod_volumes::PodVolumes;
 
 /// The kinds whose objects are read, for their replicas and templates.
-const SCALED_KINDS: [&str; 3] = ["Deployment", "ReplicaSet", "StatefulSet"];
+pub const SCALED_KINDS: [&str; 3] = ["Deployment", "ReplicaSet", "StatefulSet"];
 /// The kubelet's reasons for a container that cannot be created.
 const BLOCKING_REASONS: [&str; 6] = [
     "CreateContainerConfigError",
@@ -115,44 +117,74 @@ impl Pod {
     }
 }
 
-pub async fn list(client: Client, namespace: String, all: ListParams) -> Result<Workloads, Error> {
-    let mut owners = BTreeMap::new();
-    let api = Api::<core::Pod>::namespaced(client.clone(), &namespace);
-    let objects = api.list(&all).await?;
-    for kind in SCALED_KINDS {
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk("apps", "v1", kind));
-        let api = Api::<DynamicObject>::namespaced_with(client.clone(), &namespace, &resource);
-        for owner in tolerate(&[NOT_FOUND], api.list(&all).await)?
-            .into_iter()
-            .flatten()
-        {
-            owners.insert(format!("{kind}/{}", owner.name_any()), owner);
-        }
+/// The controllers in a namespace, by `KIND/NAME`.
+pub type Owners = BTreeMap<String, Owner>;
+
+/// An object of one of the [`SCALED_KINDS`].
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct Owner {
+    metadata: ObjectMeta,
+    spec: OwnerSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OwnerSpec {
+    replicas: Option<usize>,
+    template: OwnerTemplate,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OwnerTemplate {
+    spec: TemplateSpec,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct TemplateSpec {
+    node_name: Option<String>,
+}
+
+pub fn add_owners(owners: &mut Owners, kind: &str, objects: &Objects) -> Result<(), Error> {
+    for object in objects.iter() {
+        owners.insert(format!("{kind}/{}", object.version.name), object.parse()?);
     }
+    Ok(())
+}
+
+/// Returns whether a pod or an owner has a controller of this kind that is not among `owners`.
+pub fn lacks_owner(pods: &[core::Pod], owners: &Owners, kind: &str) -> bool {
+    let dependents = pods.iter().map(|pod| &pod.metadata);
+    let dependents = dependents.chain(owners.values().map(|owner| &owner.metadata));
+    let mut controllers = dependents.filter_map(controller_of);
+    controllers.any(|name| name.split('/').next() == Some(kind) && !owners.contains_key(&name))
+}
+
+pub fn workloads(objects: &[core::Pod], owners: Owners) -> Workloads {
     let pods = objects.iter().filter(|pod| !has_finished(pod));
     let pods = pods.filter_map(|pod| parse(pod, &owners)).collect();
     let finished = objects.iter().filter(|pod| has_finished(pod));
     let finished = finished.filter_map(|pod| parse(pod, &owners));
     let awaiting_removal = finished.filter(|pod| pod.is_terminating).collect();
-    let replicas = owners.into_iter().map(|(name, owner)| {
-        let count = owner.data["spec"]["replicas"].as_u64().unwrap_or(1);
-        (name, count as usize)
-    });
-    let replicas = replicas.collect();
-    Ok(Workloads {
+    let replicas = owners
+        .into_iter()
+        .map(|(name, owner)| (name, owner.spec.replicas.unwrap_or(1)));
+    Workloads {
         pods,
         awaiting_removal,
-        replicas,
-    })
+        replicas: replicas.collect(),
+    }
 }
 
-fn controller_of(object: &impl ResourceExt) -> Option<String> {
-    let mut owners = object.owner_references().iter();
+fn controller_of(metadata: &ObjectMeta) -> Option<String> {
+    let mut owners = metadata.owner_references.iter().flatten();
     let owner = owners.find(|owner| owner.controller == Some(true))?;
     Some(format!("{}/{}", owner.kind, owner.name))
 }
 
-pub fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Option<Pod> {
+pub fn parse(object: &core::Pod, owners: &Owners) -> Option<Pod> {
     let spec = object.spec.as_ref()?;
     let name = object.name_any();
     let sources = spec.volumes.iter().flatten();
@@ -160,12 +192,11 @@ pub fn parse(object: &core::Pod, owners: &BTreeMap<String, DynamicObject>) -> Op
         Some(source) => Some(source.claim_name.clone()),
         None => (volume.ephemeral.as_ref()).map(|_| format!("{name}-{}", volume.name)),
     });
-    let controller = controller_of(object).unwrap_or_else(|| format!("Pod/{name}"));
+    let controller = controller_of(&object.metadata).unwrap_or_else(|| format!("Pod/{name}"));
     let owner = owners.get(&controller);
-    let deployment = owner.and_then(controller_of);
+    let deployment = owner.and_then(|owner| controller_of(&owner.metadata));
     let deployment = deployment.filter(|name| name.starts_with("Deployment/"));
-    let pinned_to =
-        owner.and_then(|owner| owner.data["spec"]["template"]["spec"]["nodeName"].as_str());
+    let pinned_to = owner.and_then(|owner| owner.spec.template.spec.node_name.as_deref());
     let phase = object
         .status
         .as_ref()

@@ -1,12 +1,16 @@
 //! The ConfigMaps that hold the volume controller's records.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{DeleteParams, ObjectMeta, PostParams, Preconditions};
 use kube::{Api, Client, ResourceExt};
 
 use super::objects::StoredRecord;
 use crate::Error;
+use crate::client::SYSTEM_NAMESPACE;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
+use crate::json::JsonClient;
 
 /// Every record has this label.
 pub const LABEL: &str = "hepto-node/volumes";
@@ -33,6 +37,17 @@ pub async fn read(client: Client, application: String) -> Result<Option<StoredRe
     let name = format!("{NAME_PREFIX}{application}");
     let object = tolerate(&[NOT_FOUND], api(client).get(&name).await)?;
     Ok(object.as_ref().and_then(parse).map(|(_, record)| record))
+}
+
+pub async fn versions(client: &JsonClient) -> Result<BTreeMap<String, String>, Error> {
+    let path = format!("/api/v1/namespaces/{SYSTEM_NAMESPACE}/configmaps?labelSelector={LABEL}");
+    let mut versions = BTreeMap::new();
+    for object in client.current_versions(&path).await? {
+        if let Some(application) = object.name.strip_prefix(NAME_PREFIX) {
+            versions.insert(application.to_owned(), object.resource_version);
+        }
+    }
+    Ok(versions)
 }
 
 pub async fn write(

@@ -4,21 +4,20 @@
 //! doubt, it finds no obstacle: an operation waits for its pods in any case.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
     self as core, NodeSelector, NodeSelectorRequirement, PodAffinityTerm, PodSpec, Taint,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kube::api::ListParams;
+use kube::ResourceExt;
 use kube::core::{Selector, SelectorExt};
-use kube::{Api, Client, ResourceExt};
 
 use super::pods::{self, Pod};
 use super::resources;
-use super::template::{self, Template};
-use crate::Error;
+use super::template::Template;
 use crate::node::NodeExt;
-use crate::pod::{has_finished, qualified_name};
+use crate::pod::qualified_name;
 
 /// These follow the Ready condition with a delay.
 const READINESS_TAINTS: [&str; 3] = [
@@ -30,15 +29,15 @@ const READINESS_TAINTS: [&str; 3] = [
 const CORDON_TAINT: &str = "node.kubernetes.io/unschedulable";
 const MEMORY_PRESSURE_TAINT: &str = "node.kubernetes.io/memory-pressure";
 
-/// The objects on which the scheduler's decisions depend.
+/// The objects on which the scheduler's decisions depend. A clone is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct Scheduler {
     /// All Nodes.
-    pub nodes: Vec<core::Node>,
+    pub nodes: Arc<Vec<core::Node>>,
     /// The unfinished pods of all namespaces.
-    pub pods: Vec<core::Pod>,
+    pub pods: Arc<Vec<core::Pod>>,
     /// Of all namespaces.
-    pub templates: Vec<Template>,
+    pub templates: Arc<Vec<Template>>,
 }
 
 /// Why a pod cannot run on a node. Its text is a detail for a coded message.
@@ -67,18 +66,6 @@ struct Placed<'a> {
     pod: &'a core::Pod,
     spec: &'a PodSpec,
     node: &'a core::Node,
-}
-
-pub async fn list(client: Client, all: ListParams) -> Result<Scheduler, Error> {
-    let nodes = Api::all(client.clone()).list(&all).await?.items;
-    let templates = template::list(client.clone(), &all).await?;
-    let mut pods = Api::all(client).list(&all).await?.items;
-    pods.retain(|pod| !has_finished(pod));
-    Ok(Scheduler {
-        nodes,
-        pods,
-        templates,
-    })
 }
 
 impl Scheduler {

@@ -3,23 +3,24 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::PodSpec;
-use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams};
-use kube::{Api, Client, ResourceExt};
 use serde_json::Value;
 
 use super::pods::Pod;
-use crate::Error;
-use crate::error::{NOT_FOUND, tolerate};
-use crate::field::{items, text};
+use crate::cache::Object;
+use crate::field::{is_terminating, items, text};
 use crate::pod_volumes::PodVolumes;
 
-/// The API group and the name of each kind.
-const KINDS: [(&str, &str); 5] = [
-    ("apps", "Deployment"),
-    ("apps", "ReplicaSet"),
-    ("apps", "StatefulSet"),
-    ("batch", "CronJob"),
-    ("batch", "Job"),
+/// The name and the collection of each kind.
+pub const KINDS: [(&str, &str); 5] = [
+    ("Deployment", "/apis/apps/v1/deployments"),
+    // This leaves out the ReplicaSets of Deployments, most of which are earlier revisions.
+    (
+        "ReplicaSet",
+        "/apis/apps/v1/replicasets?labelSelector=!pod-template-hash",
+    ),
+    ("StatefulSet", "/apis/apps/v1/statefulsets"),
+    ("CronJob", "/apis/batch/v1/cronjobs"),
+    ("Job", "/apis/batch/v1/jobs"),
 ];
 
 /// The pod template of a workload that has persistent data.
@@ -36,6 +37,19 @@ pub struct Template {
 }
 
 impl Template {
+    pub(super) fn of(kind: &str, object: &Object) -> Option<Template> {
+        let value: Value = object.parse().ok()?;
+        if is_terminating(&value) {
+            return None;
+        }
+        Template::parse(
+            &object.version.namespace,
+            kind,
+            &object.version.name,
+            &value,
+        )
+    }
+
     /// Returns `None` unless the object is a workload that may yet create a pod with persistent data.
     pub fn parse(namespace: &str, kind: &str, name: &str, object: &Value) -> Option<Template> {
         let has_finished = items(&object["status"]["conditions"])
@@ -44,7 +58,7 @@ impl Template {
                 matches!(text(&condition["type"]), "Complete" | "Failed")
                     && condition["status"] == "True"
             });
-        if has_finished || KINDS.iter().all(|(_, known)| *known != kind) {
+        if has_finished || KINDS.iter().all(|(known, _)| *known != kind) {
             return None;
         }
         let owner = object["spec"].get("jobTemplate").unwrap_or(object);
@@ -100,30 +114,4 @@ impl Template {
         };
         ordinals.into_iter().map(with_claims).collect()
     }
-}
-
-/// Returns the templates of all namespaces.
-pub async fn list(client: Client, all: &ListParams) -> Result<Vec<Template>, Error> {
-    // This leaves out the ReplicaSets of Deployments, most of which are earlier revisions.
-    let params = all.clone().labels("!pod-template-hash");
-    let mut templates = Vec::new();
-    for (group, kind) in KINDS {
-        let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, "v1", kind));
-        let api = Api::<DynamicObject>::all_with(client.clone(), &resource);
-        let objects = api
-            .list(if kind == "ReplicaSet" { &params } else { all })
-            .await;
-        for object in tolerate(&[NOT_FOUND], objects)?.into_iter().flatten() {
-            if object.metadata.deletion_timestamp.is_none() {
-                let namespace = object.namespace().unwrap_or_default();
-                templates.extend(Template::parse(
-                    &namespace,
-                    kind,
-                    &object.name_any(),
-                    &object.data,
-                ));
-            }
-        }
-    }
-    Ok(templates)
 }

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{
     self as core, ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim,
@@ -17,14 +16,12 @@ use super::objects::{Claim, Cluster, ForeignVolume, Node, own_annotations};
 use super::scheduling::selects_node;
 use super::{persistent_volume, record};
 use crate::Error;
-use crate::backoff::Failures;
-use crate::cache::Watch;
+use crate::backoff::{Failures, STABLE_WATCH};
+use crate::cache::WATCH_TIMEOUT_SECS;
 use crate::context::Context;
 use crate::node::NodeExt;
+use crate::node_cache::Watch;
 use crate::state::State;
-
-/// Watches that fail sooner than this continue the series of failures.
-const STABLE_WATCH: Duration = Duration::from_secs(30);
 
 type Output = Sender<Option<Arc<Cluster>>>;
 
@@ -150,7 +147,7 @@ async fn watch_once(
     output: &Output,
 ) -> Result<std::convert::Infallible, Error> {
     let client = context.client_for([endpoint]);
-    let all = Config::default;
+    let all = || Config::default().timeout(WATCH_TIMEOUT_SECS);
     let mut namespaces = Watch::new(Api::all(client.clone()), all(), strip);
     let mut claims = Watch::new(Api::all(client.clone()), all(), strip);
     let mut volumes = Watch::new(Api::all(client.clone()), all(), strip);

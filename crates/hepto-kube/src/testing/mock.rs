@@ -96,6 +96,13 @@ impl Cluster {
         }
     }
 
+    /// Stops the events of all open watches, without closing them.
+    pub fn stall_watches(&self) {
+        for watcher in &mut self.lock().store.watchers {
+            watcher.selector.resource.clear();
+        }
+    }
+
     /// Ends all watches as the API server does when their resource version is too old.
     pub fn expire_watches(&self) {
         for watcher in self.lock().store.watchers.drain(..) {
@@ -173,6 +180,7 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
     let field = parameter("fieldSelector").and_then(|it| it.split_once("%3D"));
     let selector = Selector {
         resource: path[0].into(),
+        labels: parameter("labelSelector").unwrap_or_default().into(),
         field: field.map(|(path, value)| (format!("/{}", path.replace('.', "/")), value.into())),
     };
     let content_type = request.headers().get(http::header::CONTENT_TYPE);
@@ -191,10 +199,15 @@ fn handle(store: &mut Store, server: SocketAddr, request: &Request<Bytes>) -> Re
         }
         ("GET", [_]) => {
             let mut list = store.list(&selector);
-            let terms = parameter("labelSelector").unwrap_or_default().split(',');
-            for (key, value) in terms.filter_map(|term| term.split_once('=')) {
-                let items = list["items"].as_array_mut().unwrap();
-                items.retain(|item| item["metadata"]["labels"][key] == value);
+            let number = |name| parameter(name).map(|text| text.parse::<usize>().unwrap());
+            let start = number("continue").unwrap_or(0);
+            let items = list["items"].as_array_mut().unwrap();
+            items.drain(..start);
+            if let Some(limit) = number("limit")
+                && items.len() > limit
+            {
+                items.truncate(limit);
+                list["metadata"]["continue"] = (start + limit).to_string().into();
             }
             Ok(list)
         }
@@ -229,7 +242,14 @@ fn response(code: u16, body: &Value) -> Response<Body> {
 }
 
 fn watch_response(mut events: mpsc::UnboundedReceiver<Value>) -> Response<Body> {
-    let frame = |event: Value| Ok(Frame::data(format!("{event}\n").into()));
+    let frame = |event: Value| {
+        // The API server writes the type first.
+        let line = format!(
+            "{{\"type\":{},\"object\":{}}}\n",
+            event["type"], event["object"]
+        );
+        Ok(Frame::data(line.into()))
+    };
     let frames = stream::poll_fn(move |context| events.poll_recv(context).map(|it| it.map(frame)));
     Response::new(StreamBody::new(frames).boxed_unsync())
 }

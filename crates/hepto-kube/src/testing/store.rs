@@ -11,6 +11,8 @@ use tokio::sync::mpsc;
 pub struct Selector {
     /// The plural name, such as `nodes`.
     pub resource: String,
+    /// Only its terms of the form `KEY=VALUE` apply.
+    pub labels: String,
     /// A JSON pointer and the required value.
     pub field: Option<(String, String)>,
 }
@@ -18,7 +20,12 @@ pub struct Selector {
 impl Selector {
     fn matches(&self, key: &str, object: &Value) -> bool {
         let mut field = self.field.iter();
+        let mut labels = self
+            .labels
+            .split(',')
+            .filter_map(|term| term.split_once('='));
         key.split('/').next() == Some(&self.resource)
+            && labels.all(|(name, value)| object["metadata"]["labels"][name] == value)
             && field.all(|(pointer, value)| object.pointer(pointer).is_some_and(|it| it == value))
     }
 }
@@ -79,7 +86,7 @@ impl Store {
     }
 
     pub fn watch(&mut self, watcher: Watcher, since: usize) {
-        for (key, event) in &self.history[since..] {
+        for (key, event) in self.history.iter().skip(since) {
             watcher.send(key, event);
         }
         self.watchers.push(watcher);

@@ -1,218 +1,291 @@
-//! The Node cache and the choice of the API server.
+//! The watched cache: its cost, and how it recovers.
 
-use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
 
-use super::fixture::{THREE_MASTERS, TestNode, api, cluster, pass, reject, set_ready, set_zone};
-use crate::{K3sState, Registration};
+use super::fixture::{TestNode, pass, reject};
+use super::mock::{Cluster, Fault};
+use crate::field::text;
+use crate::{Error, K3sState};
 
-fn own_zone(node: &TestNode) -> Option<String> {
-    node.kube.report().zones.remove(&node.context.target.node)
-}
+const WIDGETS: &str = "/apis/example.org/v1/widgets";
 
-fn endpoint(node: &TestNode) -> Option<SocketAddr> {
-    node.context.state.read(|state| state.endpoint)
-}
-
-#[tokio::test(start_paused = true)]
-async fn master_reports_all_zones_and_agent_its_own() {
-    let cluster = cluster("mars pluto");
-    let [master, agent] = ["mars", "pluto"].map(|name| TestNode::start(&cluster, name, "mars"));
-    master.set_homes(&["mars", "pluto"]);
+async fn start(node: &str) -> (Cluster, TestNode) {
+    let (cluster, node) = TestNode::in_cluster("mars venus", node, "mars");
+    cluster.put("widgets/a", json!({}));
     pass(1).await;
-    let zones = |node: &TestNode| Vec::from_iter(node.kube.report().zones.into_values());
-    assert_eq!(zones(&master), ["mars", "pluto"]);
-    assert_eq!(zones(&agent), ["pluto"]);
+    (cluster, node)
+}
+
+async fn names(node: &TestNode) -> String {
+    let widgets = node.kube.cache().list(WIDGETS).await.expect("a list");
+    widgets
+        .iter()
+        .map(|widget| text(&widget["metadata"]["name"]))
+        .collect()
+}
+
+fn lists(cluster: &Cluster, plural: &str) -> usize {
+    cluster.count(&format!("/{plural}?")) - cluster.count(&format!("/{plural}?&watch"))
+}
+
+fn open_watches(cluster: &Cluster) -> usize {
+    let servers = cluster.lock();
+    let watchers = servers.store.watchers.iter();
+    watchers
+        .filter(|watcher| watcher.selector.resource == "widgets" && !watcher.events.is_closed())
+        .count()
 }
 
 #[tokio::test(start_paused = true)]
-async fn registration_follows_the_node_object() {
-    let (cluster, agent) = TestNode::in_cluster("", "pluto", "mars");
-    let first = agent.kube.report();
-    assert_eq!(first.registration, Registration::Unknown(None));
-    let listed = agent.kube.report_changed(&first).await;
-    assert_eq!(listed.registration, Registration::Unregistered);
-    cluster.put("nodes/pluto", json!({}));
-    let registered = agent.kube.report_changed(&listed).await;
-    assert_eq!(registered.registration, Registration::Registered);
-}
-
-#[tokio::test(start_paused = true)]
-async fn large_fields_are_not_cached() {
-    let cluster = cluster("");
-    let node = json!({ "metadata": { "managedFields": [{}] }, "status": { "images": [{}] } });
-    cluster.put("nodes/pluto", node);
-    let agent = TestNode::start(&cluster, "pluto", "mars");
-    pass(1).await;
-    let state = &agent.context.state;
-    let node = state.read(|state| state.own_node().cloned()).unwrap();
-    assert_eq!(node.metadata.managed_fields, None);
-    assert_eq!(node.status.as_ref().unwrap().images, None);
-}
-
-#[tokio::test(start_paused = true)]
-async fn idle_agent_only_checks_health_and_renews_its_watch() {
-    let (cluster, agent) = TestNode::in_cluster("mars pluto", "pluto", THREE_MASTERS);
-    pass(1).await;
-    cluster.lock().log.clear();
-    pass(3600).await;
-    assert_eq!(cluster.count("/readyz"), 120);
-    assert_eq!(cluster.count("&fieldSelector=metadata.name%3Dpluto"), 12);
-    assert_eq!(cluster.count(""), 132);
-    agent.kube.set_k3s_state(K3sState::Stopped);
-    pass(3600).await;
-    assert_eq!(cluster.count(""), 132);
-}
-
-#[tokio::test(start_paused = true)]
-async fn idle_agent_of_a_single_master_only_renews_its_watch() {
-    let (cluster, _agent) = TestNode::in_cluster("mars pluto", "pluto", "mars");
-    pass(1).await;
-    cluster.lock().log.clear();
-    pass(3600).await;
-    assert_eq!(cluster.count("watch=true"), 12);
-    assert_eq!(cluster.count("allowWatchBookmarks"), 0);
-    assert_eq!(cluster.count(""), 12);
-}
-
-#[tokio::test(start_paused = true)]
-async fn agent_leaves_its_frozen_single_master_and_returns_to_it() {
-    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
-    pass(1).await;
-    cluster.freeze(api("mars"));
-    pass(320).await;
-    assert_eq!(endpoint(&agent), Some(agent.context.target.local_api));
-    cluster.clear(api("mars"));
-    pass(40).await;
-    assert_eq!(endpoint(&agent), Some(api("mars")));
-}
-
-#[tokio::test(start_paused = true)]
-async fn expired_watch_is_replaced_without_losing_readiness() {
-    let (cluster, master) = TestNode::in_cluster("mars pluto", "mars", "mars");
-    set_zone(&cluster, "pluto", "attic");
-    pass(60).await;
-    let before = master.kube.report();
-    cluster.expire_watches();
-    cluster.delete("nodes/pluto");
-    let after = master.kube.report_changed(&before).await;
-    assert_eq!(after.registration, Registration::Registered);
-    assert!(after.zones.is_empty(), "the deletion was missed");
-}
-
-#[tokio::test(start_paused = true)]
-async fn cache_recovers_from_api_server_restart() {
-    let (cluster, master) = TestNode::in_cluster("mars", "mars", "mars");
-    pass(5).await;
-    cluster.stop(api("mars"));
-    pass(1).await;
-    let Registration::Unknown(Some(error)) = master.kube.report().registration else {
-        panic!("the failure was not noticed");
-    };
-    assert_eq!(error.to_string(), "127.0.1.1:6443 refuses connections");
-    set_zone(&cluster, "mars", "attic");
-    pass(20).await;
-    cluster.clear(api("mars"));
-    pass(3).await;
-    assert_eq!(own_zone(&master).unwrap(), "attic");
-}
-
-#[tokio::test(start_paused = true)]
-async fn restart_of_k3s_discards_the_cache() {
-    let (_cluster, master) = TestNode::in_cluster("mars", "mars", "mars");
-    pass(1).await;
-    // The jobs do not run in between, so they see no change of the state.
-    master.kube.set_k3s_state(K3sState::Stopped);
-    master.kube.set_k3s_state(K3sState::Healthy);
-    let registration = || master.kube.report().registration;
-    assert_eq!(registration(), Registration::Unknown(None));
-    pass(1).await;
-    assert_eq!(registration(), Registration::Registered);
-}
-
-#[tokio::test(start_paused = true)]
-async fn registration_returns_promptly_after_a_long_outage() {
-    let cluster = cluster("mars");
-    cluster.stop(api("mars"));
-    let master = TestNode::start(&cluster, "mars", "mars");
-    pass(3600).await;
-    cluster.clear(api("mars"));
-    pass(3).await;
-    assert_eq!(master.kube.report().registration, Registration::Registered);
-}
-
-#[tokio::test(start_paused = true)]
-async fn rejected_watch_degrades_to_polling_with_backoff() {
-    let cluster = cluster("pluto");
-    cluster.inject("watch=true", reject(504));
-    let agent = TestNode::start(&cluster, "pluto", "mars");
-    pass(600).await;
-    set_zone(&cluster, "pluto", "attic");
-    pass(31).await;
-    assert_eq!(own_zone(&agent).unwrap(), "attic");
-    assert!(cluster.count("watch=true") < 70);
-}
-
-#[tokio::test(start_paused = true)]
-async fn agent_leaves_a_master_that_the_mesh_has_lost() {
-    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", THREE_MASTERS);
-    pass(1).await;
-    cluster.freeze(api("mars"));
-    set_zone(&cluster, "pluto", "attic");
-    agent.set_live("mars", false);
-    pass(1).await;
-    assert_eq!(own_zone(&agent).unwrap(), "attic");
-}
-
-#[tokio::test(start_paused = true)]
-async fn master_leaves_its_frozen_api_server_and_returns_to_it() {
-    let (cluster, master) = TestNode::in_cluster("venus", "venus", THREE_MASTERS);
-    pass(1).await;
-    cluster.freeze(api("venus"));
-    set_zone(&cluster, "venus", "attic");
-    pass(40).await;
-    assert_eq!(own_zone(&master).unwrap(), "attic");
-    cluster.clear(api("venus"));
-    pass(40).await;
-    assert_eq!(endpoint(&master), Some(api("venus")));
-}
-
-#[tokio::test(start_paused = true)]
-async fn agent_falls_back_to_the_proxy_of_its_k3s() {
-    let cluster = cluster("pluto");
-    cluster.stop(api("mars"));
-    let agent = TestNode::start(&cluster, "pluto", "mars");
-    pass(1).await;
-    assert_eq!(agent.kube.report().registration, Registration::Registered);
-}
-
-#[tokio::test(start_paused = true)]
-async fn ready_server_that_cannot_list_is_avoided_until_it_recovers() {
-    let cluster = cluster("pluto");
-    let list = format!("{} GET /api/v1/nodes", api("mars"));
-    cluster.inject(&list, reject(403));
-    let agent = TestNode::start(&cluster, "pluto", THREE_MASTERS);
-    pass(20).await;
-    for _ in 0..200 {
-        assert_eq!(agent.kube.report().registration, Registration::Registered);
-        pass(7).await;
+async fn readers_share_one_watch_until_it_is_unused() {
+    let (cluster, master) = start("mars").await;
+    assert_eq!(names(&master).await, "a");
+    cluster.put("widgets/c", json!({}));
+    cluster.put("widgets/b", json!({}));
+    cluster.delete("widgets/a");
+    for _ in 0..2 {
+        pass(600).await;
+        assert_eq!(names(&master).await, "bc");
+        assert_eq!(
+            master
+                .kube
+                .storage()
+                .cache
+                .versions(WIDGETS)
+                .await
+                .unwrap()
+                .len(),
+            2
+        );
     }
-    assert!(cluster.count(&list) < 25);
-    cluster.clear(&list);
-    pass(660).await;
-    assert_eq!(endpoint(&agent), Some(api("mars")));
+    assert_eq!(lists(&cluster, "widgets"), 1);
+    assert_eq!(open_watches(&cluster), 1);
+    pass(901).await;
+    assert_eq!(open_watches(&cluster), 0);
+    cluster.delete("widgets/b");
+    assert_eq!(names(&master).await, "c");
 }
 
 #[tokio::test(start_paused = true)]
-async fn agent_is_not_ready_while_its_kubelet_is_unreachable() {
-    let (cluster, agent) = TestNode::in_cluster("pluto", "pluto", "mars");
-    for (status, expected) in [
-        ("Unknown", Registration::NoHeartbeat),
-        ("False", Registration::Registered),
-    ] {
-        set_ready(&cluster, "pluto", status);
+async fn agent_and_dropped_client_have_no_watch() {
+    for (name, watches) in [("venus", 0), ("mars", 1)] {
+        let (cluster, node) = start(name).await;
+        assert_eq!(names(&node).await, "a");
         pass(1).await;
-        assert_eq!(agent.kube.report().registration, expected);
+        assert_eq!(open_watches(&cluster), watches);
+        let cache = node.kube.cache();
+        drop(node);
+        pass(1).await;
+        assert_eq!(cache.list(WIDGETS).await, Err(Error::NoMaster));
+        assert_eq!(open_watches(&cluster), 0);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn selectors_apply_and_redundant_metadata_is_dropped() {
+    let (cluster, master) = start("mars").await;
+    let cache = master.kube.cache();
+    let path = format!("{WIDGETS}?labelSelector=app=blog");
+    assert!(cache.list(&path).await.unwrap().is_empty());
+    let annotations =
+        json!({ "note": "kept", "kubectl.kubernetes.io/last-applied-configuration": "{}" });
+    let metadata =
+        json!({ "labels": { "app": "blog" }, "annotations": annotations, "managedFields": [{}] });
+    cluster.put("widgets/b", json!({ "metadata": metadata }));
+    cluster.put("widgets/c", json!({}));
+    pass(1).await;
+    let widgets = cache.list(&path).await.unwrap();
+    assert_eq!(widgets.len(), 1);
+    assert_eq!(
+        widgets[0]["metadata"]["annotations"],
+        json!({ "note": "kept" })
+    );
+    assert!(widgets[0]["metadata"]["managedFields"].is_null());
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_watch_resumes_and_a_lost_event_is_repaired() {
+    let (cluster, master) = start("mars").await;
+    names(&master).await;
+    pass(1).await;
+    cluster.stall_watches();
+    cluster.put("widgets/b", json!({}));
+    pass(65).await;
+    assert_eq!(names(&master).await, "ab");
+    assert_eq!(lists(&cluster, "widgets"), 1);
+
+    cluster.lock().store.objects.remove("widgets/a");
+    for expected in ["ab", "ab", "b"] {
+        pass(600).await;
+        assert_eq!(names(&master).await, expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_datastore_replaces_the_content() {
+    let (cluster, master) = start("mars").await;
+    names(&master).await;
+    master.kube.set_k3s_state(K3sState::Stopped);
+    cluster.lock().store = Default::default();
+    cluster.put("widgets/old", json!({}));
+    master.kube.set_k3s_state(K3sState::Healthy);
+    for _ in 0..2 {
+        assert_eq!(names(&master).await, "old");
+        pass(1).await;
+    }
+
+    // Another master's restore shows only as an error. The name and the resource version are reused.
+    cluster.expire_watches();
+    cluster.lock().store = Default::default();
+    cluster.put("widgets/old", json!({ "spec": 2 }));
+    pass(2).await;
+    assert_eq!(
+        master.kube.cache().list(WIDGETS).await.unwrap()[0]["spec"],
+        2
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_kinds_fail_only_their_own_reads() {
+    let (cluster, master) = start("mars").await;
+    let cache = master.kube.cache();
+    cluster.inject("/broken", Fault::Delay(Duration::from_secs(3600)));
+    let broken = |index: u8| format!("/apis/example.org/v1/broken{index}");
+    for index in 0..6 {
+        timeout(Duration::from_millis(1), cache.versions(&broken(index)))
+            .await
+            .unwrap_err();
+    }
+    let start = Instant::now();
+    assert_eq!(names(&master).await, "a");
+    assert!(start.elapsed() < Duration::from_secs(1));
+    cache.versions(&broken(0)).await.unwrap_err();
+    cluster.clear("/broken");
+    pass(15).await;
+    cache.versions(&broken(0)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn content_is_withdrawn_when_it_cannot_be_kept_current() {
+    let (cluster, master) = start("mars").await;
+    names(&master).await;
+    pass(1).await;
+    cluster.inject("/widgets", reject(500));
+    cluster.expire_watches();
+    pass(2).await;
+    assert_eq!(
+        master
+            .kube
+            .cache()
+            .list(WIDGETS)
+            .await
+            .unwrap_err()
+            .status(),
+        Some(500)
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn missing_kind_is_empty_until_it_is_defined() {
+    let (cluster, master) = start("mars").await;
+    cluster.inject("/widgets", reject(404));
+    assert_eq!(names(&master).await, "");
+    pass(200).await;
+    assert!(lists(&cluster, "widgets") <= 2);
+    cluster.clear("/widgets");
+    cluster.put("customresourcedefinitions/widgets.example.org", json!({}));
+    pass(3).await;
+    assert_eq!(names(&master).await, "a");
+}
+
+#[tokio::test(start_paused = true)]
+async fn deeply_nested_object_does_not_hide_the_others() {
+    let (cluster, master) = start("mars").await;
+    let nested = (0..140).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
+    for (name, expected) in [("widgets/listed", 2), ("widgets/watched", 3)] {
+        cluster.put(name, json!({ "spec": nested }));
+        pass(5).await;
+        let mut objects = Vec::new();
+        master
+            .kube
+            .cache()
+            .visit(WIDGETS, &mut |object| objects.push(object))
+            .await
+            .unwrap();
+        assert_eq!(objects.len(), expected);
+        assert_eq!(objects[0]["metadata"]["name"], "a");
+    }
+    assert_eq!(lists(&cluster, "widgets"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn oversized_collection_is_listed_in_small_pages_and_not_kept() {
+    let (cluster, master) = start("mars").await;
+    names(&master).await;
+    for name in 'b'..='q' {
+        cluster.put(
+            &format!("widgets/{name}"),
+            json!({ "spec": "x".repeat(1 << 20) }),
+        );
+    }
+    pass(5).await;
+    assert_eq!(open_watches(&cluster), 0);
+    assert_eq!(names(&master).await, "abcdefghijklmnopq");
+}
+
+#[tokio::test(start_paused = true)]
+async fn workloads_cost_no_list_and_current_pods_cost_one() {
+    let (cluster, master) = start("mars").await;
+    for namespace in ["blog", "blog-2", "shop"] {
+        let metadata = json!({ "namespace": namespace });
+        cluster.put(
+            &format!("pods/{namespace}"),
+            json!({ "metadata": metadata, "spec": {} }),
+        );
+        cluster.put(
+            &format!("deployments/{namespace}"),
+            json!({ "metadata": metadata }),
+        );
+    }
+    let storage = master.kube.storage();
+    let first = storage.cached_scheduler().await.unwrap();
+    assert!(Arc::ptr_eq(
+        &first.pods,
+        &storage.cached_scheduler().await.unwrap().pods
+    ));
+    let blog = storage.cached_workloads("blog").await.unwrap();
+    assert_eq!(blog.pods.len(), 1);
+    assert_eq!(blog.replicas, [("Deployment/blog".to_owned(), 1)].into());
+    assert_eq!(cluster.count("/namespaces/blog/"), 0);
+
+    for (finished, remaining) in [("pods/blog", "blog-2"), ("pods/blog-2", "shop")] {
+        cluster.set(finished, "status.phase", "Succeeded");
+        pass(1).await;
+        let pods = storage.cached_scheduler().await.unwrap().pods;
+        assert_eq!(pods[0].metadata.name.as_deref(), Some(remaining));
+    }
+    cluster.stall_watches();
+    cluster.delete("pods/shop");
+    assert!(storage.workloads("shop").await.unwrap().pods.is_empty());
+    assert_eq!(cluster.count("/namespaces/shop/"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_versions_bypass_every_cache() {
+    let (cluster, master) = start("mars").await;
+    let storage = master.kube.storage();
+    cluster.inject("resourceVersion=", reject(500));
+    storage
+        .write_record("blog", None, Some("{}".into()))
+        .await
+        .unwrap();
+    let version = storage.record("blog").await.unwrap().unwrap().version;
+    assert_eq!(
+        storage.record_versions().await.unwrap(),
+        [("blog".to_owned(), version)].into()
+    );
 }

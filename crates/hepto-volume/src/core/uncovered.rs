@@ -148,7 +148,7 @@ pub fn of_application(
             all.extend(of_pod(view, application, pod));
         }
     }
-    for template in &scheduler.templates {
+    for template in scheduler.templates.iter() {
         if template.namespace == application && !is_node_agent(application, template.pod.kind()) {
             all.extend(of_template(view, scheduler, template));
         }

@@ -18,9 +18,9 @@ fn cluster(web: Value, db: Value, venus: Value) -> Scheduler {
         from_value(json!({ "metadata": metadata, "spec": spec })).unwrap()
     };
     Scheduler {
-        templates: Vec::new(),
-        nodes: vec![node("mars", json!({})), node("venus", venus)],
-        pods: vec![pod("web", "mars", web), pod("db", "venus", db)],
+        templates: Arc::default(),
+        nodes: vec![node("mars", json!({})), node("venus", venus)].into(),
+        pods: vec![pod("web", "mars", web), pod("db", "venus", db)].into(),
     }
 }
 
@@ -108,7 +108,7 @@ fn anti_affinity_counts_in_both_directions_but_not_against_the_pod_itself() {
         None
     );
     let mut scheduler = cluster(away_from("db"), json!({}), json!({}));
-    scheduler.pods[1].metadata.namespace = Some("shop".into());
+    Arc::make_mut(&mut scheduler.pods)[1].metadata.namespace = Some("shop".into());
     assert_eq!(place_web(&scheduler, "venus", None), None);
 }
 

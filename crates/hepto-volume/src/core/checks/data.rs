@@ -16,7 +16,7 @@ impl Group<'_> {
         let application = self.volumes[0].volume.application();
         let claims = self.volumes.iter().filter_map(|own| own.volume.claim());
         let mut users = Vec::new();
-        for template in &pods.scheduler.templates {
+        for template in pods.scheduler.templates.iter() {
             if template.namespace == application {
                 users.extend(
                     template

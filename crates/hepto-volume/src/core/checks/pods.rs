@@ -1,6 +1,7 @@
 //! Checks that the pods that an operation stops can start again.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::{Pod, Scheduler, Workloads};
@@ -44,7 +45,7 @@ impl Group<'_> {
         for sibling in siblings.filter(|sibling| sibling.claim.has_operator) {
             let all = pods.workloads.pods.iter();
             for user in all.filter(|pod| pod.claims.contains(&sibling.claim.name)) {
-                let scheduled = &mut remaining.to_mut().scheduler.pods;
+                let scheduled = Arc::make_mut(&mut remaining.to_mut().scheduler.pods);
                 scheduled.retain(|pod| pod.metadata.uid.as_ref() != Some(&user.uid));
             }
         }

@@ -167,10 +167,10 @@ impl Fixture {
         for name in NODES {
             let status = json!({ "allocatable": { "cpu": "1", "memory": "1000M", "pods": "110" } });
             let node = json!({ "metadata": { "name": name }, "status": status });
-            pods.scheduler.nodes.push(from_value(node).unwrap());
+            Arc::make_mut(&mut pods.scheduler.nodes).push(from_value(node).unwrap());
         }
         for pod in &self.pods {
-            pods.scheduler.pods.push(from_value(pod.clone()).unwrap());
+            Arc::make_mut(&mut pods.scheduler.pods).push(from_value(pod.clone()).unwrap());
         }
         let own = pods
             .scheduler

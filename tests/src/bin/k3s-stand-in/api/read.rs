@@ -73,7 +73,8 @@ impl Api {
 }
 
 fn event_line(event_type: &str, object: &Value) -> String {
-    format!("{}\n", json!({ "type": event_type, "object": object }))
+    // The API server writes the type first.
+    format!("{{\"type\":\"{event_type}\",\"object\":{object}}}\n")
 }
 
 /// The namespace, field selector and label selector of a request.

@@ -2,6 +2,8 @@
 
 mod replication;
 
+use std::sync::Arc;
+
 use hepto_kube::storage::StoredRecord;
 
 use super::*;
@@ -46,7 +48,7 @@ impl Fixture {
         let scheduler = &mut self.pods.scheduler;
         for name in NODES {
             let node = json!({ "metadata": { "name": name, "labels": { "zone": name } } });
-            scheduler.nodes.push(serde_json::from_value(node).unwrap());
+            Arc::make_mut(&mut scheduler.nodes).push(serde_json::from_value(node).unwrap());
         }
         for (pod, node) in self.pods.workloads.pods.iter_mut().zip(nodes) {
             pod.uid = pod.workload.clone();
@@ -56,7 +58,7 @@ impl Fixture {
                 "metadata": { "uid": pod.uid, "name": pod.uid, "namespace": "blog" },
                 "spec": { "nodeName": node, "containers": [], "affinity": { "podAntiAffinity": rules } },
             });
-            scheduler.pods.push(serde_json::from_value(object).unwrap());
+            Arc::make_mut(&mut scheduler.pods).push(serde_json::from_value(object).unwrap());
         }
     }
 

@@ -1,5 +1,7 @@
 //! Data beside the claim `data-db-0` on doc, and backups that are lost with doc's home.
 
+use std::sync::Arc;
+
 use hepto_kube::storage::{ForeignVolume, Template};
 use serde_json::Value;
 
@@ -16,10 +18,7 @@ fn fixture() -> Fixture {
     fixture.report("doc", CLAIM).state = LocalState::Open;
     for name in NODES {
         let node = json!({ "metadata": { "name": name, "labels": { "name": name } } });
-        fixture
-            .pods
-            .scheduler
-            .nodes
+        Arc::make_mut(&mut fixture.pods.scheduler.nodes)
             .push(serde_json::from_value(node).expect("a Node"));
     }
     fixture
@@ -62,7 +61,7 @@ fn add_template(fixture: &mut Fixture, kind: &str, mut pod: Value) {
         object = json!({ "spec": { "jobTemplate": object } });
     }
     let template = Template::parse("blog", kind, "db", &object).expect("a template");
-    fixture.pods.scheduler.templates.push(template);
+    Arc::make_mut(&mut fixture.pods.scheduler.templates).push(template);
 }
 
 fn move_to(fixture: &Fixture, node: &str) -> Result<Plan, Diagnostic> {
@@ -206,11 +205,7 @@ fn node_local_data_covers_namespaces_without_claims_but_no_node_agents() {
             "metadata": { "namespace": namespace, "ownerReferences": [{ "kind": kind, "controller": true }] },
             "spec": { "nodeName": "sleepy", "volumes": [{ "hostPath": { "path": "/mnt" } }] },
         });
-        fixture
-            .pods
-            .scheduler
-            .pods
-            .push(serde_json::from_value(pod).unwrap());
+        Arc::make_mut(&mut fixture.pods.scheduler.pods).push(serde_json::from_value(pod).unwrap());
     }
     add_template(
         &mut fixture,
