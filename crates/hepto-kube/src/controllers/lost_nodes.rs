@@ -5,6 +5,7 @@
 //!
 //! Every master does this, since the leader may be the lost node. It needs two independent signs: the
 //! mesh does not reach the node, and the kubelet has not renewed its Lease through any master.
+//! Clocks may differ, so the Lease's age is the time since this master received its current version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::Ready;
+use crate::cache::{Detail, Objects};
 use crate::client::patch_status;
 use crate::context::{Change, Context};
 use crate::error::{NOT_FOUND, tolerate};
@@ -32,9 +34,12 @@ use crate::{Error, Role};
 const OUTAGE_TIME: Duration = Duration::from_secs(10);
 /// After this master's own outage or start, the other nodes need time to reach it again.
 const RECONNECT_TIME: Duration = Duration::from_secs(90);
-/// How late a renewal may be, in seconds. A kubelet renews four times within the lease duration.
-const RENEWAL_SLACK: i64 = 5;
+/// How late a renewal may be. A kubelet renews four times within the lease duration.
+const RENEWAL_SLACK: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Keeps the watch of the Leases running, so that their ages are known when an outage starts.
+const IDLE_INTERVAL: Duration = Duration::from_secs(60);
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
 /// What a master knows about a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,6 +65,15 @@ pub struct LostNodes {
     connected_since: Option<Instant>,
     /// Since when each node has been unreachable. `None` once its pods are marked.
     outages: BTreeMap<String, Option<Instant>>,
+    /// This master reaches no other home.
+    is_isolated: bool,
+    /// The last known renewal of each unreachable node's Lease.
+    renewals: BTreeMap<String, Renewal>,
+}
+
+struct Renewal {
+    version: String,
+    received_at: Instant,
 }
 
 impl Reconciler for LostNodes {
@@ -88,17 +102,27 @@ impl Reconciler for LostNodes {
 
     async fn reconcile(&mut self, context: &Context, input: &Input) -> Outcome {
         let due = self.update(input, Instant::now());
-        for node in due.into_iter().filter(|_| !input.nodes.is_empty()) {
+        if input.nodes.is_empty() || self.connected_since.is_none() {
+            // No kubelet can renew its Lease while the API is down.
+            self.renewals.clear();
+            return Ok(Requeue::Never);
+        }
+        self.renewals.retain(|node, _| due.contains(node));
+        let watched = context.cache.watched(LEASES, Detail::Metadata).await;
+        let watched = watched.ok().flatten().unwrap_or_default();
+        for node in due {
+            // The read is linearizable, so a stalled watch is no missed renewal.
+            let now = Instant::now();
             let leases = Api::<Lease>::namespaced(context.client.clone(), "kube-node-lease");
             let lease = tolerate(&[NOT_FOUND], leases.get(&node).await)?;
-            if lease.is_some_and(|lease| is_overdue(&lease, Timestamp::now())) {
+            if lease.is_some_and(|lease| self.is_overdue(&lease, &watched, now)) {
                 mark_pods(context, &node).await?;
                 self.outages.insert(node, None);
             }
         }
         Ok(match self.outages.values().any(Option::is_some) {
             true => Requeue::After(POLL_INTERVAL),
-            false => Requeue::Never,
+            false => Requeue::After(IDLE_INTERVAL),
         })
     }
 }
@@ -112,7 +136,12 @@ impl LostNodes {
         let zones = reachable
             .iter()
             .filter_map(|name| self.nodes.get(name)?.zone.as_ref());
-        if BTreeSet::from_iter(zones).len() < 2 {
+        let is_isolated = zones.collect::<BTreeSet<_>>().len() < 2;
+        if self.is_isolated && !is_isolated {
+            self.connected_since = None;
+        }
+        self.is_isolated = is_isolated;
+        if is_isolated && !self.has_lost_only_other_home(now) {
             self.connected_since = None;
             self.outages.clear();
             return Vec::new();
@@ -131,24 +160,52 @@ impl LostNodes {
         }
         due
     }
-}
 
-/// Uses the API server's time of the last write, since the node's own clock may be wrong.
-fn is_overdue(lease: &Lease, now: Timestamp) -> bool {
-    let writes = lease
-        .managed_fields()
-        .iter()
-        .filter_map(|entry| entry.time.as_ref());
-    let renewed_at = writes.map(|time| time.0.as_second()).max();
-    let duration = lease
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.lease_duration_seconds);
-    renewed_at
-        .zip(duration)
-        .is_some_and(|(renewed_at, duration)| {
-            now.as_second() > renewed_at + i64::from(duration) / 4 + RENEWAL_SLACK
-        })
+    /// With two homes, a master cannot tell whose uplink has failed. Kubernetes replaces the other
+    /// home's pods in either case.
+    fn has_lost_only_other_home(&self, now: Instant) -> bool {
+        let zones: BTreeSet<_> = self
+            .nodes
+            .values()
+            .filter_map(|node| node.zone.as_ref())
+            .collect();
+        zones.len() == 2
+            && self
+                .connected_since
+                .is_some_and(|since| now >= since + RECONNECT_TIME)
+    }
+
+    /// `read_at` is the start of the request that returned `lease`.
+    fn is_overdue(&mut self, lease: &Lease, watched: &Objects, read_at: Instant) -> bool {
+        let node = lease.name_any();
+        let version = lease.resource_version().unwrap_or_default();
+        if self
+            .renewals
+            .get(&node)
+            .is_none_or(|known| known.version != version)
+        {
+            let cached = watched.iter().find(|cached| {
+                cached.version.name == node && cached.version.resource_version == version
+            });
+            let received_at = cached.map_or_else(Instant::now, |cached| cached.received_at);
+            self.renewals.insert(
+                node.clone(),
+                Renewal {
+                    version,
+                    received_at,
+                },
+            );
+        }
+        let Some(seconds) = lease
+            .spec
+            .as_ref()
+            .and_then(|spec| spec.lease_duration_seconds)
+        else {
+            return false;
+        };
+        let interval = Duration::from_secs(seconds.unsigned_abs().into()) / 4;
+        read_at > self.renewals[&node].received_at + interval + RENEWAL_SLACK
+    }
 }
 
 /// Returns `None` if the pod is not Ready.
@@ -204,7 +261,8 @@ async fn mark_pods(context: &Context, node: &str) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::fixture::object;
+    use crate::testing::fixture::{TestNode, cluster, pass, set_zone};
+    use crate::testing::mock::Cluster;
 
     /// Takes the second at which the reachable nodes change, and returns what is due at the last one.
     fn due_after(history: &[(u64, &str)]) -> Vec<String> {
@@ -261,13 +319,60 @@ mod tests {
         );
     }
 
-    #[test]
-    fn lease_is_overdue_once_a_renewal_is_missing() {
-        let lease = object(json!({
-            "metadata": { "managedFields": [{ "time": "1970-01-01T00:01:40Z" }] },
-            "spec": { "leaseDurationSeconds": 120, "renewTime": "1970-01-01T00:00:00.000000Z" },
-        }));
-        assert!(!is_overdue(&lease, Timestamp::from_second(135).unwrap()));
-        assert!(is_overdue(&lease, Timestamp::from_second(136).unwrap()));
+    /// Starts mars, with each node in its own home, and a Ready pod on pluto.
+    fn start(homes: &[&str]) -> (Cluster, TestNode) {
+        let cluster = cluster(&homes.join(" "));
+        for node in homes {
+            set_zone(&cluster, node, node);
+        }
+        let status = json!({ "conditions": [{ "type": "Ready", "status": "True" }] });
+        let pod = json!({ "metadata": { "namespace": "blog" }, "spec": { "nodeName": "pluto" }, "status": status });
+        cluster.put("pods/db", pod);
+        let master = TestNode::start(&cluster, "mars", "mars");
+        master.set_homes(homes);
+        (cluster, master)
+    }
+
+    /// Renews pluto's Lease for two minutes, through a master whose clock shows `year`.
+    async fn renew(cluster: &Cluster, year: u32) {
+        let metadata = json!({ "managedFields": [{ "time": format!("{year}-01-01T00:00:00Z") }] });
+        for _ in 0..4 {
+            pass(30).await;
+            cluster.put(
+                "leases/pluto",
+                json!({ "metadata": metadata, "spec": { "leaseDurationSeconds": 120 } }),
+            );
+        }
+    }
+
+    fn is_marked(cluster: &Cluster) -> bool {
+        cluster.get("pods/db")["status"]["conditions"][0]["status"] == "False"
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewing_node_is_not_lost_despite_a_wrong_clock_and_a_stalled_watch() {
+        let (cluster, master) = start(&["mars", "venus", "pluto"]);
+        renew(&cluster, 1999).await;
+        master.set_homes(&["mars", "venus"]);
+        renew(&cluster, 1999).await;
+        cluster.stall_watches();
+        renew(&cluster, 1999).await;
+        assert!(!is_marked(&cluster));
+        pass(41).await;
+        assert!(is_marked(&cluster));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pods_are_marked_once_a_renewal_is_missing_with_two_or_three_homes() {
+        for homes in [&["pluto", "mars"][..], &["pluto", "mars", "venus"]] {
+            let (cluster, master) = start(homes);
+            renew(&cluster, 2999).await;
+            pass(15).await;
+            master.set_homes(&homes[1..]);
+            pass(19).await;
+            assert!(!is_marked(&cluster), "{homes:?}");
+            pass(4).await;
+            assert!(is_marked(&cluster), "{homes:?}");
+        }
     }
 }
