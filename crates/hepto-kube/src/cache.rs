@@ -128,11 +128,7 @@ impl Cache {
 
     /// Like [`Cache::visit`], but fails if any object cannot be parsed.
     pub async fn list(&self, path: &str) -> Result<Vec<Value>, Error> {
-        self.objects(path)
-            .await?
-            .iter()
-            .map(Object::parse)
-            .collect()
+        self.objects(path).await?.parse()
     }
 
     /// Returns the objects' versions, sorted by namespace and name. It watches only their metadata.

@@ -13,12 +13,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cache::Cache;
 use crate::client::{self, Https, Route};
 use crate::context::Context;
 use crate::drain::{self, Drained, Initiator};
 use crate::ha::{Datastore, LockStatus, Progress, learner, leaving, restart_lock, version_skew};
-use crate::json::JsonClient;
 use crate::spawner::Spawner;
 use crate::state::SharedState;
 use crate::storage::{Offer, Storage};
@@ -112,19 +110,9 @@ impl Kube {
         state
     }
 
-    /// Returns the handle for the volume controller. Its requests fail once this is dropped.
+    /// Returns the handle for requests and the cache. Its requests fail once this is dropped.
     pub fn storage(&self) -> Storage {
         Storage::new(self.context.clone(), self.spawner.clone())
-    }
-
-    /// Returns a client for objects of any kind. Its requests fail once this is dropped.
-    pub fn json(&self) -> JsonClient {
-        JsonClient::with_spawner(self.context.client.clone(), self.spawner.clone())
-    }
-
-    /// Returns the watched cache. Its reads fail once this is dropped.
-    pub fn cache(&self) -> Cache {
-        self.context.cache.clone()
     }
 
     /// Returns the current report.

@@ -35,7 +35,7 @@ pub enum Consistency {
     Linearizable,
 }
 
-/// The one from [`crate::Kube::json`] may be used from any thread.
+/// The one in a [`crate::storage::Storage`] may be used from any thread.
 /// A path may have a query. Every method fails if the
 /// API server is unreachable or rejects the request.
 #[derive(Clone)]

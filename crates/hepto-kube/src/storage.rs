@@ -173,6 +173,14 @@ impl Storage {
         self.reader.workloads(namespace, Consistency::Cached).await
     }
 
+    /// Like [`Storage::cached_workloads`]. In a command, it costs four lists for any number of namespaces.
+    pub async fn workloads_by_namespace(
+        &self,
+        namespaces: Vec<String>,
+    ) -> Result<BTreeMap<String, Workloads>, Error> {
+        self.reader.workloads_by_namespace(namespaces).await
+    }
+
     /// Deletes a pod if it still exists. With `force`, does not wait for its kubelet.
     pub async fn delete_pod(&self, namespace: &str, pod: &Pod, force: bool) -> Result<(), Error> {
         let namespace = namespace.to_owned();

@@ -85,7 +85,7 @@ mod tests {
         cluster.put("ingresses/blog", ingress);
         cluster.inject("/helmreleases", Fault::Delay(Duration::from_secs(3600)));
         sleep(Duration::from_secs(5)).await;
-        let cache = node.kube.cache();
+        let cache = node.kube.storage().cache;
         let new_scan = || Scan::new(Vec::new(), &ScanState::default(), Timestamp(0));
         let mut collections = Collections::default();
         assert!(collections.read(&cache, &mut new_scan()).await.is_err());

@@ -85,6 +85,10 @@ impl Objects {
         self.sorted.iter().map(Arc::as_ref)
     }
 
+    pub fn parse<T: DeserializeOwned>(&self) -> Result<Vec<T>, Error> {
+        self.iter().map(Object::parse).collect()
+    }
+
     pub fn in_namespace(&self, namespace: &str) -> Objects {
         let start = self
             .sorted

@@ -137,7 +137,7 @@ async fn tasks_end_when_the_client_is_dropped() {
     assert_eq!(report.registration, Registration::Unregistered);
     assert!(!kube.has_failed());
     let mut task = kube.wait_for_masters(async { 36 });
-    let json = kube.json();
+    let json = kube.storage().json;
     drop(kube);
     while task.recv().await.is_some() {}
     assert_eq!(json.get("/version").await, Err(Error::NoMaster));

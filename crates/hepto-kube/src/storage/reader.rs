@@ -1,5 +1,6 @@
 //! Reads pods and their controllers, from the cache or with lists.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use hepto_base::sync::lock;
@@ -9,7 +10,7 @@ use super::pods::{self, Owners, SCALED_KINDS, Workloads};
 use super::scheduling::Scheduler;
 use super::template::{self, Template};
 use crate::Error;
-use crate::cache::{Cache, Detail, Object, Objects, Parsed};
+use crate::cache::{Cache, Detail, Objects, Parsed};
 use crate::json::Consistency;
 use crate::pod::has_finished;
 
@@ -60,6 +61,10 @@ impl SchedulerParts {
     }
 }
 
+fn owner_collection(kind: &str) -> String {
+    format!("/apis/apps/v1/{}s", kind.to_lowercase())
+}
+
 impl Reader {
     pub fn new(cache: Cache) -> Reader {
         Reader {
@@ -87,14 +92,11 @@ impl Reader {
             Consistency::Cached => self.watched_or_listed(PODS, namespace, consistency).await?,
             Consistency::Linearizable => self.list(PODS, namespace, consistency).await?,
         };
-        let pods: Vec<core::Pod> = objects
-            .iter()
-            .map(Object::parse)
-            .collect::<Result<_, _>>()?;
+        let pods = objects.parse()?;
         let mut owners = Owners::new();
         // ReplicaSets come before their Deployments.
         for kind in SCALED_KINDS.into_iter().rev() {
-            let path = format!("/apis/apps/v1/{}s", kind.to_lowercase());
+            let path = owner_collection(kind);
             let objects = self
                 .watched_or_listed(&path, namespace, consistency)
                 .await?;
@@ -105,6 +107,27 @@ impl Reader {
             }
         }
         Ok(pods::workloads(&pods, owners))
+    }
+
+    pub async fn workloads_by_namespace(
+        &self,
+        namespaces: Vec<String>,
+    ) -> Result<BTreeMap<String, Workloads>, Error> {
+        let all_pods = self.cache.objects(PODS).await?;
+        let mut all_owners = Vec::new();
+        for kind in SCALED_KINDS {
+            all_owners.push((kind, self.cache.objects(&owner_collection(kind)).await?));
+        }
+        let mut workloads = BTreeMap::new();
+        for namespace in namespaces {
+            let pods = all_pods.in_namespace(&namespace).parse()?;
+            let mut owners = Owners::new();
+            for (kind, objects) in &all_owners {
+                pods::add_owners(&mut owners, kind, &objects.in_namespace(&namespace))?;
+            }
+            workloads.insert(namespace, pods::workloads(&pods, owners));
+        }
+        Ok(workloads)
     }
 
     async fn read(&self, path: &str, consistency: Consistency) -> Result<Objects, Error> {

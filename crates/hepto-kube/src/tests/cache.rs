@@ -21,7 +21,13 @@ async fn start(node: &str) -> (Cluster, TestNode) {
 }
 
 async fn names(node: &TestNode) -> String {
-    let widgets = node.kube.cache().list(WIDGETS).await.expect("a list");
+    let widgets = node
+        .kube
+        .storage()
+        .cache
+        .list(WIDGETS)
+        .await
+        .expect("a list");
     widgets
         .iter()
         .map(|widget| text(&widget["metadata"]["name"]))
@@ -77,7 +83,7 @@ async fn agent_and_dropped_client_have_no_watch() {
         assert_eq!(names(&node).await, "a");
         pass(1).await;
         assert_eq!(open_watches(&cluster), watches);
-        let cache = node.kube.cache();
+        let cache = node.kube.storage().cache;
         drop(node);
         pass(1).await;
         assert_eq!(cache.list(WIDGETS).await, Err(Error::NoMaster));
@@ -88,7 +94,7 @@ async fn agent_and_dropped_client_have_no_watch() {
 #[tokio::test(start_paused = true)]
 async fn selectors_apply_and_redundant_metadata_is_dropped() {
     let (cluster, master) = start("mars").await;
-    let cache = master.kube.cache();
+    let cache = master.kube.storage().cache;
     let path = format!("{WIDGETS}?labelSelector=app=blog");
     assert!(cache.list(&path).await.unwrap().is_empty());
     let annotations =
@@ -144,7 +150,7 @@ async fn restored_datastore_replaces_the_content() {
     cluster.put("widgets/old", json!({ "spec": 2 }));
     pass(2).await;
     assert_eq!(
-        master.kube.cache().list(WIDGETS).await.unwrap()[0]["spec"],
+        master.kube.storage().cache.list(WIDGETS).await.unwrap()[0]["spec"],
         2
     );
 }
@@ -152,7 +158,7 @@ async fn restored_datastore_replaces_the_content() {
 #[tokio::test(start_paused = true)]
 async fn hanging_kinds_fail_only_their_own_reads() {
     let (cluster, master) = start("mars").await;
-    let cache = master.kube.cache();
+    let cache = master.kube.storage().cache;
     cluster.inject("/broken", Fault::Delay(Duration::from_secs(3600)));
     let broken = |index: u8| format!("/apis/example.org/v1/broken{index}");
     for index in 0..6 {
@@ -180,7 +186,8 @@ async fn content_is_withdrawn_when_it_cannot_be_kept_current() {
     assert_eq!(
         master
             .kube
-            .cache()
+            .storage()
+            .cache
             .list(WIDGETS)
             .await
             .unwrap_err()
@@ -212,7 +219,8 @@ async fn deeply_nested_object_does_not_hide_the_others() {
         let mut objects = Vec::new();
         master
             .kube
-            .cache()
+            .storage()
+            .cache
             .visit(WIDGETS, &mut |object| objects.push(object))
             .await
             .unwrap();
@@ -259,6 +267,12 @@ async fn workloads_cost_no_list_and_current_pods_cost_one() {
     ));
     let blog = storage.cached_workloads("blog").await.unwrap();
     assert_eq!(blog.pods.len(), 1);
+    let several = storage
+        .workloads_by_namespace(vec!["blog".into(), "empty".into()])
+        .await
+        .unwrap();
+    assert_eq!(several["blog"], blog);
+    assert!(several["empty"].pods.is_empty());
     assert_eq!(blog.replicas, [("Deployment/blog".to_owned(), 1)].into());
     assert_eq!(cluster.count("/namespaces/blog/"), 0);
 

@@ -41,15 +41,13 @@ impl ClusterPods {
     /// Reads them from the cache.
     pub async fn read(storage: &Storage, view: &View) -> Result<ClusterPods, Error> {
         let scheduler = storage.cached_scheduler().await?;
-        let mut workloads = BTreeMap::new();
+        let mut applications = Vec::new();
         for (application, record) in &view.records {
             if record.volumes.keys().any(|id| view.claims.contains_key(id)) {
-                workloads.insert(
-                    application.clone(),
-                    storage.cached_workloads(application).await?,
-                );
+                applications.push(application.clone());
             }
         }
+        let workloads = storage.workloads_by_namespace(applications).await?;
         Ok(ClusterPods {
             scheduler,
             workloads,
