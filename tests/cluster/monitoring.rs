@@ -211,7 +211,7 @@ fn reconnect(gitea: &Gitea, webhook: &Webhook) -> Result<()> {
 pub fn wait_for_problem(node: &Node, parts: &[&str]) -> Result<()> {
     let deadline = Instant::now() + 6 * MINUTE;
     loop {
-        let status = node.run(&["cluster", "status"]).text;
+        let status = node.run(&["cluster", "status", "--all"]).text;
         let has_parts = |line: &str| parts.iter().all(|part| line.contains(part));
         if status.lines().any(has_parts) {
             println!("{status}");

@@ -114,7 +114,7 @@ pub fn wait_for_problem(node: &Node, phrases: &[&str]) -> Result<()> {
         ensure!(is_reported, "no {phrases:?} in {problems}");
         Ok(())
     })?;
-    try_run(node, "! hepto-node status --check --strict")?
+    try_run(node, "! hepto-node status --all --check --strict")?
         .require(0, phrases)
         .map(drop)
 }

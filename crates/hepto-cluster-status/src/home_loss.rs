@@ -49,6 +49,12 @@ pub fn predict(lost: &[String], nodes: &[Node], inventory: &Inventory) -> Vec<Pr
     effects.iter().map(Problem::from).collect()
 }
 
+/// Rounds an estimate to the nearest minute or hour, because messages truncate it to that unit.
+pub fn rounded(seconds: u64) -> Duration {
+    let unit = if seconds < 3600 { 60 } else { 3600 };
+    Duration::from_secs((seconds.saturating_add(unit / 2) / unit).max(1) * unit)
+}
+
 fn list<'a>(names: impl Iterator<Item = &'a String>) -> Option<String> {
     Some(join(names)).filter(|list| !list.is_empty())
 }
@@ -126,8 +132,8 @@ impl Loss<'_> {
         let ages = volumes.iter().filter_map(|volume| self.backup_age(volume));
         let namespace = &application.namespace;
         let age = Duration::from_secs(ages.max()?);
-        let time = (volumes.iter()).try_fold(60, |max, volume| Some(volume.estimate_s?.max(max)));
-        Some(match time.map(Duration::from_secs) {
+        let time = (volumes.iter()).try_fold(0, |max, volume| Some(volume.estimate_s?.max(max)));
+        Some(match time.map(rounded) {
             None => diagnostic!(W_LOSS_OUTAGE::blocked, namespace),
             Some(_) if has_quorum && volumes.iter().all(|volume| volume.automatic) => {
                 diagnostic!(I_LOSS_AUTOMATIC::failover, namespace, age)

@@ -39,6 +39,27 @@ pub struct Application {
     pub volumes: Vec<Volume>,
 }
 
+impl Application {
+    /// Returns the applications that these volumes belong to, without their pods.
+    pub fn from_volumes(volumes: Vec<Volume>) -> Vec<Application> {
+        let mut applications = BTreeMap::<String, Application>::new();
+        for volume in volumes {
+            let namespace = volume.name.split(['/', ' ']).next().unwrap_or_default();
+            let application = applications.entry(namespace.into()).or_default();
+            application.namespace = namespace.into();
+            application.nodes.insert(volume.primary.clone());
+            application.volumes.push(volume);
+        }
+        applications.into_values().collect()
+    }
+
+    /// Whether its pods are ready, and each volume that is not excluded has a backup.
+    pub fn is_healthy(&self) -> bool {
+        let has_backup = |volume: &Volume| volume.excluded || !volume.backups.is_empty();
+        self.ready_pods >= self.pods && self.volumes.iter().all(has_backup)
+    }
+}
+
 /// A volume and its backups.
 #[derive(Debug, Clone, Default, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -134,6 +155,12 @@ impl Inventory {
 }
 
 impl Site {
+    /// Whether it is up, and its certificate is not known to need attention.
+    pub fn is_healthy(&self) -> bool {
+        let certificate = self.certificate.as_deref();
+        self.down_s.is_none() && matches!(certificate, None | Some("unknown" | "valid"))
+    }
+
     /// The day on which the certificate expires: `2027-03-25`.
     pub fn expiry_date(&self) -> Option<String> {
         const END_OF_YEAR_9999: u64 = 253_402_300_799;

@@ -8,15 +8,20 @@ mod cause;
 mod crash_loop;
 mod cron_job;
 mod gitops;
+mod grouping;
 mod home_loss;
+mod impact;
+mod incidents;
 mod inventory;
 mod jobs;
+mod names;
 mod node;
 mod object;
 mod privileges;
 mod scalable;
 mod scan;
 mod sites;
+mod size;
 mod status;
 mod store;
 mod summary;
@@ -28,13 +33,17 @@ mod tests;
 mod text;
 mod workloads;
 
+pub use grouping::{Cause, Group, group};
+pub use impact::{ControlPlane, Impact};
 pub use inventory::{Application, Inventory, Site, Volume};
+pub use names::abbreviate;
 pub use node::{Node, NodeState};
 pub use scalable::ScalableKind;
 pub use scan::{Scan, ScanState};
 pub use status::{ClusterStatus, Home};
 pub use store::{Exchange, Store, Summaries};
 pub use summary::{Problem, Summary};
+pub use text::MAX_ROWS;
 
 fn join<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     Vec::from_iter(names.into_iter().map(String::as_str)).join(", ")

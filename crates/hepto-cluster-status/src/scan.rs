@@ -101,11 +101,9 @@ impl Scan {
             },
             ..Scan::default()
         };
-        for volume in volumes {
-            let namespace = volume.name.split(['/', ' ']).next().unwrap_or_default();
-            let application = scan.application(namespace);
-            application.nodes.insert(volume.primary.clone());
-            application.volumes.push(volume);
+        for application in Application::from_volumes(volumes) {
+            scan.applications
+                .insert(application.namespace.clone(), application);
         }
         scan
     }
@@ -304,6 +302,7 @@ impl Scan {
                 .then(|| diagnostic!(W_K3S_PROVISIONER::no_master)),
         );
         self.inventory.applications = self.applications.into_values().collect();
+        problems.extend(crate::size::problems(&self.inventory));
         (self.inventory, problems, state)
     }
 

@@ -1,12 +1,12 @@
 //! Combines the summaries into the status of the cluster.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::inventory::{Inventory, Site};
+use crate::inventory::Inventory;
 use crate::join;
 use crate::node::{Node, NodeState};
 use crate::summary::Problem;
@@ -81,25 +81,20 @@ impl ClusterStatus {
         }
     }
 
-    /// Returns each problem or each hint once, with the nodes that it concerns.
-    pub fn distinct_problems(&self, hints: bool) -> Vec<(&Problem, Vec<&Node>)> {
-        let mut all = Vec::from_iter(self.problems.iter().map(|problem| (problem, Vec::new())));
-        let mut indexes = BTreeMap::new();
-        // A paused node may stay switched off for long.
-        for node in (self.nodes.iter()).filter(|node| node.is_online() || node.problem().is_some())
-        {
-            for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
-                let index = *indexes.entry(problem.what.clone()).or_insert(all.len());
-                if index == all.len() {
-                    all.push((problem, Vec::new()));
-                }
-                // An offline node is named in any case, to mark its report as the last known one.
-                if !problem.is_about_application() || !node.is_online() {
-                    all[index].1.push(node);
-                }
-            }
-        }
-        all.retain(|(problem, _)| problem.hint == hints);
+    /// Returns the nodes whose problems count. A paused node may stay switched off for long.
+    pub(crate) fn reporting_nodes(&self) -> impl Iterator<Item = &Node> {
+        let nodes = self.nodes.iter();
+        nodes.filter(|node| node.is_online() || node.problem().is_some())
+    }
+
+    /// Returns each problem once, then each hint.
+    pub(crate) fn distinct_problems(&self) -> Vec<&Problem> {
+        let summaries = self.reporting_nodes().flat_map(|node| &node.summary);
+        let reported = summaries.flat_map(|summary| &summary.problems);
+        let mut all: Vec<&Problem> = self.problems.iter().chain(reported).collect();
+        all.sort_by_key(|problem| problem.hint);
+        let mut seen = BTreeSet::new();
+        all.retain(|&problem| seen.insert(&problem.what));
         all
     }
 
@@ -109,9 +104,9 @@ impl ClusterStatus {
         !self.nodes.iter().any(is_source) || self.inventory.iter().any(Inventory::is_stale)
     }
 
-    /// Whether a site depends on a node that does not respond. The inventory may not show that yet.
-    pub fn has_offline_node(&self, site: &Site) -> bool {
-        (self.nodes.iter()).any(|node| !node.is_online() && site.nodes.contains(&node.name))
+    /// Whether one of these nodes does not respond. The inventory may not show that yet.
+    pub fn has_offline_node(&self, names: &BTreeSet<String>) -> bool {
+        (self.nodes.iter()).any(|node| !node.is_online() && names.contains(&node.name))
     }
 
     /// Returns the exit code of a failed `--check`.
@@ -122,7 +117,8 @@ impl ClusterStatus {
         } else if failing().next().is_some() {
             Some(Exit::NotReady)
         } else {
-            (!self.distinct_problems(false).is_empty()).then_some(Exit::Problem)
+            let has_problem = self.distinct_problems().iter().any(|problem| !problem.hint);
+            has_problem.then_some(Exit::Problem)
         }
     }
 }

@@ -101,6 +101,7 @@ impl Store {
     /// Sets this node's summary. Without an inventory, it keeps the previous one.
     pub fn set_own(&mut self, mut summary: Summary, now: Timestamp) {
         summary.inventory = summary.inventory.or_else(|| self.own_inventory(now));
+        summary.omitted_problems.get_or_insert(0);
         summary.limit_problems();
         let name = self.name.clone();
         let is_stored = to_raw_value(&summary).is_ok_and(|json| self.receive(&name, &json, now));

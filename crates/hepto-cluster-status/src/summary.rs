@@ -10,14 +10,16 @@ use serde::{Deserialize, Serialize};
 use crate::inventory::Inventory;
 
 const MAX_SUMMARY_BYTES: usize = 512 << 10;
-const MAX_PROBLEMS: usize = 64;
-/// Many late backups must not displace a full disk.
-const MAX_PROBLEMS_PER_CODE: usize = 12;
+const MAX_PROBLEMS: usize = 512;
+/// For the texts of all problems. The rest of a summary is for the inventory.
+const MAX_PROBLEM_BYTES: usize = 224 << 10;
+/// What may surround a word of a message.
+pub(crate) const PUNCTUATION: [char; 6] = [' ', ',', ':', ';', '(', ')'];
 const MAX_TEXT_BYTES: usize = 1000;
 /// The starts of codes, without the severity.
 const APPLICATION_CODES: &str = "SITE WORKLOAD INGRESS-CERTIFICATE OBJECTS-MISSING VOLUME-FAILOVER \
     VOLUME-LATE VOLUME-LOST VOLUME-NO-BACKUP VOLUME-NOT-READY VOLUME-POLICY VOLUME-RECREATED \
-    VOLUME-STUCK VOLUME-UNCOVERED VOLUME-BACKUP-NODES";
+    VOLUME-STUCK VOLUME-UNCOVERED VOLUME-BACKUP-NODES VOLUME-CAPACITY";
 
 /// A node's report about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -45,8 +47,14 @@ pub struct Summary {
     pub unreachable: Vec<String>,
     /// The relay for each member that it cannot reach directly.
     pub relays: BTreeMap<String, String>,
-    /// At most 64 problems, hints last.
+    /// At most 512 problems, hints last.
     pub problems: Vec<Problem>,
+    /// How many more it has. Absent if its release reports only 12 problems for each code.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub omitted_problems: Option<usize>,
+    /// Present and `true` on a master while a failover is in progress.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub failing_over: bool,
     /// Only masters send it. A `ClusterStatus` has the newest one in a field of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(skip)]
@@ -62,20 +70,31 @@ impl Summary {
         Some(summary)
     }
 
+    /// The codes take turns, so that many late backups do not displace a full disk.
     pub(crate) fn limit_problems(&mut self) {
-        let problems = |hint| self.problems.iter().filter(move |item| item.hint == hint);
-        let sorted = problems(false).chain(problems(true));
-        let mut kept = Vec::<Problem>::new();
-        for problem in sorted {
-            let similar = kept.iter().filter(|other| other.code == problem.code);
-            if kept.len() < MAX_PROBLEMS && similar.count() < MAX_PROBLEMS_PER_CODE {
-                kept.push(problem.clone());
+        let total = self.problems.len();
+        let mut counts = BTreeMap::<String, usize>::new();
+        let mut ranked = Vec::new();
+        for (index, problem) in self.problems.drain(..).enumerate() {
+            let turn = counts.entry(problem.code.clone()).or_default();
+            *turn += 1;
+            ranked.push((*turn, index, problem));
+        }
+        ranked.sort_by_key(|(turn, _, problem)| (*turn, problem.hint));
+        ranked.truncate(MAX_PROBLEMS);
+        let mut bytes = 0;
+        ranked.retain_mut(|(_, _, problem)| {
+            for text in problem.texts_mut() {
+                text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
+                bytes += text.len();
             }
+            bytes <= MAX_PROBLEM_BYTES
+        });
+        ranked.sort_by_key(|(_, index, problem)| (problem.hint, *index));
+        self.problems = ranked.into_iter().map(|(_, _, problem)| problem).collect();
+        if let Some(omitted) = &mut self.omitted_problems {
+            *omitted = omitted.saturating_add(total - self.problems.len());
         }
-        for text in kept.iter_mut().flat_map(Problem::texts_mut) {
-            text.truncate(text.floor_char_boundary(MAX_TEXT_BYTES));
-        }
-        self.problems = kept;
     }
 
     /// Hashes what is worth sending at once. It omits what changes in a healthy cluster, and what
@@ -83,7 +102,7 @@ impl Summary {
     pub(crate) fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.version, self.ready, self.paused, self.has_snapshot).hash(&mut hasher);
-        (self.ingress_active, self.ingress_standby).hash(&mut hasher);
+        (self.ingress_active, self.ingress_standby, self.failing_over).hash(&mut hasher);
         // These hints cause a notification.
         let sent = [Code::W_NOTIFY_SENDERS, Code::W_VOLUME_FAILED_OVER].map(|code| code.as_str());
         let is_urgent = |problem: &&Problem| !problem.hint || sent.contains(&&*problem.code);
@@ -136,6 +155,27 @@ impl Problem {
     pub fn texts_mut(&mut self) -> impl Iterator<Item = &mut String> {
         let optional = [&mut self.fix, &mut self.what_fr, &mut self.fix_fr];
         (optional.into_iter().flatten()).chain([&mut self.code, &mut self.what])
+    }
+
+    /// Whether it has this code.
+    pub fn has_code(&self, code: Code) -> bool {
+        self.code == code.as_str()
+    }
+
+    /// Whether the description contains the phrase as whole words.
+    pub(crate) fn has_words(&self, phrase: &str) -> bool {
+        self.what.match_indices(phrase).any(|(index, _)| {
+            let before = &self.what[..index];
+            let after = &self.what[index + phrase.len()..];
+            (before.is_empty() || before.ends_with(PUNCTUATION))
+                && (after.is_empty() || after.starts_with(PUNCTUATION))
+        })
+    }
+
+    /// Returns the part of the description between `start` and the next `end`.
+    pub(crate) fn between(&self, start: &str, end: &str) -> Option<&str> {
+        let (_, rest) = self.what.split_once(start)?;
+        Some(rest.split_once(end)?.0)
     }
 
     /// Whether it concerns an application, and not the node that noticed it.

@@ -1,5 +1,7 @@
 //! A sample cluster.
 
+use hepto_diagnostic::{Diagnostic, diagnostic};
+
 use crate::{Application, Inventory, Node, Site, Summary, Volume};
 
 /// A healthy agent in a home of its own.
@@ -65,4 +67,64 @@ pub fn nodes() -> Vec<Node> {
     summary(&mut nodes[1]).ingress_standby = true;
     summary(&mut nodes[1]).has_snapshot = true;
     nodes
+}
+
+/// The same nodes. `app00` to `app19` run on sleepy, and 20 more on grumpy. Each has two volumes and a site.
+pub fn forty_applications() -> Vec<Node> {
+    let mut nodes = nodes();
+    let inventory = inventory(&mut nodes);
+    inventory.applications.clear();
+    inventory.sites.clear();
+    for index in 0..40 {
+        let namespace = format!("app{index:02}");
+        let node = if index < 20 { "sleepy" } else { "grumpy" };
+        let volumes = ["data", "files"].map(|claim| Volume {
+            name: format!("{namespace}/{claim}"),
+            primary: node.into(),
+            backups: [("happy".into(), 240)].into(),
+            estimate_s: Some(40),
+            ..Volume::default()
+        });
+        inventory.sites.push(Site {
+            host: format!("{namespace}.example.org"),
+            namespace: namespace.clone(),
+            nodes: [node.into()].into(),
+            ..Site::default()
+        });
+        inventory.applications.push(Application {
+            namespace,
+            nodes: [node.into()].into(),
+            pods: 1,
+            ready_pods: 1,
+            volumes: volumes.into(),
+        });
+    }
+    nodes
+}
+
+/// What a master reports when sleepy has returned after the failover of its 20 applications.
+pub fn after_return() -> Vec<Diagnostic> {
+    let node = "sleepy";
+    let mut problems = Vec::new();
+    for index in 0..20 {
+        let application = format!("app{index:02}");
+        let time = format!("2027-01-01T10:{index:02}:00Z");
+        problems.push(diagnostic!(
+            W_VOLUME_FAILED_OVER::whole,
+            application,
+            from = node,
+            to = "happy",
+            time
+        ));
+        for claim in ["data", "files"] {
+            let volume = format!("{application}/{claim}");
+            problems.push(diagnostic!(
+                W_VOLUME_DIVERGED,
+                volume,
+                node,
+                selector = volume
+            ));
+        }
+    }
+    problems
 }

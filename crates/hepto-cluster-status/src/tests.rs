@@ -2,6 +2,7 @@
 
 mod cluster;
 mod gitops;
+mod grouping;
 mod operators;
 mod privileges;
 mod released;

@@ -1,46 +1,158 @@
 //! The status as text for a terminal.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::inventory::{Application, Site, Volume};
+use crate::grouping::Group;
+use crate::inventory::{Application, Inventory, Site, Volume};
 use crate::join;
 use crate::node::{Node, NodeState};
 use crate::status::ClusterStatus;
 
+/// A table with more rows shows only those that need attention.
+pub const MAX_ROWS: usize = 8;
+/// During an outage, further hints are shown only by their codes.
+const MAX_HINTS: usize = 1;
+const APPLICATION_HEADERS: [&str; 5] = ["APPLICATION", "READY", "NODES", "VOLUME", "BACKUPS"];
+const SITE_HEADERS: [&str; 5] = ["SITE", "APPLICATION", "STATE", "CERTIFICATE", "EXPIRES"];
+
+/// An application or a site.
+struct Entry {
+    rows: Vec<Vec<String>>,
+    is_healthy: bool,
+    has_offline_node: bool,
+}
+
+/// The output, and whether it leaves anything out.
+struct Output {
+    text: String,
+    shows_all: bool,
+    is_abridged: bool,
+}
+
+impl Output {
+    fn add_table(&mut self, noun: &str, headers: &[&str], mut entries: Vec<Entry>) {
+        let rows = |entries: Vec<Entry>| entries.into_iter().flat_map(|entry| entry.rows);
+        let row_count: usize = entries.iter().map(|entry| entry.rows.len()).sum();
+        if self.shows_all || row_count <= MAX_ROWS {
+            self.text += &table(headers, rows(entries).collect());
+            return;
+        }
+        self.is_abridged = true;
+        let total = entries.len();
+        entries.retain(|entry| !entry.has_offline_node);
+        let offline = total - entries.len();
+        entries.retain(|entry| !entry.is_healthy);
+        let healthy = total - offline - entries.len();
+        self.text += &format!("\n{noun}: {healthy} of {total} healthy");
+        if offline > 0 {
+            self.text += &format!(", {offline} on offline nodes");
+        }
+        if entries.is_empty() {
+            self.text += "\n";
+        } else {
+            self.text += &format!(", {} in need of attention", entries.len());
+            self.text += &table(headers, rows(entries).take(MAX_ROWS / 2).collect());
+        }
+    }
+
+    fn add_group(&mut self, group: &Group, reporters: &[&Node]) {
+        let problem = &group.headline;
+        let text = &mut self.text;
+        *text += if problem.hint { "\nhint" } else { "\nproblem" };
+        for (index, node) in reporters.iter().enumerate() {
+            *text += if index == 0 { " on " } else { ", " };
+            *text += &node.name;
+            if !node.is_online() {
+                *text += " (last known)";
+            }
+        }
+        *text += &format!(": [{}] {}\n", problem.code, problem.what);
+        text.extend(problem.fix.iter().map(|fix| format!("  fix: {fix}\n")));
+        text.extend(group.notes(false).iter().map(|note| format!("  {note}\n")));
+        self.is_abridged |= group.is_abridged();
+    }
+}
+
 impl ClusterStatus {
-    /// Formats the tables, then the hints, and the problems last.
+    /// Formats the problems by cause, then the tables and the hints. It summarizes what is healthy.
     pub fn text(&self) -> String {
+        self.format(self.groups(), false)
+    }
+
+    /// Formats every problem, application and site.
+    pub fn full_text(&self) -> String {
+        let problems = self.distinct_problems().into_iter();
+        self.format(problems.map(Group::single).collect(), true)
+    }
+
+    fn format(&self, groups: Vec<Group>, shows_all: bool) -> String {
         let online = self.nodes.iter().filter(|node| node.is_online()).count();
         let cluster = &self.cluster;
         let node = &self.node;
         let all = self.nodes.len();
-        let mut text = format!("{cluster}, seen from {node}: {online} of {all} nodes online\n");
-        let headers = ["NODE", "HOME", "ROLE", "HEPTO-NODE", "K3S", "STATE"];
-        text += &table(&headers, self.nodes.iter().map(node_row).collect());
-        if let Some(inventory) = &self.inventory {
-            if self.is_inventory_stale() {
-                let age = duration(inventory.age_s);
-                text += &format!(
-                    "\nKubernetes is unavailable. Applications and sites as of {age} ago:\n"
-                );
-            }
-            let rows = inventory.applications.iter().flat_map(application_rows);
-            text += &table(
-                &["APPLICATION", "READY", "NODES", "VOLUME", "BACKUPS"],
-                rows.collect(),
-            );
-            let rows = inventory
-                .sites
-                .iter()
-                .map(|site| site_row(site, self))
-                .collect();
-            text += &table(
-                &["SITE", "APPLICATION", "STATE", "CERTIFICATE", "EXPIRES"],
-                rows,
-            );
-        } else {
-            text += "\nNo master has reported the applications and sites yet.\n";
+        let mut output = Output {
+            text: format!("{cluster}, seen from {node}: {online} of {all} nodes online\n"),
+            shows_all,
+            is_abridged: false,
+        };
+        let (hints, problems): (Vec<_>, Vec<_>) =
+            groups.iter().partition(|group| group.headline.hint);
+        for group in problems {
+            output.add_group(group, &self.reporters(group));
         }
+        let headers = ["NODE", "HOME", "ROLE", "HEPTO-NODE", "K3S", "STATE"];
+        output.text += &table(&headers, self.nodes.iter().map(node_row).collect());
+        match &self.inventory {
+            Some(inventory) => self.add_inventory(inventory, &mut output),
+            None => output.text += "\nNo master has reported the applications and sites yet.\n",
+        }
+        output.text += &self.last_pull_text();
+        let has_outage = self.reporting_nodes().any(|node| !node.is_online());
+        let max_hints = if has_outage && !shows_all {
+            MAX_HINTS
+        } else {
+            hints.len()
+        };
+        for group in hints.iter().take(max_hints) {
+            output.add_group(group, &self.reporters(group));
+        }
+        let others = hints.iter().skip(max_hints);
+        let codes: BTreeSet<&String> = others.map(|group| &group.headline.code).collect();
+        if !codes.is_empty() {
+            output.text += &format!("other hints: {}\n", join(codes));
+            output.is_abridged = true;
+        }
+        output
+            .text
+            .extend(self.reporting_nodes().filter_map(omission));
+        if output.is_abridged {
+            output.text += "\n`hepto-node cluster status --all` shows everything.\n";
+        }
+        output.text
+    }
+
+    fn add_inventory(&self, inventory: &Inventory, output: &mut Output) {
+        if self.is_inventory_stale() {
+            let age = duration(inventory.age_s);
+            output.text +=
+                &format!("\nKubernetes is unavailable. Applications and sites as of {age} ago:\n");
+        }
+        let applications = inventory.applications.iter().map(|application| Entry {
+            rows: application_rows(application),
+            is_healthy: application.is_healthy(),
+            has_offline_node: self.has_offline_node(&application.nodes),
+        });
+        output.add_table("applications", &APPLICATION_HEADERS, applications.collect());
+        let sites = inventory.sites.iter().map(|site| Entry {
+            rows: vec![site_row(site, self)],
+            is_healthy: site.is_healthy(),
+            has_offline_node: self.has_offline_node(&site.nodes),
+        });
+        output.add_table("sites", &SITE_HEADERS, sites.collect());
+    }
+
+    fn last_pull_text(&self) -> String {
         let pulls = self
             .nodes
             .iter()
@@ -49,27 +161,16 @@ impl ClusterStatus {
                 Some((node.summary.as_ref()?.last_pull_age_s?).saturating_add(node.summary_age_s?))
             });
         let pull = pulls.min().map(|age| format!("{} ago", duration(age)));
-        text += &format!("\nlast pull: {}\n", pull.as_deref().unwrap_or("none known"));
-        text + &self.problems_text("hint", true) + &self.problems_text("problem", false)
+        format!("\nlast pull: {}\n", pull.as_deref().unwrap_or("none known"))
     }
+}
 
-    fn problems_text(&self, label: &str, hints: bool) -> String {
-        let mut text = String::new();
-        for (problem, nodes) in self.distinct_problems(hints) {
-            text += &format!("\n{label}");
-            for (index, node) in nodes.iter().enumerate() {
-                let suffix = if node.is_online() {
-                    ""
-                } else {
-                    " (last known)"
-                };
-                text.extend([if index == 0 { " on " } else { ", " }, &node.name, suffix]);
-            }
-            text += &format!(": [{}] {}\n", problem.code, problem.what);
-            text.extend(problem.fix.iter().map(|fix| format!("  fix: {fix}\n")));
-        }
-        text
-    }
+/// Reports the problems that did not fit into a node's summary.
+fn omission(node: &Node) -> Option<String> {
+    let count = node.summary.as_ref()?.omitted_problems?;
+    let name = &node.name;
+    (count > 0)
+        .then(|| format!("\n{name} has {count} more problems: run `hepto-node status` there.\n"))
 }
 
 fn duration(seconds: u64) -> String {
@@ -140,7 +241,7 @@ fn backups(volume: &Volume) -> String {
 fn site_row(site: &Site, status: &ClusterStatus) -> Vec<String> {
     let state = match site.down_s {
         Some(_) => "DOWN",
-        None if status.has_offline_node(site) => "NODE OFFLINE",
+        None if status.has_offline_node(&site.nodes) => "NODE OFFLINE",
         None => "up",
     };
     let certificate = site.certificate.as_deref().unwrap_or("unknown");

@@ -232,7 +232,7 @@ impl Service {
 
     async fn scan(&self, status: &Status, collections: &mut Collections) -> Option<()> {
         let client = lock(&self.kubernetes).client.clone()?;
-        let volumes = convert::volumes(status);
+        let volumes = status.inventory_volumes();
         let now = Timestamp::now();
         let mut scan = Scan::new(volumes, &lock(&self.kubernetes).scan_state, now);
         for operation in status.volumes.iter().flat_map(|it| &it.operations) {

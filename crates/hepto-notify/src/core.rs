@@ -8,6 +8,7 @@ mod delivery;
 mod inputs;
 mod mutes;
 mod outage;
+mod paragraphs;
 mod replication;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,7 +138,11 @@ impl Notifier {
     }
 
     fn update_alerts(&mut self, now: u64, actions: &mut Vec<Action>) {
-        let mut conditions = Conditions::observe(&self.inputs, &mut self.downtimes, now);
+        let has_older_sender = self.inputs.status.nodes.iter().any(|node| {
+            self.is_sender(&node.name) && node.reports(|summary| summary.omitted_problems.is_none())
+        });
+        let mut conditions =
+            Conditions::observe(&self.inputs, has_older_sender, &mut self.downtimes, now);
         conditions.mute(&self.state.mutes, &self.inputs, now);
         let alerts = &mut self.state.alerts;
         let is_open = |key| alerts.0.get(key).is_some_and(alerts::Alert::is_open);

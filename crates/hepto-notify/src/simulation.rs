@@ -39,6 +39,8 @@ struct Machine {
     is_off: bool,
     is_disconnected: bool,
     is_paused: bool,
+    is_failing_over: bool,
+    is_older_release: bool,
     problems: Vec<Problem>,
     /// The `Retry-After` with which the target `ntfy` rejects this node.
     rejection: Option<u64>,
@@ -224,6 +226,8 @@ impl Simulation {
                 ready: !source.is_paused,
                 paused: source.is_paused,
                 problems,
+                omitted_problems: (!source.is_older_release).then_some(0),
+                failing_over: source.is_failing_over,
                 ..Summary::default()
             };
             let lag = if other == index { 0 } else { self.random(50) };

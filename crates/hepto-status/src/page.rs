@@ -25,10 +25,10 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_diagnostic::Diagnostic;
+use hepto_cluster_status::Group;
 use sha2::{Digest, Sha256};
 
-use self::document::{Document, STYLE, section};
+use self::document::{Document, STYLE, collapsed, section};
 use self::health::Health;
 use self::html_escaping::{Markup, tag};
 use self::language::fill;
@@ -64,18 +64,15 @@ fn main(status: &Status, peers: &[PeerStatus], health: Health, language: Languag
     let strings = language.strings();
     let names = peers.iter().map(|peer| peer.name.as_str());
     let names: BTreeSet<&str> = names.chain([status.node.as_str()]).collect();
-    let (prominent, hints): (Vec<&Diagnostic>, Vec<&Diagnostic>) = status
-        .problems
-        .iter()
-        .partition(|problem| health.is_prominent(problem));
-    let list = |selected: Vec<&Diagnostic>| {
-        (!selected.is_empty()).then(|| problems::problems(selected.into_iter(), &names, language))
+    let translated = status.translated_problems();
+    let (prominent, hints): (Vec<Group>, Vec<Group>) = status
+        .groups(&translated)
+        .into_iter()
+        .partition(|group| health.is_prominent(&group.headline));
+    let list = |groups: &[Group]| {
+        (!groups.is_empty()).then(|| problems::problems(groups, &status.problems, &names, language))
     };
-    let count = hints.len();
-    let hints = list(hints).map(|hints| {
-        let summary = format!("{} ({count})", strings.hints);
-        tag("details", &[], [tag("summary", &[], summary), hints])
-    });
+    let hints = list(&hints).map(|list| collapsed(strings.hints, hints.len(), list));
     let wait = (health == Health::Starting).then(|| tag("p", &[], strings.wait));
     // A new node has no history yet.
     let day = (!status.history.is_empty()).then(|| {
@@ -90,7 +87,7 @@ fn main(status: &Status, peers: &[PeerStatus], health: Health, language: Languag
         tag("h1", &[], health.headline(strings)),
         wait.into(),
         tag("p", &[], summary(status, language)),
-        list(prominent).into(),
+        list(&prominent).into(),
     ];
     vec![
         tag("section", &[("class", health.css_class())], overview),

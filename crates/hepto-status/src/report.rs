@@ -6,6 +6,7 @@
 mod ddns;
 pub mod format;
 mod history;
+mod inventory;
 mod k3s;
 mod limits;
 mod master_snapshot;
@@ -13,6 +14,7 @@ mod mesh;
 mod node_list;
 mod peer;
 mod port;
+mod problems;
 mod rotation;
 mod shaping;
 #[cfg(any(test, feature = "testing"))]
@@ -25,6 +27,7 @@ use std::iter;
 use std::net::SocketAddr;
 
 use derive_more::Display;
+use hepto_cluster_status::Group;
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_ingress::status::IngressStatus;
 use hepto_master_snapshot::MasterSnapshotStatus;
@@ -138,6 +141,19 @@ impl Status {
 
     /// Formats the report for a terminal, to fit on one screen.
     pub fn text(&self) -> String {
+        let problems = self.translated_problems();
+        self.sections(false) + &problems_text(&self.groups(&problems))
+    }
+
+    /// Formats the report with every volume and every problem.
+    pub fn full_text(&self) -> String {
+        let mut problems = self.translated_problems();
+        problems.sort_by_key(|problem| problem.hint);
+        let groups: Vec<Group> = problems.iter().map(Group::single).collect();
+        self.sections(true) + &problems_text(&groups)
+    }
+
+    fn sections(&self, shows_all: bool) -> String {
         let state = match (self.ready, self.starting) {
             (true, _) => "ready",
             (false, true) => "starting",
@@ -174,18 +190,24 @@ impl Status {
         {
             out += &section("snapshot", [master_snapshot::text(snapshot)]);
         }
-        out.extend(self.volumes.as_ref().map(VolumesStatus::text));
-        // Problems that need action come before hints.
-        let (hints, urgent): (Vec<&Diagnostic>, _) =
-            self.problems.iter().partition(|it| it.code().is_hint());
-        for problem in urgent.into_iter().chain(hints) {
-            let code = problem.code();
-            let kind = if code.is_hint() { "hint" } else { "problem" };
-            out += &section(kind, [format!("[{code}] {}", problem.message())]);
-            out += &section("", problem.fix().map(|fix| format!("fix: {fix}")));
-        }
+        out.extend(self.volumes.as_ref().map(|volumes| volumes.text(shows_all)));
         out
     }
+}
+
+fn problems_text(groups: &[Group]) -> String {
+    let mut out = String::new();
+    for group in groups {
+        let problem = &group.headline;
+        let kind = if problem.hint { "hint" } else { "problem" };
+        out += &section(kind, [format!("[{}] {}", problem.code, problem.what)]);
+        out += &section("", problem.fix.iter().map(|fix| format!("fix: {fix}")));
+        out += &section("", group.notes(false));
+    }
+    if groups.iter().any(Group::is_abridged) {
+        out += &section("details", ["hepto-node status --all"]);
+    }
+    out
 }
 
 /// Formats indented lines, with `label` in front of the first.

@@ -127,7 +127,7 @@ class Injector:
     def _replace_lost_instance(self) -> None:
         """The last step of replacing a master's disk: the fix of W-VOLUME-MISSING."""
         master = self.lab.master()
-        status = master.machine.try_run(master.command("status")).text
+        status = master.machine.try_run(master.command("status --all")).text
         repairs = alerts.REPAIR.findall(status.partition("[W-VOLUME-MISSING]")[2])
         require(repairs, "status reports no missing volume")
         result = run_command(self.recorder, master, repairs[0])

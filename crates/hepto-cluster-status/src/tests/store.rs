@@ -115,11 +115,28 @@ fn oversized_inventory_and_repeated_problems_hide_no_other() {
     let mut store = store("grumpy");
     let mut nodes = nodes();
     inventory(&mut nodes).sites[0].host = "a".repeat(600_000);
-    summary(&mut nodes[0]).problems = vec![problem("visible"); 100];
-    summary(&mut nodes[0]).problems[99].code = "W-DISK".into();
+    summary(&mut nodes[0]).problems = vec![problem("visible"); 600];
+    summary(&mut nodes[0]).problems[599].code = "W-DISK".into();
     store.set_own(summary(&mut nodes[0]).clone(), NOW);
     let (_, own) = &store.summaries()["grumpy"];
-    assert!(own.inventory.is_none() && own.problems[12].code == "W-DISK");
+    assert!(own.inventory.is_none() && own.problems[511].code == "W-DISK");
+    assert!(
+        store
+            .status(NOW)
+            .unwrap()
+            .text()
+            .contains("grumpy has 88 more problems")
+    );
+}
+
+#[test]
+fn long_problems_leave_room_for_the_inventory() {
+    let mut store = store("grumpy");
+    let mut nodes = crate::testing::forty_applications();
+    summary(&mut nodes[0]).problems = vec![problem(&"a".repeat(2000)); 512];
+    store.set_own(summary(&mut nodes[0]).clone(), NOW);
+    let (_, own) = &store.summaries()["grumpy"];
+    assert!(own.inventory.is_some() && own.problems.len() > 200);
 }
 
 #[test]

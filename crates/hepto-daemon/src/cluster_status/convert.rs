@@ -7,7 +7,7 @@ use hepto_config::Config;
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_ingress::status::DnsRole;
 use hepto_mesh::core::{Member, Report};
-use hepto_status::{FailoverMode, Status, VolumeState, VolumeStatus};
+use hepto_status::Status;
 
 use crate::homes::homes_of;
 
@@ -63,6 +63,10 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
     let problems = (status.problems.iter()).filter(|problem| !PEER_CODES.contains(&problem.code()));
     let relay = |peer: &Member| Some((peer.name.to_string(), peer.relay.as_ref()?.to_string()));
     let backup = |volume: Volume| Some((volume.name, *volume.backups.get(&status.node)?));
+    let mut operations = status
+        .volumes
+        .iter()
+        .flat_map(|volumes| &volumes.operations);
     Summary {
         version: status.version.clone(),
         ready: status.ready,
@@ -72,11 +76,17 @@ pub fn summary(status: &Status, mesh: &Report, mut inventory: Option<Inventory>)
         snapshot_on: snapshot.map_or(Vec::new(), |snapshot| snapshot.on.clone()),
         has_snapshot: snapshot
             .is_some_and(|snapshot| snapshot.last.is_some() || snapshot.interim.is_some()),
-        backups: volumes(status).into_iter().filter_map(backup).collect(),
+        backups: status
+            .inventory_volumes()
+            .into_iter()
+            .filter_map(backup)
+            .collect(),
         last_pull_age_s: (status.volumes.as_ref()).and_then(|volumes| volumes.last_pull_age_s),
         unreachable: Vec::from_iter(status.mesh.unreached.iter().map(|peer| peer.name.clone())),
         relays: mesh.members.iter().filter_map(relay).collect(),
         problems: problems.map(redacted).collect(),
+        omitted_problems: None,
+        failing_over: operations.any(|operation| operation.kind == "failover"),
         inventory,
     }
 }
@@ -86,57 +96,6 @@ fn redacted(diagnostic: &Diagnostic) -> Problem {
     let mut problem = Problem::from(diagnostic);
     problem.texts_mut().for_each(|text| *text = redact(text));
     problem
-}
-
-/// Returns the volumes of existing claims, and the other data that only one node has.
-pub fn volumes(status: &Status) -> Vec<Volume> {
-    let Some(all) = &status.volumes else {
-        return Vec::new();
-    };
-    let convert = |volume: &VolumeStatus| {
-        let mut parts = (all.applications.iter()).flat_map(|application| &application.parts);
-        let part = parts.find(|part| part.volumes.contains(&volume.name));
-        let successors = part
-            .filter(|part| part.replicated)
-            .into_iter()
-            .flat_map(|part| &part.targets);
-        let successors = Vec::from_iter(successors.map(|target| target.node.clone()));
-        let is_automatic = volume.failover == FailoverMode::Automatic
-            && part.is_none_or(|part| !part.needs_command);
-        Volume {
-            name: volume.name.clone(),
-            primary: volume.primary.clone(),
-            excluded: volume.state == VolumeState::Excluded,
-            backups: volume
-                .copies()
-                .map(|(node, age)| (node.into(), age))
-                .collect(),
-            uncovered: false,
-            blocked: part.is_some_and(|part| part.obstacle.is_some()),
-            needs_force: part.is_some_and(|part| part.needs_force),
-            automatic: is_automatic || !successors.is_empty(),
-            successors,
-            estimate_s: part.and_then(|part| Some(part.targets.first()?.estimate_s)),
-        }
-    };
-    let is_claim =
-        |volume: &&VolumeStatus| volume.state != VolumeState::Deleted && !volume.name.contains(':');
-    let mut volumes: Vec<Volume> = all.volumes.iter().filter(is_claim).map(convert).collect();
-    for data in &all.node_local {
-        let directories = all
-            .volumes
-            .iter()
-            .filter(|volume| volume.needs_backups() && data.is_in(&volume.name));
-        let backups = directories.flat_map(|directory| directory.copies());
-        volumes.push(Volume {
-            name: data.name.clone(),
-            primary: data.node.clone(),
-            uncovered: true,
-            backups: backups.map(|(node, age)| (node.into(), age)).collect(),
-            ..Volume::default()
-        });
-    }
-    volumes
 }
 
 #[cfg(test)]

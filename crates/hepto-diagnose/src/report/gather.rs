@@ -52,7 +52,7 @@ pub fn program() -> Section {
 pub fn control(node: &RunDirectory) -> Section {
     let request = || {
         let mut client = node_selection::connect(node)?;
-        let status = client.status()?.text();
+        let status = client.status()?.full_text();
         anyhow::Ok(format!("{status}\n{}", peers_text(&client.peers()?)))
     };
     let describe = |error| format!("the node is not running, or does not respond: {error:#}");

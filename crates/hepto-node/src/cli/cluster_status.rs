@@ -12,6 +12,9 @@ use hepto_control::terminal::{ReportArgs, print_report};
 pub struct ClusterStatusArgs {
     #[command(flatten)]
     pub report: ReportArgs,
+    /// List every application, site and problem, instead of grouping problems by cause
+    #[arg(long)]
+    pub all: bool,
     /// Exit with 4 if a node is offline, 3 if one is not ready, and 5 if there is another problem
     #[arg(long)]
     pub check: bool,
@@ -20,7 +23,13 @@ pub struct ClusterStatusArgs {
 /// Prints the cluster's status.
 pub fn run(args: ClusterStatusArgs) -> anyhow::Result<ExitCode> {
     let status = request_with_retry(&args.report.target, Client::cluster_status)?;
-    print_report(args.report.json, &status, || status.text())?;
+    print_report(args.report.json, &status, || {
+        if args.all {
+            status.full_text()
+        } else {
+            status.text()
+        }
+    })?;
     let failure = status.check().filter(|_| args.check);
     Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
 }

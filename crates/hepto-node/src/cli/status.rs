@@ -11,7 +11,7 @@ use hepto_control::node_selection::{self, Target, request_with_retry};
 use hepto_control::terminal::{ReportArgs, print, print_report};
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
 use hepto_setup::start_errors::start_errors;
-use hepto_status::{LimitsStatus, Status, VolumeState, peers_text};
+use hepto_status::{LimitsStatus, Status, peers_text};
 
 /// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,6 +24,9 @@ pub struct StatusArgs {
     /// Print JSON
     #[arg(long)]
     pub json: bool,
+    /// List every volume and problem, instead of grouping problems by cause
+    #[arg(long)]
+    pub all: bool,
     /// Exit with 3 if the node is not ready, and with 4 if it cannot reach a running node
     #[arg(long)]
     pub check: bool,
@@ -37,12 +40,17 @@ pub struct StatusArgs {
 
 /// Prints the node's status.
 pub fn status(args: StatusArgs) -> anyhow::Result<ExitCode> {
+    let format = if args.all {
+        Status::full_text
+    } else {
+        Status::text
+    };
     if args.watch {
-        return watch(&args.target);
+        return watch(&args.target, format);
     }
     let status = request_with_retry(&args.target, Client::status)
         .inspect_err(|error| explain_stopped_node(&args.target, error))?;
-    print_report(args.json, &status, || status.text())?;
+    print_report(args.json, &status, || format(&status))?;
     let failure = check(&status, args.strict).filter(|_| args.check);
     Ok(failure.map_or(ExitCode::SUCCESS, ExitCode::from))
 }
@@ -74,24 +82,19 @@ fn has_problem(status: &Status) -> bool {
     let mut volumes = status.volumes.iter().flat_map(|status| &status.volumes);
     // A backup node lists a late backup without a problem. A former one lists no backups.
     codes.any(|code| !code.is_hint() || code == Code::W_VOLUME_NO_SPACE)
-        || volumes.any(|volume| {
-            matches!(
-                volume.state,
-                VolumeState::Unprotected | VolumeState::Degraded
-            ) && !volume.backups.is_empty()
-        })
+        || volumes.any(|volume| volume.lacks_protection() && !volume.backups.is_empty())
 }
 
 /// Reprints the status until interrupted or stdout is closed. Continues if the node stops, since it
 /// may come back.
-fn watch(target: &Target) -> anyhow::Result<ExitCode> {
+fn watch(target: &Target, format: fn(&Status) -> String) -> anyhow::Result<ExitCode> {
     // Fail immediately if the node does not exist.
     node_selection::resolve(target)?;
     let is_terminal = io::stdout().is_terminal();
     let mut previous = String::new();
     loop {
         let (text, stable) = match request_with_retry(target, Client::status) {
-            Ok(status) => (status.text(), stable_fields(status)?),
+            Ok(status) => (format(&status), stable_fields(status)?),
             Err(error) => (format!("{error}\n"), error.to_string()),
         };
         let output = match is_terminal {

@@ -13,6 +13,10 @@ use crate::settings::HEARTBEAT;
 
 /// Seconds after an outage or a pause in which pods start and backups catch up.
 const RECOVERY_PERIOD: u64 = 300;
+/// For each node, so that one cause cannot fill the table of alerts.
+const MAX_PER_CODE: usize = 64;
+/// A sender of an earlier release sees no more, and would report the others as resolved.
+const COMPAT_MAX_PER_CODE: usize = 12;
 /// These always lead to another alert: an offline node, or a late backup.
 const REDUNDANT: [Code; 2] = [Code::W_MESH_ALONE, Code::W_BACKUP_FAILED];
 /// No other message would reveal that this protection has ended.
@@ -42,19 +46,30 @@ pub type Downtimes = BTreeMap<String, (u64, u64)>;
 pub struct Conditions {
     /// Each with its node, by a key that is the same on all senders.
     pub present: BTreeMap<String, (String, Problem)>,
-    /// The keys of the conditions that exist but are muted. They are not in `present`.
+    /// The keys of the conditions that exist, but are muted or exceed a limit.
     pub muted: BTreeSet<String>,
     /// Nodes that are offline, paused or recovering, with their applications and sites, and the
     /// applications on failed disks.
     affected: BTreeSet<String>,
+    /// Whether more failovers are about to be reported.
+    pub is_failing_over: bool,
+    has_older_sender: bool,
     is_any_node_down: bool,
     is_api_down: bool,
 }
 
 impl Conditions {
-    pub fn observe(inputs: &Inputs, downtimes: &mut Downtimes, now: u64) -> Conditions {
+    pub fn observe(
+        inputs: &Inputs,
+        has_older_sender: bool,
+        downtimes: &mut Downtimes,
+        now: u64,
+    ) -> Conditions {
         let status = &inputs.status;
-        let mut conditions = Conditions::default();
+        let mut conditions = Conditions {
+            has_older_sender,
+            ..Conditions::default()
+        };
         let down = down_nodes(inputs, downtimes, now);
         conditions.is_any_node_down = !down.is_empty();
         for node in &down {
@@ -92,7 +107,21 @@ impl Conditions {
     }
 
     fn add_problems(&mut self, node: &Node, is_own: bool) {
+        self.is_failing_over |= node.reports(|summary| summary.failing_over);
+        let max = if self.has_older_sender {
+            COMPAT_MAX_PER_CODE
+        } else {
+            MAX_PER_CODE
+        };
+        let mut counts = BTreeMap::<&str, usize>::new();
         for problem in node.summary.iter().flat_map(|summary| &summary.problems) {
+            let count = counts.entry(&problem.code).or_default();
+            *count += 1;
+            if *count > max && !is_event(problem) {
+                // Its alert, if it has one, stays open.
+                self.muted.insert(key(&node.name, problem));
+                continue;
+            }
             // The hints of other nodes may be outdated. A paused node still stores backups.
             let is_relevant = (!problem.hint || (is_own && has_code(problem, &SENT_HINTS)))
                 && (!is_paused(node) || is_listed(problem, "BACKUP NOTIFY VOLUME-DISK"))
@@ -191,7 +220,7 @@ fn key(node: &str, problem: &Problem) -> String {
     format!("* {}", stable.key())
 }
 
-/// Whether a hint reports the past. It is sent once, without a delay, and never resolved.
+/// Whether a hint reports the past. It is sent once, and never resolved.
 pub fn is_event(problem: &Problem) -> bool {
     has_code(problem, &[Code::W_VOLUME_FAILED_OVER])
 }

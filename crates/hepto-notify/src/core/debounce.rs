@@ -29,6 +29,8 @@ const PROBLEM: Delay = Delay {
     early: 360,
 };
 const IMMEDIATE: Delay = Delay { due: 0, early: 0 };
+/// The failovers of a whole node share a message.
+const WHILE_FAILING_OVER: Delay = Delay { due: 300, early: 0 };
 const WHILE_FLAPPING: Delay = Delay {
     due: 2 * HOUR,
     early: 2 * HOUR - 300,
@@ -84,6 +86,9 @@ impl Debouncer {
                 (Phase::Reminder, Some(old)) if !old.is_open() => (lasted, WHILE_FLAPPING),
                 (Phase::Reminder, Some(old)) if lasted >= OFFLINE.due => (old.age(now), REMINDER),
                 (Phase::Reminder, _) => return,
+                _ if is_event(problem) && conditions.is_failing_over => {
+                    (lasted, WHILE_FAILING_OVER)
+                }
                 _ if is_event(problem) => (lasted, IMMEDIATE),
                 (Phase::Firing | Phase::Flapping, _) if is_upgrade => (lasted, IMMEDIATE),
                 // A retry may stop again within minutes, which needs another message.

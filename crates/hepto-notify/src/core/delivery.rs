@@ -4,6 +4,7 @@ use hepto_base::Backoff;
 use serde::{Deserialize, Serialize};
 
 use super::alerts::{Alert, HOUR, Phase, is_outage};
+use super::paragraphs::paragraphs;
 use super::{Action, Notifier};
 use crate::message::{Message, sanitize};
 use crate::settings::{HEARTBEAT, Target};
@@ -96,19 +97,14 @@ impl Notifier {
                 .get(name)
                 .is_none_or(|retry| now >= retry.at);
             if is_due && may_retry && self.in_flight.insert(name.clone()) {
-                let paragraphs = pending
-                    .iter()
-                    .map(|(_, alert)| alert.lines(target.french, now));
+                let applications = self.inputs.status.applications();
+                let paragraphs = paragraphs(&pending, applications, target.french, now);
                 let versions = pending
                     .iter()
                     .map(|(key, alert)| (key.to_string(), (alert.revision, alert.phase)));
                 actions.push(Action::Deliver(Delivery {
                     target: target.clone(),
-                    message: Message::new(
-                        &self.inputs.status.cluster,
-                        &Vec::from_iter(paragraphs),
-                        target.french,
-                    ),
+                    message: Message::new(&self.inputs.status.cluster, &paragraphs, target.french),
                     alerts: versions.collect(),
                 }));
             }

@@ -1,10 +1,7 @@
 //! The message about an offline node: what it affects, and what can be done.
 
-use hepto_cluster_status::{Application, ClusterStatus, Node, Problem, Volume};
-use hepto_diagnostic::{Text, diagnostic, text};
-
-/// More would not fit into a line of a message.
-const MAX_COMMANDS: usize = 4;
+use hepto_cluster_status::{ClusterStatus, Impact, Node, Problem, abbreviate};
+use hepto_diagnostic::{Text, text};
 
 /// Returns the applications and sites that depend on a node.
 pub fn dependents(status: &ClusterStatus, node: &str) -> Vec<String> {
@@ -27,79 +24,25 @@ pub fn offline(status: &ClusterStatus, node: &Node) -> Problem {
         .nodes
         .iter()
         .all(|other| other.master == (other.name == node.name));
-    let node = &node.name;
-    let names = dependents(status, node).join(", ");
-    let blocked = blocked_applications(status, node).join(", ");
-    let impact = if names.is_empty() {
+    let node = node.name.as_str();
+    let impact = Impact::new(status.applications(), &[node]);
+    let dependents = dependents(status, node);
+    let dependents: Vec<&str> = dependents.iter().map(String::as_str).collect();
+    let names = abbreviate(&dependents);
+    let details = if dependents.is_empty() {
         Text::verbatim("")
-    } else if blocked.is_empty() {
+    } else if impact.blocked.is_empty() {
         text!(notify_impact, names)
     } else {
+        let blocked = abbreviate(&impact.blocked);
         text!(notify_impact_blocked, names, blocked)
     };
-    let mut manual = Vec::new();
-    let mut has_automatic = false;
-    let mut has_replica = false;
-    for application in status.inventory.iter().flat_map(|it| &it.applications) {
-        for volume in recoverable_volumes(application, node) {
-            if !volume.successors.is_empty() {
-                has_replica = true;
-            } else if volume.automatic {
-                has_automatic = true;
-            } else {
-                manual.push(&*application.namespace);
-            }
-        }
-    }
-    manual.dedup();
-    Problem::from(&if is_only_master {
-        diagnostic!(W_NOTIFY_OFFLINE::only_master, node, impact)
-    } else if !manual.is_empty() {
-        let commands = failover_commands(&manual);
-        diagnostic!(W_NOTIFY_OFFLINE::applications, node, impact, commands)
-    } else if has_automatic {
-        diagnostic!(W_NOTIFY_OFFLINE::automatic, node, impact)
-    } else if has_replica {
-        diagnostic!(W_NOTIFY_OFFLINE::replicas, node, impact)
-    } else {
-        diagnostic!(W_NOTIFY_OFFLINE::node, node, impact)
-    })
-}
-
-/// Returns the applications that have data on `node` which no failover would bring back.
-fn blocked_applications<'a>(status: &'a ClusterStatus, node: &str) -> Vec<&'a str> {
-    let is_blocked =
-        |volume: &Volume| volume.primary == node && (volume.blocked || volume.stays_behind());
-    let inventories = status.inventory.iter();
-    inventories
-        .flat_map(|inventory| &inventory.applications)
-        .filter(|application| application.volumes.iter().any(is_blocked))
-        .map(|application| application.namespace.as_str())
-        .collect()
-}
-
-/// Returns the volumes on `node` that another node could take over.
-fn recoverable_volumes<'a>(
-    application: &'a Application,
-    node: &'a str,
-) -> impl Iterator<Item = &'a Volume> {
-    application.volumes.iter().filter(move |volume| {
-        let has_copy =
-            volume.backups.keys().any(|holder| holder != node) || !volume.successors.is_empty();
-        volume.primary == node && !volume.stays_behind() && !volume.blocked && has_copy
-    })
-}
-
-fn failover_commands(applications: &[&str]) -> String {
-    let command = |name: &&str| format!("`hepto-node volume failover {name}`");
-    let mut commands = Vec::from_iter(applications.iter().take(MAX_COMMANDS).map(command));
-    commands.extend((applications.len() > MAX_COMMANDS).then(|| "…".into()));
-    commands.join(", ")
+    Problem::from(&impact.alert(node, details, is_only_master))
 }
 
 #[cfg(test)]
 mod tests {
-    use hepto_cluster_status::Inventory;
+    use hepto_cluster_status::{Application, Inventory, Volume};
 
     use super::*;
 

@@ -2,6 +2,7 @@
 
 mod failed_disk;
 mod mutes;
+mod whole_node;
 
 use hepto_diagnostic::Code;
 

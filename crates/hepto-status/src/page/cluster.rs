@@ -5,12 +5,12 @@ mod map;
 
 use std::collections::BTreeSet;
 
-use hepto_cluster_status::{ClusterStatus, Home, Node, NodeState, Problem};
+use hepto_cluster_status::{ClusterStatus, Group, Home, Node, NodeState};
 
-use super::document::{Document, section};
+use super::document::{Document, collapsed, section};
 use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
-use super::problems::{sentence, with_code_spans};
+use super::problems;
 use crate::report::format::join;
 
 struct Page<'a> {
@@ -35,6 +35,10 @@ pub fn html(status: &ClusterStatus, language: Language) -> String {
         Some(_) => ("bad", strings.cluster_degraded),
     };
     let online = nodes.iter().filter(|node| node.is_online()).count();
+    let (hints, urgent): (Vec<_>, Vec<_>) = status
+        .groups()
+        .into_iter()
+        .partition(|group| group.headline.hint);
     let overview = [
         tag("h1", &[], headline),
         tag(
@@ -43,14 +47,9 @@ pub fn html(status: &ClusterStatus, language: Language) -> String {
             fill(strings.nodes_online, &[&online, &nodes.len()]),
         ),
         map::map(status, language),
-        page.problems(false).into(),
+        page.problems(&urgent).into(),
     ];
-    let summary = format!(
-        "{} ({})",
-        strings.hints,
-        status.distinct_problems(true).len()
-    );
-    let hints = |list| tag("details", &[], [tag("summary", &[], summary), list]);
+    let collapse = |list| collapsed(strings.hints, hints.len(), list);
     let homes = Vec::from_iter(status.homes.iter().map(|home| page.home(home)));
     let document = Document {
         path: "/cluster",
@@ -64,12 +63,12 @@ pub fn html(status: &ClusterStatus, language: Language) -> String {
         tag("section", &[("class", class)], overview),
         inventory::sections(status, language),
         section(strings.homes, homes.into()),
-        page.problems(true).map(hints).into(),
+        page.problems(&hints).map(collapse).into(),
     ])
 }
 
 impl Page<'_> {
-    fn problems(&self, hints: bool) -> Option<Markup> {
+    fn problems(&self, groups: &[Group]) -> Option<Markup> {
         let strings = self.language.strings();
         let reporter = |node: &&Node| {
             fill(
@@ -81,46 +80,31 @@ impl Page<'_> {
                 &[&node.name],
             )
         };
-        let item = |(problem, nodes): &(&Problem, Vec<&Node>)| {
+        let item = |group: &Group| {
+            let nodes = self.status.reporters(group);
             let source = fill(strings.reported_by, &[&join(nodes.iter().map(reporter))]);
             let source = (!nodes.is_empty()).then(|| tag("small", &[], source));
-            let code = tag("code", &[], &*problem.code);
-            tag("li", &[], [source.into(), self.message(problem), code])
+            let code = tag("code", &[], &*group.headline.code);
+            tag("li", &[], [source.into(), self.message(group), code])
         };
-        let items = Vec::from_iter(self.status.distinct_problems(hints).iter().map(item));
+        let items: Vec<Markup> = groups.iter().map(item).collect();
         (!items.is_empty()).then(|| tag("ul", &[("class", "problems")], items))
     }
 
-    fn message(&self, problem: &Problem) -> Markup {
-        let select = |english: &String, french: &Option<String>| match french {
-            Some(french) if self.language == Language::French => ("fr", french.clone()),
-            _ => ("en", english.clone()),
-        };
-        let (code, what) = select(&problem.what, &problem.what_fr);
-        let what = with_code_spans(&sentence(&what, &self.names));
-        let fix = problem.fix.as_ref().map(|fix| {
-            let (code, fix) = select(fix, &problem.fix_fr);
-            let label = tag("strong", &[], self.language.strings().fix);
-            let fix = tag("span", &[("lang", code)], with_code_spans(&fix));
-            tag("p", &[], [label, " ".into(), fix])
-        });
-        [
-            tag("p", &[("class", "what"), ("lang", code)], what),
-            fix.into(),
-        ]
-        .into()
+    fn message(&self, group: &Group) -> Markup {
+        problems::group(group, &self.names, self.language)
     }
 
     fn home(&self, home: &Home) -> Markup {
         let strings = self.language.strings();
         let nodes = (self.status.nodes.iter()).filter(|node| node.home == home.name);
         let item = |class, content: Markup| tag("li", &[("class", class)], content);
-        let effect = |effect: &Problem| match effect.code.chars().next() {
+        let effect = |effect: &Group| match effect.headline.code.chars().next() {
             Some('I') => item("good", self.message(effect)),
             Some('W') => item("warn", self.message(effect)),
             _ => item("bad", self.message(effect)),
         };
-        let mut effects = Vec::from_iter(home.if_lost.iter().map(effect));
+        let mut effects: Vec<Markup> = self.status.loss_groups(home).iter().map(effect).collect();
         if self.status.inventory.is_none() {
             effects.push(item("rest", strings.unknown_effect.into()));
         } else if effects.is_empty() {

@@ -1,5 +1,7 @@
 //! What both pages share: the head, the navigation and the footer.
 
+use hepto_cluster_status::MAX_ROWS;
+
 use super::html_escaping::{Markup, tag, void};
 use super::language::{Language, fill};
 
@@ -104,4 +106,40 @@ fn icon(class: &str) -> String {
         "data:image/svg+xml,%3Csvg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'%3E\
          %3Ccircle cx='8' cy='8' r='7' fill='%23{colour}'/%3E%3C/svg%3E"
     )
+}
+
+/// Renders content that one click reveals.
+pub fn collapsed(title: &str, count: usize, content: Markup) -> Markup {
+    let summary = tag("summary", &[], format!("{title} ({count})"));
+    tag("details", &[], [summary, content])
+}
+
+/// Renders rows, each with whether it is healthy. Of many rows, only a few unhealthy ones stay visible.
+pub fn summarized_table(headers: &[&str], rows: Vec<(Markup, bool)>, language: Language) -> Markup {
+    let render =
+        |rows: Vec<(Markup, bool)>| table(headers, rows.into_iter().map(|(row, _)| row).collect());
+    if rows.len() <= MAX_ROWS {
+        return render(rows);
+    }
+    let strings = language.strings();
+    let (healthy, unhealthy): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|(_, is_healthy)| *is_healthy);
+    let mut parts = Vec::new();
+    if unhealthy.len() > MAX_ROWS {
+        parts.push(collapsed(
+            strings.unhealthy_rows,
+            unhealthy.len(),
+            render(unhealthy),
+        ));
+    } else if !unhealthy.is_empty() {
+        parts.push(render(unhealthy));
+    }
+    if !healthy.is_empty() {
+        parts.push(collapsed(
+            strings.healthy_rows,
+            healthy.len(),
+            render(healthy),
+        ));
+    }
+    parts.into()
 }

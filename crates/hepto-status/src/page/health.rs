@@ -1,6 +1,7 @@
 //! The node's overall health, which the page shows as its headline.
 
-use hepto_diagnostic::{Code, Diagnostic};
+use hepto_cluster_status::Problem;
+use hepto_diagnostic::Code;
 
 use super::strings::Strings;
 use crate::report::{LinkState, Status};
@@ -81,13 +82,15 @@ impl Health {
 
     /// Returns whether to show a problem below the headline, and not in the collapsed list of
     /// hints.
-    pub fn is_prominent(self, problem: &Diagnostic) -> bool {
-        !problem.code().is_hint() || self == Health::Paused && problem.code() == Code::W_NODE_PAUSED
+    pub fn is_prominent(self, problem: &Problem) -> bool {
+        !problem.hint || self == Health::Paused && problem.has_code(Code::W_NODE_PAUSED)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use hepto_diagnostic::Diagnostic;
+
     use super::*;
     use crate::report::testing::sample;
 
@@ -110,8 +113,8 @@ mod tests {
         assert_eq!(Health::of(&status), Health::Starting);
         status.problems.push(problem(Code::W_NODE_PAUSED));
         assert_eq!(Health::of(&status), Health::Paused);
-        assert!(Health::Paused.is_prominent(&status.problems[3]));
-        assert!(!Health::Paused.is_prominent(&status.problems[0]));
+        assert!(Health::Paused.is_prominent(&status.translated_problems()[3]));
+        assert!(!Health::Paused.is_prominent(&status.translated_problems()[0]));
         status.mesh.reachable = 1;
         assert_eq!(Health::of(&status), Health::Isolated);
         status.problems.push(problem(Code::E_MESH_SHUT_OUT));

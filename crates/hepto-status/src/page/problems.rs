@@ -3,21 +3,77 @@
 
 use std::collections::BTreeSet;
 
+use hepto_cluster_status::{Group, Problem};
 use hepto_diagnostic::{Diagnostic, Text};
 
+use super::document::collapsed;
 use super::html_escaping::{Markup, tag};
 use super::language::Language;
 
-/// Renders a list of problems. `names` are the node names, which must not be capitalized.
-pub fn problems<'a>(
-    problems: impl Iterator<Item = &'a Diagnostic>,
+/// Renders the groups of a node's `diagnostics`. `names` are the node names, which must not be
+/// capitalized.
+pub fn problems(
+    groups: &[Group],
+    diagnostics: &[Diagnostic],
     names: &BTreeSet<&str>,
     language: Language,
 ) -> Markup {
-    let items: Vec<Markup> = problems
-        .map(|problem| item(problem, names, language))
-        .collect();
+    let mut items = Vec::new();
+    for entry in groups {
+        let headline = &entry.headline;
+        let original = diagnostics.iter().find(|diagnostic| {
+            diagnostic.code().as_str() == headline.code && diagnostic.message() == headline.what
+        });
+        items.push(match original {
+            // Only a diagnostic knows whether its French omits details.
+            Some(original) if !entry.is_abridged() => item(original, names, language),
+            _ => {
+                let code = tag("code", &[], &*headline.code);
+                tag("li", &[], [group(entry, names, language), code])
+            }
+        });
+    }
     tag("ul", &[("class", "problems")], items)
+}
+
+/// Renders a group's cause and fix. One click shows all of its problems.
+pub fn group(group: &Group, names: &BTreeSet<&str>, language: Language) -> Markup {
+    let mut parts = vec![message(&group.headline, names, language)];
+    for note in group.notes(language == Language::French) {
+        parts.push(tag("p", &[("class", "details")], with_code_spans(&note)));
+    }
+    if group.is_abridged() {
+        let all: Vec<Markup> = group
+            .problems()
+            .map(|problem| message(problem, names, language))
+            .collect();
+        parts.push(collapsed(
+            language.strings().all_messages,
+            all.len(),
+            all.into(),
+        ));
+    }
+    parts.into()
+}
+
+fn message(problem: &Problem, names: &BTreeSet<&str>, language: Language) -> Markup {
+    let select = |english: &String, french: &Option<String>| match french {
+        Some(french) if language == Language::French => ("fr", french.clone()),
+        _ => ("en", english.clone()),
+    };
+    let (code, what) = select(&problem.what, &problem.what_fr);
+    let what = with_code_spans(&sentence(&what, names));
+    let fix = problem.fix.as_ref().map(|fix| {
+        let (code, fix) = select(fix, &problem.fix_fr);
+        let label = tag("strong", &[], language.strings().fix);
+        let fix = tag("span", &[("lang", code)], with_code_spans(&fix));
+        tag("p", &[], [label, " ".into(), fix])
+    });
+    [
+        tag("p", &[("class", "what"), ("lang", code)], what),
+        fix.into(),
+    ]
+    .into()
 }
 
 fn item(problem: &Diagnostic, names: &BTreeSet<&str>, language: Language) -> Markup {
@@ -89,7 +145,7 @@ mod tests {
 
     fn render(problem: &Diagnostic, language: Language) -> String {
         let names = BTreeSet::from(["venus"]);
-        let markup = problems([problem].into_iter(), &names, language);
+        let markup = item(problem, &names, language);
         markup.as_str().to_owned()
     }
 

@@ -41,6 +41,9 @@ strings! {
 
     // Problems.
     fix: "What to do:", "Que faire :";
+    all_messages: "All messages", "Tous les messages";
+    healthy_rows: "Healthy", "En bon état";
+    unhealthy_rows: "In need of attention", "À vérifier";
     hints: "Good to know", "Bon à savoir";
 
     // The last day.

@@ -312,6 +312,7 @@ fn cluster_samples() -> Vec<(&'static str, ClusterStatus)> {
         ("cluster-new", vec![node("happy")]),
         ("cluster-long", with(8, long)),
         ("cluster-large", with(50, "home")),
+        ("cluster-applications", testing::forty_applications()),
     ];
     cases
         .map(|(name, nodes)| (name, ClusterStatus::new("acides", "happy", nodes)))

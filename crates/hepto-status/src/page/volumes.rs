@@ -1,5 +1,6 @@
 //! The volume section: each volume's last backup, and the space used for other nodes' backups.
 
+use super::document::summarized_table;
 use super::html_escaping::{Markup, tag};
 use super::language::{Language, fill};
 use crate::report::{VolumeState, VolumeStatus, VolumesStatus};
@@ -7,14 +8,13 @@ use crate::report::{VolumeState, VolumeStatus, VolumesStatus};
 /// Renders the body of the section; `None` if there is nothing to show.
 pub fn volumes(status: &VolumesStatus, language: Language) -> Option<Markup> {
     let strings = language.strings();
-    let volumes = status.by_urgency().into_iter();
-    let rows: Vec<Markup> = volumes.map(|volume| row(volume, language)).collect();
-    let table = (!rows.is_empty()).then(|| {
-        let header = |text: &str| tag("th", &[("scope", "col")], text);
-        let headers = [header(strings.volume), header(strings.last_backup)];
-        let head = tag("thead", &[], tag("tr", &[], headers));
-        tag("table", &[], [head, tag("tbody", &[], rows)])
-    });
+    let mut rows = Vec::new();
+    for volume in status.by_urgency() {
+        let is_healthy = !volume.lacks_protection() && volume.diverged.is_empty();
+        rows.push((row(volume, language), is_healthy));
+    }
+    let headers = [strings.volume, strings.last_backup];
+    let table = (!rows.is_empty()).then(|| summarized_table(&headers, rows, language));
     let store = status.store.as_ref().map(|store| {
         let used = language.bytes(store.used);
         let offered = language.bytes(store.offered);

@@ -73,3 +73,72 @@ fn quoted_text_cannot_add_lines_or_terminal_escapes() {
         "  problem  a  b\u{fffd}[2J\n"
     );
 }
+
+/// A master's status with 20 applications of two volumes on `primary`.
+fn with_applications(primary: &str) -> Status {
+    let mut volumes = VolumesStatus::default();
+    for index in 0..40 {
+        let name = format!("app{:02}/{}", index / 2, ["data", "files"][index % 2]);
+        volumes.volumes.push(VolumeStatus {
+            primary: primary.into(),
+            ..testing::volume(&name, VolumeState::Protected, &[Some(60)])
+        });
+    }
+    Status {
+        volumes: Some(volumes),
+        ..sample()
+    }
+}
+
+#[test]
+fn returned_home_is_one_problem_with_two_commands() {
+    let mut status = with_applications("grumpy");
+    status.problems = hepto_cluster_status::testing::after_return();
+    let text = status.text();
+    println!("{text}");
+    assert_eq!(text.matches("  problem  ").count(), 1);
+    let commands: Vec<&str> = text.split('`').skip(1).step_by(2).collect();
+    assert_eq!(
+        commands,
+        [
+            "hepto-node volume failback sleepy",
+            "hepto-node volume discard --all-from sleepy"
+        ]
+    );
+    assert!(text.lines().count() <= 30);
+    assert_eq!(status.full_text().matches("fix: ").count(), 60);
+
+    for language in crate::page::Language::ALL {
+        let html = crate::page::html(&status, &[], language);
+        let (visible, collapsed) = html.split_once("<details>").unwrap();
+        assert!(visible.contains("<code>hepto-node volume failback sleepy</code>"));
+        assert!(!visible.contains("app19") && collapsed.contains("discard app19/files"));
+    }
+}
+
+#[test]
+fn offline_peer_explains_failed_backups_and_only_a_master_offers_the_failover() {
+    let mut status = with_applications("sleepy");
+    let node = "sleepy";
+    let time = std::time::Duration::from_secs(100);
+    status.mesh.unreached = vec![testing::unreachable(node, 100, Cause::PeerOffline)];
+    status.problems = vec![
+        diagnostic!(
+            W_BACKUP_FAILED,
+            application = "blog",
+            node,
+            error = "timed out"
+        ),
+        diagnostic!(W_MESH_SILENT::everywhere, peer = node, time),
+    ];
+    for role in [Role::Master, Role::Agent] {
+        status.role = role;
+        let text = status.text();
+        assert!(text.contains("problem  [W-MESH-SILENT]"), "{text}");
+        assert_eq!(text.matches("fix: ").count(), 1);
+        assert_eq!(
+            text.contains("failover --all-from sleepy"),
+            role == Role::Master
+        );
+    }
+}

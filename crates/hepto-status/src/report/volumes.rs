@@ -188,6 +188,11 @@ impl VolumeStatus {
         !matches!(self.state, VolumeState::Excluded | VolumeState::Deleted)
     }
 
+    /// Whether it should be protected, and is not.
+    pub fn lacks_protection(&self) -> bool {
+        matches!(self.state, VolumeState::Unprotected | VolumeState::Degraded)
+    }
+
     /// The backup nodes that have a backup, each with its age in seconds.
     pub fn copies(&self) -> impl Iterator<Item = (&str, u64)> {
         let backups = self.backups.iter();
@@ -300,11 +305,34 @@ impl VolumesStatus {
     }
 
     /// The lines that `status` shows.
-    pub(super) fn text(&self) -> String {
-        let volumes = self.by_urgency();
-        let line = |it: &&VolumeStatus| format!("{} on {}: {}", it.name, it.primary, it.summary());
-        let mut lines = truncated(volumes.iter().map(line).collect(), MAX_LISTED);
-        lines.extend(self.operations.iter().map(OperationStatus::text));
+    pub(super) fn text(&self, shows_all: bool) -> String {
+        let limit = |max| if shows_all { usize::MAX } else { max };
+        let mut volumes = self.by_urgency();
+        let mut summary = None;
+        if volumes.len() > limit(MAX_LISTED) {
+            let total = volumes
+                .iter()
+                .filter(|volume| volume.needs_backups())
+                .count();
+            let is_protected = |volume: &&&VolumeStatus| volume.state == VolumeState::Protected;
+            let protected = volumes.iter().filter(is_protected).count();
+            summary = Some(format!("{protected} of {total} protected"));
+            // A problem reports the diverged copies.
+            volumes.retain(|volume| volume.lacks_protection());
+            volumes.sort_by_key(|volume| volume.state);
+        }
+        let lines = volumes.iter().map(|volume| {
+            format!(
+                "{} on {}: {}",
+                volume.name,
+                volume.primary,
+                volume.summary()
+            )
+        });
+        let mut lines = truncated(lines.collect(), limit(MAX_LISTED));
+        lines.extend(summary);
+        let operations = self.operations.iter().map(OperationStatus::text);
+        lines.extend(truncated(operations.collect(), limit(MAX_APPLICATIONS)));
         let (ready, blocked): (Vec<_>, Vec<_>) = self
             .applications
             .iter()
@@ -313,7 +341,7 @@ impl VolumesStatus {
             .into_iter()
             .chain(ready)
             .map(ApplicationStatus::text);
-        let recovery = truncated(recovery.collect(), MAX_APPLICATIONS);
+        let recovery = truncated(recovery.collect(), limit(MAX_APPLICATIONS));
         let mut text = String::new();
         for (mut label, lines) in [("volumes", lines), ("recovery", recovery)] {
             for line in lines {
@@ -353,7 +381,7 @@ mod tests {
 
     #[test]
     fn node_without_volumes_or_offer_shows_nothing() {
-        assert_eq!(VolumesStatus::default().text(), "");
+        assert_eq!(VolumesStatus::default().text(false), "");
     }
 
     #[test]
@@ -362,8 +390,9 @@ mod tests {
         let mut status = VolumesStatus::default();
         status.volumes.extend((0..20).map(protected));
         (status.volumes).push(volume("z/data", VolumeState::Unprotected, &[]));
-        let text = status.text();
+        let text = status.text(false);
         assert!(text.starts_with("  volumes  z/data on grumpy: NO BACKUP\n"));
-        assert!(text.ends_with("and 16 more: hepto-node volume list\n"));
+        assert!(text.ends_with("NO BACKUP\n           20 of 21 protected\n"));
+        assert_eq!(status.text(true).lines().count(), 21);
     }
 }

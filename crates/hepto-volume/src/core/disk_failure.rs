@@ -37,7 +37,11 @@ fn describe(node: &str, report: &Report, failure: &DiskFailure) -> Diagnostic {
         applications.insert(application);
     }
     let applications = Vec::from_iter(applications).join(", ");
-    let commands = Vec::from_iter(commands).join(", ");
+    let commands = if commands.len() > 1 {
+        format!("`hepto-node volume failover --all-from {node}`")
+    } else {
+        commands.pop_first().unwrap_or_default()
+    };
     let impact = if applications.is_empty() {
         Text::verbatim("")
     } else {

@@ -2,7 +2,7 @@
 
 use hepto_cluster_status::{Application, ClusterStatus, Site, Volume};
 
-use crate::page::document::{section, table};
+use crate::page::document::{section, summarized_table};
 use crate::page::html_escaping::{Markup, tag};
 use crate::page::language::{Language, fill};
 use crate::report::format::join;
@@ -17,17 +17,22 @@ pub fn sections(status: &ClusterStatus, language: Language) -> Markup {
         strings.stale_inventory,
         &[&language.duration(inventory.age_s)],
     );
-    let render = |title, headers: [&str; 2], rows: Vec<Markup>| {
+    let render = |title, headers: [&str; 2], rows: Vec<(Markup, bool)>| {
         let note = status.is_inventory_stale().then(|| tag("p", &[], &*note));
-        Markup::from(
-            (!rows.is_empty()).then(|| section(title, [note.into(), table(&headers, rows)].into())),
-        )
+        if rows.is_empty() {
+            return Markup::from("");
+        }
+        let table = summarized_table(&headers, rows, language);
+        section(title, [note.into(), table].into())
     };
-    let applications = (inventory.applications.iter()).map(|entry| application(entry, language));
-    let sites = inventory
-        .sites
-        .iter()
-        .map(|entry| site(entry, status, language));
+    let applications = inventory.applications.iter().map(|entry| {
+        let is_healthy = entry.is_healthy() && !status.has_offline_node(&entry.nodes);
+        (application(entry, language), is_healthy)
+    });
+    let sites = inventory.sites.iter().map(|entry| {
+        let is_healthy = entry.is_healthy() && !status.has_offline_node(&entry.nodes);
+        (site(entry, status, language), is_healthy)
+    });
     let sections = [
         render(
             strings.applications,
@@ -89,7 +94,7 @@ fn site(site: &Site, status: &ClusterStatus, language: Language) -> Markup {
     let strings = language.strings();
     let (state, is_down) = match site.down_s {
         Some(_) => (strings.site_down, true),
-        None if status.has_offline_node(site) => (strings.site_node_offline, true),
+        None if status.has_offline_node(&site.nodes) => (strings.site_node_offline, true),
         None => (strings.site_up, false),
     };
     let (template, is_failure) = match site.certificate.as_deref() {

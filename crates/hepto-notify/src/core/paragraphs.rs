@@ -1,0 +1,53 @@
+//! Turns the alerts of one message into one paragraph for each cause.
+
+use hepto_cluster_status::{Application, Group, group};
+use hepto_diagnostic::text;
+
+use super::alerts::{Alert, Phase};
+use crate::message::translate;
+
+/// Takes the alerts with their keys, sorted by phase.
+pub fn paragraphs(
+    pending: &[(&String, &Alert)],
+    applications: &[Application],
+    french: bool,
+    now: u64,
+) -> Vec<Vec<String>> {
+    let mut paragraphs = Vec::new();
+    for alerts in pending.chunk_by(|(_, first), (_, second)| first.phase == second.phase) {
+        let mut cluster_wide: Vec<&Alert> = Vec::new();
+        for (key, alert) in alerts {
+            if key.starts_with('*') {
+                cluster_wide.push(alert);
+            } else {
+                paragraphs.push(alert.lines(french, now));
+            }
+        }
+        let problems = cluster_wide.iter().flat_map(|alert| &alert.problem);
+        for group in group(problems.collect(), Vec::new(), applications) {
+            let first = cluster_wide
+                .iter()
+                .find(|alert| alert.problem.as_ref() == group.problems().next());
+            paragraphs.extend(first.map(|alert| lines(alert, &group, french, now)));
+        }
+    }
+    paragraphs
+}
+
+fn lines(first: &Alert, group: &Group, french: bool, now: u64) -> Vec<String> {
+    let alert = Alert {
+        problem: Some(group.headline.clone()),
+        ..first.clone()
+    };
+    let mut lines = alert.lines(french, now);
+    for what in group.notes(french) {
+        lines.push(match alert.phase {
+            Phase::Resolved => translate(&text!(notify_resolved, what), french),
+            _ => what,
+        });
+    }
+    if group.is_abridged() && alert.phase != Phase::Resolved {
+        lines.push(translate(&text!(notify_details), french));
+    }
+    lines
+}
