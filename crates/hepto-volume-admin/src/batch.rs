@@ -4,9 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt, stream};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
-use hepto_kube::storage::{Scheduler, Workloads};
+use hepto_kube::storage::Scheduler;
 use hepto_volume::command::batch::{Action, Item, Request, State};
 use hepto_volume::core::placement::World;
 use hepto_volume::core::uncovered;
@@ -16,7 +15,6 @@ use hepto_volume::system::now;
 
 use crate::{Admin, all_nodes, api_error, databases};
 
-const MAX_CONCURRENT_READS: usize = 8;
 /// How often a submission may fail while the records can be read.
 const MAX_ATTEMPTS: u8 = 5;
 
@@ -54,7 +52,11 @@ impl Batch {
                 }
             }
         }
-        let workloads = read_workloads(admin, applications).await?;
+        let workloads = admin
+            .storage
+            .workloads_by_namespace(applications)
+            .await
+            .map_err(api_error)?;
         let world = World {
             view,
             peers,
@@ -155,19 +157,4 @@ impl Batch {
             .collect();
         admin.progress(&records).await
     }
-}
-
-/// Returns what runs in these namespaces.
-pub async fn read_workloads(
-    admin: &Admin,
-    namespaces: Vec<String>,
-) -> Result<BTreeMap<String, Workloads>, Diagnostic> {
-    let reads = stream::iter(namespaces).map(|namespace| async move {
-        let result = admin.storage.workloads(&namespace).await;
-        result
-            .map(|workloads| (namespace, workloads))
-            .map_err(api_error)
-    });
-    let results: Vec<_> = reads.buffered(MAX_CONCURRENT_READS).collect().await;
-    results.into_iter().collect()
 }

@@ -23,7 +23,6 @@ use hepto_volume::model::{Step, VolumeId};
 use hepto_volume::status;
 use hepto_volume::system::now;
 
-use crate::batch::read_workloads;
 use crate::{Admin, ObjectMode, api_error, databases, without_removed};
 
 /// For the nodes to follow the new master. `--force` applies only afterwards.
@@ -205,7 +204,11 @@ impl Takeover {
             return Ok(Failovers::default());
         }
         let scheduler = admin.storage.scheduler().await.map_err(api_error)?;
-        let workloads = read_workloads(admin, due).await?;
+        let workloads = admin
+            .storage
+            .workloads_by_namespace(due)
+            .await
+            .map_err(api_error)?;
         let is_due = |name: &str| workloads.contains_key(name);
         let placements =
             evacuation::plan_selected(world, Goal::Outage, &scheduler, &workloads, &is_due);

@@ -129,6 +129,13 @@ impl Request {
             _ => relocation::plan(world, self, scheduler, workloads),
         };
         for application in &world.view.unreadable {
+            let mut volumes = world.view.found_in(application);
+            let is_elsewhere =
+                volumes.all(|found| found.node.as_ref().is_some_and(|node| *node != self.node));
+            if is_elsewhere && matches!(self.action, Action::Failover { .. } | Action::Move { .. })
+            {
+                continue;
+            }
             let error = diagnostic!(W_VOLUME_RECORD, application);
             items.push(Item::new(application, Vec::new(), State::Blocked(error)));
         }

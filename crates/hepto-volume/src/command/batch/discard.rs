@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::{Item, Request, State};
 use crate::command::planning::plan_operation;
@@ -11,7 +11,7 @@ use crate::command::submission::check_idle;
 use crate::core::checks::{Group, Pods};
 use crate::core::exclusions::describe_branches;
 use crate::core::placement::World;
-use crate::model::{Assignment, Branch, Epoch, OperationKind};
+use crate::model::{Assignment, Branch, Epoch, Lifecycle, OperationKind, Record};
 
 pub(super) fn plan(world: World, request: &Request) -> Vec<Item> {
     let mut items = Vec::new();
@@ -48,7 +48,9 @@ pub(super) fn plan(world: World, request: &Request) -> Vec<Item> {
                 plan.excluded = (!excluded.is_empty()).then(|| excluded.join("; "));
             }
             if request.running(record).is_none() {
-                plan = check_idle(record, application).and(plan);
+                plan = check_idle(record, application)
+                    .and(check_recovered(world, record, volumes))
+                    .and(plan);
             }
             let names = volumes.iter().map(|volume| volume.volume.name()).collect();
             let mut item = Item::new(application, names, State::from_plan(plan));
@@ -57,6 +59,27 @@ pub(super) fn plan(world: World, request: &Request) -> Vec<Item> {
         }
     }
     items
+}
+
+/// While an application is down, its diverged copies may be its only working data.
+fn check_recovered(
+    world: World,
+    record: &Record,
+    volumes: &[&Assignment],
+) -> Result<(), Diagnostic> {
+    for assignment in volumes {
+        let is_lost = assignment.lifecycle == Lifecycle::Bound
+            && !Group {
+                world,
+                volumes: &[*assignment],
+            }
+            .is_primary_healthy();
+        if is_lost || record.unready.is_some() {
+            let volume = assignment.volume.name();
+            return Err(diagnostic!(E_VOLUME_BATCH::not_recovered, volume));
+        }
+    }
+    Ok(())
 }
 
 /// Returns why the node keeps its data of a volume. `branches` are its diverged copies.

@@ -194,6 +194,17 @@ fn discard_takes_exactly_the_branches_of_its_node() {
 }
 
 #[test]
+fn discard_is_blocked_while_the_new_primary_is_lost() {
+    let mut fixture = Fixture::new(&[("db", "happy", 1)]);
+    assignment(&mut fixture, "db").diverged = [branch("doc", 1)].into();
+    fixture.lose("happy");
+    assert!(matches!(
+        states(&fixture, Action::Discard)[..],
+        [State::Blocked(_)]
+    ));
+}
+
+#[test]
 fn discard_spares_the_only_copy_of_excluded_paths() {
     let mut fixture = Fixture::new(&[("db", "happy", 1)]);
     let paths = Exclusions {
