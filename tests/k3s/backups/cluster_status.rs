@@ -1,4 +1,4 @@
-//! `cluster status` while Kubernetes and the master are down.
+//! `cluster status` while Kubernetes, the master or another home is down.
 
 use std::fs;
 
@@ -66,6 +66,54 @@ fn last_known_state_outlives_the_master_and_a_crash() {
             master.run(&["cluster", "status"]).success(),
             &["paused", "as of", DATA],
         );
+        cluster.stop();
+    });
+}
+
+/// Waits until the master's text has this phrase.
+fn wait_for_text(cluster: &Cluster, arguments: &[&str], phrase: &str) -> String {
+    let poll = || {
+        let text = cluster.master().run(arguments).stdout;
+        ensure(text.contains(phrase), &text).map(|()| text)
+    };
+    let text = within(minutes(3), phrase, poll).0;
+    println!("{text}");
+    text
+}
+
+#[test]
+fn lost_home_and_its_return_are_one_problem_each() {
+    isolated_for(minutes(8), || {
+        let mut cluster = Cluster::start();
+        let namespaces = ["chat", "mail", "wiki"];
+        for namespace in namespaces {
+            cluster.create_namespace(namespace, &json!({}));
+            let directory = cluster.create_volume(&format!("{namespace}/data"), &json!({}));
+            fs::write(directory.join("page"), "saved").unwrap();
+        }
+        for namespace in namespaces {
+            cluster.wait_for_backups(&format!("{namespace}/data"), &["mars", "pluto"]);
+            cluster.run_with_retries(&format!("backup {namespace}"));
+        }
+        cluster.node_mut("venus").power_off();
+        let failover = "failover --all-from venus";
+        let text = wait_for_text(&cluster, &["cluster", "status"], failover);
+        assert!(text.lines().nth(3).unwrap().contains(failover));
+        wait_for_text(&cluster, &["status"], failover);
+        for namespace in namespaces {
+            let directory = cluster.directory(&format!("{namespace}/data"));
+            fs::write(directory.join("page"), "diverged").unwrap();
+        }
+        cluster.run_with_retries(&format!("{failover} --yes"));
+
+        cluster.node_mut("venus").start();
+        for arguments in [&["status"][..], &["cluster", "status"]] {
+            let text = wait_for_text(&cluster, arguments, "diverged data of 3 applications");
+            assert_eq!(text.matches("W-VOLUME-DIVERGED").count(), 1);
+            assert_contains(text, &["failback venus", "discard --all-from venus"]);
+            let all = cluster.master().run(&[arguments, &["--all"]].concat());
+            assert_eq!(all.stdout.matches("W-VOLUME-DIVERGED").count(), 3);
+        }
         cluster.stop();
     });
 }

@@ -44,6 +44,7 @@ pub struct Cause {
     consequences: Vec<(Code, String)>,
     /// The applications whose pods it stops.
     namespaces: Vec<String>,
+    offline_nodes: Vec<String>,
 }
 
 impl Cause {
@@ -54,6 +55,7 @@ impl Cause {
             members: members.iter().copied().cloned().collect(),
             consequences: Vec::new(),
             namespaces: Vec::new(),
+            offline_nodes: Vec::new(),
         }
     }
 
@@ -62,6 +64,7 @@ impl Cause {
         let mut cause = Cause::new(headline, reported.as_slice());
         for node in nodes {
             cause.add(node, &[OUTAGE, ABSENCE, BACKUPS_TO_NODE]);
+            cause.offline_nodes.push(node.to_string());
         }
         cause
     }
@@ -109,6 +112,11 @@ impl Cause {
 
     /// Whether the problem is one of its consequences.
     pub fn explains(&self, problem: &Problem) -> bool {
+        if problem.has_code(Code::W_VOLUME_CAPACITY) {
+            // A lack of room for the offline home's own applications needs action.
+            let is_own = |node: &String| problem.has_words(&format!("home of {node}"));
+            return !self.offline_nodes.is_empty() && !self.offline_nodes.iter().any(is_own);
+        }
         let namespace = namespace_of_failing_workload(problem)
             .or_else(|| namespace_of_site_without_pods(problem));
         let mut consequences = self.consequences.iter();

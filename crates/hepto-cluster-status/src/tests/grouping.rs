@@ -115,7 +115,16 @@ fn outage_hides_no_problem_that_needs_its_own_action() {
             ),
         ],
     );
-    assert_eq!(codes(&nodes).len(), 4);
+    for (node, count) in [("grumpy", 4), ("sleepy", 5)] {
+        let capacity = diagnostic!(
+            W_VOLUME_CAPACITY,
+            node,
+            application = "a",
+            applications = "a"
+        );
+        report(&mut nodes[0], [capacity]);
+        assert_eq!(codes(&nodes).len(), count);
+    }
 }
 
 #[test]

@@ -22,7 +22,11 @@ const REDUNDANT: [Code; 2] = [Code::W_MESH_ALONE, Code::W_BACKUP_FAILED];
 /// No other message would reveal that this protection has ended.
 const SENT_HINTS: [Code; 1] = [Code::W_NOTIFY_SENDERS];
 /// Any offline node can cause these, and they do not name it.
-const CAUSED_BY_ANY_NODE: [Code; 2] = [Code::E_MESH_ANCHORS, Code::W_SNAPSHOT_COPIES];
+const CAUSED_BY_ANY_NODE: [Code; 3] = [
+    Code::E_MESH_ANCHORS,
+    Code::W_SNAPSHOT_COPIES,
+    Code::W_VOLUME_CAPACITY,
+];
 
 // The remaining lists hold the starts of codes, without the severity.
 
