@@ -35,7 +35,7 @@ pub use repository::{SNAPSHOT_ROOT, create_repository, is_key_file, is_master_ke
 pub use restore::{
     FormerDirectory, Lock, RestoreError, RestoreProgress, RestoreReport, RestoreRequest,
     SnapshotPath, check_restore, check_snapshot, prefetch, read_prefetched, remove_tree, restore,
-    restore_prefetched, update_copy,
+    restore_prefetched, restore_with_copies, update_copy,
 };
 pub use salvage::{Salvaged, salvage};
 pub use storage::{Directory, Storage, content_id};

@@ -14,6 +14,7 @@ mod error;
 mod excluded;
 mod extent;
 mod former;
+mod local_copies;
 mod mounts;
 mod pax;
 mod plan;
@@ -29,7 +30,7 @@ mod walk;
 
 use std::collections::{HashMap, HashSet};
 use std::os::fd::{AsFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{self, Mode, OFlags};
 use rustix::io::Errno;
@@ -43,6 +44,7 @@ pub use self::error::{Lock, RestoreError};
 use self::error::{Result, failed, needed_by};
 use self::excluded::Excluded;
 pub use self::former::FormerDirectory;
+use self::local_copies::LocalCopies;
 use self::plan::{Plan, Planner, Purpose};
 use self::prefetched::Prefetched;
 pub use self::prefetched::read_prefetched;
@@ -93,7 +95,17 @@ pub fn restore(
     request: &RestoreRequest<'_>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport, RestoreError> {
-    run(request, false, &Prefetched::default(), progress)
+    restore_with_copies(request, &[], progress)
+}
+
+/// Like [`restore`], but it downloads no chunk that one of the directories `copies` has at the same path and offset.
+/// They stay as they are, and need not exist.
+pub fn restore_with_copies(
+    request: &RestoreRequest<'_>,
+    copies: &[PathBuf],
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<RestoreReport, RestoreError> {
+    run(request, false, &Prefetched::default(), copies, progress)
 }
 
 /// Does the reading and downloading of a restore while other processes still write to the target, as far as there is
@@ -118,7 +130,7 @@ pub fn restore_prefetched(
     directory: &Path,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport, RestoreError> {
-    run(request, false, &Prefetched::take(directory), progress)
+    run(request, false, &Prefetched::take(directory), &[], progress)
 }
 
 /// Updates a restored copy that nothing uses. With a baseline, it visits only what differs between the two snapshots.
@@ -128,13 +140,14 @@ pub fn update_copy(
     request: &RestoreRequest<'_>,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport, RestoreError> {
-    run(request, true, &Prefetched::default(), progress)
+    run(request, true, &Prefetched::default(), &[], progress)
 }
 
 fn run(
     request: &RestoreRequest<'_>,
     is_update: bool,
     prefetched: &Prefetched,
+    copies: &[PathBuf],
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<RestoreReport> {
     let target = request.target;
@@ -177,7 +190,9 @@ fn run(
         path: target,
         reserve: request.reserve,
     };
-    let content = Content::new(reader, report, disk, prefetched, progress);
+    let copies = copies.iter().filter_map(|path| open_directory(path).ok());
+    let copies = LocalCopies(copies.collect());
+    let content = Content::new(reader, report, disk, prefetched, copies, progress);
     let report = apply(content, disk, &chain, baseline, &plan)?;
     if let Some((file, tree)) = request.baseline.zip(whole_tree) {
         let stat = fs::fstat(&root).map_err(failed("inspect", target))?;

@@ -1,5 +1,6 @@
 //! Works out which chunks a file lacks, and queues them for download in bounded batches.
 
+use std::fs::File;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::attributes::Attributes;
 use super::download::{self, Chunk, Destination, Output};
 use super::error::{Result, failed};
-use super::extent::{self, extents, find_nonzero};
+use super::extent::{self, Extent, extents, find_nonzero};
+use super::local_copies::LocalCopies;
 use super::prefetched::Prefetched;
 use super::space::{Disk, Space};
 use crate::cipher::Cipher;
@@ -56,6 +58,7 @@ pub(super) struct Content<'a> {
     pub reader: Reader<'a>,
     pub report: RestoreReport,
     pub prefetched: &'a Prefetched,
+    copies: LocalCopies,
     storage: &'a dyn Storage,
     cipher: &'a Cipher,
     disk: Disk<'a>,
@@ -76,6 +79,7 @@ impl<'a> Content<'a> {
         report: RestoreReport,
         disk: Disk<'a>,
         prefetched: &'a Prefetched,
+        copies: LocalCopies,
         progress: &'a mut dyn FnMut(RestoreProgress),
     ) -> Self {
         let storage = reader.storage;
@@ -84,6 +88,7 @@ impl<'a> Content<'a> {
             reader,
             report,
             prefetched,
+            copies,
             storage,
             cipher,
             disk,
@@ -117,6 +122,10 @@ impl<'a> Content<'a> {
         let is_dense = extent::data_bytes(&extents) == size;
         let is_preallocated = is_dense && self.preallocate(&output, size);
         let output = Arc::new(output);
+        let relative = output.path.strip_prefix(self.disk.path);
+        let copies = relative
+            .map(|path| self.copies.files(path))
+            .unwrap_or_default();
         let mut known_offset = 0;
         let mut known_chunks = known.unwrap_or_default().iter().peekable();
         for extent in extents {
@@ -154,6 +163,18 @@ impl<'a> Content<'a> {
                     .write(offset, &data, &download::runs(&data))
                     .map_err(failed("write", &output.path))?;
                 self.advance(length);
+            } else if self.read_from_copy(&copies, &extent) {
+                if offset >= output.old_size && !is_preallocated {
+                    let added = Space {
+                        bytes: length,
+                        inodes: 0,
+                    };
+                    self.disk.require(added, Space::default())?;
+                }
+                output
+                    .write(offset, &self.buffer, &download::runs(&self.buffer))
+                    .map_err(failed("write", &output.path))?;
+                self.advance(length);
             } else {
                 let pack = self.reader.packs[location.pack as usize].id;
                 self.chunks.push(Chunk {
@@ -179,6 +200,13 @@ impl<'a> Content<'a> {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns whether one of the files has the extent's data, which is then in the buffer.
+    fn read_from_copy(&mut self, files: &[File], extent: &Extent) -> bool {
+        files
+            .iter()
+            .any(|file| extent.is_in(file, &mut self.buffer).unwrap_or(false))
     }
 
     /// Keeps a large new file contiguous, although its chunks arrive in the order of their packs.

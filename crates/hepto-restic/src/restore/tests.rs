@@ -4,6 +4,7 @@ mod archives;
 mod confinement;
 mod exclusions;
 mod increments;
+mod local_copies;
 mod obstacles;
 mod paths;
 mod prefetch;

@@ -13,7 +13,8 @@ use hepto_restic::{MaintenanceReport, Password};
 use hepto_rpc::Cancel;
 use hepto_volume::clock::boot_time;
 use hepto_volume::core::node::Access;
-use hepto_volume::model::VolumeId;
+use hepto_volume::model::{SnapshotKind, VolumeId};
+use hepto_volume::system::now;
 use serde::de::DeserializeOwned;
 
 use super::error::{Error, Result};
@@ -52,6 +53,12 @@ impl<'a> Permit<'a> {
             tick();
             let mut state = shared.state();
             state.authorize(&shared.settings, peer, volume, access)?;
+            if matches!(access, Access::Append(SnapshotKind::Regular, _))
+                && Instant::now() < deadline
+                && state.node.awaits_own_upload(volume, now())
+            {
+                return Ok(None);
+            }
             let mut is_free = true;
             for other in state.sessions.iter().filter(|other| other.volume == volume) {
                 let preempts = match (access, other.access) {

@@ -8,7 +8,7 @@ use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{
     Error, Exclusions, Id, Lock, Password, RestoreError, RestoreRequest, check_restore,
-    check_snapshot, prefetch, restore, restore_prefetched, update_copy,
+    check_snapshot, prefetch, restore_prefetched, restore_with_copies, update_copy,
 };
 use hepto_rpc::Route;
 use hepto_volume::directory_identity::create_private_directory;
@@ -38,6 +38,8 @@ pub struct Restore {
     /// JSON has no form for a `PathBuf` that is not UTF-8.
     pub path: Option<OsString>,
     pub baseline: Option<PathBuf>,
+    /// The volume's former directories, whose data needs no download.
+    pub copies: Vec<PathBuf>,
     /// A rollback may use the reserve, since the data had that space before.
     pub is_rollback: bool,
     /// No pod will use the result before another restore has inspected it.
@@ -65,7 +67,7 @@ impl Restore {
         let report = match &self.prefetch {
             Some(directory) => restore_prefetched(request, directory, progress),
             None if self.is_standby => update_copy(request, progress),
-            None => restore(request, progress),
+            None => restore_with_copies(request, &self.copies, progress),
         };
         Ok(report.map_err(|error| self.job_error(&error))?.skipped)
     }

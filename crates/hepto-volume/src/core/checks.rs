@@ -382,9 +382,18 @@ impl<'a> Group<'a> {
         let is_allowed =
             |node: &&str| *node == self.primary() || view.allows_backups(application, node);
         let usable = usable.filter(|node| peers.is_reachable(node) && is_allowed(node));
+        // A former primary's first backup would take longer than a restore beside its directory.
+        let has_only_directory = |node: &str| {
+            let mut reports = self
+                .volumes
+                .iter()
+                .filter_map(|volume| peers.volume(node, volume.id()));
+            reports.any(|report| !report.diverged.is_empty() && report.newest().is_empty())
+        };
         let closest = usable.min_by_key(|other| {
             (
                 self.is_backup_doubtful(other),
+                has_only_directory(other),
                 *other != node,
                 !view.is_same_home(other, node),
             )

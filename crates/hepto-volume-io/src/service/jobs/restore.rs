@@ -95,6 +95,14 @@ impl Context<'_> {
                 }
                 let mut restore = request(paths.staging())?;
                 restore.baseline = Some(paths.baseline());
+                // A node that has just returned may not have set its directory aside yet.
+                restore.copies.push(hide::locate(&paths.marked.directory));
+                let copies = shared.state().node.reusable_copies(id);
+                for copy in copies {
+                    restore
+                        .copies
+                        .push(copy_path(&paths.marked.directory, copy));
+                }
                 self.run_restore(restore, progress)?;
             }
             Destination::InPlace => {
@@ -240,6 +248,7 @@ impl Context<'_> {
             target,
             path: path.map(Into::into),
             baseline: None,
+            copies: Vec::new(),
             is_rollback: false,
             is_standby: false,
             reserve: None,

@@ -1,5 +1,6 @@
 //! Backups, restores and moves.
 
+mod failback;
 mod restores;
 
 use hepto_restic::{FileType, Storage};

@@ -6,7 +6,10 @@ use hepto_restic::Exclusions;
 use super::Node;
 use super::job::Job;
 use super::state::{CopyId, Directory, Entry, OldCopy};
-use crate::model::{Branch, LeftBehind, VolumeId};
+use crate::model::{Branch, LeftBehind, Now, VolumeId};
+
+/// A restore hashes each missing chunk once for each copy.
+const MAX_REUSED_COPIES: usize = 2;
 
 impl Node {
     /// Returns whether a restore may write into a claim's directory, apart from its excluded paths.
@@ -34,6 +37,54 @@ impl Node {
         let found =
             copies.rfind(|(_, old)| old.is_superseded && entry.omitted_from(old).is_empty());
         found.map(|(copy, _)| *copy)
+    }
+
+    /// Returns the copies from which a restore takes the unchanged data, the newest first.
+    pub fn reusable_copies(&self, volume: VolumeId) -> Vec<CopyId> {
+        let mut copies = Vec::new();
+        if let Some(entry) = self.saved.volumes.get(&volume) {
+            if let Directory::Retiring { copy, .. } = entry.directory {
+                copies.push(copy);
+            }
+            let complete = entry.copies.iter().filter(|(_, old)| !old.is_trimmed);
+            copies.extend(complete.rev().map(|(copy, _)| *copy));
+        }
+        copies.truncate(MAX_REUSED_COPIES);
+        copies
+    }
+
+    /// Returns whether this node is about to fill its empty repository from a diverged directory.
+    /// A backup that waits for that sends only the differences.
+    pub fn awaits_own_upload(&self, volume: VolumeId, now: Now) -> bool {
+        let Some(entry) = self.saved.volumes.get(&volume) else {
+            return false;
+        };
+        let facts = self.facts.volumes.get(&volume);
+        let repository = facts.and_then(|facts| facts.repository.as_ref());
+        let has_backup = repository.is_some_and(|repository| !repository.newest.is_empty());
+        let is_failing = self.has_failed_disk(entry)
+            || self
+                .reported_failures(now)
+                .any(|(job, _)| job.volumes().contains(&volume));
+        if has_backup
+            || is_failing
+            || entry.password.is_none()
+            || entry.assignment.primary == self.name
+        {
+            return false;
+        }
+        let is_pending = |old: &OldCopy| {
+            old.is_diverged()
+                && !old.uploaded_to.contains(&self.name)
+                && !self.deletion(entry, old).is_requested
+        };
+        matches!(
+            entry.directory,
+            Directory::Retiring {
+                final_backup: None,
+                ..
+            }
+        ) || entry.copies.values().any(is_pending)
     }
 
     /// Returns the paths that [`Job::DeleteCopy`] spares, and [`Job::Install`] takes back.
