@@ -84,12 +84,17 @@ impl Connection {
         })
     }
 
-    fn send_as(&mut self, kind: Kind, message: &impl Serialize) -> Result<(), Error> {
+    fn encode(&self, kind: Kind, message: &impl Serialize) -> Result<Vec<u8>, Error> {
         let bytes = if self.uses_lines {
             compat::encode_line(message)?
         } else {
             frame::encode(kind, message)?
         };
+        Ok(bytes)
+    }
+
+    fn send_as(&mut self, kind: Kind, message: &impl Serialize) -> Result<(), Error> {
+        let bytes = self.encode(kind, message)?;
         Ok(self.stream.write_all(&bytes)?)
     }
 
@@ -141,11 +146,28 @@ impl Connection {
 
     /// Sends `length` bytes of `data` as a data frame.
     pub fn send_data(&mut self, length: u64, data: impl Read) -> Result<(), Error> {
+        self.send_data_after(Vec::new(), length, data)
+    }
+
+    /// Sends a message of a stream and then a data frame, in as few packets as possible.
+    pub fn send_with_data(&mut self, message: &impl Serialize, data: &[u8]) -> Result<(), Error> {
+        let prefix = self.encode(Kind::Stream, message)?;
+        self.send_data_after(prefix, data.len() as u64, data)
+    }
+
+    fn send_data_after(
+        &mut self,
+        mut prefix: Vec<u8>,
+        length: u64,
+        data: impl Read,
+    ) -> Result<(), Error> {
         let header = Header::new(Kind::Data, length)?.encode();
-        let header = if self.uses_lines { &[] } else { &header[..] };
-        let mut frame = header.chain(data.take(length));
+        if !self.uses_lines {
+            prefix.extend(header);
+        }
+        let mut frame = prefix.as_slice().chain(data.take(length));
         let mut writer = io::BufWriter::with_capacity(64 << 10, &self.stream);
-        if io::copy(&mut frame, &mut writer)? != length + header.len() as u64 {
+        if io::copy(&mut frame, &mut writer)? != length + prefix.len() as u64 {
             return Err(Error::Io(ErrorKind::UnexpectedEof.into()));
         }
         Ok(writer.flush()?)

@@ -17,6 +17,7 @@ mod record;
 pub mod rehearsal;
 mod replication;
 mod report;
+mod report_delta;
 mod rewind;
 mod safety_backup;
 mod standby;
@@ -41,6 +42,7 @@ pub use self::report::{
     Facts, FirstBackup, JobError, LeftBehind, LocalState, Progress, Report, Repository, TaskState,
     VolumeFacts, VolumeReport,
 };
+pub use self::report_delta::ReportDelta;
 pub use self::rewind::Rewind;
 pub use self::safety_backup::SafetyBackup;
 pub use self::standby::Standby;

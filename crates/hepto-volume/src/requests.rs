@@ -10,7 +10,9 @@ use hepto_rpc::Request;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Assignment, Epoch, ForkPoint, Report, Snapshot, Version, VolumeId};
+use crate::model::{
+    Assignment, Epoch, ForkPoint, Report, ReportDelta, Snapshot, Version, VolumeId,
+};
 
 /// From a primary to a backup node: renews leases.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -147,6 +149,9 @@ pub struct SyncRequest {
     pub labels: Vec<NewLabel>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
+    /// The master can apply a delta to that report.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_delta: bool,
     /// The client sets it.
     pub time: Option<MasterTime>,
     /// The master can tell a report whose assignments are not stored. The client sets it.
@@ -219,6 +224,9 @@ pub struct SyncResponse {
     pub time: Option<Timestamp>,
     /// Of the current report.
     pub digest: u64,
-    /// `None` if the master already has it.
+    /// `None` if the master already has it, or gets `delta`.
     pub report: Option<Report>,
+    /// The changes since [`SyncRequest::known`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delta: Option<ReportDelta>,
 }

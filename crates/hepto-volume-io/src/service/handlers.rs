@@ -78,6 +78,7 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     }
     retention::apply(shared, &request);
     let known = request.known;
+    let accepts_delta = request.accepts_delta;
     let accepts_unstored = request.accepts_unstored;
     let deliveries = request.deliveries.iter();
     let delivered: Vec<_> = deliveries.map(|new| new.assignment.id()).collect();
@@ -109,6 +110,7 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     }
     let request = SyncRequest {
         known,
+        accepts_delta,
         ..SyncRequest::default()
     };
     let mut response = state.node.sync(request, now());

@@ -111,7 +111,7 @@ impl Backup {
             self.open()?;
             return Ok(BackupResult::Slice { is_last });
         }
-        let large = self.large_first_backups(&request, freeze)?;
+        let large = self.large_first_backups(&remotes, &request, freeze)?;
         if !large.is_empty() {
             return Ok(BackupResult::NeedsSeeds(large));
         }
@@ -193,11 +193,17 @@ impl Backup {
 
     fn large_first_backups(
         &self,
+        remotes: &[Arc<Remote>],
         request: &CaptureRequest,
         freeze: &mut dyn Freeze,
     ) -> Result<Vec<(VolumeId, Progress)>, Failure> {
         let mut large = Vec::new();
         for (index, (volume, source)) in self.volumes.iter().zip(&request.volumes).enumerate() {
+            // The list of a month's snapshots is larger than a small backup.
+            let has_previous_backup = volume.max_data_bytes.is_some();
+            if has_previous_backup && remotes[index].has_data()? {
+                continue;
+            }
             if volume.may_seed && source.storage.list(FileType::Snapshot)?.is_empty() {
                 let mut last = Progress::default();
                 let record = &mut |progress| last = convert(progress);

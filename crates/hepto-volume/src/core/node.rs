@@ -17,6 +17,7 @@ mod job;
 mod lease_renewal;
 mod plan;
 mod progress;
+mod report_versions;
 mod standby;
 mod state;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use hepto_restic::{Exclusions, Password};
 use self::contact::Contact;
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
+use self::report_versions::ReportVersions;
 pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
 use self::state::{Directory, Entry, Staging};
@@ -65,9 +67,7 @@ pub struct Node {
     abandoned: Vec<Failure>,
     /// The running and finished jobs of the current tasks.
     transfers: Vec<(Job, Progress)>,
-    last_report: Report,
-    /// Identifies `last_report`. It counts from the session, so that it differs after a restart.
-    digest: u64,
+    reports: ReportVersions,
 }
 
 #[derive(Debug)]
@@ -102,8 +102,7 @@ impl Node {
             failures: Vec::new(),
             abandoned: Vec::new(),
             transfers: Vec::new(),
-            last_report: Report::default(),
-            digest: session,
+            reports: ReportVersions::new(session),
         }
     }
 
@@ -213,15 +212,14 @@ impl Node {
         self.reconcile_standby();
         self.forget_purged_volumes();
         let report = self.report(now);
-        if report != self.last_report {
-            self.last_report = report;
-            self.digest = self.digest.wrapping_add(1);
-        }
+        self.reports.update(report);
+        let (report, delta) = self.reports.since(request.known, request.accepts_delta);
         SyncResponse {
             token: self.token(now),
             time: Some(now.wall),
-            digest: self.digest,
-            report: (request.known != Some(self.digest)).then(|| self.last_report.clone()),
+            digest: self.reports.digest(),
+            report,
+            delta,
         }
     }
 

@@ -24,6 +24,9 @@ pub struct Peer {
     pub volume_ids: BTreeMap<String, Vec<VolumeId>>,
     /// The digest of `report`.
     pub digest: Option<u64>,
+    /// `report` differs from what the node has sent. A delta would preserve a correction that a
+    /// wrong clock has caused.
+    pub has_corrected_times: bool,
     /// From the last response.
     pub token: Option<Token>,
     /// The node's own clock in the last response. Older releases do not send it.
@@ -42,6 +45,18 @@ pub struct Peer {
     pub full_since: BTreeMap<VolumeId, Duration>,
     /// Until when each of these volumes counts as assigned to the node, whatever the view says.
     pub reserved_until: BTreeMap<VolumeId, Duration>,
+}
+
+impl Peer {
+    fn snapshot_times(&self) -> Vec<Timestamp> {
+        let volumes = self
+            .report
+            .iter()
+            .flat_map(|report| report.volumes.values());
+        let snapshots =
+            volumes.flat_map(|volume| volume.newest().iter().chain(volume.facts.sent.values()));
+        snapshots.map(|snapshot| snapshot.time).collect()
+    }
 }
 
 /// The nodes that have been polled, by name.
@@ -74,7 +89,12 @@ impl Peers {
             peer.last_contact = Some(sent);
             peer.failing_since = None;
             peer.time = response.time;
-            peer.report = response.report.or(peer.report.take());
+            if response.report.is_some() {
+                peer.report = response.report;
+                peer.has_corrected_times = false;
+            } else if let Some(delta) = response.delta {
+                peer.report = peer.report.take().map(|known| delta.apply(known));
+            }
             peer.volume_ids.clear();
             for (id, volume) in peer.report.iter().flat_map(|report| &report.volumes) {
                 let application = volume.assignment.volume.application();
@@ -100,6 +120,7 @@ impl Peers {
 
     /// Corrects the times of the reported snapshots. Call it after [`Peers::update`].
     pub fn correct_times(&mut self, now: Timestamp) {
+        let before: Vec<_> = self.0.values().map(Peer::snapshot_times).collect();
         let mut volumes = BTreeMap::<VolumeId, Vec<Vec<&mut Snapshot>>>::new();
         let reports = self.0.values_mut().filter_map(|peer| peer.report.as_mut());
         for (id, report) in reports.flat_map(|report| &mut report.volumes) {
@@ -110,6 +131,9 @@ impl Peers {
         }
         for lists in volumes.into_values() {
             history::correct_times(lists, now);
+        }
+        for (peer, times) in self.0.values_mut().zip(before) {
+            peer.has_corrected_times |= peer.snapshot_times() != times;
         }
     }
 

@@ -24,6 +24,8 @@ struct Session {
     unacknowledged: usize,
     /// After this error, responses no longer match their requests.
     failure: Option<String>,
+    /// From [`Remote::has_data`], for the next listing.
+    indexes: Option<Vec<(Id, u32)>>,
 }
 
 impl Remote {
@@ -34,10 +36,20 @@ impl Remote {
             connection,
             unacknowledged: 0,
             failure: None,
+            indexes: None,
         })));
         let weak = Arc::downgrade(&remote);
         std::thread::Builder::new().spawn(move || keep_alive(&weak))?;
         Ok(remote)
+    }
+
+    /// Returns whether the repository has an index file. That costs a backup no request, since it
+    /// reuses the listing.
+    pub fn has_data(&self) -> io::Result<bool> {
+        let indexes = self.list(FileType::Index)?;
+        let has_data = !indexes.is_empty();
+        lock(&self.0).indexes = Some(indexes);
+        Ok(has_data)
     }
 
     /// Has the server verify a snapshot and add it to the history.
@@ -98,6 +110,11 @@ impl Session {
 
 impl Storage for Remote {
     fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
+        if kind == FileType::Index
+            && let Some(indexes) = lock(&self.0).indexes.take()
+        {
+            return Ok(indexes);
+        }
         decode_listing(&self.download(&Request::List(kind), None)?).map_err(io::Error::other)
     }
 
@@ -113,9 +130,10 @@ impl Storage for Remote {
     /// A pack's error is returned by a later call, at the latest by that for its index.
     fn create(&self, kind: FileType, id: &Id, data: &[u8]) -> io::Result<()> {
         self.with_session(|session| {
-            let connection = &mut session.connection;
-            connection.send(&Request::Create(kind, *id))?;
-            connection.send_data(data.len() as u64, data)?;
+            session.indexes = None;
+            session
+                .connection
+                .send_with_data(&Request::Create(kind, *id), data)?;
             session.unacknowledged += 1;
             session.await_acknowledgements(match kind {
                 FileType::Pack => MAX_UNACKNOWLEDGED,

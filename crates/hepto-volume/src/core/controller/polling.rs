@@ -247,6 +247,7 @@ impl Controller {
         let mut poll = Poll {
             request: SyncRequest {
                 known: peer.and_then(|peer| peer.digest),
+                accepts_delta: peer.is_some_and(|peer| !peer.has_corrected_times),
                 ..SyncRequest::default()
             },
             grants: BTreeMap::new(),

@@ -157,3 +157,47 @@ fn former_backup_node_keeps_an_expired_repository_while_it_reaches_no_master() {
         assert_eq!(node.jobs(at(start + 300)), [Job::DeleteRepository(id)]);
     }
 }
+
+#[test]
+fn each_master_receives_only_the_volumes_that_it_lacks() {
+    use crate::core::peers::Peers;
+
+    let claim = |number: u32| Assignment::new(fixtures::claim(&format!("c{number}")), "happy");
+    // Returns the number of volumes in the delta, and the bytes of the response.
+    let poll = |node: &mut Node, peers: &mut Peers, accepts_delta| {
+        let request = SyncRequest {
+            known: peers.0.get("sleepy").and_then(|peer| peer.digest),
+            accepts_delta,
+            ..SyncRequest::default()
+        };
+        let json = serde_json::to_vec(&node.sync(request, at(0))).unwrap();
+        let response: SyncResponse = serde_json::from_slice(&json).unwrap();
+        let count = response.delta.as_ref().map(|delta| delta.0.volumes.len());
+        peers.update("sleepy", Duration::ZERO, Ok(response));
+        assert_eq!(peers.report("sleepy"), Some(&node.report(at(0))));
+        (count, json.len())
+    };
+    let node = &mut Node::new("sleepy", Saved::default(), true, u64::MAX - 1);
+    (0..80).for_each(|number| node.recover(claim(number)));
+    let [leader, follower, released]: &mut [Peers; 3] = &mut Default::default();
+    let (_, whole_bytes) = poll(node, leader, true);
+    poll(node, follower, true);
+    poll(node, released, false);
+    for number in 0..20 {
+        node.facts
+            .volumes
+            .entry(claim(number).id())
+            .or_default()
+            .is_full = true;
+        assert_eq!(poll(node, leader, true).0, Some(1));
+    }
+    let (count, bytes) = poll(node, follower, true);
+    assert_eq!(count, Some(20));
+    assert!(bytes < whole_bytes / 20, "{bytes} of {whole_bytes}");
+    assert_eq!(poll(node, released, false).0, None);
+
+    node.recover(claim(80));
+    assert_eq!(poll(node, leader, true).0, None);
+    let restarted = &mut Node::new("sleepy", node.saved().clone(), true, 1 << 40);
+    assert_eq!(poll(restarted, leader, true).0, None);
+}
