@@ -193,6 +193,18 @@ pub struct Delivery {
     /// `None` leaves them as they are. Older nodes would drop a field of the signed assignment.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exclusions: Option<Exclusions>,
+    /// Set during an operation. Older releases do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<Rank>,
+}
+
+/// What orders an operation's transfers among those of other applications.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rank {
+    /// Of the application's pods.
+    pub priority: i32,
+    /// The size of all of the operation's volumes.
+    pub bytes: u64,
 }
 
 /// An instant on a node's own clock. Others only echo it.

@@ -1,6 +1,8 @@
 //! How many jobs of each class may run at a time.
 
-use hepto_volume::core::node::Job;
+use std::time::Duration;
+
+use hepto_volume::core::node::{Job, Position};
 
 use super::state::Work;
 
@@ -10,6 +12,28 @@ const MAX_STANDBY: usize = 2;
 const MAX_URGENT: usize = 4;
 /// Workers for regular backups and cleanup.
 const MAX_BACKGROUND: usize = 3;
+/// Further workers for jobs that overtake others. Short transfers have as many again.
+const EXTRA_WORKERS: usize = 2;
+/// A background job that runs for longer can be overtaken.
+const SLOW_JOB_TIME: Duration = Duration::from_secs(10);
+
+/// A job that has or needs a worker.
+pub struct Contender<'a> {
+    pub work: &'a Work,
+    /// Set for the transfers of operations.
+    pub position: Option<Position>,
+    /// How long it has been running.
+    pub elapsed: Duration,
+}
+
+impl Contender<'_> {
+    fn overtakes(&self, running: &Contender<'_>) -> bool {
+        match (&self.position, &running.position) {
+            (Some(own), Some(other)) => own.overtakes(other),
+            _ => matches!(self.work, Work::Scheduled(_)) && running.elapsed > SLOW_JOB_TIME,
+        }
+    }
+}
 
 /// Which limit applies to a job.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,23 +90,36 @@ fn load<'a>(work: &Work, running: impl Iterator<Item = &'a Work>) -> usize {
     counted.len()
 }
 
-/// Returns whether the limits let `work` start beside the `running` jobs.
-pub fn has_room<'a>(work: &Work, running: impl Iterator<Item = &'a Work>) -> bool {
-    let mut peers = running.filter(|other| class(other) == class(work));
+/// Returns whether the limits let `job` start beside the `running` ones.
+pub fn has_room(job: &Contender<'_>, running: &[Contender<'_>]) -> bool {
+    let work = job.work;
+    let mut peers = running
+        .iter()
+        .filter(|other| class(other.work) == class(work));
     let limit = match class(work) {
         Class::Inline => return true,
-        Class::Seed => return peers.all(|other| destination(other) != destination(work)),
+        Class::Seed => return peers.all(|other| destination(other.work) != destination(work)),
         Class::Housekeeping => 1,
         Class::Urgent => MAX_URGENT,
         Class::Standby => MAX_STANDBY,
         Class::Background => MAX_BACKGROUND,
     };
-    load(work, peers) < limit
+    let is_short = job.position.as_ref().is_some_and(Position::is_short);
+    let extra = if is_short {
+        2 * EXTRA_WORKERS
+    } else {
+        EXTRA_WORKERS
+    };
+    let ahead = peers.clone().filter(|other| !job.overtakes(other));
+    load(work, ahead.map(|other| other.work)) < limit
+        && load(work, peers.map(|other| other.work)) < limit + extra
 }
 
 #[cfg(test)]
 mod tests {
     use hepto_volume::core::node::Capture;
+    use hepto_volume::model::{Phase, SnapshotKind, TaskId};
+    use hepto_volume::requests::Rank;
 
     use super::*;
 
@@ -94,17 +131,73 @@ mod tests {
         })
     }
 
+    fn starts(work: &Work, running: &[Work], seconds: u64) -> bool {
+        let contender = |work| Contender {
+            work,
+            position: None,
+            elapsed: Duration::from_secs(seconds),
+        };
+        let running: Vec<_> = running.iter().map(contender).collect();
+        has_room(&contender(work), &running)
+    }
+
+    #[test]
+    fn two_slow_captures_do_not_hold_up_the_other_namespaces() {
+        let running = ["mars", "venus"].repeat(4);
+        let running: Vec<_> = running.into_iter().map(backup).collect();
+        assert!(!starts(&backup("mars"), &running[..4], 1));
+        assert!(starts(&backup("mars"), &running[..4], 30));
+        assert!(!starts(&backup("mars"), &running, 30));
+    }
+
+    #[test]
+    fn small_site_does_not_wait_for_photo_archives() {
+        let work = &Work::Job(Job::Backup {
+            task: TaskId(1),
+            capture: Capture {
+                application: String::new(),
+                to: "mars".into(),
+                volumes: Vec::new(),
+            },
+            kind: SnapshotKind::Regular,
+        });
+        let contender = |phase, rank| Contender {
+            work,
+            position: Some(Position::new(String::new(), phase, rank)),
+            elapsed: Duration::ZERO,
+        };
+        let archive = Rank {
+            priority: 0,
+            bytes: 1 << 38,
+        };
+        for (phase, priority, bytes, max_archives) in [
+            (Phase::Active, 0, 1 << 37, 3),
+            (Phase::Active, -1, 1 << 20, 3),
+            (Phase::Active, 1, 1 << 38, 5),
+            (Phase::Active, 0, 1 << 30, 5),
+            (Phase::Active, 0, 1 << 20, 7),
+            (Phase::Stopped, -1, 1 << 38, 7),
+        ] {
+            let job = contender(phase, Rank { priority, bytes });
+            let running: Vec<_> = (0..=max_archives)
+                .map(|_| contender(Phase::Active, archive))
+                .collect();
+            assert!(has_room(&job, &running[1..]), "{:?}", job.position);
+            assert!(!has_room(&job, &running), "{:?}", job.position);
+        }
+    }
+
     #[test]
     fn slow_node_leaves_a_worker_for_the_others() {
         let running = ["slow"; 6].map(backup);
-        assert!(!has_room(&backup("slow"), running.iter()));
-        assert!(has_room(&backup("fast"), running.iter()));
+        assert!(!starts(&backup("slow"), &running, 0));
+        assert!(starts(&backup("fast"), &running, 0));
     }
 
     #[test]
     fn housekeeping_starts_while_backups_occupy_every_worker() {
         let running = ["mars", "venus", "pluto"].map(backup);
-        assert!(!has_room(&backup("ceres"), running.iter()));
-        assert!(has_room(&Work::Housekeeping, running.iter()));
+        assert!(!starts(&backup("ceres"), &running, 0));
+        assert!(starts(&Work::Housekeeping, &running, 0));
     }
 }

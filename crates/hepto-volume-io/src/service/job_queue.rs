@@ -13,7 +13,7 @@ use hepto_volume::{clock, fence};
 
 use super::error::Error;
 use super::first_backups::Captures;
-use super::job_limits::{Class, class, destination, has_room};
+use super::job_limits::{Class, Contender, class, destination, has_room};
 use super::jobs::{self, Output};
 use super::round::Round;
 use super::settings::copy_path;
@@ -193,9 +193,29 @@ fn preempt(state: &State, work: &Work) {
     }
 }
 
+fn contender<'a>(state: &State, work: &'a Work, elapsed: Duration) -> Contender<'a> {
+    let position = match work {
+        Work::Job(job) => state.node.position(job),
+        _ => None,
+    };
+    Contender {
+        work,
+        position,
+        elapsed,
+    }
+}
+
 /// Returns whether the limits let `work` start now. Otherwise it may cancel a regular backup.
 fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
-    if has_room(work, state.running.iter().map(|job| &job.work)) {
+    let mut running = Vec::new();
+    for job in &state.running {
+        running.push(contender(
+            state,
+            &job.work,
+            now.boot.saturating_sub(job.started.boot),
+        ));
+    }
+    if has_room(&contender(state, work, Duration::ZERO), &running) {
         return true;
     }
     let mut peers = state

@@ -172,6 +172,7 @@ impl Cluster {
     fn delivery(&self) -> SyncRequest {
         SyncRequest {
             deliveries: vec![Delivery {
+                rank: None,
                 source_password: None,
                 exclusions: None,
                 assignment: self.assignment.clone(),

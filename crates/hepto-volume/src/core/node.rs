@@ -15,6 +15,7 @@ mod copies;
 mod failures;
 mod job;
 mod lease_renewal;
+mod order;
 mod plan;
 mod progress;
 mod report_versions;
@@ -32,6 +33,7 @@ use hepto_restic::{Exclusions, Password};
 use self::contact::Contact;
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
+pub use self::order::Position;
 use self::report_versions::ReportVersions;
 pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
@@ -265,6 +267,7 @@ impl Node {
             lease_renewal::carry_over(entry, old.as_ref(), new, now);
             advance(entry, new.clone(), &self.name, &mut self.saved.last_copy);
         }
+        entry.rank = delivery.rank;
         entry.recovery_key = delivery.recovery_key.or(entry.recovery_key.take());
         let known = entry.password.take().or(self.passwords.remove(&id));
         let password = delivery.password.or(known);

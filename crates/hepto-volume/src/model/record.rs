@@ -464,6 +464,9 @@ pub struct Operation {
     /// For a move: `volume failback` reverses it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_temporary: bool,
+    /// Of the application's pods when it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub priority: Option<i32>,
 }
 
 impl Operation {
@@ -493,6 +496,7 @@ impl Operation {
             parent: None,
             backup_name: None,
             is_temporary: false,
+            priority: None,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::core::view::View;
 use crate::core::{labels, retention};
 use crate::model::image::revision;
 use crate::model::{Assignment, LocalState, Now, Phase, Standby, Version};
-use crate::requests::{Delivery, Lease, SyncRequest, SyncResponse};
+use crate::requests::{Delivery, Lease, Rank, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -295,6 +295,21 @@ impl Controller {
         poll
     }
 
+    fn rank(&self, view: &View, assignment: &Assignment) -> Option<Rank> {
+        let record = view.records.get(&assignment.volume.application())?;
+        let operation = record.operation.as_ref()?;
+        let backups = operation
+            .volumes
+            .iter()
+            .filter_map(|id| self.peers.newest(*id));
+        Some(Rank {
+            priority: operation.priority.unwrap_or(0),
+            bytes: backups.fold(0, |sum: u64, backup| {
+                sum.saturating_add(backup.data_bytes())
+            }),
+        })
+    }
+
     fn delivery(&self, view: &View, node: &str, assignment: &Assignment) -> Delivery {
         let volume = assignment.id();
         let record = view.records.get(&assignment.volume.application());
@@ -307,6 +322,7 @@ impl Controller {
         let uses_password = self.uses_password(node, assignment);
         let source = assignment.restore_on(node).and_then(|task| task.source);
         Delivery {
+            rank: self.rank(view, assignment),
             source_password: source.map(|source| self.keys.password(source)),
             exclusions: exclusions(view, node, assignment).cloned(),
             assignment: assignment.clone(),

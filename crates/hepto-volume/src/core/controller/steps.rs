@@ -177,6 +177,9 @@ impl<'c> Run<'c, '_> {
         }
         self.context.require_current_pods();
         self.record_expected_pods(pods);
+        let priority = pods.scheduler.priority(self.context.application);
+        self.context
+            .edit_operation(|operation| operation.priority = Some(priority));
         // An adopted assignment may still have the tasks of another operation.
         self.context.edit_volumes(|it| {
             it.backup = None;

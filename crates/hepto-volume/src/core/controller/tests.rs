@@ -131,6 +131,7 @@ fn reconcile_steady(mut cluster: Cluster, entries: Vec<Entry>) -> Record {
         ..Record::default()
     };
     let deliveries = record.assignments().map(|it| Delivery {
+        rank: None,
         source_password: None,
         exclusions: None,
         assignment: it.clone(),

@@ -24,11 +24,13 @@ impl Job {
 }
 
 impl Node {
-    /// Returns the jobs that should be running. One that has failed is omitted until its retry.
+    /// Returns the jobs that should be running, in the order in which they start. One that has
+    /// failed is omitted until its retry.
     pub fn jobs(&self, now: Now) -> Vec<Job> {
         let mut jobs = self.pending_jobs(now);
         let waiting = self.failures.iter().filter(|it| now.boot < it.retry_at);
         jobs.retain(|job| !waiting.clone().any(|failure| failure.job == *job));
+        jobs.sort_by_cached_key(|job| self.position(job));
         jobs
     }
 

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{
     Assignment, Destination, Epoch, ForkPoint, Phase, Standby, TaskId, TaskState, VolumeId,
 };
+use crate::requests::Rank;
 
 /// A node's durable state. It contains passwords, so store it with mode 0600.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -72,6 +73,8 @@ pub(super) struct Entry {
     pub abandoned: Option<(ForkPoint, Epoch)>,
     #[serde(default, skip_serializing_if = "Exclusions::is_empty")]
     pub exclusions: Exclusions,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rank: Option<Rank>,
 }
 
 /// What is at the volume's path.
@@ -166,6 +169,7 @@ impl Entry {
             lease_end: Duration::ZERO,
             abandoned: None,
             exclusions: Exclusions::default(),
+            rank: None,
         }
     }
 

@@ -14,6 +14,7 @@ fn deliver(node: &mut Node, assignment: Assignment) {
 fn deliver_with(node: &mut Node, assignment: Assignment, exclusions: Option<Exclusions>) {
     node.accept(
         Delivery {
+            rank: None,
             source_password: None,
             exclusions,
             assignment,
@@ -200,4 +201,52 @@ fn each_master_receives_only_the_volumes_that_it_lacks() {
     assert_eq!(poll(node, leader, true).0, None);
     let restarted = &mut Node::new("sleepy", node.saved().clone(), true, 1 << 40);
     assert_eq!(poll(restarted, leader, true).0, None);
+}
+
+#[test]
+fn restores_start_by_priority_and_then_by_size_also_after_a_restart() {
+    use crate::model::RestoreTask;
+    use crate::requests::Rank;
+
+    let mut node = Node::new("sleepy", Saved::default(), true, 1);
+    let mut expected = Vec::new();
+    for (name, phase, priority, bytes) in [
+        ("stopped", Phase::Stopped, -1, 1 << 40),
+        ("mail", Phase::Revoked, 100, 1 << 30),
+        ("site", Phase::Revoked, 0, 1 << 20),
+        ("photos", Phase::Revoked, 0, 1 << 40),
+        ("running", Phase::Active, 100, 1),
+    ] {
+        let mut assignment = Assignment::new(fixtures::claim(name), "happy");
+        let task = RestoreTask {
+            id: TaskId(1),
+            node: "sleepy".into(),
+            from: "grumpy".into(),
+            snapshot: name.into(),
+            source: None,
+            path: None,
+            destination: Destination::Staging,
+        };
+        assignment.version.phase = phase;
+        assignment.restore = Some(task.clone());
+        expected.push(Job::Restore(assignment.id(), task));
+        let delivery = Delivery {
+            assignment,
+            password: Some(Password::generate()),
+            recovery_key: None,
+            fork: None,
+            source_password: None,
+            exclusions: None,
+            rank: Some(Rank { priority, bytes }),
+        };
+        node.accept(delivery, at(0));
+    }
+    assert_eq!(node.jobs(at(0)), expected);
+    let stored = serde_json::to_vec(node.saved()).unwrap();
+    let restarted = Node::new("sleepy", serde_json::from_slice(&stored).unwrap(), true, 2);
+    assert!(expected.is_sorted_by_key(|job| restarted.position(job)));
+    assert_eq!(
+        restarted.position(&expected[1]),
+        node.position(&expected[1])
+    );
 }

@@ -198,6 +198,7 @@ fn forged_assignment_is_not_adopted() {
     assignment.version.epoch = 9;
     assignment.primary = "pluto".into();
     let delivery = Delivery {
+        rank: None,
         source_password: None,
         exclusions: None,
         assignment,

@@ -1,0 +1,76 @@
+//! The order in which a node runs the transfers of several operations.
+
+use std::cmp::Reverse;
+
+use super::Node;
+use super::job::Job;
+use crate::model::Phase;
+use crate::requests::Rank;
+
+/// Less than half a minute at 20 Mbit/s.
+const MAX_SMALL_BYTES: u64 = 64 << 20;
+/// A transfer does not wait for one that is this many times as large.
+const SIZE_RATIO: u64 = 4;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// The pods were stopped for this transfer, which has only the last changes.
+    Stopped,
+    /// A failover.
+    Down,
+    Running,
+}
+
+/// A transfer's place in the queue. The lowest starts first.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    urgency: Urgency,
+    priority: Reverse<i32>,
+    bytes: u64,
+    /// Keeps an application's volumes together.
+    application: String,
+}
+
+impl Position {
+    /// Returns the position of a transfer of a volume in this phase.
+    pub fn new(application: String, phase: Phase, rank: Rank) -> Position {
+        Position {
+            urgency: match phase {
+                Phase::Stopped => Urgency::Stopped,
+                Phase::Revoked => Urgency::Down,
+                Phase::Active => Urgency::Running,
+            },
+            priority: Reverse(rank.priority),
+            bytes: rank.bytes,
+            application,
+        }
+    }
+
+    /// Returns whether the transfer is expected to end soon.
+    pub fn is_short(&self) -> bool {
+        self.urgency == Urgency::Stopped || self.bytes <= MAX_SMALL_BYTES
+    }
+
+    /// Returns whether it must not wait for a transfer that has started earlier.
+    pub fn overtakes(&self, running: &Position) -> bool {
+        let limit = self.bytes.saturating_mul(SIZE_RATIO).max(MAX_SMALL_BYTES);
+        (self.urgency, self.priority, limit) < (running.urgency, running.priority, running.bytes)
+    }
+}
+
+impl Node {
+    /// Returns the position of an operation's backup or restore.
+    pub fn position(&self, job: &Job) -> Option<Position> {
+        let volume = match job {
+            Job::Backup { capture, .. } => capture.volumes.first()?.0,
+            Job::Restore(volume, _) => *volume,
+            _ => return None,
+        };
+        let entry = self.saved.volumes.get(&volume)?;
+        Some(Position::new(
+            entry.assignment.volume.application(),
+            entry.assignment.version.phase,
+            entry.rank.unwrap_or_default(),
+        ))
+    }
+}
