@@ -114,6 +114,7 @@ impl JobQueue {
         let has_members = shared.requests.members().local_address().is_some();
         // First, so that the backups of one request all wait for the same jobs, and start together.
         due.iter().for_each(|work| preempt(state, work));
+        start_evictions(shared, state, &due);
         for work in &due {
             let is_possible =
                 has_members || matches!(class(work), Class::Inline | Class::Housekeeping);
@@ -235,6 +236,25 @@ fn make_room(state: &mut State, work: &Work, now: Now) -> bool {
     false
 }
 
+/// Stores the copies that are about to be set aside, all with one write.
+fn start_evictions(shared: &Shared, state: &mut State, due: &[Work]) {
+    let count = state.evicting.len();
+    for work in due {
+        if let Work::Job(Job::SetAside(volume, copy)) = work
+            && is_free(state, work)
+            && let Some(assignment) = state.node.assignment(*volume)
+        {
+            state
+                .evicting
+                .insert(copy_path(&assignment.volume.path, *copy));
+        }
+    }
+    if state.evicting.len() > count {
+        state.is_unsaved = true;
+        shared.apply(state);
+    }
+}
+
 fn start_round(shared: &Arc<Shared>, state: &mut State, members: Vec<Work>, now: Now) {
     let nodes = Vec::from_iter(members.iter().filter_map(destination).map(str::to_owned));
     let sandbox = state.sandbox.as_ref().filter(|_| nodes.len() > 1);
@@ -245,13 +265,6 @@ fn start_round(shared: &Arc<Shared>, state: &mut State, members: Vec<Work>, now:
 }
 
 fn start(shared: &Arc<Shared>, state: &mut State, work: Work, round: Option<Arc<Round>>, now: Now) {
-    if let Work::Job(Job::SetAside(volume, copy)) = &work
-        && let Some(assignment) = state.node.assignment(*volume)
-    {
-        let copy = copy_path(&assignment.volume.path, *copy);
-        state.is_unsaved |= state.evicting.insert(copy);
-        shared.apply(state);
-    }
     let running = Running {
         work,
         cancel: Cancel::default(),

@@ -195,14 +195,21 @@ impl Context<'_> {
         ];
         poll_until(self.0.cancel, || {
             let lock = self.lock()?;
-            let move_and_kill = || {
-                // This records the frozen pods, so that their cgroups are thawed in the end.
-                let _ = fence::enforce(&lock, &sandbox);
+            let move_and_kill = || -> std::io::Result<bool> {
                 hide::set_aside(&paths.marked.directory, &target)?;
                 let users = pods::users(&sandbox, &directories)?;
-                users.pods.iter().try_for_each(|pod| pods::kill(pod))
+                if users.pods.is_empty() {
+                    return Ok(false);
+                }
+                // This records the frozen pods, so that their cgroups are thawed in the end.
+                let _ = fence::enforce(&lock, &sandbox);
+                users.pods.iter().try_for_each(|pod| pods::kill(pod))?;
+                Ok(true)
             };
-            move_and_kill().map_err(failed("set aside", &volume.path))?;
+            let has_pods = move_and_kill().map_err(failed("set aside", &volume.path))?;
+            if !has_pods {
+                return Ok(Some(()));
+            }
             match find_user(&sandbox, &directories)? {
                 Some(process) if Instant::now() > deadline => Err(Error::Unkillable { process }),
                 user => Ok(user.is_none().then_some(())),

@@ -1,5 +1,6 @@
 //! The service's main thread: waits for changes and deadlines.
 
+use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval at which the disks and directories are checked when nothing else happens.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// A pass inspects every volume, so a burst of changes shares one.
+const DEBOUNCE_TIME: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
 pub fn run(shared: &Arc<Shared>) {
@@ -44,6 +47,7 @@ pub fn run(shared: &Arc<Shared>) {
     while !shared.is_stopping() {
         launcher::reap(&mut inherited);
         let next = reconcile(shared, &mut queue);
+        std::thread::sleep(DEBOUNCE_TIME);
         let retry = (!inherited.is_empty()).then(|| boot_time() + POLL_INTERVAL);
         let deadline = next.into_iter().chain(retry).min();
         let timeout = deadline.map(|deadline| deadline.saturating_sub(boot_time()));
@@ -91,9 +95,17 @@ fn finish_evictions(state: &mut State) {
         return;
     };
     let count = state.evicting.len();
-    state.evicting.retain(|copy| {
-        !pods::users(sandbox, std::slice::from_ref(copy)).is_ok_and(|users| users.is_empty())
-    });
+    let is_unused =
+        |copies: &[PathBuf]| pods::users(sandbox, copies).is_ok_and(|users| users.is_empty());
+    // Each check reads the mounts of all pods.
+    let copies: Vec<_> = state.evicting.iter().cloned().collect();
+    if is_unused(&copies) {
+        state.evicting.clear();
+    } else if count > 1 {
+        state
+            .evicting
+            .retain(|copy| !is_unused(std::slice::from_ref(copy)));
+    }
     state.is_unsaved |= state.evicting.len() != count;
 }
 

@@ -153,16 +153,16 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
     let name = assignment.volume.name();
     let problem = |error: &StoreError| diagnostic!(W_BACKUP_STORE::update, volume = name, error);
     let problem = result.as_ref().err().map(problem);
-    shared.update(|state| {
-        state.set_problem(Subject::Repository(volume), problem);
-        if !is_assigned {
-            state.set_problem(Subject::Space(volume), None);
-            state.set_problem(Subject::Maintenance(volume), None);
-        }
-        let has_rejected_upload = state.problems.contains_key(&Subject::Space(volume));
-        state.facts(volume).is_full =
-            has_rejected_upload || matches!(result, Err(StoreError::Full(_)));
-    });
+    let mut state = shared.state();
+    state.set_problem(Subject::Repository(volume), problem);
+    if !is_assigned {
+        state.set_problem(Subject::Space(volume), None);
+        state.set_problem(Subject::Maintenance(volume), None);
+    }
+    let has_rejected_upload = state.problems.contains_key(&Subject::Space(volume));
+    state.facts(volume).is_full = has_rejected_upload || matches!(result, Err(StoreError::Full(_)));
+    drop(state);
+    // This publishes the changes above too.
     refresh(shared, volume);
     Ok(result?)
 }

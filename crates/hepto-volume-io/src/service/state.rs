@@ -29,6 +29,10 @@ use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
 use super::volume_disks;
 
+/// While a volume is fenced, enforcing the table reads the mounts of all pods. The guard repeats
+/// that anyway, so an unchanged table is enforced here only this often.
+const ENFORCE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// What a job's thread does.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Work {
@@ -140,6 +144,8 @@ pub struct State {
     inherited: Table,
     /// The run directory may have a table that is not empty.
     has_table: bool,
+    /// The last table, if it was enforced and needs the guard, and the boot time of that.
+    guarded: Option<(Table, Duration)>,
 }
 
 impl State {
@@ -183,6 +189,7 @@ impl State {
             problems: BTreeMap::new(),
             inherited: Table::new(),
             has_table: !table.is_empty(),
+            guarded: None,
         };
         state.schedule.resume(now());
         if let Some(error) = error {
@@ -401,6 +408,13 @@ impl State {
         if table.is_empty() && !self.has_table {
             return Ok(false);
         }
+        if let Some((guarded, time)) = &self.guarded
+            && *guarded == table
+            && now.boot < *time + ENFORCE_INTERVAL
+        {
+            return Ok(true);
+        }
+        self.guarded = None;
         self.has_table = true;
         let lock = fence::Lock::acquire(&settings.run_directory)?;
         lock.write(&table)?;
@@ -409,6 +423,7 @@ impl State {
         };
         let needs_guard = fence::enforce(&lock, sandbox)?;
         self.has_table = !table.is_empty();
+        self.guarded = needs_guard.then_some((table, now.boot));
         Ok(needs_guard)
     }
 
