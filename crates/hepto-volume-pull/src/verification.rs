@@ -180,7 +180,10 @@ impl Archive {
         let mut damaged = BTreeMap::<Entry, Vec<Timestamp>>::new();
         let mut damaged_manifests = Vec::new();
         let mut unlisted = 0;
-        for time in &times {
+        // The files that are not due, and that a later copy has. Older copies link the same inodes,
+        // so their links are checked only when the file is read.
+        let mut present = HashSet::new();
+        for time in times.iter().rev() {
             let copy = self.copy(*time);
             let listed = manifest::read(&copy);
             if !copy.join(manifest::NAME).exists() {
@@ -193,13 +196,24 @@ impl Archive {
                 });
             }
             for entry in listed.map_or_else(|| manifest::list(&copy), Ok)? {
+                let unread = match entry.content() {
+                    Content::Digest(id) if !scrub.includes(extent, id) => {
+                        Some((entry.part.clone(), id))
+                    }
+                    _ => None,
+                };
+                if unread.as_ref().is_some_and(|key| present.contains(key)) {
+                    continue;
+                }
                 let file = copy.join(&entry.part).join(&entry.path);
                 let size = file.metadata().ok().map(|it| it.len());
                 let is_intact =
                     reader.check(&file, entry.content(), &|data| entry.matches(data))?;
                 let is_resized = entry.size.is_some_and(|expected| Some(expected) != size);
                 if !is_intact || is_resized {
-                    damaged.entry(entry).or_default().push(*time);
+                    damaged.entry(entry).or_default().insert(0, *time);
+                } else {
+                    present.extend(unread);
                 }
             }
         }

@@ -154,6 +154,24 @@ fn master_without_a_snapshot_is_only_a_warning() {
 }
 
 #[test]
+fn links_of_older_copies_are_checked_with_their_share() {
+    let mut fixture = Fixture::new();
+    let older = repository(&fixture.complete_pull()).join("index");
+    let newest = repository(&fixture.complete_pull()).join("index");
+    let name = &names(&older).unwrap()[0];
+    fs::remove_file(newest.join(name)).unwrap();
+    assert_eq!(
+        codes(&verify(&fixture, Extent::Shares(0))),
+        [Code::W_PULL_REPAIRED]
+    );
+    assert_eq!(verify(&fixture, Extent::All), []);
+    fs::remove_file(older.join(name)).unwrap();
+    assert_eq!(verify(&fixture, Extent::Shares(0)), []);
+    assert!((0..31).any(|_| !verify(&fixture, Extent::Shares(1)).is_empty()));
+    assert!(older.join(name).exists());
+}
+
+#[test]
 fn truncated_file_is_found_on_any_day() {
     let mut fixture = Fixture::new();
     let index = repository(&fixture.complete_pull()).join("index");
