@@ -13,6 +13,7 @@ pub mod fixtures;
 pub mod image;
 pub mod last_pull;
 mod lineage;
+mod operation;
 mod record;
 pub mod rehearsal;
 mod replication;
@@ -33,10 +34,10 @@ pub use self::disk::{DiskFailure, DiskFailures, Space};
 pub use self::export::{ExportId, MAX_EXPORT_BYTES, ObjectRestore, Scope, StoredExport};
 pub(crate) use self::fencing_timeouts::fence_time;
 pub use self::lineage::ForkPoint;
-pub use self::record::{
-    Cancel, Entry, ExpectedPods, Finished, LastFailover, Operation, OperationKind, RECORD_FORMAT,
-    Record, RestorePoint, RestorePoints, Step, UnreadyPods,
+pub use self::operation::{
+    Cancel, ExpectedPods, Finished, Operation, OperationKind, RestorePoint, RestorePoints, Step,
 };
+pub use self::record::{Entry, LastFailover, RECORD_FORMAT, Record, UnreadyPods};
 pub use self::replication::{Outage, Replication};
 pub use self::report::{
     Facts, FirstBackup, JobError, LeftBehind, LocalState, Progress, Report, Repository, TaskState,

@@ -1,7 +1,8 @@
 //! Keeps records in format 1 where possible, so that masters of earlier releases can use them.
 
 use super::assignment::Assignment;
-use super::record::{Operation, OperationKind, Record, Step};
+use super::operation::{Operation, OperationKind, Step};
+use super::record::Record;
 
 impl Record {
     /// Returns 1, except during an operation that a controller of that format would get wrong.

@@ -1,7 +1,8 @@
 //! Which volumes `volume failback` returns to a node.
 
 use super::assignment::Lifecycle;
-use super::record::{Operation, OperationKind, Record};
+use super::operation::{Operation, OperationKind};
+use super::record::Record;
 use super::volume::VolumeId;
 
 impl Record {
