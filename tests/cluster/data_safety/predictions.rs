@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use super::application::Application;
 use crate::check::eventually;
 use crate::cluster::Cluster;
-use crate::node::{data_dir, run_cli};
+use crate::node::data_dir;
 use crate::objects::{self, elements};
 use crate::pods::DATA;
+use crate::terminal;
 
 pub fn host_path(cluster: &mut Cluster) -> Result<String> {
     let app = Application {
@@ -57,8 +58,8 @@ pub fn host_path(cluster: &mut Cluster) -> Result<String> {
     app.kubectl("delete cronjob/dump")?;
     app.kubectl("scale deployment/app --replicas=1")?;
     app.shell("true")?;
-    let arguments = ["volume", "move", "host-path", "pluto", "--yes"];
-    let output = run_cli(app.cluster.master(), &arguments).map_err(Error::msg)?;
+    let command = "hepto-node volume move host-path pluto";
+    let output = terminal::run(app.cluster.master(), command)?;
     ensure!(
         output.contains(path) && output.contains("EMPTY: scratch"),
         "{output}"
