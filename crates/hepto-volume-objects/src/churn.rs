@@ -1,12 +1,12 @@
 //! Limits the traffic for objects that a program rewrites all the time, such as a lock.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use hepto_volume::object::Object;
 
 use crate::export::Export;
+use crate::hash::hash;
 
 /// An object is volatile after this many changes, until it stays unchanged for [`QUIET_TIME`].
 const MAX_CHANGES: u32 = 10;
@@ -15,12 +15,6 @@ const QUIET_TIME: Duration = Duration::from_secs(2 * 3600);
 const BYTES_PER_SECOND: usize = 12;
 /// The requests around one export.
 const OVERHEAD_BYTES: usize = 16 << 10;
-
-pub fn hash(value: &impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    value.hash(&mut hasher);
-    hasher.finish()
-}
 
 struct Seen {
     hash: u64,

@@ -192,6 +192,7 @@ impl Progress {
 /// Runs on the leading master until it is dropped.
 pub async fn run(leader: Leader<'_>) {
     let mut applications = BTreeMap::<String, Progress>::new();
+    let mut failing_kinds = BTreeSet::new();
     let mut poll_at = Duration::ZERO;
     loop {
         sleep(TICK).await;
@@ -216,7 +217,7 @@ pub async fn run(leader: Leader<'_>) {
             .iter_mut()
             .filter(|(application, _)| due.contains(*application))
             .collect();
-        Box::pin(poll(leader, selected)).await;
+        Box::pin(poll(leader, selected, &mut failing_kinds)).await;
         if is_poll_due {
             poll_at = now().boot + POLL_INTERVAL;
         }
@@ -233,10 +234,14 @@ fn is_being_restored(leader: Leader, application: &str) -> bool {
     operation.is_some_and(|operation| operation.objects.is_some() && operation.step < Step::Reopen)
 }
 
-async fn poll(leader: Leader<'_>, mut applications: Vec<(&String, &mut Progress)>) {
+async fn poll(
+    leader: Leader<'_>,
+    mut applications: Vec<(&String, &mut Progress)>,
+    failing_kinds: &mut BTreeSet<String>,
+) {
     // Timeouts come last.
     applications.sort_by_key(|(_, progress)| progress.failures);
-    let mut index = Index::read(leader.storage).await;
+    let mut index = Index::read(leader.storage, failing_kinds).await;
     if let Ok(index) = &index {
         let baselines = applications
             .iter_mut()

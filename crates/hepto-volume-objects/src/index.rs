@@ -1,6 +1,6 @@
 //! Which namespaces have objects of which kinds, and in which versions, from the watched cache.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,8 +10,8 @@ use hepto_kube::storage::Storage;
 use hepto_volume::system::now;
 use tokio::time::{Instant, timeout};
 
-use crate::churn::hash;
 use crate::discovery::{Resource, Resources, unreadable};
+use crate::hash::hash;
 use crate::live::{CHART_NAMESPACE, LIST_TIMEOUT};
 
 const NAMESPACES: &str = "/api/v1/namespaces";
@@ -19,6 +19,8 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 const MAX_AGE: Duration = Duration::from_secs(1);
 /// Between checks of each namespace for a kind that cannot be listed in the whole cluster.
 const UNLISTED_INTERVAL: Duration = Duration::from_secs(1800);
+/// For a kind that has failed before. The cache retries it in the background.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// For each namespace with objects of one kind, a hash of their resource versions.
 type Versions = BTreeMap<String, u64>;
@@ -55,8 +57,12 @@ pub struct Index {
 }
 
 impl Index {
-    /// Once the watches run, only discovery sends requests.
-    pub async fn read(storage: &Storage) -> Result<Index, Diagnostic> {
+    /// Once the watches run, only discovery sends requests. `failing` keeps the paths of the kinds that
+    /// cannot be listed between calls, so that one that hangs delays only the first.
+    pub async fn read(
+        storage: &Storage,
+        failing: &mut BTreeSet<String>,
+    ) -> Result<Index, Diagnostic> {
         let resources = Resources::discover(storage).await?;
         let namespaces = storage.cache.versions(NAMESPACES).await;
         let namespaces = namespaces
@@ -67,9 +73,17 @@ impl Index {
         let read_at = Instant::now();
         let mut reads = Vec::new();
         for resource in resources.preferred() {
-            reads.push(read_kind(storage, resource.path(None)));
+            let path = resource.path(None);
+            let has_failed = failing.contains(&path);
+            reads.push(read_kind(storage, path, has_failed));
         }
         let kinds = join_all(reads).await;
+        *failing = resources
+            .preferred()
+            .zip(&kinds)
+            .filter(|(_, kind)| matches!(kind, Kind::Unlisted(_)))
+            .map(|(resource, _)| resource.path(None))
+            .collect();
         Ok(Index {
             resources,
             kinds,
@@ -86,7 +100,9 @@ impl Index {
         let mut reads = Vec::new();
         for (resource, kind) in self.resources.preferred().zip(&mut self.kinds) {
             if matches!(kind, Kind::Watched(_)) {
-                reads.push(async move { *kind = read_kind(storage, resource.path(None)).await });
+                reads.push(
+                    async move { *kind = read_kind(storage, resource.path(None), false).await },
+                );
             }
         }
         self.read_at = Instant::now();
@@ -121,14 +137,20 @@ impl Index {
 }
 
 /// A failure is reported only for the namespaces in which the kind cannot be listed either.
-async fn read_kind(storage: &Storage, path: String) -> Kind {
-    if let Ok(Ok(objects)) = timeout(LIST_TIMEOUT, storage.cache.versions(&path)).await {
+async fn read_kind(storage: &Storage, path: String, has_failed: bool) -> Kind {
+    let limit = if has_failed {
+        RECHECK_TIMEOUT
+    } else {
+        LIST_TIMEOUT
+    };
+    if let Ok(Ok(objects)) = timeout(limit, storage.cache.versions(&path)).await {
         return Kind::Watched(by_namespace(objects));
     }
-    match timeout(LIST_TIMEOUT, storage.json.versions(&path)).await {
-        Ok(Ok(objects)) => Kind::Listed(by_namespace(objects)),
-        _ => Kind::Unlisted(now().boot.as_secs() / UNLISTED_INTERVAL.as_secs()),
+    // After a restart of k3s, the cache may still be waiting to retry.
+    if !has_failed && let Ok(Ok(objects)) = timeout(limit, storage.json.versions(&path)).await {
+        return Kind::Listed(by_namespace(objects));
     }
+    Kind::Unlisted(now().boot.as_secs() / UNLISTED_INTERVAL.as_secs())
 }
 
 fn by_namespace(objects: Vec<ObjectVersion>) -> Versions {

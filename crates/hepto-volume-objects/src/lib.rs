@@ -19,6 +19,7 @@ mod explicit;
 mod export;
 pub mod exporter;
 pub mod file;
+mod hash;
 mod index;
 mod labels;
 pub mod live;

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::churn::hash;
 use crate::clean::{clean, is_excluded, is_exported, is_finished_job};
 use crate::discovery::{Resource, Resources, unreadable};
+use crate::hash::hash;
 use crate::{bindings, cluster_scoped, explicit};
 
 /// Where a HelmChart for another namespace usually is.

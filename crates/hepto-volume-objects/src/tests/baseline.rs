@@ -1,6 +1,6 @@
 //! What the periodic export reads, against a mock API server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use hepto_kube::testing::mock::{Fault, status};
 use tokio::time::{Instant, sleep};
@@ -16,6 +16,7 @@ const APPLICATIONS: usize = 40;
 struct Poller {
     fixture: Fixture,
     baselines: BTreeMap<String, Baseline>,
+    failing_kinds: BTreeSet<String>,
 }
 
 impl Poller {
@@ -36,7 +37,11 @@ impl Poller {
             cluster.put(&format!("pods/{name}"), object);
             baselines.insert(name, Baseline::default());
         }
-        Poller { fixture, baselines }
+        Poller {
+            fixture,
+            baselines,
+            failing_kinds: BTreeSet::new(),
+        }
     }
 
     /// Returns the applications that it has read.
@@ -44,7 +49,9 @@ impl Poller {
         sleep(Duration::from_secs(30)).await;
         self.fixture.cluster.lock().log.clear();
         let storage = &self.fixture.storage;
-        let index = Index::read(storage).await.expect("discovery works");
+        let index = Index::read(storage, &mut self.failing_kinds)
+            .await
+            .expect("discovery works");
         let baselines = self.baselines.iter_mut();
         let baselines = baselines.map(|(name, baseline)| (name.as_str(), baseline));
         skip_irrelevant_changes(storage, &index, baselines.collect()).await;
