@@ -14,6 +14,7 @@ mod scheduling;
 mod template;
 mod view;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ObjectReference;

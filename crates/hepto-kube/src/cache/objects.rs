@@ -164,12 +164,14 @@ impl<T: Clone> Parsed<T> {
         if Arc::ptr_eq(&self.source.sorted, &source.sorted) {
             return false;
         }
+        let previous = Arc::unwrap_or_clone(std::mem::take(&mut self.values));
+        let mut previous: Vec<_> = previous.into_iter().map(Some).collect();
         let mut values = Vec::new();
         let mut indexes = Vec::new();
         for object in source.sorted.iter() {
             let value = match self.source.position(object) {
                 Ok(old) if Arc::ptr_eq(&self.source.sorted[old], object) => {
-                    self.indexes[old].map(|index| self.values[index].clone())
+                    self.indexes[old].and_then(|index| previous[index].take())
                 }
                 // A clone has no spare capacity, which is most of a deserialized pod.
                 _ => parse(object).clone(),
