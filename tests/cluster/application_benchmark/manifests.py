@@ -10,6 +10,8 @@ for number in 0 1 2 3 4 5 6 7 8 9; do [ -e /files/$number ] || head -c 100000 /d
 date >>/data/{LOG}
 httpd -p {PORT} -h /files
 while :; do sleep 60 & wait $!; date >>/data/{LOG}; done"""
+# What that script creates.
+DATA_BYTES = 2_000_000
 LABELS = {"app": "site"}
 SELECTOR = "app=site"
 

@@ -17,7 +17,7 @@ from soak.processes import Namespaces, require, retry
 from . import commands, meters
 from .applications import Applications, differences
 from .commands import Execution
-from .manifests import CLAIMS
+from .manifests import CLAIMS, DATA_BYTES
 from .meters import TICKS_PER_SECOND, breakdown
 from .pods import Pod, wait_until
 from .settings import Settings
@@ -247,7 +247,8 @@ class Benchmark(Runner):
         text = commands.run(self.master, "status").stdout
         problems = Counter(PROBLEM.findall(text)) - Counter(self.state["problems"])
         result = f"{len(text.splitlines())} lines; new problems: {breakdown(problems)}"
-        self._record("`status` after the return", result, problems.total() == 1)
+        has_commands = "volume failback" in text and "volume discard --all-from" in text
+        self._record("`status` after the return", result, problems == {"W-VOLUME-DIVERGED": 1} and has_commands)
         commands.run(self.master, "cluster status")
         commands.run(self.primary, "status")
 
@@ -259,7 +260,9 @@ class Benchmark(Runner):
         start = time.monotonic()
         self._run_operation("failback", f"failback {name}", f"move {{}} {name}")
         self._record_start_times("failback: Ready", watch.wait_until_ready(self.lost, [self.primary], EFFECT_TIMEOUT), start)
-        self._record(f"failback: MB of {name}", breakdown(meters.traffic(self.primary) - traffic, 1e-6, 1))
+        traffic = meters.traffic(self.primary) - traffic
+        is_incremental = traffic["requests received"] < len(self.lost) * DATA_BYTES / 2
+        self._record(f"failback: MB of {name}", breakdown(traffic, 1e-6, 1), is_incremental)
 
     def _diverged_files(self) -> list[Path]:
         return list((sandbox_root(self.primary) / self.state["volumes_path"]).glob(f"*.old-*/{DIVERGED_FILE}"))
