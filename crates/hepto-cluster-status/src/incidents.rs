@@ -80,6 +80,13 @@ impl ClusterStatus {
     /// Whether to advise on the recovery of a node that does not respond. It may only be slow, or
     /// unreachable from this node alone.
     fn is_lost(&self, node: &Node) -> bool {
+        let homes: BTreeSet<&String> = self.reporting_nodes().map(|other| &other.home).collect();
+        let online = self.nodes.iter().filter(|other| other.is_online());
+        let online_homes: BTreeSet<&String> = online.map(|other| &other.home).collect();
+        // If several homes vanish and no other remains, this one has probably lost its connection.
+        if online_homes.len() == 1 && homes.len() > 2 {
+            return false;
+        }
         let has_stopped = |application: &Application| {
             application.nodes.contains(&node.name) && application.ready_pods < application.pods
         };

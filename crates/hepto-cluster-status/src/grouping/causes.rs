@@ -3,7 +3,7 @@
 //! A problem that needs its own action, such as a damaged backup or a stuck operation, is never a
 //! consequence.
 
-use hepto_diagnostic::Code;
+use hepto_diagnostic::{Code, text};
 
 use crate::summary::Problem;
 
@@ -112,6 +112,11 @@ impl Cause {
 
     /// Whether the problem is one of its consequences.
     pub fn explains(&self, problem: &Problem) -> bool {
+        if problem.has_code(Code::W_BACKUP_FAILED)
+            && problem.fix == Some(text!(backup_fix_local).to_string())
+        {
+            return false;
+        }
         if problem.has_code(Code::W_VOLUME_CAPACITY) {
             // A lack of room for the offline home's own applications needs action.
             let is_own = |node: &String| problem.has_words(&format!("home of {node}"));

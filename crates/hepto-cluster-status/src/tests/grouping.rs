@@ -115,7 +115,12 @@ fn outage_hides_no_problem_that_needs_its_own_action() {
             ),
         ],
     );
-    for (node, count) in [("grumpy", 4), ("sleepy", 5)] {
+    let [failed, ..] = missing_backups("sleepy", "app31");
+    report(
+        &mut nodes[0],
+        [failed.with_fix(hepto_diagnostic::text!(backup_fix_local))],
+    );
+    for (node, count) in [("grumpy", 5), ("sleepy", 6)] {
         let capacity = diagnostic!(
             W_VOLUME_CAPACITY,
             node,
@@ -141,7 +146,15 @@ fn failover_is_offered_only_where_it_would_work() {
     let blocked = text(|nodes| change_volumes(nodes, |volume| volume.blocked = true));
     assert!(blocked.contains("cannot restart"));
     let automatic = text(|nodes| change_volumes(nodes, |volume| volume.automatic = true));
-    for text in [slow, reached_by_others, no_quorum, blocked, automatic] {
+    let isolated = text(|nodes| nodes[1].state = NodeState::Offline);
+    for text in [
+        slow,
+        isolated,
+        reached_by_others,
+        no_quorum,
+        blocked,
+        automatic,
+    ] {
         assert!(!text.contains("volume failover"), "{text}");
     }
     let forced = text(|nodes| change_volumes(nodes, |volume| volume.needs_force = true));

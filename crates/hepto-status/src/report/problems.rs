@@ -46,9 +46,11 @@ impl Status {
             Some(index) => self.problems[index].clone(),
             None => diagnostic!(W_CLUSTER_NODE::offline, node),
         };
+        // If several peers vanish and none remains, this node has probably lost its connection.
+        let is_disconnected = peer.reason == Isolated && self.mesh.members > 2;
         // An agent knows only some applications, and not whether they can fail over.
         let impact = match self.role {
-            Role::Master => Impact::new(applications, &[node]),
+            Role::Master if !is_disconnected => Impact::new(applications, &[node]),
             _ => Impact::default(),
         };
         let control_plane = if self.has(Code::W_K3S_QUORUM) {
