@@ -124,7 +124,7 @@ impl Storage {
     }
 
     /// Reads all records with one linearizable request, by application.
-    pub async fn records(&self) -> Result<std::collections::BTreeMap<String, StoredRecord>, Error> {
+    pub async fn records(&self) -> Result<BTreeMap<String, StoredRecord>, Error> {
         self.run(|client| async {
             let labelled = kube::api::ListParams::default().labels(record::LABEL);
             let objects = record::api(client).list(&labelled).await?;
