@@ -54,6 +54,10 @@ impl Position {
     /// Returns whether it must not wait for a transfer that has started earlier.
     pub fn overtakes(&self, running: &Position) -> bool {
         let limit = self.bytes.saturating_mul(SIZE_RATIO).max(MAX_SMALL_BYTES);
+        // Both applications are down, and a large restore in place can take hours.
+        if self.urgency == Urgency::Down && running.urgency == Urgency::Stopped {
+            return limit < running.bytes;
+        }
         (self.urgency, self.priority, limit) < (running.urgency, running.priority, running.bytes)
     }
 }
@@ -72,5 +76,19 @@ impl Node {
             entry.assignment.version.phase,
             entry.rank.unwrap_or_default(),
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failover_does_not_wait_for_a_large_restore_in_place() {
+        let position =
+            |phase, bytes| Position::new(String::new(), phase, Rank { priority: 0, bytes });
+        let failover = position(Phase::Revoked, 1 << 20);
+        assert!(failover.overtakes(&position(Phase::Stopped, 1 << 38)));
+        assert!(!failover.overtakes(&position(Phase::Stopped, 1 << 20)));
     }
 }
