@@ -19,6 +19,8 @@ pub struct Demand {
     pub claims: BTreeSet<String>,
     /// From its PriorityClass.
     pub priority: i32,
+    /// The scheduler may evict pods of a lower priority for it.
+    pub may_preempt: bool,
     /// Its effective requests.
     pub requests: Resources,
     /// The kind of its controller.
@@ -43,6 +45,7 @@ impl Demand {
             },
             claims: claims.map(|claim| claim.claim_name.clone()).collect(),
             priority: spec.priority.unwrap_or(0),
+            may_preempt: spec.preemption_policy.as_deref() != Some("Never"),
             requests: Resources::requested_by(spec),
             controller: controller.map(|owner| owner.kind.clone()),
             is_terminating,

@@ -39,6 +39,8 @@ struct Node {
     usage: BTreeMap<String, Resources>,
     residents: BTreeSet<String>,
     arrivals: BTreeSet<String>,
+    /// The usage of the pods that operations have stopped, and that do not exist again yet.
+    stopped: Resources,
     incoming: Incoming,
 }
 
@@ -128,7 +130,11 @@ impl Capacity {
             OperationKind::RestoreInto { .. } | OperationKind::RestoreClaims { .. }
         ) {
             for (node, volumes) in &targets {
-                self.add_pods(Group { world, volumes }, node);
+                let group = Group { world, volumes };
+                self.add_pods(group, node);
+                if !operation.expected.is_empty() && self.users(group).is_empty() {
+                    self.node(node).stopped += group.usage();
+                }
             }
         }
     }
@@ -231,8 +237,21 @@ impl Capacity {
         let users = added
             .map(|(group, _)| self.users(group))
             .unwrap_or_default();
-        let priority = users.iter().map(|pod| pod.priority).min();
-        let mut load = Load::default();
+        let priority = users
+            .iter()
+            .map(|pod| pod.may_preempt.then_some(pod.priority))
+            .min()
+            .flatten();
+        let stopped = self
+            .nodes
+            .get(name)
+            .map(|node| node.stopped)
+            .unwrap_or_default();
+        let mut load = Load {
+            needed: stopped,
+            used: stopped,
+            ..Load::default()
+        };
         for (namespace, pods) in &self.pods {
             let own = if application.as_ref() == Some(namespace) {
                 added

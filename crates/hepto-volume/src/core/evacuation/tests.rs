@@ -335,6 +335,29 @@ fn usage_counts_without_requests_until_the_pods_are_gone() {
 }
 
 #[test]
+fn operation_keeps_its_room_while_its_pods_do_not_exist() {
+    let mut fixture = Fixture::pair(1, &memory(600));
+    fixture.entry("b").usage.memory = 600 * MB;
+    fixture.start("b", "sleepy", Step::Fence);
+    fixture.pods.pop();
+    assert!(fixture.can_fail_over("a"));
+    let operation = fixture.record("b").operation.as_mut().unwrap();
+    operation.expected.insert("StatefulSet/app".into(), 1);
+    assert!(!fixture.can_fail_over("a"));
+}
+
+#[test]
+fn preemption_makes_room_except_on_the_only_master() {
+    let mut fixture = Fixture::new(&[("a", 1, memory(600))]);
+    fixture.pods[0]["spec"]["priority"] = 10.into();
+    fixture.add_pod("x", "happy", memory(500));
+    fixture.add_pod("y", "sleepy", memory(900));
+    assert_eq!(fixture.targets(FAILOVER), "a:sleepy");
+    fixture.pods[0]["spec"]["preemptionPolicy"] = "Never".into();
+    assert_eq!(fixture.targets(FAILOVER), "a:-");
+}
+
+#[test]
 fn only_master_keeps_headroom() {
     for (memory, cpu) in [(950 * MB, 0), (0, 950)] {
         let mut fixture = Fixture::new(&[("a", 1, json!({}))]);

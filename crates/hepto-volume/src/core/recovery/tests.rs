@@ -16,7 +16,7 @@ use crate::command::{Command, Plan, plan};
 use crate::core::node::{Node, Saved};
 use crate::core::peers::Peers;
 use crate::core::view::View;
-use crate::model::{Entry, Record, VolumeId, VolumeReport};
+use crate::model::{Assignment, Entry, Record, VolumeId, VolumeReport};
 use crate::requests::SyncRequest;
 use crate::system::now;
 
