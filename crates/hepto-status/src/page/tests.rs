@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hepto_cluster_status::testing::{self, node};
 use hepto_cluster_status::{ClusterStatus, NodeState};
-use hepto_diagnostic::{Code, diagnostic, text};
+use hepto_diagnostic::{Code, Diagnostic, diagnostic, text};
 
 use super::*;
 use crate::report::testing::{peer, sample, unreachable};
