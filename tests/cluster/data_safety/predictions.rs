@@ -1,6 +1,6 @@
 //! Applications that also have data outside of their claim.
 
-use anyhow::{Error, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::application::Application;
