@@ -119,7 +119,13 @@ impl<'a> Planner<'a> {
                 best.clone_from(&attempt);
             }
         }
-        best.sort_by_key(|candidate| (Reverse(candidate.priority), candidate.bytes));
+        best.sort_by_cached_key(|candidate| {
+            (
+                Reverse(candidate.priority),
+                candidate.bytes,
+                candidate.application.clone(),
+            )
+        });
         self.schedule(best)
     }
 
