@@ -416,7 +416,7 @@ fn idle_cluster_is_hardly_polled() {
     let start = world.messages;
     world.run(20 * MINUTE);
     assert!(
-        world.messages - start <= 3 * 5,
-        "three nodes, every five minutes"
+        world.messages - start <= 4 * 5,
+        "four nodes, every five minutes"
     );
 }
