@@ -148,12 +148,19 @@ fn small_or_full_second_home_ends_no_backups() {
         let venus = cluster.node("venus");
         venus.edit_config("space = \"0\"", "space = \"6M\"");
         venus.reload();
-        cluster.wait_for_backups("a/data", &["venus"]);
-        cluster.wait_for_backups("b/data", &["mars"]);
+        // Namespaces are reconciled concurrently, so either may get the room.
+        let moved = within(OPERATION_TIMEOUT, "venus has one application", || {
+            let check = |moved: &'static str, other: &str| {
+                cluster.master().check_backups(moved, &["venus"])?;
+                cluster.master().check_backups(other, &["mars"])?;
+                Ok::<_, String>(moved)
+            };
+            check("a/data", "b/data").or_else(|_| check("b/data", "a/data"))
+        });
 
-        let grown = cluster.directory("a/data").join("more");
+        let grown = cluster.directory(moved).join("more");
         fs::write(grown, random_bytes(4 << 20)).unwrap();
-        cluster.wait_for_volume("a/data", "is backed up again", |volume| {
+        cluster.wait_for_volume(moved, "is backed up again", |volume| {
             volume["size"].as_u64() >= Some(7 << 20)
         });
         for name in ["a", "b"] {
