@@ -149,7 +149,7 @@ fn small_or_full_second_home_ends_no_backups() {
         venus.edit_config("space = \"0\"", "space = \"6M\"");
         venus.reload();
         // Namespaces are reconciled concurrently, so either may get the room.
-        let moved = within(OPERATION_TIMEOUT, "venus has one application", || {
+        let (moved, _) = within(OPERATION_TIMEOUT, "venus has one application", || {
             let check = |moved: &'static str, other: &str| {
                 cluster.master().check_backups(moved, &["venus"])?;
                 cluster.master().check_backups(other, &["mars"])?;
