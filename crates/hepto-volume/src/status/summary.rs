@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_diagnostic::diagnostic;
+use hepto_diagnostic::{Code, diagnostic};
 
 use super::backup::Backup;
 use super::{OperationStatus, Protection, Status, VolumeStatus};
@@ -213,12 +213,19 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
             assignment.backup_nodes.retain(|it| it == node);
         }
         let unplaced = summary.unplaced.len();
+        let known_problems = summary.status.problems.len();
         if is_primary || volume.holds_data || !assignment.backup_nodes.is_empty() {
             summary.add(
                 &assignment,
                 false,
                 is_primary || !volume.diverged.is_empty(),
             );
+        }
+        if !is_primary {
+            // This node does not know the backups on other nodes.
+            let mut added = summary.status.problems.split_off(known_problems);
+            added.retain(|problem| problem.code() != Code::W_VOLUME_NO_BACKUP);
+            summary.status.problems.extend(added);
         }
         let assigned = &volume.assignment;
         if !assigned.backup_nodes.is_empty() && !assigned.has_only_local_backups() {

@@ -267,6 +267,18 @@ fn former_primary_reports_no_lack_of_space() {
 }
 
 #[test]
+fn former_primary_without_a_backup_does_not_report_that_none_exists() {
+    let mut fixture = Fixture::new();
+    let volume = fixture.report("happy");
+    volume.facts.repository = None;
+    volume.diverged.insert(1);
+    let report = fixture.peers.0["happy"].report.as_ref().unwrap();
+    let status = local("happy", report, Timestamp(1010));
+    assert_eq!(status.volumes[0].newest, None);
+    assert_eq!(status.problems, []);
+}
+
+#[test]
 fn empty_backup_protects_only_an_empty_volume() {
     let mut fixture = Fixture::new();
     fixture.newest("happy").size = 0;

@@ -13,7 +13,7 @@ const MAX_QUICK_BYTES: u64 = 50_000_000;
 const DOWNLOAD_SCORE: u64 = 300;
 
 impl<'a> Group<'a> {
-    /// Checks that `node` can run the pods and hold the data. With `force`, checks only the node.
+    /// Checks that `node` can run the pods and hold the data. With `force`, checks only the node and its disk.
     pub(super) fn check_target(
         &self,
         node: &str,
