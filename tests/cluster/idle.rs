@@ -34,7 +34,9 @@ const LEASE_OBSERVATION: Duration = Duration::from_secs(120);
 /// Limits in GB a month, sent and received.
 const MAX_OWN_TRAFFIC: f64 = 0.5;
 const MAX_AGENT_TRAFFIC: f64 = 2.3;
-const MAX_RESIDENT_MIB: f64 = 24.0;
+const MAX_AGENT_MIB: f64 = 24.0;
+/// A master also has the watched cache.
+const MAX_MASTER_MIB: f64 = 48.0;
 const MIB: f64 = 1024.0 * 1024.0;
 const OWN_SOURCES: [(Source, &str); 4] = [
     (Source::Rendezvous, "rendezvous and handshakes"),
@@ -108,7 +110,7 @@ pub fn check(report: &mut Report, masters: usize, max_mb_per_day: [u64; 3]) {
         });
         let usage = usage[index].since(&usage_before[index]);
         check_traffic(report, name, is_agent, &usage, seconds);
-        check_memory(report, node);
+        check_memory(report, node, is_agent);
     }
     cluster.stop(report);
 }
@@ -121,15 +123,20 @@ fn evict_program_from_page_cache() {
     fadvise(&program, 0, None, Advice::DontNeed).expect("evict the binary");
 }
 
-fn check_memory(report: &mut Report, node: &Node) {
+fn check_memory(report: &mut Report, node: &Node, is_agent: bool) {
+    let limit = if is_agent {
+        MAX_AGENT_MIB
+    } else {
+        MAX_MASTER_MIB
+    };
     let memory = node.memory();
     let resident = memory.resident as f64 / MIB;
     let anonymous = memory.anonymous as f64 / MIB;
     let seen = format!("{resident:.1} MiB resident, of which {anonymous:.1} MiB anonymous");
     let name = node.name();
-    let what = format!("{name}: hepto-node's memory is under {MAX_RESIDENT_MIB} MiB");
+    let what = format!("{name}: hepto-node's memory is under {limit} MiB");
     if std::env::var_os(PROGRAM_ENV).is_some() {
-        report.check(&what, || verdict(resident < MAX_RESIDENT_MIB, seen));
+        report.check(&what, || verdict(resident < limit, seen));
     } else {
         let reason = format!("{PROGRAM_ENV} names no release build; the debug build has {seen}");
         report.skip(&what, &reason);
