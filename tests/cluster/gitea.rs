@@ -174,11 +174,14 @@ impl Gitea {
 
     /// Creates a repository by pushing to it.
     pub fn push(&mut self, name: &str) -> Result<()> {
-        self.git(&format!(
-            "git init --initial-branch=main; echo {name} >README; git add README
-             git commit --message=README; git push {}/{name}.git main",
-            self.url()?
-        ))?;
+        let url = &self.url()?;
+        self.git(
+            url,
+            &format!(
+                "git init --initial-branch=main; echo {name} >README; git add README
+             git commit --message=README; git push {url}/{name}.git main"
+            ),
+        )?;
         self.repositories.insert(name.to_owned());
         Ok(())
     }
@@ -227,7 +230,10 @@ impl Gitea {
 
     /// Clones one of the repositories below `url`, and checks its contents.
     pub fn check_clone(&self, url: &str, name: &str) -> Result<()> {
-        let readme = self.git(&format!("git clone --quiet {url}/{name}.git .; cat README"))?;
+        let readme = self.git(
+            url,
+            &format!("git clone --quiet {url}/{name}.git .; cat README"),
+        )?;
         ensure!(readme.trim() == name, "{name} contains {readme:?}");
         Ok(())
     }
@@ -242,13 +248,17 @@ impl Gitea {
         Ok(format!("http://tester:test-password@{address}/tester"))
     }
 
-    /// Runs a script in an empty directory, in the master's network namespace.
-    fn git(&self, script: &str) -> Result<String> {
+    /// Runs a script in an empty directory, from which `url` is reachable.
+    fn git(&self, url: &str, script: &str) -> Result<String> {
         let work_tree = tempfile::tempdir_in(directory())?;
         let mut shell = Command::new("/bin/sh");
         shell.args(["-ec", script]).current_dir(&work_tree);
         // Ignore the caller's proxy and Git settings.
         shell.env_clear().env("HOME", directory());
+        if !url.starts_with("http") {
+            // The master's home does not have the other nodes' disks.
+            return stdout(&mut shell).map_err(Error::msg);
+        }
         let network = self.master().netns().map_err(Error::msg)?;
         network.run(|| stdout(&mut shell))?.map_err(Error::msg)
     }

@@ -76,6 +76,7 @@ fn run_step(gitea: &mut Gitea, step: &str, photos: &Path) -> Result<()> {
     match words.collect::<Vec<_>>()[..] {
         ["toml", "[backup]", ..] => offer_space(gitea, step),
         ["toml", "[node]", ..] => include_host_directory(gitea, step, photos),
+        ["yaml", "securityContext:", ..] => check_security_context(gitea, step),
         ["volume", "list"] => run(gitea, step, &["blog/data", DATABASE, "protected"]),
         ["volume", "history", _] => run(gitea, step, &["mars"]),
         ["volume", "backup", _] => run(gitea, step, &["done"]),
@@ -159,6 +160,16 @@ fn offer_space(gitea: &Gitea, block: &str) -> Result<()> {
             .exists()
     );
     Ok(())
+}
+
+/// Checks that the API server takes the block as part of a pod's spec.
+fn check_security_context(gitea: &Gitea, block: &str) -> Result<()> {
+    let settings = block.trim_start_matches("yaml").replace('\n', "\n      ");
+    let command = format!(
+        "hepto-node kubectl -n blog patch deployment gitea --dry-run=server --warnings-as-errors \
+         --output=jsonpath={{..securityContext}} --patch='spec:\n  template:\n    spec:{settings}'"
+    );
+    run(gitea, &command, &[r#""fsGroup":33"#, "OnRootMismatch"])
 }
 
 fn include_host_directory(gitea: &Gitea, block: &str, photos: &Path) -> Result<()> {
