@@ -270,6 +270,8 @@ fn fail_over(gitea: &mut Gitea, command: &str) -> Result<()> {
     gitea.push("before-failover")?;
     back_up(gitea)?;
     gitea.push(UNSAVED)?;
+    // Git does not sync a new repository, and the power cut drops unwritten data.
+    rustix::fs::syncfs(fs::File::open(gitea.directory(FILES)?)?)?;
     terminal::try_run(gitea.master(), command)?.require(1, &["E-VOLUME-REFUSED"])?;
     gitea.repositories.remove(UNSAVED);
     gitea.cluster.node_mut(HAPPY).power_off();
