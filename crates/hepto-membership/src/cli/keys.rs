@@ -1,4 +1,4 @@
-//! `hepto-node keys generate|fingerprint|derive-agent|rotate`.
+//! `hepto-node keys generate|fingerprint|derive-agent|rotate|sign`.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -15,6 +15,7 @@ use hepto_diagnostic::Diagnostic;
 use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 
 use super::rotate::{self, RotateArgs};
+use super::sign::{self, SignArgs};
 use crate::operator;
 
 /// Subcommands of `keys`.
@@ -49,6 +50,8 @@ pub enum KeysCommand {
     },
     /// Replace the overlay key; all nodes except revoked ones receive the new key automatically
     Rotate(RotateArgs),
+    /// Sign a node's signing request, on the computer that holds the operator key
+    Sign(SignArgs),
 }
 
 /// The kinds of key that `keys generate` creates.
@@ -76,6 +79,7 @@ pub fn run(command: KeysCommand) -> anyhow::Result<ExitCode> {
             }
             Ok(ExitCode::SUCCESS)
         }
+        KeysCommand::Sign(args) => sign::run(args),
         KeysCommand::Rotate(args) => rotate::run(&args),
         KeysCommand::DeriveAgent { cluster, from, out } => {
             let key = secret_file::read(&from).map_err(Diagnostic::from)?;

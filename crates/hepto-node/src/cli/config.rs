@@ -14,7 +14,7 @@ use hepto_diagnostic::{Code, Diagnostic, Exit};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::schema;
+use super::{import, schema};
 
 /// Subcommands of `config`.
 #[derive(Debug, Subcommand)]
@@ -63,6 +63,8 @@ pub enum ConfigCommand {
     Schema,
     /// Print a commented config file to start from
     Default,
+    /// Generate config files and keys from an Ansible inventory
+    ImportInventory(import::ImportArgs),
 }
 
 /// A config file, given as a positional argument or, as for other commands, with `--config`.
@@ -97,6 +99,7 @@ pub fn run(command: ConfigCommand) -> anyhow::Result<ExitCode> {
         ConfigCommand::Renew { file } => renew(file.path()),
         ConfigCommand::Diff { file, other, json } => diff::diff(&file, other.as_deref(), json),
         ConfigCommand::Fingerprint { file } => diff::fingerprint(file.path()),
+        ConfigCommand::ImportInventory(args) => import::run(args),
         ConfigCommand::Schema => print(&(serde_json::to_string_pretty(&schema::config())? + "\n")),
         ConfigCommand::Default => print(&hepto_config::DEFAULT),
     }

@@ -51,5 +51,6 @@ mod tests {
         expected.sort_unstable();
         listed.sort_unstable();
         assert_eq!(listed, expected, "{help}");
+        assert!(listed.len() <= 30, "put the new command into a group");
     }
 }

@@ -1,14 +1,23 @@
-//! `hepto-node man` and `hepto-node completions`, both generated from the clap definitions.
+//! `hepto-node generate`: man pages and completions, from the clap definitions.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::{fs, io};
 
 use anyhow::Context;
-use clap::{Args, Command};
+use clap::{Args, Command, Subcommand};
 use clap_complete::Shell;
 use clap_mangen::Man;
 use hepto_control::terminal::print;
+
+/// Subcommands of `generate`.
+#[derive(Debug, Subcommand)]
+pub enum GenerateCommand {
+    /// Print a shell completion script
+    Completions(CompletionsArgs),
+    /// Print the man page, or write the pages of all commands
+    Man(ManArgs),
+}
 
 /// Arguments of `man`.
 #[derive(Debug, Args)]
@@ -26,11 +35,19 @@ pub struct CompletionsArgs {
     pub shell: Shell,
 }
 
+/// Runs the subcommand for the command line `root`.
+pub fn run(root: Command, command: GenerateCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        GenerateCommand::Completions(args) => completions(root, &args),
+        GenerateCommand::Man(args) => man(root, args),
+    }
+}
+
 /// Prints the manual page, or writes all pages into a directory.
 ///
 /// # Errors
 /// Fails if the directory cannot be created or written.
-pub fn man(command: Command, args: ManArgs) -> anyhow::Result<ExitCode> {
+fn man(command: Command, args: ManArgs) -> anyhow::Result<ExitCode> {
     match args.out {
         Some(dir) => {
             write_pages(command, &dir)
@@ -55,7 +72,7 @@ fn write_pages(command: Command, dir: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if stdout cannot be written.
-pub fn completions(command: Command, args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
+fn completions(command: Command, args: &CompletionsArgs) -> anyhow::Result<ExitCode> {
     print(&script(command, args.shell))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -78,6 +95,7 @@ mod tests {
         write_pages(crate::cli::Cli::command(), dir.path()).expect("pages");
         let page = |name: &str| dir.path().join(format!("hepto-node{name}.1")).exists();
         assert!(page("") && page("-status") && page("-config-check"));
+        assert!(page("-master-takeover") && !page("-takeover"));
         assert!(
             !page("-sandbox") && !page("-init"),
             "hidden commands have no page"

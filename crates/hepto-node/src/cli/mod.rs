@@ -1,8 +1,10 @@
 //! The command line: argument parsing, and dispatch to one module per command. A command with
 //! logic of its own is in the module `cli` of its feature's crate.
 
+mod admin;
 mod cluster;
 mod cluster_status;
+mod compat;
 mod config;
 mod demo;
 mod drain;
@@ -14,10 +16,13 @@ mod k3s;
 mod kubeconfig;
 mod kubectl;
 mod manual;
+mod master;
 mod master_snapshot;
+mod node;
 mod notify;
 mod page;
 mod pause;
+mod peers;
 mod recover;
 pub mod schema;
 mod status;
@@ -25,19 +30,19 @@ mod status;
 mod tests;
 mod upgrade;
 
-use std::io;
+use std::ffi::OsString;
 use std::process::ExitCode;
+use std::{env, io};
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use hepto_admin::cli::{self as admin, remote};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
+use hepto_admin::cli::{AdminCommand, remote};
 use hepto_control::node_selection::Target;
-use hepto_control::terminal::ReportArgs;
 use hepto_control::wait;
 use hepto_daemon::cli::{reload, reload_guard, run, stop};
-use hepto_diagnose::cli::{diagnose, logs, mtu, ping};
+use hepto_diagnose::cli::{diagnose, logs};
 use hepto_diagnostic::{Diagnostic, Exit};
-use hepto_membership::cli::{invite, keys, node, sign};
-use hepto_setup::cli::{create, join, preflight, restore, takeover, uninstall};
+use hepto_membership::cli::{invite, keys};
+use hepto_setup::cli::{create, join};
 use hepto_volume_cli as volume;
 
 /// Run a node of a home-hosted Kubernetes cluster: network namespace, WireGuard mesh, supervised
@@ -56,33 +61,23 @@ struct Cli {
 enum Command {
     /// Run the node in the foreground
     Run(run::RunArgs),
-    /// Validate, show or compare config files
+    /// Validate, show or compare config files, or import an Ansible inventory
     #[command(subcommand)]
     Config(config::ConfigCommand),
-    /// Check this machine and its network before the node's first start
-    Preflight(preflight::PreflightArgs),
-    /// Generate, derive or rotate keys
+    /// Generate, derive or rotate keys, or sign with the operator key
     #[command(subcommand)]
     Keys(keys::KeysCommand),
-    /// Download k3s in advance
+    /// Download k3s in advance, reset its images, or opt in to upgrades
     #[command(subcommand)]
     K3s(k3s::K3sCommand),
     /// Create a cluster, with this machine as its first node and master
     Create(create::CreateArgs),
     /// Join a cluster with a join token from its administrator
     Join(join::JoinArgs),
-    /// Generate config files and keys from an Ansible inventory
-    ImportInventory(import::ImportArgs),
-    /// Create a snapshot of a master, or list the snapshots on this node
-    #[command(subcommand, name = "snapshot")]
-    MasterSnapshot(master_snapshot::MasterSnapshotCommand),
-    /// Replace the lost master with this machine, and restart its applications
-    Takeover(takeover::TakeoverArgs),
-    /// Restore a master on this machine from a snapshot, under the same name
-    Restore(restore::RestoreArgs),
-    /// Reset the cluster to this master's data after quorum is lost
-    Recover(recover::RecoverArgs),
-    /// List, back up, restore, move or fail over volumes
+    /// Promote, demote, move or snapshot a master; take over, restore or recover after a loss
+    #[command(subcommand)]
+    Master(master::MasterCommand),
+    /// List, import, back up, restore, move or fail over volumes
     #[command(subcommand)]
     Volume(volume::VolumeCommand),
     /// Publish websites with HTTPS, and check that visitors reach them
@@ -95,20 +90,14 @@ enum Command {
     Status(status::StatusArgs),
     /// Print the URL of the node's status page, and serve the page if necessary
     Page(page::PageArgs),
-    /// List the peers, with connection state, latency, loss and traffic
-    Peers(ReportArgs),
-    /// Ping a peer through the mesh
-    Ping(ping::PingArgs),
-    /// Measure the path MTU to each peer
-    Mtu(mtu::MtuArgs),
+    /// List the peers and their connections, ping one, or measure the path MTU
+    Peers(peers::PeersArgs),
     /// Create a join token for a new node
     Invite(invite::InviteArgs),
-    /// Manage membership: list, revoke, accept or forget nodes
+    /// List, accept or revoke nodes; preflight, adopt or uninstall one, or move its storage
     #[command(subcommand)]
     Node(node::NodeCommand),
-    /// Sign a node's signing request, on the computer that holds the operator key
-    Sign(sign::SignArgs),
-    /// Lock or unlock the cluster, or confirm earlier membership decisions
+    /// Show the whole cluster's status, upgrade k3s, or lock and unlock membership
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Wait until the mesh, k3s or the whole node is ready
@@ -124,8 +113,6 @@ enum Command {
     Admin(admin::AdminCommand),
     /// Run kubectl against the cluster (on a master)
     Kubectl(kubectl::KubectlArgs),
-    /// Print an admin kubeconfig for another computer, such as your laptop (on a master)
-    Kubeconfig(kubeconfig::KubeconfigArgs),
     /// Apply a changed config or a newly installed hepto-node; pods keep running
     Reload(reload::ReloadArgs),
     /// Stop k3s and its pods until `resume`, even across restarts; the mesh stays up
@@ -138,14 +125,11 @@ enum Command {
     Uncordon(Target),
     /// Stop the node: k3s, pods, mesh and namespace
     Stop(Target),
-    /// Remove the node from this machine
-    Uninstall(uninstall::UninstallArgs),
     /// Simulate three homes on this machine, to try hepto-node out
     Demo(demo::DemoArgs),
-    /// Print a shell completion script
-    Completions(manual::CompletionsArgs),
-    /// Print the man page, or write the pages of all commands
-    Man(manual::ManArgs),
+    /// Generate shell completions or man pages
+    #[command(subcommand)]
+    Generate(manual::GenerateCommand),
     /// Build the sandbox of a node (used by `run`)
     #[command(hide = true)]
     Sandbox,
@@ -161,68 +145,49 @@ enum Command {
 }
 
 /// The sections of `--help`. A test fails if a command is in none.
-const GROUPS: [(&str, &[&str]); 8] = [
-    (
-        "Set up a node",
-        &[
-            "demo",
-            "create",
-            "join",
-            "preflight",
-            "config",
-            "k3s",
-            "import-inventory",
-        ],
-    ),
-    (
-        "Run a node",
-        &[
-            "run",
-            "reload",
-            "pause",
-            "resume",
-            "drain",
-            "uncordon",
-            "stop",
-            "uninstall",
-        ],
-    ),
+const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Inspect and troubleshoot",
         &[
-            "status", "page", "notify", "logs", "peers", "ping", "mtu", "wait", "exec", "diagnose",
+            "status", "page", "notify", "logs", "peers", "wait", "exec", "diagnose",
         ],
     ),
     (
-        "Manage membership and keys",
-        &["invite", "node", "cluster", "keys", "sign"],
+        "Manage and recover the cluster",
+        &["cluster", "master", "node", "invite", "keys", "admin"],
     ),
+    ("Manage applications", &["volume", "ingress", "kubectl"]),
     (
-        "Administer Kubernetes",
+        "Run a node",
         &[
-            "admin",
-            "kubectl",
-            "kubeconfig",
-            "snapshot",
-            "takeover",
-            "restore",
-            "recover",
+            "run", "reload", "pause", "resume", "drain", "uncordon", "stop",
         ],
     ),
-    ("Publish websites", &["ingress"]),
-    ("Back up and move application data", &["volume"]),
-    ("Shell integration", &["completions", "man"]),
+    (
+        "Set up a node",
+        &["demo", "create", "join", "config", "k3s"],
+    ),
+    ("Shell integration", &["generate"]),
 ];
+
+/// Parses a command line in the current or an old spelling.
+fn parse_arguments(arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let mut root = help::with_grouped_commands(compat::with_old_spellings(Cli::command()));
+    // First as it was typed, so that help and usage errors show that spelling.
+    root.try_get_matches_from_mut(&arguments)?;
+    root.try_get_matches_from(compat::current_spelling(arguments))
+}
 
 /// Parses the command line, runs the command, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
-    let matches = help::with_grouped_commands(Cli::command()).get_matches();
+    let matches = parse_arguments(env::args_os().collect()).unwrap_or_else(|error| error.exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match (remote::Remote::select(&matches), cli.command) {
         (Ok(None), command) => run_locally(command).map_err(remote::explain_missing_node),
-        (Ok(Some(remote)), Command::Admin(admin::AdminCommand::Add(args))) => {
-            admin::add(&args, Some(&remote))
-        }
+        (
+            Ok(Some(remote)),
+            Command::Admin(admin::AdminCommand::Personal(AdminCommand::Add(args))),
+        ) => hepto_admin::cli::add(&args, Some(&remote)),
         (Ok(Some(remote)), Command::Volume(volume::VolumeCommand::Export(args))) => {
             volume::export(&args, Some(&remote))
         }
@@ -252,41 +217,30 @@ fn run_locally(command: Command) -> anyhow::Result<ExitCode> {
         Command::K3s(command) => k3s::run(command),
         Command::Create(args) => create::run(args),
         Command::Join(args) => join::run(args),
-        Command::ImportInventory(args) => import::run(args),
-        Command::MasterSnapshot(command) => master_snapshot::run(command),
-        Command::Takeover(args) => takeover::run(args),
-        Command::Restore(args) => restore::run(args),
-        Command::Recover(args) => recover::run(args),
+        Command::Master(command) => master::run(command),
         Command::Volume(command) => volume::run(command),
         Command::Notify(command) => notify::run(command),
         Command::Ingress(command) => ingress::run(command),
         Command::Status(args) => status::status(args),
         Command::Page(args) => page::run(args),
-        Command::Peers(args) => status::peers(args),
-        Command::Ping(args) => ping::run(args),
-        Command::Mtu(args) => mtu::run(args),
+        Command::Peers(args) => peers::run(args),
         Command::Invite(args) => invite::run(args),
         Command::Node(command) => node::run(command),
-        Command::Sign(args) => sign::run(args),
         Command::Cluster(command) => cluster::run(command),
         Command::Diagnose(args) => diagnose::run(args),
         Command::Logs(args) => logs::run(args),
         Command::Exec(args) => exec::run(args),
         Command::Admin(command) => admin::run(command),
         Command::Kubectl(args) => kubectl::run(args),
-        Command::Kubeconfig(args) => kubeconfig::run(&args),
         Command::Reload(args) => reload::run(args),
         Command::Pause(args) => pause::pause(args),
         Command::Resume(args) => pause::resume(args),
         Command::Drain(args) => drain::drain(args),
         Command::Uncordon(args) => drain::uncordon(args),
         Command::Stop(args) => stop::run(args),
-        Command::Uninstall(args) => uninstall::run(args),
         Command::Demo(args) => demo::run(args),
-        Command::Preflight(args) => preflight::run(args),
         Command::Wait(args) => wait::run(args),
-        Command::Completions(args) => manual::completions(Cli::command(), &args),
-        Command::Man(args) => manual::man(Cli::command(), args),
+        Command::Generate(command) => manual::run(Cli::command(), command),
         Command::Sandbox => exec::sandbox(),
         Command::Init => exec::init(),
         Command::Guard(args) => reload_guard::run(args),

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, CommandFactory};
 use hepto_admin::command::policy;
 use hepto_tests::{read_list, releases};
 
-use super::Cli;
+use super::{Cli, compat};
 
 /// The argument forms that a command accepts, and whether each is required. A form is an option
 /// name or a position, followed by `=` and the possible values if it takes any.
@@ -63,7 +63,7 @@ fn commands(command: &clap::Command, path: &str, result: &mut BTreeMap<String, A
 }
 
 fn current() -> BTreeMap<String, AcceptedForms> {
-    let mut command = Cli::command();
+    let mut command = compat::with_old_spellings(Cli::command());
     let mut result = BTreeMap::new();
     command.build();
     commands(&command, "", &mut result);

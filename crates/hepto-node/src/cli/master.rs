@@ -1,0 +1,32 @@
+//! `hepto-node master`: the commands that concern masters.
+
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use hepto_setup::cli::{restore, takeover};
+
+use super::{master_snapshot, recover};
+
+/// Subcommands of `master`.
+#[derive(Debug, Subcommand)]
+pub enum MasterCommand {
+    /// Create a snapshot of a master, or list the snapshots on this node
+    #[command(subcommand)]
+    Snapshot(master_snapshot::MasterSnapshotCommand),
+    /// Replace the lost master with this machine, and restart its applications
+    Takeover(takeover::TakeoverArgs),
+    /// Restore a master on this machine from a snapshot, under the same name
+    Restore(restore::RestoreArgs),
+    /// Reset the cluster to this master's data after quorum is lost
+    Recover(recover::RecoverArgs),
+}
+
+/// Runs the subcommand.
+pub fn run(command: MasterCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        MasterCommand::Snapshot(command) => master_snapshot::run(command),
+        MasterCommand::Takeover(args) => takeover::run(args),
+        MasterCommand::Restore(args) => restore::run(args),
+        MasterCommand::Recover(args) => recover::run(args),
+    }
+}
