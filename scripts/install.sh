@@ -148,7 +148,7 @@ run_uninstall() {
     if [ -n "$nodes" ]; then
         log "nodes exist on this machine, and they cannot start or reload without the binary:"
         echo "    ${nodes//$'\n'/$'\n'    }" >&2
-        [ "${FORCE:-}" = 1 ] || die "nothing was removed. Remove each node first (hepto-node uninstall --purge --config FILE)," \
+        [ "${FORCE:-}" = 1 ] || die "nothing was removed. Remove each node first (hepto-node node uninstall --purge --config FILE)," \
             "or keep its config, keys and data with: make uninstall FORCE=1"
     fi
 

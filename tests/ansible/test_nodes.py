@@ -179,7 +179,7 @@ class Nodes(unittest.TestCase):
     def moved_master(self):
         """On a new machine it is restored before it is started."""
         command(PROGRAM, "uninstall", "--purge", "--yes", "--config", ETC / "mars.toml")
-        self.refused("venus met the master of this name before", "hepto-node restore", arguments=ANYWAY)
+        self.refused("venus met the master of this name before", "hepto-node master restore", arguments=ANYWAY)
         self.assertFalse(pathlib.Path("/srv/mars").exists(), "it was started")
 
     def end(self):

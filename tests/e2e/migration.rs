@@ -48,7 +48,7 @@ fn old_host_exits_and_refuses_to_restart() {
         lab.internet.heal(&home).expect("reconnect the home");
         old.start();
         assert_eq!(old.wait_for_exit(2 * TIMEOUT).code(), Some(78));
-        assert_contains(old.log(), &["E-MESH-MOVED", "hepto-node uninstall"]);
+        assert_contains(old.log(), &["E-MESH-MOVED", "hepto-node node uninstall"]);
         assert!(old.netns().is_err(), "the namespace is removed");
         let starts = old.log().matches("up: namespace").count();
         old.start();

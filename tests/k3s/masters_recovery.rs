@@ -101,7 +101,12 @@ fn one_master_recovers_alone_and_the_others_rejoin() {
         for master in &mut nodes[1..3] {
             master.shut_down();
         }
-        wait_for_problem_with(&nodes[0], "W-K3S-QUORUM", "fix", &["hepto-node recover"]);
+        wait_for_problem_with(
+            &nodes[0],
+            "W-K3S-QUORUM",
+            "fix",
+            &["hepto-node master recover"],
+        );
         recover(&nodes[0]).success();
         wait_for_state(&nodes[0], "ready");
         wait_for_state(&nodes[3], "ready");

@@ -1,4 +1,4 @@
-//! `hepto-node preflight`: tests whether a node can run on this machine.
+//! `hepto-node node preflight`: tests whether a node can run on this machine.
 //!
 //! `machine` inspects the host. `storage` writes and mounts in the storage directory. `uplink`
 //! temporarily creates the node's network, and probes the gateways, the resolvers, the Internet and

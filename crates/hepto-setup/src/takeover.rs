@@ -1,4 +1,4 @@
-//! The checks and the plan of `hepto-node takeover`. Nothing here changes the machine.
+//! The checks and the plan of `hepto-node master takeover`. Nothing here changes the machine.
 //!
 //! `agent` queries the surviving nodes, and `snapshot` fetches and verifies the snapshot.
 //! `settings` derives the new master's config by the table in `config_keys`, and

@@ -270,7 +270,8 @@ fn add_unavailable(view: &View, parts: &mut Vec<Part>) {
 }
 
 fn master_snapshot(path: Option<&Path>) -> Result<Vec<File>, Error> {
-    let path = path.ok_or(Reason::Failed.with("there is none; run `hepto-node snapshot now`"))?;
+    let path =
+        path.ok_or(Reason::Failed.with("there is none; run `hepto-node master snapshot now`"))?;
     // Otherwise sending it would end the whole pull.
     hepto_rpc::frame::Header::new(Kind::Data, path.metadata()?.len())?;
     let data = std::fs::read(path)?;

@@ -264,10 +264,10 @@ fn command_reference_lists_every_command_and_only_existing_options() {
 
 #[test]
 fn valid_command_lines_are_accepted() {
-    let page = "`hepto-node restore`, `hepto-node help COMMAND`, `hepto-node wait --timeout TIME`\n\
+    let page = "`hepto-node master restore`, `hepto-node help COMMAND`, `hepto-node wait --timeout TIME`\n\
         ```\n\
         hepto-node run -c a.toml 2>log  # --comment\n\
-        hepto-node restore --config=a.toml \\\n  --from-agent happy --identity key && echo hepto-node ran\n\
+        hepto-node master restore --config=a.toml \\\n  --from-agent happy --identity key && echo hepto-node ran\n\
         hepto-node exec --net -- ping --other\n\
         hepto-node kubectl get pods --all-namespaces\n\
         hepto-node keys fingerprint operator.key\n\
@@ -290,7 +290,7 @@ fn invalid_command_lines_are_detected() {
         "hepto-node run",
         "hepto-node run --config",
         "hepto-node node revoke --config a.toml",
-        "hepto-node restore --config a.toml --from a.age",
+        "hepto-node master restore --config a.toml --from a.age",
         "hepto-node exec --net",
         "hepto-node status \\\n  --jsno",
         "cd /srv && sudo hepto-node stats",

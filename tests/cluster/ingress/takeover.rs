@@ -35,7 +35,7 @@ use crate::report::{Report, selected_rows};
 const ROWS_ENV: &str = "HEPTO_TAKEOVER_ROWS";
 const ROWS: &str =
     "ingress,change,deploy,fill,idle,destroy,dry-run,takeover,data,change,reboot,old-master";
-const COMMAND: &str = "hepto-node takeover --identity operator.key";
+const COMMAND: &str = "hepto-node master takeover --identity operator.key";
 const NAME: &str = "acides.dedyn.io";
 /// From the start of the command until a visitor reads the site.
 const TARGET: Duration = Duration::from_secs(300);

@@ -44,7 +44,10 @@ pub fn rebuilt(database: &mut Database<'_>) -> Result<String> {
         .require(0, &[])?;
     // Any master may serve the pull, and none has a schedule.
     for master in MASTERS {
-        terminal::run(database.cluster.node(master), "hepto-node snapshot now")?;
+        terminal::run(
+            database.cluster.node(master),
+            "hepto-node master snapshot now",
+        )?;
     }
     let text = eventually(|| {
         let outcome = offline_copy::pull(&laptop);

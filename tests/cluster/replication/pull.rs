@@ -34,7 +34,7 @@ pub fn check(report: &mut Report) {
         "the first pull is complete, and `cluster status` shows it",
         || {
             gitea.wait_for_backups(&[FILES, DATABASE])?;
-            terminal::run(gitea.master(), "hepto-node snapshot now")?;
+            terminal::run(gitea.master(), "hepto-node master snapshot now")?;
             ensure!(pull(&laptop).code == 0);
             eventually(|| {
                 let status =
@@ -84,7 +84,7 @@ fn pull_a_change(gitea: &mut Gitea, laptop: &Laptop) -> Result<u64> {
     gitea.push("after-first-pull")?;
     let file = gitea.directory(FILES)?.join("upload");
     let script = format!(
-        "head -c {CHANGE_BYTES} /dev/urandom >{file:?}; hepto-node volume backup blog; ls -l $(hepto-node snapshot now)"
+        "head -c {CHANGE_BYTES} /dev/urandom >{file:?}; hepto-node volume backup blog; ls -l $(hepto-node master snapshot now)"
     );
     terminal::run(gitea.master(), &script)?;
     let before = received()?;

@@ -264,7 +264,7 @@ fn failed_disks_of_a_backup_node_and_of_the_only_master_advise_no_failover() {
             .problems_about("of mars has failed")
             .unwrap();
         assert!(
-            own.len() == 1 && text(&own[0], "fix").contains("hepto-node takeover"),
+            own.len() == 1 && text(&own[0], "fix").contains("hepto-node master takeover"),
             "{own:?}"
         );
         cluster.nodes.iter().for_each(assert_no_misleading_advice);

@@ -5,7 +5,7 @@
 
 # Its codes, and the findings in /tmp/found. It finds no router here, and so fails.
 codes() {
-    hepto-node preflight --config /etc/hepto/mars.toml --json >/tmp/found || true
+    hepto-node node preflight --config /etc/hepto/mars.toml --json >/tmp/found || true
     jq -r '[.findings[].code | strings | select(test("PAGES|SWAP|CARD"))] | join(" ")' /tmp/found
 }
 

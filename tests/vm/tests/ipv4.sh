@@ -10,7 +10,7 @@ node venus mars eth1 2
 
 # finding CODE: what preflight of mars says by this code.
 finding() {
-    hepto-node preflight --config /etc/hepto/mars.toml --json >/tmp/preflight || true
+    hepto-node node preflight --config /etc/hepto/mars.toml --json >/tmp/preflight || true
     jq -e ".findings[] | select(.code == \"$1\")" /tmp/preflight || { cat /tmp/preflight; fail "preflight does not say $1"; }
 }
 

@@ -50,7 +50,7 @@ case $PHASE in
 
     step "the agent's machine takes over"
     agent=$(property venus MainPID)
-    hepto-node takeover --identity /srv/operator.key --yes
+    hepto-node master takeover --identity /srv/operator.key --yes
     check "the unit is active" systemctl is-active hepto-node@mars
     check "the unit is enabled" systemctl is-enabled hepto-node@mars
     check "the agent was not restarted" test "$(property venus MainPID)" = "$agent"

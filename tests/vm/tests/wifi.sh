@@ -43,7 +43,7 @@ case $PHASE in
 
     step "preflight refuses what Wi-Fi does not carry"
     sed 's/^interface = .*/&\nmode = "macvlan"/' /etc/hepto/venus.toml >/srv/macvlan.toml
-    hepto-node preflight --config /srv/macvlan.toml >/srv/said || true
+    hepto-node node preflight --config /srv/macvlan.toml >/srv/said || true
     grep E-PREFLIGHT-WIFI /srv/said
     exit 200
     ;;

@@ -142,7 +142,7 @@ fn failover_is_offered_only_where_it_would_work() {
     let slow = text(|nodes| nodes[2].state = NodeState::Unresponsive);
     let reached_by_others = text(|nodes| nodes[2].offline_s = Some(600));
     let no_quorum = text(|nodes| nodes[2].master = true);
-    assert!(no_quorum.contains("hepto-node recover"));
+    assert!(no_quorum.contains("hepto-node master recover"));
     let blocked = text(|nodes| change_volumes(nodes, |volume| volume.blocked = true));
     assert!(blocked.contains("cannot restart"));
     let automatic = text(|nodes| change_volumes(nodes, |volume| volume.automatic = true));

@@ -1,4 +1,4 @@
-//! `hepto-node mtu`: measures the path MTU to each peer, and recommends a `network.mtu`.
+//! `hepto-node peers mtu`: measures the path MTU to each peer, and recommends a `network.mtu`.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,4 @@
-//! `hepto-node ping`: pings a peer through the tunnel over both address families, and shows the
+//! `hepto-node peers ping`: pings a peer through the tunnel over both address families, and shows the
 //! endpoint in use.
 
 use std::net::{IpAddr, SocketAddr};

@@ -77,7 +77,7 @@ pub fn run_decision(
     }
     eprintln!("{}", decision.consequences);
     let prompt = format!("Type {} to continue: ", decision.name);
-    // With offline signing, `hepto-node sign` prompts instead.
+    // With offline signing, `hepto-node keys sign` prompts instead.
     let signs_locally = matches!(signer, Signer::Local(_));
     if signs_locally && !args.yes && !confirmed(&decision.name, &prompt, no_terminal)? {
         eprintln!("nothing was changed");
@@ -108,7 +108,7 @@ pub fn print_signing_request(text: &str) -> anyhow::Result<()> {
     eprintln!(
         "Nothing is changed yet: it needs the operator's signature. On the computer with the key, and then here with what that prints:"
     );
-    print(format!("hepto-node sign --key operator.key {text}\n").as_bytes())?;
+    print(format!("hepto-node keys sign --key operator.key {text}\n").as_bytes())?;
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub enum NodeCommand {
     Accept(NodeArgs),
     /// Remove an uninstalled node, and free its name; revoke one that may still have its keys
     Forget(NodeArgs),
-    /// Apply a decision signed with `hepto-node sign`, or approve another node's request on a
+    /// Apply a decision signed with `hepto-node keys sign`, or approve another node's request on a
     /// master
     Apply(ApplyArgs),
 }
@@ -58,7 +58,7 @@ pub struct NodeArgs {
 /// Arguments of `node apply`.
 #[derive(Debug, Args)]
 pub struct ApplyArgs {
-    /// The text printed by `hepto-node sign` or by another node; `-` reads standard input
+    /// The text printed by `hepto-node keys sign` or by another node; `-` reads standard input
     pub text: String,
     /// Do not prompt for confirmation
     #[arg(long)]
@@ -292,7 +292,7 @@ fn forget(
     );
     if node.is_reachable() {
         consequences.push_str(&format!(
-            "\n{name} is running: it will be disconnected, and will be a new node when it next starts. To remove it, run hepto-node uninstall on its machine."
+            "\n{name} is running: it will be disconnected, and will be a new node when it next starts. To remove it, run hepto-node node uninstall on its machine."
         ));
     }
     consequences.extend(invitation_warning(membership, name));

@@ -1,4 +1,4 @@
-//! `hepto-node sign`: signs a node's signing request, on the computer with the operator key.
+//! `hepto-node keys sign`: signs a node's signing request, on the computer with the operator key.
 
 use std::io::{self, Read};
 use std::path::PathBuf;

@@ -45,7 +45,7 @@ pub struct SignedStatements {
 }
 
 impl SigningRequest {
-    /// Encodes the request for `hepto-node sign`.
+    /// Encodes the request for `hepto-node keys sign`.
     pub fn encode(&self) -> String {
         let mut bytes = self.operator.to_vec();
         for content in &self.contents {

@@ -1,4 +1,4 @@
-//! `hepto-node import-inventory`.
+//! `hepto-node config import-inventory`.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -1,4 +1,4 @@
-//! `hepto-node kubeconfig`: an admin kubeconfig for a computer that is not a node.
+//! `hepto-node admin kubeconfig`: an admin kubeconfig for a computer that is not a node.
 
 use std::fmt::{self, Display};
 use std::fs;

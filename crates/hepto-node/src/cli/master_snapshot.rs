@@ -1,4 +1,4 @@
-//! `hepto-node snapshot now|list`.
+//! `hepto-node master snapshot now|list`.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};

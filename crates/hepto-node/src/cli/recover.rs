@@ -1,4 +1,4 @@
-//! `hepto-node recover`.
+//! `hepto-node master recover`.
 
 use std::process::ExitCode;
 

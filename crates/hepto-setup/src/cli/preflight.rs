@@ -1,4 +1,4 @@
-//! `hepto-node preflight`.
+//! `hepto-node node preflight`.
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! `hepto-node restore`.
+//! `hepto-node master restore`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! `hepto-node takeover`: checks, then `create`'s setup, `restore` and `volume failover`.
+//! `hepto-node master takeover`: checks, then `create`'s setup, `restore` and `volume failover`.
 //!
 //! The restore ends with one rename. Until the master has started, another run starts over, since
 //! the cluster may have moved on; after that, it continues with the applications.

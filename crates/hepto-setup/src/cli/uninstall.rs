@@ -1,4 +1,4 @@
-//! `hepto-node uninstall`.
+//! `hepto-node node uninstall`.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -115,7 +115,7 @@ fn master_warning(purge: bool) -> &'static str {
     if purge {
         "this is the master: unless it has moved to another machine, Kubernetes and all that is \
          deployed in it are permanently lost.\nTo move it, take a snapshot and restore it there \
-         first: hepto-node snapshot now\n"
+         first: hepto-node master snapshot now\n"
     } else {
         "this is the master: Kubernetes is unavailable until a node runs with this storage again\n"
     }

@@ -13,8 +13,9 @@ use crate::k3s_node::{ZONE, generate_operator_key, ready_nodes};
 use crate::master_snapshot::{create_master_snapshot, wait_for_copies};
 
 const PAGE: &str = include_str!("../../../../docs/guide/a-home-is-lost.md");
-const TAKEOVER: &str = "hepto-node takeover --identity operator.key";
-const DRY_RUN: &str = "hepto-node takeover --dry-run --identity operator.key --from grumpy.age";
+const TAKEOVER: &str = "hepto-node master takeover --identity operator.key";
+const DRY_RUN: &str =
+    "hepto-node master takeover --dry-run --identity operator.key --from grumpy.age";
 
 /// Runs a script in the lab's directory. It must succeed, and print these texts.
 fn run(lab: &Lab, machine: &Machine<'_>, script: &str, texts: &[&str]) -> Outcome {
@@ -119,7 +120,7 @@ fn home_behind_cgnat_takes_over_and_invites_the_old_machine() {
         run(
             lab,
             first,
-            &format!("hepto-node uninstall --yes --config {:?}", old.config),
+            &format!("hepto-node node uninstall --yes --config {:?}", old.config),
             &[],
         );
         agents.push(join(second, first, "doc"));

@@ -21,7 +21,7 @@
     fail_msg: >-
       {{ inventory_hostname }} has never run on {{ hepto_machine }}, and {{ hepto_witnesses | join(', ') }} met the master of this name before.
       Its config and keys are in place. Restore its snapshot there, then run this play again:
-      hepto-node restore --config {{ hepto_config }} --from SNAPSHOT --identity operator.key
+      hepto-node master restore --config {{ hepto_config }} --from SNAPSHOT --identity operator.key
     quiet: true
   vars:
     hepto_witnesses: >-

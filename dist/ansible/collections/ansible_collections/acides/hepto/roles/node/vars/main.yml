@@ -1,4 +1,4 @@
-# The variables of the inventory that hepto-node knows: the same as `hepto-node import-inventory` takes.
+# The variables of the inventory that hepto-node knows: the same as `hepto-node config import-inventory` takes.
 hepto_variables:
   - iface
   - network_mode
