@@ -150,7 +150,7 @@ if [ "$kind" = k3s ] && [ -n "${HEPTO_K3S_IMAGES:-}" ]; then
         tests/cluster/postgresql/images.sh "$HEPTO_CNPG/manager" "$HEPTO_CNPG_IMAGES"
     fi
 elif [ "$kind" = k3s ]; then
-    skipped=(rollout::cluster_upgrade monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive data_safety privileged_components)
+    skipped=(rollout::cluster_upgrade monitoring_with_gitea volume_guide_with_gitea volume_pull_with_gitea volume_incidents_with_gitea volume_of_the_local_path_provisioner whole_applications_survive data_safety cluster_life privileged_components)
     say "HEPTO_K3S_IMAGES is not set: skipping the CoreDNS checks and ${skipped[*]}"
 fi
 

@@ -56,7 +56,8 @@ impl Gitea {
         gitea
     }
 
-    fn deploy(&mut self, files_node: &str, database_node: &str) -> Result<()> {
+    /// Installs the release, and pushes one repository.
+    pub fn deploy(&mut self, files_node: &str, database_node: &str) -> Result<()> {
         let source = std::env::var_os(GITEA_ENV);
         let source =
             source.with_context(|| format!("{GITEA_ENV} is not set: run `make test-k3s`"))?;

@@ -24,6 +24,7 @@ mod gitea;
 mod host;
 mod idle;
 mod ingress;
+mod life;
 mod lifecycle;
 mod masters;
 mod masters_change;
@@ -384,6 +385,13 @@ fn volume_incidents_with_gitea() {
 fn whole_applications_survive() {
     isolated_for(survival::TIMEOUT, || {
         Report::new("Whole applications survive").run(survival::check);
+    });
+}
+
+#[test]
+fn cluster_life() {
+    isolated_for(life::TIMEOUT, || {
+        Report::new("The life of a cluster").run(life::check);
     });
 }
 

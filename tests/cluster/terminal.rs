@@ -72,21 +72,28 @@ pub fn try_run(node: &Node, script: &str) -> Result<Transcript> {
     let mut keyboard = child.stdin.take().context("stdin is a pipe")?;
     let screen = child.stdout.take().context("stdout is a pipe")?;
     let mut output = Vec::new();
+    let mut logged = 0;
     for byte in BufReader::new(screen).bytes() {
         output.push(byte?);
+        if output.ends_with(b"\n") {
+            print!("{}", render(&output[logged..]));
+            logged = output.len();
+        }
         if output.ends_with(PROMPT.as_bytes()) {
             writeln!(keyboard, "y")?;
         }
     }
     let status = child.wait()?;
-    let text = render(&String::from_utf8_lossy(&output).replace(CURSOR_UP, ""));
-    println!("{text}({status} after {:.1?})", start.elapsed());
+    let rest = render(&output[logged..]);
+    println!("{rest}({status} after {:.1?})", start.elapsed());
+    let text = render(&output);
     let exit_code = status.code();
     Ok(Transcript { exit_code, text })
 }
 
 /// Drops what has been erased, such as the frames of a progress bar.
-fn render(output: &str) -> String {
+fn render(output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output).replace(CURSOR_UP, "");
     let visible = output
         .lines()
         .filter_map(|line| line.rsplit(ERASE_LINE).next());

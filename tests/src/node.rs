@@ -157,6 +157,12 @@ impl Node {
         );
     }
 
+    /// Whether [`Node::start`] has spawned a process whose exit has not been awaited.
+    #[must_use]
+    pub fn is_started(&self) -> bool {
+        self.process.is_some()
+    }
+
     /// Returns the supervisor's PID.
     ///
     /// # Panics
