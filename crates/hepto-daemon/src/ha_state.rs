@@ -80,7 +80,7 @@ impl HaMasters {
         let online = self.masters.iter().filter(is_online).count();
         let all = self.masters.iter().count();
         let missing = join_names(self.masters.iter().filter(|name| !is_online(name)))?;
-        (online * 2 < all).then(|| {
+        (online * 2 <= all).then(|| {
             let needed = all / 2 + 1 - online;
             format!("{needed} of {missing} must come back online")
         })
@@ -173,6 +173,14 @@ mod tests {
         let text = missing("ceres", &[]).expect("none of three");
         assert_eq!(text, "2 of mars, venus, pluto must come back online");
         assert_eq!(missing("ceres", &["mars", "pluto"]), None);
+    }
+
+    #[test]
+    fn half_of_the_masters_is_no_quorum() {
+        let masters = Masters::new(["mars", "venus"].map(name).into()).unwrap();
+        let ha = HaMasters::new(&name("mars"), &masters).unwrap();
+        let text = ha.missing_for_quorum(&[]).unwrap();
+        assert_eq!(text, "1 of venus must come back online");
     }
 
     #[test]

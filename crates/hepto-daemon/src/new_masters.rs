@@ -77,6 +77,7 @@ fn describe_change(node: &str, before: &str, now: &str, has_etcd: bool) -> Vec<S
             "{node} migrates the cluster's data to another datastore as soon as all masters are \
              reachable: this cannot be undone"
         )),
+        (true, true) if now.iter().all(|name| before.contains(name)) => {}
         (true, true) => effects.push("k3s is restarted, one master at a time".into()),
     }
     if now.len() == 1 && before.len() > 1 {

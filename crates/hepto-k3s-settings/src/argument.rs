@@ -55,6 +55,8 @@ pub struct Arguments {
     pub node: NodeName,
     /// Names of the masters, in config order. Agents connect by name, so that masters can move.
     pub masters: Vec<NodeName>,
+    /// Whether the node has etcd data. A master keeps it when it becomes the only one.
+    pub has_etcd: bool,
     /// Join method in an HA cluster. Chosen again for each start.
     pub join: Join,
     /// This node's overlay addresses, IPv4 first.
@@ -88,6 +90,7 @@ impl Arguments {
             role,
             node,
             masters: Vec::new(),
+            has_etcd: false,
             join: Join::Implicit,
             addresses: Vec::new(),
             pods: Vec::new(),
@@ -109,6 +112,11 @@ impl Arguments {
     /// Returns whether the cluster has several masters (high availability).
     pub fn is_ha(&self) -> bool {
         self.masters.len() > 1
+    }
+
+    /// Returns whether a server's datastore is etcd, with which k3s also elects leaders.
+    pub fn uses_etcd(&self) -> bool {
+        self.is_ha() || self.has_etcd
     }
 
     /// Removes all IPv6 addresses and prefixes. On a kernel without IPv6, k3s would not find them
@@ -341,11 +349,11 @@ fn server(flags: &mut Flags, arguments: &Arguments) {
         format!("node-monitor-grace-period={grace_seconds}s"),
         format!("flex-volume-plugin-dir={VOLUME_PLUGIN_DIR}"),
     ];
-    if arguments.is_ha() {
+    if arguments.uses_etcd() {
         controller_args.extend(timers::LEADER_LEASE.iter().map(ToString::to_string));
     }
     flags.list("kube-controller-manager-arg", controller_args);
-    if arguments.is_ha() {
+    if arguments.uses_etcd() {
         flags.list("etcd-arg", timers::ETCD.iter().copied());
         for component in ["kube-scheduler-arg", "kube-cloud-controller-manager-arg"] {
             flags.list(component, timers::LEADER_LEASE.iter().copied());

@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 use blake2::{Blake2s256, Digest};
 use hepto_base::atomic_file;
 use hepto_base::name::NodeName;
+use serde::de::DeserializeOwned;
 use zeroize::Zeroizing;
 
 use super::paths::{CONFIG_DIR, DATA_DIR, host_path};
@@ -119,12 +120,16 @@ pub fn record_start(settings: &Settings) -> Result<(), Error> {
 
 /// Returns a digest of all settings whose change requires a restart. The binary is not included.
 pub fn settings_digest(settings: &Settings) -> String {
+    digest_with(settings, &settings.arguments)
+}
+
+fn digest_with(settings: &Settings, arguments: &Arguments) -> String {
     let mut hasher = Blake2s256::new();
     let mut add = |text: &str| {
         hasher.update(text.len().to_le_bytes());
         hasher.update(text);
     };
-    add(&render(&settings.arguments, settings.held.as_ref()));
+    add(&render(arguments, settings.held.as_ref()));
     match &settings.secret {
         Secret::Server { token, agent_token } => {
             add(token);
@@ -164,6 +169,10 @@ pub fn was_server(directory: &Path) -> bool {
 
 /// Reads a value from the config file of the last start.
 fn last_value(directory: &Path, flag: &str) -> Option<String> {
+    last_json(directory, flag)
+}
+
+fn last_json<T: DeserializeOwned>(directory: &Path, flag: &str) -> Option<T> {
     let settings = host_path(directory, CONFIG_DIR).join(CONFIG);
     let text = fs::read_to_string(settings).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(flag))?;
@@ -185,10 +194,25 @@ pub fn prepare(settings: &mut Settings, has_etcd: bool) -> Result<bool, Error> {
         settings.arguments.created_by_hepto =
             etc.created_by_hepto(&host_path(&settings.directory, DATA_DIR))?;
     }
+    settings.arguments.has_etcd = has_etcd;
     settings.held = held_server_settings(settings, &etc).filter(|_| has_etcd);
     ensure_password(&settings.directory)?;
     write_resolv_conf(&resolv_conf(&settings.directory), &settings.resolv_conf)?;
-    Ok(etc.read(SETTINGS_DIGEST_FILE) != Some(settings_digest(settings)))
+    let running = digest_with(settings, &with_former_masters(settings));
+    Ok(etc.read(SETTINGS_DIGEST_FILE) != Some(running))
+}
+
+/// Returns the arguments with the masters of the last start, if masters were only removed since.
+/// That just drops names from a certificate, and a restart would interrupt a quorum of two.
+fn with_former_masters(settings: &Settings) -> Arguments {
+    let mut arguments = settings.arguments.clone();
+    let names: Vec<String> = last_json(&settings.directory, "tls-san: ").unwrap_or_default();
+    // The node's addresses follow the masters.
+    let former: Vec<NodeName> = names.iter().map_while(|name| name.parse().ok()).collect();
+    if arguments.has_etcd && arguments.masters.iter().all(|name| former.contains(name)) {
+        arguments.masters = former;
+    }
+    arguments
 }
 
 /// Returns the server settings with which an HA master was last started, if its config has changed

@@ -108,6 +108,7 @@ pub(super) fn k3s_settings(
         role: role(config),
         node: config.node.name.clone(),
         masters: cluster.masters.iter().cloned().collect(),
+        has_etcd: false,
         join: Join::Implicit,
         addresses: settings::overlay_addresses(config, attempt).to_vec(),
         pods: cluster.pod_cidrs.clone(),

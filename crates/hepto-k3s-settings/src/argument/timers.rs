@@ -100,7 +100,7 @@ pub fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersion) -> V
     let has_conflict = |word: &String| conflicts.iter().any(|flag| word.contains(flag));
     if kubernetes.has_optional_peer_leases() && !extra.iter().any(has_conflict) {
         let mut gates = vec![NO_PEER_LEASES];
-        if arguments.is_ha() && !is_set("kube-apiserver-arg", COUNT_PERIOD) {
+        if arguments.uses_etcd() && !is_set("kube-apiserver-arg", COUNT_PERIOD) {
             added.push(format!("--kube-apiserver-arg={COUNT_PERIOD}=0"));
             if kubernetes.minor() >= Some(SIZE_ESTIMATES_SINCE) {
                 gates.push(NO_SIZE_ESTIMATES);
@@ -110,7 +110,7 @@ pub fn idle_arguments(arguments: &Arguments, kubernetes: KubernetesVersion) -> V
         added.push(format!("--kube-apiserver-arg=feature-gates={gates}"));
     }
     let timers = ["heartbeat-interval", "election-timeout"];
-    if arguments.is_ha() && !timers.into_iter().any(|timer| is_set("etcd-arg", timer)) {
+    if arguments.uses_etcd() && !timers.into_iter().any(|timer| is_set("etcd-arg", timer)) {
         added.push(format!("--etcd-arg={IDLE_HEARTBEAT}"));
     }
     added

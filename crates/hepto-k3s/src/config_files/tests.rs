@@ -232,3 +232,23 @@ fn kubelet_that_knows_the_setting_verifies_no_pull_credentials() {
         );
     }
 }
+
+#[test]
+fn removal_of_a_master_needs_no_restart() {
+    let temp = tempfile::tempdir().unwrap();
+    let with_masters = |names: &[&str]| {
+        let mut settings = settings(Role::Server, temp.path());
+        settings.arguments.masters = names.iter().map(|name| name.parse().unwrap()).collect();
+        settings.arguments.addresses = vec![[10, 98, 0, 1].into()];
+        settings
+    };
+    let joining = with_masters(&["sleepy", "grumpy"]);
+    record_start(&joining).unwrap();
+    write_config(temp.path(), &joining.arguments, None).unwrap();
+    assert!(prepare(&mut with_masters(&["grumpy", "happy"]), true).unwrap());
+    let mut alone = with_masters(&["grumpy"]);
+    assert!(!prepare(&mut alone, true).unwrap());
+    assert!(argument::render(&alone.arguments).contains("leader-elect-renew-deadline"));
+    alone.arguments.extra = vec!["--node-label=home=a".into()];
+    assert!(prepare(&mut alone, true).unwrap());
+}

@@ -232,7 +232,7 @@ impl Supervisor {
         let config = format!("{}/config.yaml", CONFIG_DIR);
         let path = self.settings.store.path(&binary.sha256, PROGRAM);
         let mut env = no_proxy::with_exclusions(sandbox::environment(), &self.settings.unproxied);
-        if self.role == Role::Server && self.settings.arguments.is_ha() {
+        if self.role == Role::Server && self.settings.arguments.uses_etcd() {
             let (name, period) = argument::timers::LEADER_RETRY_ENV;
             env.push((name.into(), period.into()));
         }
