@@ -65,6 +65,15 @@ fn is_removed(directory: &Path) -> bool {
     data(directory, TOMBSTONE).exists()
 }
 
+/// Records that a cluster reset has removed this member. Its own etcd may never learn that.
+pub(crate) fn record_removed(directory: &Path) -> Result<(), Error> {
+    if is_removed(directory) {
+        return Ok(());
+    }
+    let path = data(directory, TOMBSTONE);
+    fs::write(&path, "").map_err(|error| Error::file("write", &path, error))
+}
+
 /// Returns this master's etcd member name.
 pub(crate) fn member_name(directory: &Path) -> String {
     let name = fs::read_to_string(data(directory, MEMBER_NAME_FILE)).unwrap_or_default();
@@ -92,6 +101,7 @@ pub(crate) fn set_aside(directory: &Path) -> Result<Option<PathBuf>, Error> {
     moved.map_err(|error| Error::file("move aside", &server, error))?;
     let etc = ConfigDir::open(etc(directory))?;
     etc.remove(KUBECONFIG)?;
+    etc.remove(BOOTSTRAP_MARKER)?;
     etc.remove(LEFT_MARKER)?;
     Ok(Some(aside))
 }

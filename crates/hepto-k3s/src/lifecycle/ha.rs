@@ -58,6 +58,12 @@ impl Lifecycle {
         }
     }
 
+    /// Returns whether a serving master has reset the cluster since this node joined it.
+    pub(crate) fn has_missed_reset(&self) -> bool {
+        let ha = self.mesh.ha.as_ref();
+        ha.is_some_and(|ha| ha.served_reset_at > ha.reset_at)
+    }
+
     pub(super) fn on_reset_requested(&mut self, now: Instant) {
         if let Some(ha) = &mut self.mesh.ha {
             ha.reset_pending = true;

@@ -156,6 +156,12 @@ impl Supervisor {
             (false, Some(_)) => self.coordinator.restart_lock = None,
             _ => {}
         }
+        if self.coordinator.leaving.is_some()
+            && lifecycle.has_missed_reset()
+            && let Err(error) = ha::record_removed(&self.settings.directory)
+        {
+            error.diagnostic().log();
+        }
         // In `Spawn`, k3s has already been configured as a server.
         if self.coordinator.has_left() && lifecycle.state() != State::Spawn {
             self.become_agent();

@@ -12,7 +12,7 @@ use std::time::Duration;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, Text, text};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
+use kube::{Api, Client};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -22,6 +22,7 @@ use super::member::{
     has_removed_member,
 };
 use super::restart_lock::{LockStatus, RestartLock};
+use crate::Error;
 use crate::client::patch;
 use crate::context::Context;
 use crate::error::{CONFLICT, NOT_FOUND, tolerate};
@@ -92,6 +93,10 @@ async fn step(
         return recorded.map_err(|error| text!(k3s_leaving_disk_space, error = error.message()));
     }
     if member.is_removed {
+        // After a cluster reset, the Node still shows the member until its removal is requested.
+        if let Err(error) = request_removal(lock.masters.any_other(), node).await {
+            tracing::debug!(%error, "cannot request the confirmation of the removal");
+        }
         return Err(text!(k3s_leaving_confirmation));
     }
     if !lock.masters.is_local_serving().await {
@@ -109,11 +114,16 @@ async fn step(
     if let LockStatus::Waiting(condition) = lock.acquire().await {
         return Err(text!(k3s_leaving_lock, condition));
     }
-    let request = json!({ "metadata": { "annotations": { REMOVE_ANNOTATION: "true" } } });
-    let requested = patch(&Api::<Node>::all(lock.masters.any()), node, &request).await;
-    tolerate(&[NOT_FOUND, CONFLICT], requested)
-        .map_err(|error| text!(k3s_leaving_own_api, error))?;
+    let requested = request_removal(lock.masters.any(), node).await;
+    requested.map_err(|error| text!(k3s_leaving_own_api, error))?;
     Err(text!(k3s_leaving_removal))
+}
+
+async fn request_removal(client: Client, node: &str) -> Result<(), Error> {
+    let request = json!({ "metadata": { "annotations": { REMOVE_ANNOTATION: "true" } } });
+    let requested = patch(&Api::<Node>::all(client), node, &request).await;
+    tolerate(&[NOT_FOUND, CONFLICT], requested)?;
+    Ok(())
 }
 
 /// Returns whether another master confirms that this one has left etcd. If so, clears k3s's labels
