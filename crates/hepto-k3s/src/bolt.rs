@@ -50,6 +50,8 @@ pub struct Entry {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     is_bucket: bool,
+    /// The value's position in the file or, if its bucket is inline, in that bucket.
+    offset: u64,
 }
 
 impl Meta {
@@ -110,8 +112,22 @@ impl Database {
 
     /// Returns the value of `key`. It reads the whole bucket.
     pub fn get_in(&self, bucket: &[u8], key: &str) -> Option<Vec<u8>> {
+        Some(self.find(bucket, key)?.value)
+    }
+
+    /// Returns the position in the file of a value in a top-level bucket.
+    pub fn offset_of(&self, bucket: &str, key: &str) -> Option<u64> {
+        let bucket = self.find(&self.meta.root, bucket)?;
+        let entry = self.find(&bucket.value, key)?;
+        Some(match u64::from_ne_bytes(field(&bucket.value, 0)?) {
+            0 => bucket.offset + entry.offset,
+            _ => entry.offset,
+        })
+    }
+
+    fn find(&self, bucket: &[u8], key: &str) -> Option<Entry> {
         let mut entries = self.entries(bucket)?.into_iter();
-        Some(entries.find(|entry| entry.key == key.as_bytes())?.value)
+        entries.find(|entry| entry.key == key.as_bytes())
     }
 
     /// Lists the bucket at a path of keys, in any order. A missing one is empty.
@@ -130,9 +146,9 @@ impl Database {
     }
 
     fn visit(&self, bucket: &[u8], visitor: &mut dyn FnMut(Entry) -> Option<()>) -> Option<()> {
-        let mut page = match u64::from_ne_bytes(field(bucket, 0)?) {
-            0 => bucket.get(BUCKET_HEADER..)?.to_vec(),
-            id => self.page(id)?,
+        let (mut page, mut offset) = match u64::from_ne_bytes(field(bucket, 0)?) {
+            0 => (bucket.get(BUCKET_HEADER..)?.to_vec(), BUCKET_HEADER as u64),
+            id => (self.page(id)?, id * self.meta.page_size),
         };
         let mut pending = Vec::new();
         // More visits than pages mean a cycle.
@@ -140,7 +156,8 @@ impl Database {
             let count = usize::from(u16::from_ne_bytes(field(&page, 10)?));
             let mut elements = (0..count).map(|index| PAGE_HEADER + index * ELEMENT);
             match page_type(&page)? {
-                LEAF_PAGE => elements.try_for_each(|at| visitor(leaf_entry(page.get(at..)?)?))?,
+                LEAF_PAGE => elements
+                    .try_for_each(|at| visitor(leaf_entry(page.get(at..)?, offset + at as u64)?))?,
                 BRANCH_PAGE => {
                     for at in elements.rev() {
                         pending.push(u64::from_ne_bytes(field(&page, at + 8)?));
@@ -149,7 +166,10 @@ impl Database {
                 _ => return None,
             }
             match pending.pop() {
-                Some(id) => page = self.page(id)?,
+                Some(id) => {
+                    page = self.page(id)?;
+                    offset = id * self.meta.page_size;
+                }
                 None => return Some(()),
             }
         }
@@ -169,8 +189,8 @@ fn page_type(page: &[u8]) -> Option<u16> {
     field(page, 8).map(u16::from_ne_bytes)
 }
 
-/// Decodes the element at the start of `rest`, which extends to the end of its page.
-fn leaf_entry(rest: &[u8]) -> Option<Entry> {
+/// Decodes the element at the start of `rest`, which extends from `offset` to the end of its page.
+fn leaf_entry(rest: &[u8], offset: u64) -> Option<Entry> {
     let number = |at| field(rest, at).map(|bytes| u32::from_ne_bytes(bytes) as usize);
     let (key, after) = rest.get(number(4)?..)?.split_at_checked(number(8)?)?;
     // Neither etcd nor containerd has such a key.
@@ -181,6 +201,7 @@ fn leaf_entry(rest: &[u8]) -> Option<Entry> {
         key: key.to_vec(),
         value: after.get(..number(12)?)?.to_vec(),
         is_bucket: number(0)? & BUCKET_FLAG != 0,
+        offset: offset + (rest.len() - after.len()) as u64,
     })
 }
 

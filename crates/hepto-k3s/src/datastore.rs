@@ -25,7 +25,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between attempts to take the lock.
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Revisions skipped on restore. Exceeds the number of writes since any backup.
-const REVISION_BUMP: i64 = 1_000_000_000;
+pub(crate) const REVISION_BUMP: i64 = 1_000_000_000;
 /// Suffixes of SQLite's auxiliary files. They are useless or harmful next to a different database.
 const AUXILIARY_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 
@@ -229,7 +229,6 @@ pub fn bump_revision(datastore: &Path) -> Result<(), Error> {
 /// Like [`bump_revision`]. Of two masters that are restored from one copy, the one with the higher
 /// generation gets the higher revisions, so that the other's clients relist too.
 pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error> {
-    let min_revision = (generation.min(1 << 46) << 16).cast_signed();
     let bump = || {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut connection = Connection::open_with_flags(datastore, flags)?;
@@ -242,7 +241,7 @@ pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error>
             "INSERT INTO kine (id, name, created, deleted, create_revision, prev_revision, lease, value, old_value)
              SELECT last, 'gap-' || last, 0, 1, 0, 0, 0, NULL, NULL
              FROM (SELECT max(coalesce(max(id), 0) + ?1, ?2) AS last FROM kine)",
-            [REVISION_BUMP, min_revision],
+            [REVISION_BUMP, min_revision(generation)],
         )?;
         transaction.execute(
             "UPDATE OR IGNORE kine SET prev_revision = (SELECT max(id) FROM kine) WHERE name = 'compact_rev_key'",
@@ -254,6 +253,11 @@ pub fn bump_revision_for(datastore: &Path, generation: u64) -> Result<(), Error>
         path: datastore.to_owned(),
         source,
     })
+}
+
+/// Returns the lowest revision of a restored master with this generation.
+pub(crate) fn min_revision(generation: u64) -> i64 {
+    (generation.min(1 << 46) << 16).cast_signed()
 }
 
 /// Returns the encoded PersistentVolumes, concatenated.

@@ -4,6 +4,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use serde_json::{Value, json};
 
 use super::acquire::Digest;
 use super::api_request::{self, Request, Response};
-use super::datastore::Error;
+use super::bolt::Database;
+use super::datastore::{Error, REVISION_BUMP, min_revision};
 use super::paths::{DATA_DIR, host_path};
 use super::{Role, api_target, config_files, ha};
 
@@ -160,8 +162,37 @@ pub fn verify_stream(file: &mut dyn Read, length: u64, path: &Path) -> Result<u6
     })
 }
 
+/// Verifies a snapshot, and makes clients relist after its restore, like
+/// [`bump_revision_for`](crate::datastore::bump_revision_for). k3s has no option for that, but etcd
+/// continues after its last compacted revision (`restore` in its server/storage/mvcc/kvstore.go). A
+/// snapshot from before the first compaction has none, and is left unchanged.
+///
+/// # Errors
+/// Fails if the snapshot is corrupt, or on a disk error.
+pub fn bump_revision_for(path: &Path, generation: u64) -> Result<(), Error> {
+    let content_length = verify(path)? - DIGEST_BYTES;
+    let database = Database::open(path);
+    let offset = database.and_then(|database| database.offset_of("meta", "finishedCompactRev"));
+    let Some(offset) = offset else {
+        return Ok(());
+    };
+    let bump = || -> io::Result<()> {
+        let file = File::options().read(true).write(true).open(path)?;
+        let mut compacted = [0; 8];
+        file.read_exact_at(&mut compacted, offset)?;
+        let revision = i64::from_be_bytes(compacted).saturating_add(REVISION_BUMP);
+        let revision = revision.max(min_revision(generation));
+        file.write_all_at(&revision.to_be_bytes(), offset)?;
+        let digest = Digest::of((&file).take(content_length))?;
+        let digest = hex::decode(digest.to_string()).map_err(io::Error::other)?;
+        file.write_all_at(&digest, content_length)
+    };
+    bump().map_err(Error::file("write", path))
+}
+
 #[cfg(test)]
 mod tests {
+    use hepto_tests::{BoltValue, write_bolt_database, write_etcd_database};
     use sha2::{Digest as _, Sha256};
 
     use super::*;
@@ -180,6 +211,39 @@ mod tests {
             assert_eq!(from.exists(), !is_intact);
         }
         assert_eq!(fs::read(&to).expect("the copy"), bytes);
+    }
+
+    #[test]
+    fn bump_changes_only_the_compacted_revision_and_the_digest() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("snapshot");
+        let snapshot = |revision: i64| {
+            let value = [&revision.to_be_bytes()[..], b"_", &[0; 8]].concat();
+            let meta = vec![
+                ("consistent_index", BoltValue::Bytes(vec![7; 8])),
+                ("finishedCompactRev", BoltValue::Bytes(value)),
+            ];
+            write_bolt_database(&path, &[("meta", BoltValue::Bucket(meta))]);
+            let content = fs::read(&path).unwrap();
+            [&content[..], &Sha256::digest(&content)[..]].concat()
+        };
+        for (generation, expected) in [(0, 1_000_000_900), (1 << 30, 1 << 46)] {
+            fs::write(&path, snapshot(900)).unwrap();
+            bump_revision_for(&path, generation).unwrap();
+            assert!(fs::read(&path).unwrap() == snapshot(expected));
+        }
+        fs::write(&path, &snapshot(900)[1..]).unwrap();
+        assert!(bump_revision_for(&path, 0).is_err());
+    }
+
+    #[test]
+    fn value_is_located_in_a_bucket_with_its_own_page() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("snapshot");
+        write_etcd_database(&path, "3.6.0");
+        let database = Database::open(&path).unwrap();
+        let offset = database.offset_of("cluster", "clusterVersion").unwrap();
+        assert!(fs::read(&path).unwrap()[offset as usize..].starts_with(b"3.6.0"));
     }
 
     #[test]

@@ -341,7 +341,7 @@ fn stage(
         Datastore::Sqlite => datastore::bump_revision_for(&datastore, generation)?,
         // k3s restores etcd from it at the next start, and the other masters rejoin.
         Datastore::Etcd => {
-            etcd_snapshot::verify(&datastore)?;
+            etcd_snapshot::bump_revision_for(&datastore, generation)?;
             // The lower bound guards against an unset clock.
             let now = Timestamp::now().0.max(contents.metadata.created_at.0 + 1);
             let known = [staging, &config.node_directory()].map(cluster_reset::last_reset_at);
