@@ -11,7 +11,7 @@ from soak.machine import Node
 from soak.processes import read, require, retry
 
 TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
-PORTS = {"kubernetes": "{ 6443, 10250 }", "requests": "{ 7949, 7950 }", "gossip": "7947"}
+PORTS = {"kubernetes": "{ 6443, 10250 }", "requests": "{ 7949, 7950 }", "snapshots": "7948", "gossip": "7947"}
 MAX_BREAKDOWN_ENTRIES = 12
 
 

@@ -4,11 +4,12 @@ import json
 import os
 import re
 import shlex
+import shutil
 from pathlib import Path
 
 from soak.lab import read_description
 from soak.machine import Machine, Node
-from soak.processes import retry
+from soak.processes import BIN, retry
 from soak.schedule import HOMES
 
 DISK_BYTES = 500_000_000_000
@@ -28,10 +29,11 @@ class Cluster:
         for node in self.nodes:
             node.machine.save_logs()
             node.machine.power_off()
+            shutil.rmtree(node.machine.logs / node.machine.home, ignore_errors=True)
 
     def create_cluster(self) -> None:
         for node in self.nodes:
-            node.machine.install(self.description["program"])
+            self._install_program(node.machine)
             if not node.config.exists():
                 self._configure(node)
             node.install_images()
@@ -40,6 +42,18 @@ class Cluster:
             retry(lambda node=node: node.run("wait --for ready --timeout 10m"), interval=2)
         # The lab does not need its image.
         retry(lambda: self.master.kubectl("-n kube-system scale deployment metrics-server --replicas 0"))
+
+    def _install_program(self, machine: Machine) -> None:
+        """The node reads it from a disk, as after a reboot. In a tmpfs, or just after a write, unused code would count as resident."""
+        copy = machine.logs / machine.home / "hepto-node"
+        copy.parent.mkdir(exist_ok=True)
+        # After `resume`, a node may be running the earlier copy.
+        copy.unlink(missing_ok=True)
+        shutil.copy(self.description["program"], copy)
+        with copy.open("rb") as file:
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        machine.run(f"mkdir -p {BIN}; ln -sf {shlex.quote(str(copy))} {BIN}/hepto-node")
 
     def _configure(self, node: Node) -> None:
         machine = node.machine
