@@ -88,6 +88,9 @@ pub struct VolumeStatus {
     /// It has backups, but none is known on another node.
     #[serde(default)]
     pub is_only_on_primary: bool,
+    /// The reporting node has no backup, and does not know those of other nodes.
+    #[serde(default)]
+    pub are_backups_unknown: bool,
 }
 
 /// A volume on one backup node.

@@ -81,6 +81,7 @@ strings! {
     backup_age: "{0} ago on {1}", "il y a {0} sur {1}";
     former_backup_node: "a former backup node", "un ancien nœud de sauvegarde";
     no_backup: "No backup", "Aucune sauvegarde";
+    no_local_backup: "None on this node", "Aucune sur ce nœud";
     backup_excluded: "Excluded from backups", "Exclu des sauvegardes";
     backup_degraded: "A backup is late or missing", "Une sauvegarde est en retard ou manque";
     diverged_copy: "Diverged copy from {0}", "Copie divergente de {0}";

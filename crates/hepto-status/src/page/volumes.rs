@@ -38,6 +38,7 @@ fn row(volume: &VolumeStatus, language: Language) -> Markup {
     let copies: Vec<String> = volume.copies().chain(former).map(copy).collect();
     let mut parts: Vec<Markup> = vec![match volume.state {
         VolumeState::Excluded => strings.backup_excluded.into(),
+        _ if volume.backups_unknown => strings.no_local_backup.into(),
         _ if copies.is_empty() => tag("strong", &[], strings.no_backup),
         _ => copies.join(", ").into(),
     }];

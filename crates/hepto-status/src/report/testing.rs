@@ -301,6 +301,7 @@ pub fn volume(name: &str, state: VolumeState, ages: &[Option<u64>]) -> VolumeSta
         interval_s: Some(900),
         failover: FailoverMode::Manual,
         last_backup_age_s,
+        backups_unknown: false,
         only_on_primary: false,
         backups: ["happy", "dopey"]
             .into_iter()

@@ -63,6 +63,9 @@ pub struct VolumeStatus {
     /// Present and `true` if the volume has backups, but none is known on another node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub only_on_primary: bool,
+    /// Present and `true` if `unprotected` only means that this node has no backup. The primary and the masters know the others.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backups_unknown: bool,
     /// The newest backup on each backup node.
     pub backups: Vec<BackupStatus>,
     /// Former primaries whose diverged copy is kept until `volume discard`.
@@ -241,6 +244,7 @@ impl VolumeStatus {
     /// The backups, the state unless it is normal, and any diverged copies.
     fn summary(&self) -> String {
         let mut text = match self.state {
+            VolumeState::Unprotected if self.backups_unknown => "no backup on this node".to_owned(),
             VolumeState::Unprotected => "NO BACKUP".to_owned(),
             VolumeState::Excluded => "excluded from backups".to_owned(),
             VolumeState::Deleted => "deleted".to_owned(),
@@ -394,5 +398,11 @@ mod tests {
         assert!(text.starts_with("  volumes  z/data on grumpy: NO BACKUP\n"));
         assert!(text.ends_with("NO BACKUP\n           20 of 21 protected\n"));
         assert_eq!(status.text(true).lines().count(), 21);
+        status.volumes[20].backups_unknown = true;
+        assert!(
+            status
+                .text(false)
+                .contains("z/data on grumpy: no backup on this node\n")
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_base::Timestamp;
-use hepto_diagnostic::{Code, diagnostic};
+use hepto_diagnostic::diagnostic;
 
 use super::backup::Backup;
 use super::{OperationStatus, Protection, Status, VolumeStatus};
@@ -206,6 +206,7 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
     };
     let peers = Peers([(node.to_owned(), peer)].into());
     let mut summary = Summary::new(&peers, now);
+    summary.only_reporter = Some(node);
     for volume in report.volumes.values() {
         let mut assignment = volume.assignment.clone();
         let is_primary = assignment.primary == node;
@@ -213,19 +214,12 @@ pub fn local(node: &str, report: &Report, now: Timestamp) -> Status {
             assignment.backup_nodes.retain(|it| it == node);
         }
         let unplaced = summary.unplaced.len();
-        let known_problems = summary.status.problems.len();
         if is_primary || volume.holds_data || !assignment.backup_nodes.is_empty() {
             summary.add(
                 &assignment,
                 false,
                 is_primary || !volume.diverged.is_empty(),
             );
-        }
-        if !is_primary {
-            // This node does not know the backups on other nodes.
-            let mut added = summary.status.problems.split_off(known_problems);
-            added.retain(|problem| problem.code() != Code::W_VOLUME_NO_BACKUP);
-            summary.status.problems.extend(added);
         }
         let assigned = &volume.assignment;
         if !assigned.backup_nodes.is_empty() && !assigned.has_only_local_backups() {
@@ -242,6 +236,8 @@ struct Summary<'a> {
     status: Status,
     /// The volumes without a backup node other than their primary.
     unplaced: Vec<String>,
+    /// Set if `peers` has only this node's report.
+    only_reporter: Option<&'a str>,
 }
 
 impl<'a> Summary<'a> {
@@ -251,6 +247,7 @@ impl<'a> Summary<'a> {
             now,
             status: Status::default(),
             unplaced: Vec::new(),
+            only_reporter: None,
         }
     }
 
@@ -317,6 +314,8 @@ impl<'a> Summary<'a> {
             protection,
             interval: assignment.interval,
             failover_delay: assignment.failover_delay,
+            are_backups_unknown: protection == Protection::Unprotected
+                && self.only_reporter.is_some_and(is_remote),
             is_only_on_primary: newest.is_some() && !has_remote_copy,
             newest,
             backups,
@@ -421,7 +420,9 @@ impl<'a> Summary<'a> {
             Protection::Protected | Protection::Excluded | Protection::Deleted => {}
             _ if status.backups.is_empty() => self.unplaced.push(volume.clone()),
             Protection::Unprotected => {
-                problems.push(diagnostic!(W_VOLUME_NO_BACKUP, volume, node = primary));
+                if !status.are_backups_unknown {
+                    problems.push(diagnostic!(W_VOLUME_NO_BACKUP, volume, node = primary));
+                }
                 problems.extend(backups.filter_map(Backup::store_problem));
             }
             Protection::Degraded => {

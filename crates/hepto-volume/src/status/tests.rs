@@ -274,7 +274,7 @@ fn former_primary_without_a_backup_does_not_report_that_none_exists() {
     volume.diverged.insert(1);
     let report = fixture.peers.0["happy"].report.as_ref().unwrap();
     let status = local("happy", report, Timestamp(1010));
-    assert_eq!(status.volumes[0].newest, None);
+    assert!(status.volumes[0].are_backups_unknown);
     assert_eq!(status.problems, []);
 }
 

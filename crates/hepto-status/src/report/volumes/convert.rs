@@ -96,6 +96,7 @@ fn volume(volume: &internal::VolumeStatus, now: Timestamp) -> VolumeStatus {
             None => FailoverMode::Manual,
         },
         last_backup_age_s: volume.newest.as_ref().map(age),
+        backups_unknown: volume.are_backups_unknown,
         only_on_primary: volume.is_only_on_primary,
         backups: volume.backups.iter().map(backup).collect(),
         diverged: volume.diverged.iter().cloned().collect(),
