@@ -1,6 +1,6 @@
 //! Checks that a node's disks work, and have room for the volumes.
 
-use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_diagnostic::{Diagnostic, diagnostic, text};
 
 use super::capacity::Incoming;
 use super::{Group, Pods};
@@ -24,6 +24,26 @@ impl Group<'_> {
 
     /// Checks each disk. `size` returns the bytes that some of the volumes add to it.
     pub(super) fn check_space(
+        &self,
+        node: &str,
+        incoming: Incoming,
+        size: impl Fn(&[&Assignment]) -> u64,
+    ) -> Result<(), Diagnostic> {
+        self.compare_space(node, incoming, size).map_err(|refusal| {
+            let mut branches = self
+                .world
+                .view
+                .assignments()
+                .flat_map(|volume| &volume.diverged);
+            if branches.any(|branch| branch.node == node) {
+                refusal.with_fix(text!(space_fix_diverged, node))
+            } else {
+                refusal
+            }
+        })
+    }
+
+    fn compare_space(
         &self,
         node: &str,
         mut incoming: Incoming,

@@ -15,7 +15,7 @@ use crate::core::node::{Node, Saved};
 use crate::core::peers::Peers;
 use crate::core::recovery::assess_all;
 use crate::keys::Keys;
-use crate::model::{Entry, Operation, OperationKind, Record, Report, Step, TaskId};
+use crate::model::{Branch, Entry, Operation, OperationKind, Record, Report, Step, TaskId};
 use crate::requests::SyncRequest;
 use crate::system::now;
 
@@ -315,6 +315,25 @@ fn cpu_host_ports_and_disk_add_up() {
         assert_eq!(fixture.targets(FAILOVER), "a:sleepy b:-");
         fixture.start("b", "sleepy", Step::Fence);
         assert!(!fixture.can_fail_over("a"));
+    }
+}
+
+#[test]
+fn lack_of_space_suggests_discarding_diverged_data_of_that_node() {
+    let mut fixture = Fixture::pair(600, &json!({}));
+    fixture.report("sleepy").available = Some(MB);
+    for (node, is_suggested) in [("happy", false), ("sleepy", true)] {
+        let branch = Branch {
+            node: node.into(),
+            epoch: 1,
+        };
+        fixture.entry("b").assignment.diverged.insert(branch);
+        let result = fixture.with_group("a", |group, _| group.check_space_for_copies("sleepy"));
+        let fix = result.unwrap_err().fix_or_default();
+        assert_eq!(
+            fix.contains("volume discard --all-from sleepy"),
+            is_suggested
+        );
     }
 }
 
