@@ -32,6 +32,8 @@ pub use self::placeholders::block_lost_directories;
 pub enum Outage {
     /// `drain`.
     Drain,
+    /// `drain --move-volumes`.
+    DrainAfterMove,
     /// `pause`.
     Pause,
     /// `stop`, and `uninstall` without `--purge`.
@@ -41,7 +43,7 @@ pub enum Outage {
 impl Outage {
     fn consequence(self) -> &'static str {
         match self {
-            Outage::Drain => {
+            Outage::Drain | Outage::DrainAfterMove => {
                 "Pods that use them cannot move to another node: once evicted, they stay down until hepto-node uncordon."
             }
             Outage::Pause => {
@@ -59,6 +61,7 @@ impl Outage {
             Outage::Drain => {
                 "Once evicted, pods that use them stay down until hepto-node uncordon."
             }
+            Outage::DrainAfterMove => "They move first, according to the plan below.",
             Outage::Pause => "Pods that use them stay down until hepto-node resume.",
             Outage::Stop => {
                 "Pods that use them stay down until this node runs again, or until they fail over. The data is kept."
@@ -69,7 +72,9 @@ impl Outage {
     /// The consequence for the backups that the node stores; `None` if there is none.
     fn consequence_for_store(self) -> Option<&'static str> {
         match self {
-            Outage::Drain => Some("They stay available as long as this node runs."),
+            Outage::Drain | Outage::DrainAfterMove => {
+                Some("They stay available as long as this node runs.")
+            }
             Outage::Pause => None,
             Outage::Stop => Some("They are kept, but are unavailable until this node runs again."),
         }
@@ -125,7 +130,7 @@ pub fn outage_warning(run: &RunDirectory, directory: &Path, outage: Outage) -> S
     let backed_up = backups::take_backed_up(node, &mut volumes, &known.status, true);
     let mut text = describe(node, &volumes, outage.consequence());
     text += &backups::describe(node, &backed_up, outage.consequence_with_backup());
-    if !matches!(outage, Outage::Stop) {
+    if matches!(outage, Outage::Drain | Outage::Pause) {
         text += &backups::move_commands(node, &backed_up, &tied);
     }
     let stored = outage.consequence_for_store();

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use hepto_config::paths::RunDirectory;
+use hepto_control::node_selection::Target;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_volume::clock;
@@ -64,32 +65,56 @@ pub fn run(
     Ok(report.exit_code())
 }
 
-/// Returns the plan of `volume move --all-from` for a master, or nothing if it has no volume with
-/// backups. Call it inside that node's network namespace.
-pub fn preview_move(run: &RunDirectory) -> anyhow::Result<String> {
-    let Ok(node) = LocalNode::query(run.clone()) else {
-        // It does not run the volume service.
-        return Ok(String::new());
-    };
-    let mut volumes = node.volumes.volumes.iter();
-    if !volumes.any(|volume| volume.primary == run.node && volume.has_remote_backup()) {
-        return Ok(String::new());
+/// `volume move --all-from` for this master, as a part of `drain`.
+pub struct NodeMove {
+    session: Session,
+    batch: Batch,
+}
+
+impl NodeMove {
+    /// Returns whether the node is the primary of a volume with a backup on another node.
+    pub fn has_candidates(run: &RunDirectory) -> bool {
+        LocalNode::query(run.clone()).is_ok_and(|node| {
+            let mut volumes = node.volumes.volumes.iter();
+            volumes.any(|volume| volume.primary == run.node && volume.has_remote_backup())
+        })
     }
-    let request = Request {
-        action: Action::Move { to: None },
-        node: run.node.clone(),
-        except: BTreeSet::new(),
-    };
-    let batch = prepare(&Session::open_inside(&node)?, request)?;
-    let table = text::details(
-        &batch.request.action,
-        &NodeReport::new(&batch, true),
-        clock::now(),
-    );
-    Ok(format!(
-        "A drain moves no volume. The plan of hepto-node volume move --all-from {}:\n{table}",
-        run.node
-    ))
+
+    /// Plans the move. Call it inside that node's network namespace.
+    pub fn prepare(run: &RunDirectory) -> anyhow::Result<NodeMove> {
+        let request = Request {
+            action: Action::Move { to: None },
+            node: run.node.clone(),
+            except: BTreeSet::new(),
+        };
+        let session = Session::open_inside(&LocalNode::query(run.clone())?)?;
+        let batch = prepare(&session, request)?;
+        Ok(NodeMove { session, batch })
+    }
+
+    /// Returns the plan as a table.
+    pub fn plan(&self) -> String {
+        let report = NodeReport::new(&self.batch, true);
+        text::details(&self.batch.request.action, &report, clock::now())
+    }
+
+    /// Moves the applications and prints the summary. Returns whether all of them have moved.
+    pub fn run(mut self, target: &Target) -> Result<bool, Diagnostic> {
+        let mut report = NodeReport::new(&self.batch, false);
+        // Without a handler, which would outlast the move, Ctrl-C can still stop the drain.
+        self.session.run(follow(
+            &self.session.admin,
+            &mut self.batch,
+            &mut report,
+            false,
+        ))?;
+        let target = suggestions::target(target);
+        eprint!(
+            "{}",
+            text::summary(&self.batch.request.action, &report, &target)
+        );
+        Ok(report.is_success())
+    }
 }
 
 fn prepare(session: &Session, request: Request) -> Result<Batch, Diagnostic> {

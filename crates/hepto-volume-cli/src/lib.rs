@@ -44,7 +44,7 @@ use self::session::{LocalNode, Session};
 use self::undo::{Submitted, Undo};
 
 pub use args::VolumeCommand;
-pub use batch::{NodeReport, preview_move};
+pub use batch::{NodeMove, NodeReport};
 pub use browse::FileEntry;
 pub use browse::export;
 pub use erase::ErasureReport;

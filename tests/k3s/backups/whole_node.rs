@@ -117,3 +117,22 @@ fn laptop_continues_the_move_of_a_node_and_reverses_it() {
         cluster.stop();
     });
 }
+
+#[test]
+fn drain_of_a_master_moves_its_volumes_on_request() {
+    isolated_for(minutes(6), || {
+        let cluster = start();
+        cluster.run("move --all-from venus --to mars --except wiki --yes");
+        cluster.wait_for_backups(DATA, &["pluto", "venus"]);
+        until(OPERATION_TIMEOUT, "the move can be planned", || {
+            let declined = run_on_terminal(cluster.master(), "drain --move-volumes", "n\n");
+            declined.text.contains("planned")
+        });
+        cluster.assert_nothing_lost("mars");
+        run_on_terminal(cluster.master(), "drain --move-volumes", "y\n")
+            .assert(0, &["1 done", "is drained"]);
+        let volume = cluster.master().volume_status(DATA).unwrap();
+        assert_ne!(volume["primary"], "mars");
+        cluster.stop();
+    });
+}

@@ -18,6 +18,7 @@ use hepto_kube::blocking;
 use hepto_kube::drain::{Drained, Uncordoned};
 use hepto_sandbox as sandbox;
 use hepto_status::{FirewallState, Role};
+use hepto_volume_cli::NodeMove;
 
 /// Arguments of `drain`.
 #[derive(Debug, Args)]
@@ -27,6 +28,9 @@ pub struct DrainArgs {
     /// Maximum time to wait for the evictions, such as 90s, 5m or 1h
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_duration)]
     pub timeout: Duration,
+    /// On a master: first move its applications, as `volume move --all-from` does
+    #[arg(long)]
+    pub move_volumes: bool,
     /// Do not prompt if this node holds volumes or backups
     #[arg(long)]
     pub yes: bool,
@@ -36,18 +40,42 @@ pub struct DrainArgs {
 pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
     let (run, node) = find(&args.target)?;
     let name = run.name();
-    let mut warning = volumes::outage_warning(&run, &node.directory, Outage::Drain);
+    let is_master = matches!(node.role, hepto_kube::Role::Master);
+    if args.move_volumes && !is_master {
+        bail!(diagnostic!(E_VOLUME_COMMAND::drain_agent, node = run.node));
+    }
+    let outage = if args.move_volumes {
+        Outage::DrainAfterMove
+    } else {
+        Outage::Drain
+    };
+    let mut warning = volumes::outage_warning(&run, &node.directory, outage);
     enter(&run)?;
-    if !warning.is_empty() && matches!(node.role, hepto_kube::Role::Master) {
-        match hepto_volume_cli::preview_move(&run) {
-            Ok(plan) => warning += &plan,
-            Err(error) => {
-                warning += &format!("Cannot check where its applications could move: {error}\n")
-            }
-        }
+    let node_move = args
+        .move_volumes
+        .then(|| NodeMove::prepare(&run))
+        .transpose()?;
+    if let Some(node_move) = &node_move {
+        warning += &node_move.plan();
+    } else if is_master && NodeMove::has_candidates(&run) {
+        warning += &match NodeMove::prepare(&run) {
+            Ok(preview) => format!(
+                "With --move-volumes, the drain would start with this plan:\n{}",
+                preview.plan()
+            ),
+            Err(error) => format!("Cannot check where its applications could move: {error}\n"),
+        };
     }
     if !accepts_outage(&warning, &name, args.yes)? {
         return Ok(Exit::Failed.into());
+    }
+    if let Some(node_move) = node_move
+        && !node_move.run(&args.target)?
+    {
+        bail!(diagnostic!(
+            E_VOLUME_COMMAND::drain_unmoved,
+            node = run.node
+        ));
     }
     let on_evict = |pod: &str| {
         eprintln!("evicting {pod}");
