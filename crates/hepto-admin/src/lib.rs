@@ -30,6 +30,7 @@ mod testing;
 
 pub use authority::Authority;
 pub use service::Administrators;
+pub use shared::stored_list;
 
 /// The TCP port on a gateway's IPv6 overlay address. An administrator's tunnel reaches no other.
 pub const GATEWAY_PORT: u16 = 7951;

@@ -1,7 +1,7 @@
 //! The state that the node's threads share: the replica with its file, and the problems.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -130,6 +130,16 @@ impl Shared {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
+}
+
+/// Reads the list of the node in `<storage>/<node>`, for display: it is not authenticated, and empty
+/// if the file is unusable.
+pub fn stored_list(directory: &Path) -> List {
+    let mut list = List::default();
+    if let Ok(Some(stored)) = StateFile::<Stored>::new(directory.join(FILE)).read() {
+        list.merge(stored.entries, None);
+    }
+    list
 }
 
 /// Reads the lists in the storage that `restore --force` has moved aside. They may have a removal

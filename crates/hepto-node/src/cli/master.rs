@@ -10,6 +10,8 @@ use super::{master_snapshot, recover};
 /// Subcommands of `master`.
 #[derive(Debug, Subcommand)]
 pub enum MasterCommand {
+    /// Hand a master's role over to an agent, without losing a write
+    Move(hepto_masters::cli::handover::MoveArgs),
     /// Create a snapshot of a master, or list the snapshots on this node
     #[command(subcommand)]
     Snapshot(master_snapshot::MasterSnapshotCommand),
@@ -24,6 +26,7 @@ pub enum MasterCommand {
 /// Runs the subcommand.
 pub fn run(command: MasterCommand) -> anyhow::Result<ExitCode> {
     match command {
+        MasterCommand::Move(args) => hepto_masters::cli::handover::run(args),
         MasterCommand::Snapshot(command) => master_snapshot::run(command),
         MasterCommand::Takeover(args) => takeover::run(args),
         MasterCommand::Restore(args) => restore::run(args),

@@ -1,0 +1,137 @@
+//! `hepto-node master move`: one change of the masters adds the new one, and another removes the old
+//! one. etcd replicates the data, so no write is lost. The command has no state of its own: the
+//! current list determines the remaining steps.
+
+mod departure;
+mod steps;
+
+use std::process::ExitCode;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use hepto_base::name::NodeName;
+use hepto_config::Config;
+use hepto_config::paths::RunDirectory;
+use hepto_control::node_selection;
+use hepto_diagnostic::{Exit, diagnostic};
+use hepto_notify::NotifyReport;
+
+use self::departure::Departure;
+use self::steps::Handover;
+use super::ChangeOptions;
+use super::session::Session;
+use crate::plan;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Longer than the node waits for the other senders.
+const NOTIFY_RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The other nodes may offer no space, so the move continues afterwards.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Arguments of `master move`.
+#[derive(Debug, Args)]
+pub struct MoveArgs {
+    /// The agent that becomes a master; its owner first runs `hepto-node master accept`
+    #[arg(value_name = "NODE")]
+    name: NodeName,
+    /// The master that it replaces; by default this one
+    #[arg(long, value_name = "MASTER")]
+    from: Option<NodeName>,
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+/// Starts or continues the move.
+pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
+    let session = Session::open(&args.options)?;
+    let survey = session.survey()?;
+    let new = &args.name;
+    for node in args.from.iter().chain([new]) {
+        let is_known = survey.nodes.contains_key(node) || survey.masters.contains(node);
+        anyhow::ensure!(is_known, diagnostic!(E_HANDOVER_NODE::unknown, node));
+    }
+    let from = args.from.as_ref().unwrap_or(&survey.own);
+    let is_online = |node: &NodeName| survey.state(node).is_some();
+    let handover = Handover::new(&survey.masters, from, new, is_online)?;
+    plan::check(&survey, &handover.intermediate)?;
+    let mut lines = plan::describe(&survey, &handover.target);
+    lines.extend(handover.describe(new));
+    if !session.confirm(&lines)? {
+        return Ok(match args.options.dry_run {
+            true => ExitCode::SUCCESS,
+            false => Exit::Failed.into(),
+        });
+    }
+
+    let run = &session.run;
+    let (config, _) = node_selection::running_config(run)?;
+    session.change(&survey.masters, &handover.intermediate)?;
+    if handover.intermediate != handover.target {
+        if handover.target.len() == 1 && *new != survey.own {
+            wait_for_notification_settings(run, new, args.options.timeout)?;
+            wait_for_snapshot(run, &config, new);
+        }
+        session.change(&handover.intermediate, &handover.target)?;
+    }
+    let Some(old) = &handover.old else {
+        eprintln!("{new} is the master");
+        return Ok(ExitCode::SUCCESS);
+    };
+    eprintln!("{new} has replaced {old} as a master");
+    for line in Departure::inspect(run, &config, old)?.advice(old, new) {
+        eprintln!("{line}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until `node` has this master's notification settings, which a former master erases.
+pub fn wait_for_notification_settings(
+    run: &RunDirectory,
+    node: &NodeName,
+    timeout: Duration,
+) -> anyhow::Result<()> {
+    let name = node.to_string();
+    let is_confirmed = wait_until(timeout, || {
+        let report: NotifyReport = node_selection::connect(run)?.call_service(
+            hepto_notify::SERVICE_NAME,
+            &hepto_notify::Command::default(),
+            NOTIFY_RESPONSE_TIMEOUT,
+        )?;
+        let has_settings = report.senders.contains(&name) && !report.unconfirmed.contains(&name);
+        Ok(report.targets.is_empty() || has_settings)
+    });
+    anyhow::ensure!(is_confirmed, diagnostic!(E_HANDOVER_NOTIFY, node));
+    Ok(())
+}
+
+/// A takeover needs a snapshot of the master that it replaces, so those of the old one do not help.
+fn wait_for_snapshot(run: &RunDirectory, config: &Config, node: &NodeName) {
+    let has_copy = || {
+        let status = node_selection::connect(run)?.cluster_status()?;
+        Ok(status.nodes.iter().any(|member| {
+            member.name == node.as_str()
+                && member.reports(|summary| !summary.snapshot_on.is_empty())
+        }))
+    };
+    let settings = &config.snapshot;
+    if settings.recipient.is_some() && settings.every.is_some() && settings.agents > 0 {
+        eprintln!("waiting until another node has a snapshot of {node}");
+        if wait_until(SNAPSHOT_TIMEOUT, has_copy) {
+            return;
+        }
+    }
+    eprintln!("warning: {}", diagnostic!(W_HANDOVER_SNAPSHOT, node));
+}
+
+/// Returns `false` after the timeout. Errors are retried, because the node may be reloading.
+fn wait_until(timeout: Duration, condition: impl Fn() -> anyhow::Result<bool>) -> bool {
+    let start = Instant::now();
+    while !condition().unwrap_or(false) {
+        if start.elapsed() >= timeout {
+            return false;
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    true
+}
