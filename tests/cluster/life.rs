@@ -3,6 +3,7 @@
 //! Each event also works on a new cluster, and ends with three running nodes and one master.
 
 mod client;
+mod handover;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -52,7 +53,7 @@ const EVENTS: &[Event] = &[
     // import
     // promote
     // demote
-    // handover
+    Event::planned("handover", handover::run),
     // disk
     // reinstall
     // theft

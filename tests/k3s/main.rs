@@ -25,6 +25,7 @@ mod k3s_node;
 mod kubectl;
 mod limits;
 mod logs;
+mod master_move;
 mod master_snapshot;
 mod masters;
 mod masters_recovery;

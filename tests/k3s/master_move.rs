@@ -1,0 +1,121 @@
+//! `master move`, with interruptions and the loss of either machine.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+use hepto_tests::{Lab, Node, Webhook, isolated_for, minutes, until};
+
+use crate::k3s_node::generate_operator_key;
+use crate::master_snapshot::restore;
+use crate::{
+    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, node_path, start_all,
+    start_count, start_pod, start_ready, stop_node, wait_for_pid, wait_for_ready_nodes,
+    wait_for_state, with_k3s,
+};
+
+const MOVE: [&str; 5] = ["master", "move", "venus", "--yes", "--timeout=60s"];
+
+/// Kills the command at each line that no earlier run has printed, until it prints no new one.
+fn interrupt_at_every_step(node: &Node) {
+    let mut seen = Vec::new();
+    loop {
+        let mut command = node.command(&MOVE);
+        let mut child = command
+            .stderr(Stdio::piped())
+            .spawn()
+            .expect("start the command");
+        let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
+        let mut lines = stderr.lines().map_while(Result::ok);
+        let line = lines.find(|line| !seen.contains(line));
+        child.kill().expect("kill the command");
+        child.wait().expect("reap the command");
+        let Some(line) = line else { return };
+        println!("killed after: {line}");
+        assert!(
+            !line.contains("[E-") && !line.contains("W-HANDOVER"),
+            "{line}"
+        );
+        seen.push(line);
+    }
+}
+
+#[test]
+fn interrupted_move_continues_and_the_new_master_can_be_restored() {
+    isolated_for(minutes(4), || {
+        let lab = Lab::new(PROGRAM);
+        let mut nodes = lab.nodes_with(&["mars", "venus", "pluto"], with_k3s);
+        let (key, recipient) = generate_operator_key(&lab, "operator.key");
+        add_setting(&nodes[0], "snapshot", &recipient);
+        start_all(&mut nodes);
+        let [mars, venus, pluto] = &mut nodes[..] else {
+            unreachable!()
+        };
+        let webhook = Webhook::start(&lab);
+        mars.run(&["notify", "add", &webhook.url, "--no-test", "--yes"])
+            .success();
+        mars.run(&["notify", "senders", ""]).success();
+        let pod = start_pod(mars);
+        mars.run(&["master", "move", "vesta"])
+            .assert_fails(&["E-HANDOVER-NODE"]);
+        mars.run(&MOVE).assert_fails(&["master accept"]);
+        venus.run(&["master", "accept", "--yes"]).success();
+        mars.run(&["master", "move", "venus", "--dry-run"])
+            .assert(0, &["only venus receives"]);
+        pluto.shut_down();
+
+        interrupt_at_every_step(mars);
+        mars.run(&MOVE).assert(0, &["venus has replaced mars"]);
+        assert_eq!(start_count(venus), 2);
+        assert_eq!(wait_for_pid(mars, "pod"), pod);
+        assert!(!got_sigterm(mars, "pod"));
+        let old_data = entries_with_prefix(&node_path(mars, "rancher"), "server-until-");
+        assert_eq!(old_data.len(), 1);
+        venus.run(&["notify", "list"]).assert(0, &["webhook"]);
+
+        // The only anchor leaves before the offline home returns.
+        mars.shut_down();
+        start_ready(pluto);
+        assert!(!node_path(pluto, "rancher/server").exists());
+
+        // The oldest snapshot is from the middle of the move.
+        let snapshots = entries_with_prefix(&node_path(mars, "snapshots"), "venus-");
+        let snapshot = snapshots.iter().min().expect("a copy");
+        venus.shut_down();
+        restore(venus, snapshot, &key, &["--force", "--old-is-gone"]).success();
+        start_ready(venus);
+        until(TIMEOUT, "venus is the only master", || {
+            venus.run(&MOVE).text.contains("venus is the master")
+        });
+        venus.shut_down();
+        pluto.shut_down();
+    });
+}
+
+#[test]
+fn new_master_completes_the_move_after_the_old_one_is_lost() {
+    isolated_for(minutes(4), || {
+        let lab = Lab::new(PROGRAM);
+        let mut nodes = lab.nodes_with(&["mars", "venus"], with_k3s);
+        start_all(&mut nodes);
+        let [mars, venus] = &mut nodes[..] else {
+            unreachable!()
+        };
+        venus.run(&["master", "accept", "--yes"]).success();
+        mars.run(&["master", "promote", "venus", "--yes"]).success();
+        mars.shut_down();
+        until(TIMEOUT, "venus resets the cluster", || {
+            venus.run(&["master", "recover", "--yes"]).code == 0
+        });
+        wait_for_state(venus, "ready");
+        venus.run(&MOVE).assert(0, &["venus has replaced mars"]);
+
+        mars.start();
+        until(2 * TIMEOUT, "mars is an agent", || {
+            fs::metadata(node_path(mars, "rancher/server/db")).is_err()
+        });
+        wait_for_state(mars, "ready");
+        wait_for_ready_nodes(venus, &["mars", "venus"]);
+        nodes.into_iter().for_each(stop_node);
+    });
+}
