@@ -23,7 +23,11 @@ pub fn text(status: &VolumesStatus) -> String {
             volume.name.clone(),
             volume.primary.clone(),
             volume.size.map_or_else(|| "-".to_owned(), bytes),
-            volume.state.name().to_owned(),
+            if volume.backups_unknown {
+                "unknown".to_owned()
+            } else {
+                volume.state.name().to_owned()
+            },
             failover.to_owned(),
             volume.backups_text(),
         ]
