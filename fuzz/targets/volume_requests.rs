@@ -8,6 +8,7 @@ use hepto_fuzz as _;
 use hepto_volume::core::node::{Node, Saved};
 use hepto_volume::model::{Now, Snapshot};
 use hepto_volume::repository::message as repository;
+use hepto_volume::repository::overview::Difference;
 use hepto_volume::requests::{RenewRequest, RestoreCheck, SyncResponse};
 use libfuzzer_sys::fuzz_target;
 use serde_json::from_slice;
@@ -22,6 +23,7 @@ fuzz_target!(|data: &[u8]| {
     drop(from_slice::<RestoreCheck>(data));
     drop(from_slice::<repository::Open>(data));
     drop(from_slice::<repository::Request>(data));
+    drop(from_slice::<Difference>(data));
     drop(from_slice::<Snapshot>(data));
     if let Ok(files) = repository::decode_listing(data) {
         assert_eq!(repository::encode_listing(&files), data);

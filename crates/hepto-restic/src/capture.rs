@@ -49,7 +49,7 @@ pub use request::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
     NoFreeze, RereadLimit, Snapshot, Source,
 };
-pub use round::{Round, capture_shared};
+pub use round::{Round, capture_shared, inherit_cache};
 pub use seed::{Slice, seed};
 pub use spool::read_spool;
 

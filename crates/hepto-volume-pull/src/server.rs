@@ -193,6 +193,7 @@ impl<'a> Server<'a> {
             &Open {
                 volume,
                 append: None,
+                known: None,
             },
         )?;
         let mut catalog = Vec::new();

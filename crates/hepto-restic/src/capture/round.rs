@@ -18,7 +18,7 @@ use super::file_cache::has_all_blobs;
 use super::leader::Leader;
 use super::manifest::{Manifest, Part};
 use super::progress::Progress;
-use super::request::{Capture, CaptureProgress, CaptureRequest, Freeze, Source};
+use super::request::{Capture, CaptureProgress, CaptureRequest, Freeze};
 use super::spool::{Records, Spool};
 use super::writer::Writer;
 use super::{open_writers, read_volumes, staging};
@@ -191,12 +191,10 @@ fn spool_path(shared: &Path, number: usize) -> PathBuf {
     shared.join(format!("{number}.blobs"))
 }
 
-impl Source {
-    /// Starts an empty cache from another repository's. Large files then get the same chunk size in both, which sharing requires.
-    pub fn inherit_cache(&self, other: &Path) {
-        if fs::read_dir(&self.cache).is_ok_and(|mut entries| entries.next().is_none()) {
-            let _ = link_files(other, &self.cache);
-        }
+/// Starts an empty cache from another repository's. Large files then get the same chunk size in both, which sharing requires.
+pub fn inherit_cache(cache: &Path, other: &Path) {
+    if fs::read_dir(cache).is_ok_and(|mut entries| entries.next().is_none()) {
+        let _ = link_files(other, cache);
     }
 }
 

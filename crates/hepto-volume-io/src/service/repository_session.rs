@@ -12,6 +12,7 @@ use hepto_rpc::{Call, Connection, Error, Reason, Rejection};
 use hepto_volume::core::node::Access;
 use hepto_volume::model::{Snapshot, SnapshotKind};
 use hepto_volume::repository::message::{Append, Commit, Open, Request, encode_listing};
+use hepto_volume::repository::overview::Overview;
 
 use super::repositories;
 use super::repository_permit::Permit;
@@ -55,7 +56,7 @@ pub fn serve(shared: &Shared, call: &mut Call, open: Open) -> Result<(), Error> 
         append,
         is_full: false,
     };
-    let result = upload.serve(connection);
+    let result = upload.serve(connection, open.known);
     if !matches!(result, Ok(true)) {
         // The disk may be the cause. If so, this reports it as a problem.
         let _ = repositories::require_writable(shared, true);
@@ -81,7 +82,7 @@ fn rejected(error: impl std::error::Error) -> Rejection {
 fn serve_reads(permit: &Permit<'_>, connection: &mut Connection) -> Result<(), Error> {
     let store = permit.shared.settings.store.open();
     let session = retry_while_busy(|| store.read(&permit.volume.to_string())).map_err(rejected)?;
-    connection.respond::<Open>(&())?;
+    connection.respond::<Open>(&None)?;
     loop {
         match connection.receive()? {
             Request::List(kind) => send_listing(connection, session.list(kind))?,
@@ -141,11 +142,12 @@ struct Upload<'a> {
 
 impl Upload<'_> {
     /// Returns whether a snapshot was committed.
-    fn serve(&mut self, connection: &mut Connection) -> Result<bool, Error> {
+    fn serve(&mut self, connection: &mut Connection, known: Option<Id>) -> Result<bool, Error> {
         let shared = self.permit.shared;
         let volume = self.permit.volume;
         let session = self.open(connection)?;
-        connection.respond::<Open>(&())?;
+        let difference = known.and_then(|known| Overview::compare(&session, known));
+        connection.respond::<Open>(&difference)?;
         let commit = self.receive_files(connection, &session);
         // The commit takes the same lock.
         drop(session);

@@ -7,13 +7,15 @@ use std::time::{Duration, UNIX_EPOCH};
 use hepto_base::Timestamp;
 use hepto_restic::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Exclusions, FileType,
-    Freeze, LiveReason, RereadLimit, Round, Slice, Source, capture, capture_shared, seed,
+    Freeze, LiveReason, RereadLimit, Round, Slice, Source, Storage, capture, capture_shared,
+    inherit_cache, seed,
 };
 use hepto_rpc::Route;
 use hepto_volume::clock;
 use hepto_volume::directory_identity::{Marked, create_private_directory};
 use hepto_volume::fence::hide;
 use hepto_volume::model::{Now, Progress, Snapshot, VolumeId};
+use hepto_volume::repository::cached::CachedRemote;
 use hepto_volume::repository::client::Remote;
 use hepto_volume::repository::message::{Append, Commit, Open};
 use hepto_volume::sandbox::Sandbox;
@@ -111,7 +113,7 @@ impl Backup {
             self.open()?;
             return Ok(BackupResult::Slice { is_last });
         }
-        let large = self.large_first_backups(&remotes, &request, freeze)?;
+        let large = self.large_first_backups(&request, freeze)?;
         if !large.is_empty() {
             return Ok(BackupResult::NeedsSeeds(large));
         }
@@ -158,14 +160,27 @@ impl Backup {
             let open = Open {
                 volume: volume.id,
                 append: Some(volume.append.clone()),
+                known: None,
             };
-            let remote = Remote::open(self.route, &open)?;
             // Both only make a capture faster or consistent, so a full disk must not prevent it.
             let _ = create_private_directory(&volume.staging);
             let _ = create_private_directory(&volume.cache);
+            for other in &volume.other_caches {
+                inherit_cache(&volume.cache, other);
+            }
+            // A seed may read its own index files in the same session.
+            let storage: Arc<dyn Storage> = if self.is_seed {
+                let remote = Remote::open(self.route, &open)?;
+                remotes.push(remote.clone());
+                remote
+            } else {
+                let cached = CachedRemote::open(self.route, open, &volume.cache)?;
+                remotes.push(cached.remote.clone());
+                Arc::new(cached)
+            };
             let source = Source {
                 directory: hide::locate(&volume.directory),
-                storage: remote.clone(),
+                storage,
                 password: volume.append.password.clone(),
                 cache: volume.cache.clone(),
                 exclusions: volume.exclusions.clone(),
@@ -173,11 +188,7 @@ impl Backup {
                 reread_limit: volume.reread_limit,
                 staging: volume.staging.clone(),
             };
-            for other in &volume.other_caches {
-                source.inherit_cache(other);
-            }
             sources.push(source);
-            remotes.push(remote);
         }
         // The volumes of a capture are all of one kind. Its tag lets stock restic select snapshots.
         let kind = self.volumes.first().map(|volume| volume.append.kind);
@@ -193,7 +204,6 @@ impl Backup {
 
     fn large_first_backups(
         &self,
-        remotes: &[Arc<Remote>],
         request: &CaptureRequest,
         freeze: &mut dyn Freeze,
     ) -> Result<Vec<(VolumeId, Progress)>, Failure> {
@@ -201,7 +211,7 @@ impl Backup {
         for (index, (volume, source)) in self.volumes.iter().zip(&request.volumes).enumerate() {
             // The list of a month's snapshots is larger than a small backup.
             let has_previous_backup = volume.max_data_bytes.is_some();
-            if has_previous_backup && remotes[index].has_data()? {
+            if has_previous_backup && !source.storage.list(FileType::Index)?.is_empty() {
                 continue;
             }
             if volume.may_seed && source.storage.list(FileType::Snapshot)?.is_empty() {

@@ -24,32 +24,29 @@ struct Session {
     unacknowledged: usize,
     /// After this error, responses no longer match their requests.
     failure: Option<String>,
-    /// From [`Remote::has_data`], for the next listing.
-    indexes: Option<Vec<(Id, u32)>>,
 }
 
 impl Remote {
     /// Opens a session, and keeps it alive until it is dropped.
     pub fn open(route: Route, open: &Open) -> Result<Arc<Remote>, Error> {
-        let ((), connection) = route.open(open)?;
+        let (_, connection) = route.open(open)?;
+        Remote::start(connection)
+    }
+
+    pub(super) fn start(connection: Connection) -> Result<Arc<Remote>, Error> {
         let remote = Arc::new(Remote(Mutex::new(Session {
             connection,
             unacknowledged: 0,
             failure: None,
-            indexes: None,
         })));
         let weak = Arc::downgrade(&remote);
         std::thread::Builder::new().spawn(move || keep_alive(&weak))?;
         Ok(remote)
     }
 
-    /// Returns whether the repository has an index file. That costs a backup no request, since it
-    /// reuses the listing.
-    pub fn has_data(&self) -> io::Result<bool> {
-        let indexes = self.list(FileType::Index)?;
-        let has_data = !indexes.is_empty();
-        lock(&self.0).indexes = Some(indexes);
-        Ok(has_data)
+    /// Waits until the server has stored all files.
+    pub(super) fn flush(&self) -> io::Result<()> {
+        self.with_session(|session| session.await_acknowledgements(0))
     }
 
     /// Has the server verify a snapshot and add it to the history.
@@ -110,11 +107,6 @@ impl Session {
 
 impl Storage for Remote {
     fn list(&self, kind: FileType) -> io::Result<Vec<(Id, u32)>> {
-        if kind == FileType::Index
-            && let Some(indexes) = lock(&self.0).indexes.take()
-        {
-            return Ok(indexes);
-        }
         decode_listing(&self.download(&Request::List(kind), None)?).map_err(io::Error::other)
     }
 
@@ -130,7 +122,6 @@ impl Storage for Remote {
     /// A pack's error is returned by a later call, at the latest by that for its index.
     fn create(&self, kind: FileType, id: &Id, data: &[u8]) -> io::Result<()> {
         self.with_session(|session| {
-            session.indexes = None;
             session
                 .connection
                 .send_with_data(&Request::Create(kind, *id), data)?;
@@ -152,6 +143,7 @@ impl Readers {
         let open = Open {
             volume,
             append: None,
+            known: None,
         };
         let sessions = (0..READ_SESSIONS).map(|_| Remote::open(route, &open));
         sessions.collect::<Result<_, _>>().map(Readers)

@@ -9,23 +9,27 @@ use hepto_rpc::Error;
 use hepto_rpc::access::{self, Rule};
 use serde::{Deserialize, Serialize};
 
+use super::overview::Difference;
 use crate::model::{Epoch, SnapshotKind, VolumeId};
 
 /// The length of one entry of a listing: the ID, and the size as a big-endian `u32`.
 const ENTRY_BYTES: usize = 36;
 
-/// The first message of a session. The response is `null`, once the repository is available.
+/// The first message of a session. The response follows once the repository is available.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Open {
     /// The repository's volume.
     pub volume: VolumeId,
     /// `None` to only read.
     pub append: Option<Append>,
+    /// With `append`, the fingerprint of the client's overview. Older releases ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub known: Option<Id>,
 }
 
 impl hepto_rpc::Request for Open {
     const RULE: Rule = access::VOLUME_REPOSITORY;
-    type Response = ();
+    type Response = Option<Difference>;
 }
 
 /// What a session adds.

@@ -11,6 +11,7 @@ use super::*;
 fn open(cluster: &Cluster, from: &str, epoch: Option<Epoch>) -> Result<Arc<Remote>, Error> {
     let open = Open {
         volume: cluster.assignment.id(),
+        known: None,
         append: epoch.map(|epoch| Append {
             kind: SnapshotKind::Regular,
             epoch,
