@@ -58,6 +58,8 @@ impl Route {
             IpAddr::V6(_) => TcpSocket::new_v6()?,
         };
         socket.bind((self.source, 0).into())?;
+        // As in `Connection::connect`.
+        rustix::net::sockopt::set_tcp_quickack(&socket, false).map_err(io::Error::from)?;
         let connect = socket.connect((self.target, STREAM_PORT).into());
         let mut stream = within(CONNECT_TIMEOUT, connect).await?;
         let start = Instant::now();

@@ -62,6 +62,8 @@ impl Connection {
             rustix::net::bind(&socket, &SocketAddr::new(source, 0))?;
             // SO_SNDTIMEO also limits connect(2), which then fails with EINPROGRESS.
             sockopt::set_socket_timeout(&socket, Timeout::Send, Some(CONNECT_TIMEOUT))?;
+            // The request then carries the last ACK of the handshake.
+            sockopt::set_tcp_quickack(&socket, false)?;
             rustix::net::connect(&socket, &address).map(|()| socket)
         };
         match connect() {

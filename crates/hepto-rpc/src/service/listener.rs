@@ -87,6 +87,8 @@ fn bind<S>(
 
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = TcpListener::bind(address)?;
+    // Connections inherit this, so that a prompt response carries the ACK of its request.
+    rustix::net::sockopt::set_tcp_quickack(&socket, false)?;
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
