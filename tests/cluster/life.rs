@@ -4,6 +4,7 @@
 
 mod client;
 mod handover;
+mod lan;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -50,6 +51,7 @@ impl Event {
 }
 
 const EVENTS: &[Event] = &[
+    Event::planned("lan", lan::run),
     // import
     // promote
     // demote

@@ -23,6 +23,7 @@ mod homes;
 mod host_changes;
 mod k3s_node;
 mod kubectl;
+mod lan_access;
 mod limits;
 mod logs;
 mod master_move;

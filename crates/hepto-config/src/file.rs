@@ -7,7 +7,9 @@ mod values;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-pub use self::values::{AUTO, BandwidthValue, GatewayValue, RelayValue, Spanned, Text};
+pub use self::values::{
+    AUTO, BandwidthValue, GatewayValue, LanAccessValue, RelayValue, Spanned, Text,
+};
 use self::values::{ListOrAuto, list_or_auto};
 
 /// The config file of a node.
@@ -101,6 +103,9 @@ pub struct NetworkSection {
     pub udp_bursts: Option<Text>,
     /// Whether to create a link through which the host and the node can reach each other.
     pub host_link: Option<Spanned<bool>>,
+    /// Whether pods may connect to the home's network, or the addresses and prefixes that they may
+    /// connect to.
+    pub lan_access: Option<Spanned<LanAccessValue>>,
 }
 
 impl NetworkSection {

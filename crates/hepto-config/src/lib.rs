@@ -61,7 +61,7 @@ pub use load::{
 };
 pub use masters::Masters;
 pub use mention::Mention;
-pub use network::{Bursts, FirewallMode, Gateway, Mode, Network, OpenPort, Protocol};
+pub use network::{Bursts, FirewallMode, Gateway, LanAccess, Mode, Network, OpenPort, Protocol};
 pub use owner_settings::renew;
 pub use shared_settings::{SETTINGS, SharedSettings};
 pub use show::EffectiveConfig;

@@ -33,6 +33,19 @@ pub struct Network {
     pub udp_bursts: Bursts,
     /// Whether to create a link through which the host and the node can reach each other.
     pub host_link: bool,
+    /// What pods may connect to on the home's network.
+    pub lan_access: LanAccess,
+}
+
+/// What pods may connect to on the home's network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LanAccess {
+    /// Everything, because the config lacks the key.
+    Unset,
+    /// Everything.
+    All,
+    /// Only these networks, and the DNS resolvers.
+    Only(Vec<IpNet>),
 }
 
 impl Network {

@@ -27,7 +27,7 @@ fn is_owner_setting(section: &str, key: &str) -> bool {
     match section {
         "snapshot" | "backup" | "limits" | "metrics" | "ddns" | "ingress" => true,
         "node" => ["volume_image", "bulk_storage"].contains(&key),
-        "network" => ["tune_host", "udp_bursts"].contains(&key),
+        "network" => ["tune_host", "udp_bursts", "lan_access"].contains(&key),
         "mesh" => ["open_port", "relay"].contains(&key),
         _ => false,
     }
@@ -80,6 +80,12 @@ mod tests {
     use super::*;
 
     const NEW: &str = "# made\n\n[node]\nname = \"mars\"\n\n[network]\nmtu = 1400\n\n[snapshot]\nkeep = 4\n\n[limits]\n";
+
+    #[test]
+    fn merge_keeps_pods_off_the_lan() {
+        let text = merge(NEW, "[network]\nlan_access = false\n").expect("TOML");
+        assert!(text.contains("[network]\nlan_access = false\n"), "{text}");
+    }
 
     #[test]
     fn merge_preserves_only_owner_settings() {

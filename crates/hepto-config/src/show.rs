@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::ddns::ShownDdns;
 use super::file::AUTO;
 use super::paths::BACKUP_DIRECTORY;
-use super::{Anchor, Config, FirewallMode, Gateway, OpenPort, Protocol};
+use super::{Anchor, Config, FirewallMode, Gateway, LanAccess, OpenPort, Protocol};
 
 /// Output of `config show`. The sections form an equivalent config file.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -71,6 +71,16 @@ struct Network {
     tune_host: bool,
     udp_bursts: &'static str,
     host_link: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lan_access: Option<LanAccessView>,
+}
+
+/// Whether pods may connect to the home's network, or the prefixes that they may connect to.
+#[derive(Debug, Serialize, JsonSchema)]
+#[serde(untagged)]
+enum LanAccessView {
+    Bool(bool),
+    List(Vec<String>),
 }
 
 /// A gateway in its shortest notation.
@@ -306,6 +316,14 @@ fn network(network: &super::Network) -> Network {
         tune_host: network.tune_host,
         udp_bursts: network.udp_bursts.name(),
         host_link: network.host_link,
+        lan_access: match &network.lan_access {
+            LanAccess::Unset => None,
+            LanAccess::All => Some(LanAccessView::Bool(true)),
+            LanAccess::Only(allowed) if allowed.is_empty() => Some(LanAccessView::Bool(false)),
+            LanAccess::Only(allowed) => Some(LanAccessView::List(
+                allowed.iter().map(ToString::to_string).collect(),
+            )),
+        },
     }
 }
 

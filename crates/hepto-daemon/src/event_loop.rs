@@ -400,6 +400,7 @@ impl<'a> EventLoop<'a> {
             Job::Shaping => self.shape().await,
             Job::AddressConflicts => self.poll_address_conflicts(),
             Job::Services => self.tick_services(),
+            Job::LanFilter => self.update_lan_filter().await,
             Job::History => self.record_history(),
             Job::SuppressedLogs => log::log_suppressed_counts(),
         }

@@ -2,6 +2,7 @@
 
 mod ddns;
 mod ingress;
+pub(crate) mod lan_access;
 pub mod logs;
 mod public_addresses;
 mod rate_limits;
@@ -16,6 +17,7 @@ use tokio::sync::oneshot;
 
 pub use self::ddns::Ddns;
 pub use self::ingress::Ingress;
+pub use self::lan_access::LanMonitor;
 pub use self::logs::Logs;
 pub use self::rate_limits::RateLimits;
 

@@ -4,14 +4,15 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use hepto_config::{
-    Bursts, Config, DATAGRAM_PORT, FirewallMode, GOSSIP_PORT, INGRESS_PORTS, LINE_PORT, Mode,
-    Protocol, Relay, STREAM_PORT,
+    Bursts, Config, DATAGRAM_PORT, FirewallMode, GOSSIP_PORT, INGRESS_PORTS, LINE_PORT, LanAccess,
+    Mode, Protocol, Relay, STREAM_PORT,
 };
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_master_snapshot::restore;
 use hepto_mesh::core::Anchor;
 use hepto_net::{
-    Bandwidth, Firewall, Gateway, OpenPort, Overlay, Proto, Rates, Settings, Uplink, UplinkKind,
+    Bandwidth, Firewall, Gateway, LanFilter, OpenPort, Overlay, Proto, Rates, Settings, Uplink,
+    UplinkKind,
 };
 use hepto_tunnel::{Offload, Options};
 use ipnet::IpNet;
@@ -73,6 +74,13 @@ pub fn network(config: &Config, attempt: u8) -> Settings {
                 ingress: ingress_ports(config),
                 upnp_discovery: (upnp_routers(config), hepto_portmap::SEARCH_PORT),
             },
+        },
+        lan_filter: match &config.network.lan_access {
+            LanAccess::Unset | LanAccess::All => None,
+            LanAccess::Only(allowed) => Some(LanFilter {
+                allowed: allowed.clone(),
+                ..LanFilter::default()
+            }),
         },
         bandwidth: Bandwidth {
             rates: Rates {

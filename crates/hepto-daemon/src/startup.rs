@@ -164,7 +164,10 @@ impl Components {
         let Setup { config, state, .. } = *setup;
         let directory = state.run_directory();
         let resolvers = Resolvers::new(config, setup.has_run)?;
-        let desired = settings::network(config, setup.attempt);
+        let mut desired = settings::network(config, setup.attempt);
+        if let Some(filter) = &mut desired.lan_filter {
+            crate::services::lan_access::restore(filter, directory, resolvers.text());
+        }
         let network = self.network.insert(match setup.has_run {
             true => Network::resume(desired).await?,
             false => Network::open(desired).await?,

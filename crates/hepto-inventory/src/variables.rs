@@ -16,6 +16,8 @@ pub enum Kind {
     Bool,
     /// A boolean or a string.
     BoolOrText,
+    /// A boolean or a [`Kind::List`].
+    BoolOrList,
     /// A string, or a dict of strings.
     Rate,
     /// A list, or a comma-separated string.
@@ -41,6 +43,7 @@ pub const VARIABLES: &[(&str, &str, &str, Kind)] = &[
     ("tune_host", "network", "tune_host", Kind::Bool),
     ("udp_bursts", "network", "udp_bursts", Kind::Text),
     ("host_link", "network", "host_link", Kind::Bool),
+    ("lan_access", "network", "lan_access", Kind::BoolOrList),
     ("storage_base", "node", "storage", Kind::Text),
     ("bulk_storage", "node", "bulk_storage", Kind::Text),
     ("volume_image", "node", "volume_image", Kind::Bool),
@@ -175,6 +178,9 @@ pub fn value(name: &str, variable: &Variable, kind: Kind) -> Result<String, Diag
             Ok(flag) => Ok(flag),
             Err(_) => value(name, variable, Kind::Text),
         },
+        (Kind::BoolOrList, _) => {
+            value(name, variable, Kind::Bool).or_else(|_| value(name, variable, Kind::List))
+        }
         (Kind::List, Literal::Text(text)) if text.starts_with('[') && text.ends_with(']') => {
             Err(diagnostic!(E_INV_VALUE::unquoted_list, variable = name))
         }

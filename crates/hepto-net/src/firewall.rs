@@ -6,21 +6,21 @@
 //! iptables-restore for hosts without nft. In both, a ruleset is identified by its digest.
 
 mod iptables;
+mod lan;
 mod nft;
+mod programs;
 
-use std::io::Write;
 use std::net::IpAddr;
-use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::{env, fs};
+use std::path::PathBuf;
 
 use blake2::{Blake2s256, Digest};
 use hepto_diagnostic::{diagnostic, log};
 use ipnet::IpNet;
 
-use crate::error::{Error, ToolError};
-use crate::settings::{Firewall, HOST_LINK, OpenPort, Overlay, Proto, UPLINK};
+pub(crate) use self::programs::{find_program, run};
+use self::programs::{program, search_path};
+use crate::error::Error;
+use crate::settings::{Firewall, HOST_LINK, LanFilter, OpenPort, Overlay, Proto, UPLINK};
 
 /// The name of the nftables table, in the `inet` family.
 const TABLE: &str = "hepto";
@@ -92,15 +92,18 @@ enum Chain {
     Input,
     /// Forwarded packets, after DNAT.
     Forward,
+    /// Forwarded packets too. An exception here must not skip the rules of `Forward`.
+    Lan,
     /// Just before SNAT.
     Postrouting,
 }
 
-const CHAINS: [Chain; 5] = [
+const CHAINS: [Chain; 6] = [
     Chain::Prerouting,
     Chain::Output,
     Chain::Input,
     Chain::Forward,
+    Chain::Lan,
     Chain::Postrouting,
 ];
 
@@ -121,6 +124,8 @@ enum Match {
     AnyDestinationPort(u16),
     /// The conntrack state is established or related.
     Known,
+    /// The packet travels towards the side that opened its connection.
+    Reply,
     /// The destination was translated: NodePort, hostPort, LoadBalancer.
     Translated,
     Icmp(&'static [u8]),
@@ -179,12 +184,33 @@ pub(crate) fn rules(firewall: &Firewall, overlay: &Overlay) -> Option<Ruleset> {
     untrusted_input(&mut rules, open, routers, *upnp_port);
     forward(&mut rules, &nodes_only, overlay);
     postrouting(&mut rules, &overlay.own);
-    let digest = Blake2s256::digest(format!("{rules:?}"));
-    let digest = hex::encode(&digest[..8]);
-    Some(Ruleset { rules, digest })
+    Some(Ruleset::new(rules))
 }
 
 impl Ruleset {
+    fn new(rules: Vec<Rule>) -> Ruleset {
+        let digest = Blake2s256::digest(format!("{rules:?}"));
+        let digest = hex::encode(&digest[..8]);
+        Ruleset { rules, digest }
+    }
+
+    /// Adds the rules of [`lan::rules`].
+    pub fn with_lan_filter(
+        mut self,
+        filter: &LanFilter,
+        attached: &[IpNet],
+        cluster: &[IpNet],
+    ) -> Ruleset {
+        self.rules.extend(lan::rules(filter, attached, cluster));
+        Ruleset::new(self.rules)
+    }
+
+    /// The chains that have rules.
+    fn chains(&self) -> impl Iterator<Item = Chain> {
+        let has_rules = move |chain: &Chain| self.rules.iter().any(|rule| rule.chain == *chain);
+        CHAINS.into_iter().filter(has_rules)
+    }
+
     pub fn loaded(&self) -> Loaded {
         Loaded(self.digest.clone())
     }
@@ -428,55 +454,6 @@ impl Tools {
             _ => Ok(()),
         }
     }
-}
-
-fn search_path() -> Vec<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    env::split_paths(&path)
-        .chain(["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from))
-        .collect()
-}
-
-/// Searches for a program in the same directories as [`Tools::find`].
-pub(crate) fn find_program(name: &str) -> Option<PathBuf> {
-    program(&search_path(), name)
-}
-
-fn program(dirs: &[PathBuf], name: &str) -> Option<PathBuf> {
-    let is_program = |path: &Path| {
-        fs::metadata(path)
-            .is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
-    };
-    dirs.iter()
-        .map(|dir| dir.join(name))
-        .find(|path| is_program(path))
-}
-
-/// Runs a program with `input` on stdin. Returns its stdout, or the first line of its stderr.
-pub(crate) fn run(program: &Path, arguments: &[&str], input: &str) -> Result<String, ToolError> {
-    let to_error = |source| ToolError::Spawn {
-        program: program.to_owned(),
-        source,
-    };
-    let mut child = Command::new(program)
-        .args(arguments)
-        .env_clear()
-        .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(to_error)?;
-    let mut stdin = child.stdin.take().expect("stdin is piped");
-    // These programs read all input before they write. On a broken pipe, stderr has the cause.
-    let _ = stdin.write_all(input.as_bytes());
-    drop(stdin);
-    let output = child.wait_with_output().map_err(to_error)?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
-    }
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(ToolError::Failed(stderr.lines().next().map(str::to_owned)))
 }
 
 #[cfg(test)]

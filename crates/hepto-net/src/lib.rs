@@ -48,8 +48,8 @@ pub use namespace::Netns;
 pub use network::{Converged, NatState, Network, UplinkState};
 pub use plan::Step;
 pub use settings::{
-    Firewall, Gateway, HOST_LINK, MIN_UNFRAGMENTED_MTU, OpenPort, Overlay, Proto, Settings, UPLINK,
-    Uplink, UplinkKind,
+    Firewall, Gateway, HOST_LINK, LanFilter, MIN_UNFRAGMENTED_MTU, OpenPort, Overlay, Proto,
+    Settings, UPLINK, Uplink, UplinkKind,
 };
 pub use state::{HostLink, Parent, ParentStatus, Tuning};
 pub use sysctl::{has_ipv6, new_links_have_ipv6};

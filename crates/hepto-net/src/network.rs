@@ -5,6 +5,7 @@ mod converge;
 mod nat;
 mod observe;
 mod retry;
+mod ruleset;
 mod uplink_usage;
 
 use std::io;
@@ -18,7 +19,7 @@ use crate::apply::{Context, apply};
 use crate::bandwidth::Rates;
 use crate::bridge;
 use crate::error::Error;
-use crate::firewall::{self, Ruleset, Tools};
+use crate::firewall::{Ruleset, Tools};
 use crate::host_offload::{self, HostOffload};
 use crate::namespace::{self, Netns};
 use crate::nat::{Host, Monitor, link_name};
@@ -194,13 +195,14 @@ impl Network {
             host,
             node: Netlink::attach(socket).map_err(failed)?,
             netns,
-            ruleset: firewall::rules(&settings.firewall, &settings.overlay),
+            ruleset: None,
             watch: Watch::new(
                 subscriptions,
                 settings.uplink.addresses.iter().map(IpNet::addr).collect(),
                 &settings.overlay.link,
                 watched_host_end,
                 tools.has_nft(),
+                settings.lan_filter.is_some(),
             )
             .map_err(failed)?,
             sysctl_failures: FailureLog::default(),
@@ -231,6 +233,7 @@ impl Network {
 
     /// Applies the namespace-wide state, without the uplink.
     async fn setup_namespace(&mut self) -> Result<(), Error> {
+        self.ruleset = self.desired_ruleset().await?;
         let desired = Desired {
             uplink: None,
             ..self.desired()
@@ -249,7 +252,6 @@ impl Network {
     /// Sets the overlay addresses, which take effect at the next [`Network::converge`].
     pub fn set_overlay_addresses(&mut self, addresses: Vec<IpNet>) {
         self.settings.overlay.addresses = addresses;
-        self.ruleset = firewall::rules(&self.settings.firewall, &self.settings.overlay);
     }
 
     fn record_observation(&mut self, observed: &Observed) {

@@ -34,6 +34,8 @@ pub struct Settings {
     pub host_link: bool,
     /// The filter for incoming traffic.
     pub firewall: Firewall,
+    /// Keeps pods off the owner's network. It has no effect without the firewall.
+    pub lan_filter: Option<LanFilter>,
     /// The bandwidth limits of the uplink.
     pub bandwidth: Bandwidth,
     /// Whether bridged packets in the namespace pass through the firewall, which kube-proxy needs
@@ -147,6 +149,17 @@ pub enum Firewall {
     },
     /// Load no rules; the operator provides a firewall.
     Off,
+}
+
+/// What the filter for the pods' traffic needs besides the addresses of the host and the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LanFilter {
+    /// The destinations that the owner allows.
+    pub allowed: Vec<IpNet>,
+    /// The DNS resolvers, which pods reach only on port 53.
+    pub resolvers: Vec<IpAddr>,
+    /// The router's public addresses, at which many routers show their settings to the LAN.
+    pub public_addresses: Vec<IpAddr>,
 }
 
 /// A port of the node that anyone may reach.

@@ -45,8 +45,8 @@ pub enum Event {
     HostFirewall,
     /// Links, addresses or routes differ from the desired state; converge.
     Drift,
-    /// The host's or the node's addresses changed, so the host link or the node's preferred address
-    /// must follow; converge.
+    /// The host's or the node's addresses changed, so the host link, the firewall or the node's
+    /// preferred address must follow; converge.
     Renumbered,
     /// A node address was added to or removed from the host; converge.
     HostAddress(IpAddr),
@@ -140,6 +140,8 @@ pub(crate) struct Watch {
     host_end_name: Option<String>,
     /// Whether the uplink is a NAT uplink, which depends on all of the host's links and routes.
     is_nat: bool,
+    /// Whether the firewall depends on all of the host's addresses.
+    has_lan_filter: bool,
     parent: Option<KnownParent>,
     uplink: Option<u32>,
     overlay: Option<u32>,
@@ -185,6 +187,7 @@ impl Watch {
         overlay: &str,
         host_end: Option<&str>,
         has_nft: bool,
+        has_lan_filter: bool,
     ) -> io::Result<Watch> {
         let group = match host_end {
             Some(_) => Group::Everything,
@@ -198,6 +201,7 @@ impl Watch {
             overlay_name: overlay.into(),
             host_end_name: host_end.map(str::to_owned),
             is_nat: false,
+            has_lan_filter,
             parent: None,
             uplink: None,
             overlay: None,
@@ -272,7 +276,7 @@ impl Watch {
                         .as_ref()
                         .is_some_and(|name| Some(name) == self.host_end_name.as_ref())
             }
-            Notification::Address { link, .. } => linked && known(*link),
+            Notification::Address { link, .. } => self.has_lan_filter || (linked && known(*link)),
             Notification::Route { link } => self.host_end == Some(*link),
             other => *other == Notification::Overrun,
         });

@@ -2,7 +2,7 @@
 
 use hepto_admin::Administrators;
 use hepto_daemon::eviction_thresholds;
-use hepto_daemon::services::{Ddns, Ingress, Logs, RateLimits, Services};
+use hepto_daemon::services::{Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
 use hepto_diagnostic::Diagnostic;
 use hepto_master_snapshot::MasterSnapshots;
 use hepto_notify::Notifications;
@@ -21,5 +21,6 @@ pub fn start(context: &Context, services: &mut Services) -> Result<(), Diagnosti
     services.add(Ingress::start(context, &rate_limits));
     services.add(Notifications::start(context));
     services.add_optional(Administrators::start(context));
+    services.add(LanMonitor::new(context.config));
     Ok(())
 }

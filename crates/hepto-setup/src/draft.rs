@@ -63,7 +63,8 @@ impl Draft<'_> {
                     .map(|value| ("volume_image", value.into())),
             );
         }
-        let network = plan.uplink().map(uplink_entries).unwrap_or_default();
+        let mut network = plan.uplink().map(uplink_entries).unwrap_or_default();
+        network.push(("lan_access", false.into()));
         let mut cluster = vec![("name", files.cluster.as_str().into())];
         cluster.extend(list("anchors", plan.anchors.clone().unwrap_or_default()));
         let port = (plan.port != DEFAULT_PORT).then(|| ("port", i64::from(plan.port).into()));

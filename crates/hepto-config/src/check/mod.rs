@@ -9,6 +9,7 @@ mod gateway;
 mod ingress;
 mod k3s;
 mod k3s_source;
+mod lan_access;
 mod limits;
 mod master_snapshot;
 mod mesh;

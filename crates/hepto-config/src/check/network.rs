@@ -7,6 +7,7 @@ use hepto_net::{Interface, MIN_UNFRAGMENTED_MTU};
 use ipnet::IpNet;
 
 use super::gateway::gateways;
+use super::lan_access::lan_access;
 use super::resolver::resolvers;
 use super::{Checker, SpannedDiagnostic, nat};
 use crate::defaults::DEFAULT_MTU;
@@ -52,6 +53,7 @@ pub(super) fn network(file: &NetworkSection, checker: &mut Checker<'_>) -> Optio
     }
     let modes = [Bursts::Auto, Bursts::On, Bursts::Off].map(|mode| (mode.name(), mode));
     let udp_bursts = one_of(&file.udp_bursts, "network.udp_bursts", &modes, checker);
+    let lan_access = lan_access(file, firewall, checker);
     Some(Network {
         interface: interface?,
         mode: mode?,
@@ -65,6 +67,7 @@ pub(super) fn network(file: &NetworkSection, checker: &mut Checker<'_>) -> Optio
         tune_host: file.tune_host.as_ref().is_some_and(|tune| *tune.get_ref()),
         udp_bursts: udp_bursts?,
         host_link: file.has_host_link(),
+        lan_access,
     })
 }
 

@@ -141,6 +141,51 @@ impl<'de> Deserialize<'de> for RelayValue {
     }
 }
 
+/// `network.lan_access`: a boolean or a list.
+#[derive(Debug)]
+pub enum LanAccessValue {
+    /// `true`.
+    All,
+    /// Addresses and prefixes, not yet parsed. `false` is an empty list.
+    Only(Vec<Text>),
+}
+
+impl JsonSchema for LanAccessValue {
+    fn schema_name() -> Cow<'static, str> {
+        "LanAccess".into()
+    }
+
+    fn json_schema(_: &mut SchemaGenerator) -> Schema {
+        json_schema!({ "anyOf": [{ "type": "boolean" }, { "type": "array", "items": { "type": "string" } }] })
+    }
+}
+
+impl<'de> Deserialize<'de> for LanAccessValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        struct ValueVisitor;
+        impl<'de> Visitor<'de> for ValueVisitor {
+            type Value = LanAccessValue;
+
+            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str("true, false or a list such as [\"192.168.1.20\"]")
+            }
+
+            fn visit_bool<E: de::Error>(self, is_allowed: bool) -> Result<Self::Value, E> {
+                if is_allowed {
+                    return Ok(LanAccessValue::All);
+                }
+                Ok(LanAccessValue::Only(Vec::new()))
+            }
+
+            fn visit_seq<A: de::SeqAccess<'de>>(self, list: A) -> Result<Self::Value, A::Error> {
+                Vec::deserialize(de::value::SeqAccessDeserializer::new(list))
+                    .map(LanAccessValue::Only)
+            }
+        }
+        deserializer.deserialize_any(ValueVisitor)
+    }
+}
+
 /// The `network.addresses` entry that enables autoconfiguration from router advertisements.
 pub const AUTO: &str = "auto";
 

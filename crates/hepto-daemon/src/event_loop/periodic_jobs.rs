@@ -35,6 +35,8 @@ pub(super) enum Job {
     AddressConflicts,
     /// Run the jobs of the services.
     Services,
+    /// Pass new resolvers and public addresses to the firewall.
+    LanFilter,
     /// Sample the node's state for the status history.
     History,
     /// Log how many lines the log's rate limit has suppressed.
@@ -43,7 +45,7 @@ pub(super) enum Job {
 
 /// Each job with its initial delay and its interval, in seconds. A job without an interval runs
 /// once. Jobs that are due together run in this order.
-const JOBS: [(Job, u64, Option<u64>); 13] = [
+const JOBS: [(Job, u64, Option<u64>); 14] = [
     // First, because later jobs read which nodes are live.
     (Job::Sessions, 0, Some(1)),
     (Job::EndProbation, PROBATION_PERIOD.as_secs(), None),
@@ -56,6 +58,7 @@ const JOBS: [(Job, u64, Option<u64>); 13] = [
     (Job::Shaping, 0, Some(1)),
     (Job::AddressConflicts, 0, Some(1)),
     (Job::Services, 0, Some(1)),
+    (Job::LanFilter, 0, Some(1)),
     (Job::History, 60, Some(60)),
     (Job::SuppressedLogs, 0, Some(1)),
 ];

@@ -12,6 +12,7 @@ use hepto_tunnel::Socket;
 
 use super::EventLoop;
 use crate::failure::exit_without_teardown;
+use crate::services::{LanMonitor, lan_access};
 
 impl EventLoop<'_> {
     /// Reconciles the namespace with the desired state. A failure is logged and retried later.
@@ -25,6 +26,19 @@ impl EventLoop<'_> {
                     self.set_uplink(uplink);
                 }
             }
+        }
+    }
+
+    /// Reloads the firewall if there is a new resolver or a new public address.
+    pub(super) async fn update_lan_filter(&mut self) {
+        let Some(filter) = self.parts.network.lan_filter_mut() else {
+            return;
+        };
+        let public = self.services.get().map(LanMonitor::public_addresses);
+        let directory = self.setup.state.run_directory();
+        let resolv_conf = self.host.resolvers.text();
+        if lan_access::update(filter, directory, resolv_conf, public.unwrap_or_default()) {
+            self.converge().await;
         }
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use ipnet::IpNet;
 
-use super::{CHAINS, Chain, EXTERNAL_LINKS, Loaded, Match, Rule, Ruleset, Verdict, program, run};
+use super::{Chain, EXTERNAL_LINKS, Loaded, Match, Rule, Ruleset, Verdict, program, run};
 use crate::error::{Error, ToolError};
 use crate::sysctl::has_ipv6;
 
@@ -115,12 +115,13 @@ fn builtin(chain: Chain) -> (&'static str, &'static str, &'static str) {
         Chain::Output => ("raw", "OUT", "OUTPUT"),
         Chain::Input => ("mangle", "IN", "INPUT"),
         Chain::Forward => ("mangle", "FWD", "FORWARD"),
+        Chain::Lan => ("mangle", "LAN", "FORWARD"),
         Chain::Postrouting => ("mangle", "POST", "POSTROUTING"),
     }
 }
 
 fn is_complete(saved: &str, wanted: &Ruleset, v6: bool) -> bool {
-    CHAINS.into_iter().all(|chain| {
+    wanted.chains().all(|chain| {
         let name = name(wanted, chain);
         let jump = format!("-A {} -j {name}", builtin(chain).2);
         let rules = saved
@@ -185,10 +186,7 @@ pub(super) fn document(saved: &str, ruleset: Option<&Ruleset>, v6: bool) -> Stri
 }
 
 fn write_chains(text: &mut String, table: &str, ruleset: &Ruleset, v6: bool) {
-    for chain in CHAINS
-        .into_iter()
-        .filter(|chain| builtin(*chain).0 == table)
-    {
+    for chain in ruleset.chains().filter(|chain| builtin(*chain).0 == table) {
         let name = name(ruleset, chain);
         writeln!(text, ":{name} - [0:0]").expect("writing to a String cannot fail");
         for rule in ruleset.rules.iter().filter(|rule| rule.chain == chain) {
@@ -252,6 +250,7 @@ fn options(matching: &Match, v6: bool) -> Vec<String> {
             .map(|proto| format!("-p {proto} --dport {port}"))
             .into(),
         Match::Known => vec!["-m conntrack --ctstate ESTABLISHED,RELATED".into()],
+        Match::Reply => vec!["-m conntrack --ctstate ESTABLISHED,RELATED --ctdir REPLY".into()],
         Match::Translated => vec!["-m conntrack --ctstate DNAT".into()],
         Match::Icmp(types) => only(
             false,

@@ -40,7 +40,7 @@ pub(super) fn read(nft: &Path, wanted: Option<&Ruleset>) -> Option<Loaded> {
         let rules = objects.iter().filter_map(|object| object.get("rule"));
         let comments = rules.map(|rule| (rule["chain"].as_str(), rule["comment"].as_str()));
         let expected = in_order(wanted).map(|rule| (Some(name(rule.chain)), Some(rule.why)));
-        has_marker && hooked == CHAINS.len() && comments.eq(expected)
+        has_marker && hooked == wanted.chains().count() && comments.eq(expected)
     });
     Some(if complete {
         wanted?.loaded()
@@ -67,7 +67,7 @@ pub(super) fn document(ruleset: &Ruleset) -> Value {
     let mut commands = delete_table();
     commands.push(json!({ "add": table() }));
     commands.push(json!({ "add": { "chain": marker } }));
-    commands.extend(CHAINS.map(add_base_chain));
+    commands.extend(ruleset.chains().map(add_base_chain));
     commands.extend(in_order(ruleset).map(add_rule));
     json!({ "nftables": commands })
 }
@@ -81,13 +81,13 @@ fn table() -> Value {
     json!({ "table": { "family": "inet", "name": TABLE } })
 }
 
-/// Returns the name of a chain, which is also that of its hook.
 fn name(chain: Chain) -> &'static str {
     match chain {
         Chain::Prerouting => "prerouting",
         Chain::Output => "output",
         Chain::Input => "input",
         Chain::Forward => "forward",
+        Chain::Lan => "lan",
         Chain::Postrouting => "postrouting",
     }
 }
@@ -98,15 +98,19 @@ fn add_base_chain(chain: Chain) -> Value {
     let priority = match chain {
         Chain::Prerouting | Chain::Output => -300,
         Chain::Input => 0,
-        Chain::Forward => -10,
+        Chain::Forward | Chain::Lan => -10,
         Chain::Postrouting => 90,
+    };
+    let hook = match chain {
+        Chain::Lan => Chain::Forward,
+        other => other,
     };
     json!({ "add": { "chain": {
         "family": "inet",
         "table": TABLE,
         "name": name(chain),
         "type": "filter",
-        "hook": name(chain),
+        "hook": name(hook),
         "prio": priority,
         "policy": "accept",
     } } })
@@ -146,6 +150,7 @@ fn matching(matching: &Match) -> Vec<Value> {
             ];
         }
         Match::Known => conntrack("state", json!(["established", "related"])),
+        Match::Reply => equals(json!({ "ct": { "key": "direction" } }), json!("reply")),
         Match::Translated => conntrack("status", json!("dnat")),
         Match::Icmp(types) => equals(payload("icmp", "type"), json!({ "set": types })),
         Match::Icmpv6(types) => equals(payload("icmpv6", "type"), json!({ "set": types })),

@@ -114,6 +114,8 @@ impl Network {
 
     async fn check_links(&mut self) -> Result<(), Error> {
         let observed = self.observe_links().await?;
+        let is_ruleset_outdated =
+            self.settings.lan_filter.is_some() && self.desired_ruleset().await? != self.ruleset;
         let events = self.watch.links_seen(&observed, Instant::now());
         self.record_observation(&observed);
         // A parent that reappears needs no retry: its uplink and addresses are recreated.
@@ -126,7 +128,7 @@ impl Network {
             .iter()
             .any(|event| matches!(event, Event::Parent(_) | Event::UplinkGone));
         self.events.extend(events);
-        if !converge_pending && self.is_nat_outdated(&observed) {
+        if !converge_pending && (is_ruleset_outdated || self.is_nat_outdated(&observed)) {
             self.events.push_back(Event::Renumbered);
         } else if !converge_pending && !drift.is_empty() && drift != self.unapplied_steps {
             let is_renumbering = |step: &Step| {

@@ -58,6 +58,7 @@ impl Network {
         let mut attempt = Attempt::default();
         let mut passes = 0;
         let observed = loop {
+            self.ruleset = self.desired_ruleset().await?;
             let mut desired = self.desired();
             let observed = self.observe(&desired).await?;
             attempt.errors = self.drop_unsatisfiable(&mut desired, &observed).await?;

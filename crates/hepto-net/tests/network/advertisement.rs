@@ -21,7 +21,7 @@ fn kernel_generates_no_addresses() {
 }
 
 /// Sends a router advertisement for a /64 from the LAN, with lifetimes in seconds (RFC 4861).
-fn advertise(prefix: &str, router: u16, preferred: u32) {
+pub fn advertise(prefix: &str, router: u16, preferred: u32) {
     wait_until("the node's address", || {
         !inside("ip -6 address show dev uplink tentative").contains("fe80")
     });

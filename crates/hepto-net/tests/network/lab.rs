@@ -151,6 +151,7 @@ pub fn settings() -> Settings {
             ingress: Vec::new(),
             upnp_discovery: (Vec::new(), 0),
         },
+        lan_filter: None,
         bandwidth: Bandwidth {
             rates: Rates::default(),
             mesh_port: 51820,

@@ -13,6 +13,7 @@ mod firewall;
 mod host_link;
 mod ipvlan;
 mod lab;
+mod lan_filter;
 mod nat;
 mod overlay;
 mod parent;

@@ -24,7 +24,7 @@ const SECOND: &str = "hepto-acides.venus";
 const DROP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Gives the host one address and a default route per family, with forwarding off.
-fn server() {
+pub fn server() {
     // A new namespace may inherit these from the machine.
     set_sysctl("net/ipv4/ip_forward", "0");
     set_sysctl("net/ipv6/conf/all/forwarding", "0");
@@ -53,7 +53,7 @@ fn port(proto: Proto, port: u16) -> OpenPort {
     OpenPort { proto, port }
 }
 
-fn nat_settings() -> Settings {
+pub fn nat_settings() -> Settings {
     let mut settings = settings();
     let uplink = &mut settings.uplink;
     uplink.kind = UplinkKind::Nat;

@@ -435,6 +435,13 @@ impl NewNode {
         let mut table = self.with_draft(|draft| draft.table());
         if let Some(extra) = &self.taken_over {
             fill_in(&mut table, extra);
+            // The owner's choice overrides the draft's default.
+            if let Some(access) = extra
+                .get("network")
+                .and_then(|network| network.get("lan_access"))
+            {
+                table["network"]["lan_access"] = access.clone();
+            }
         }
         table
     }

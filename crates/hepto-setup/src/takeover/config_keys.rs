@@ -54,6 +54,7 @@ pub const KEYS: &[(&str, Treatment)] = &[
     ("network.firewall", FromAgent),
     ("network.udp_bursts", FromAgent),
     ("network.host_link", FromAgentOrDropped),
+    ("network.lan_access", FromAgentOrDropped),
     ("network.open", Dropped),
     ("network.tune_host", Dropped),
     ("mesh.port", Chosen),

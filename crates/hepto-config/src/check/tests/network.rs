@@ -240,3 +240,41 @@ fn ports_and_endpoints() {
         ("[mesh]", "[mesh]\nrelay = 20"),
     ]));
 }
+
+fn with_lan_access(value: &str) -> Fixture {
+    Fixture::new().edit("mtu = 1400", &format!("mtu = 1400\nlan_access = {value}"))
+}
+
+#[test]
+fn lan_access_is_a_boolean_or_a_list() {
+    for (value, expected) in [
+        ("true", "true"),
+        ("false", "false"),
+        ("[]", "false"),
+        (
+            r#"["192.168.1.20", "fd12::/64"]"#,
+            r#"["192.168.1.20/32", "fd12::/64"]"#,
+        ),
+    ] {
+        let shown = with_lan_access(value).shown();
+        assert!(
+            shown.contains(&format!("lan_access = {expected}\n")),
+            "{shown}"
+        );
+    }
+}
+
+#[test]
+fn invalid_or_ineffective_lan_access_is_reported() {
+    for (value, code) in [
+        (r#"["nas.local"]"#, Code::E_NET_LAN_ACCESS),
+        (r#"["192.168.1.20:80"]"#, Code::E_NET_LAN_ACCESS),
+        (r#"["192.168.1.20/24"]"#, Code::E_NET_LAN_ACCESS),
+        (r#""false""#, Code::E_CONFIG_TYPE),
+        ("[1]", Code::E_CONFIG_TYPE),
+        ("false\nfirewall = \"none\"", Code::W_NET_LAN_ACCESS),
+    ] {
+        let codes = with_lan_access(value).codes();
+        assert!(codes.contains(&code), "{value}: {codes:?}");
+    }
+}

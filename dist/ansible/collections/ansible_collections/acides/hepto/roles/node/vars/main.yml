@@ -11,6 +11,7 @@ hepto_variables:
   - tune_host
   - udp_bursts
   - host_link
+  - lan_access
   - storage_base
   - bulk_storage
   - volume_image
