@@ -41,6 +41,8 @@ contents() {
     for list in "$view/deb" "$view/rpm"; do
         contains "$list" /usr/bin/hepto-node -rwxr-xr-x
         contains "$list" /usr/lib/systemd/system/hepto-node@.service -rw-r--r--
+        contains "$list" /usr/lib/systemd/system/hepto-pull@.service -rw-r--r--
+        contains "$list" /usr/lib/systemd/system/hepto-pull@.timer -rw-r--r--
         contains "$list" /usr/share/man/man1/hepto-node.1.gz -rw-r--r--
         contains "$list" /usr/share/man/man1/hepto-node-config-check.1.gz -rw-r--r--
         contains "$list" /usr/share/bash-completion/completions/hepto-node -rw-r--r--

@@ -39,7 +39,7 @@ lay_out() {
     local program=("$root/hepto-node")
     [ "$arch" = "$own" ] || program=("qemu-$arch-static" "${program[@]}")
     [ "$("${program[@]}" --version)" = "hepto-node $version" ] || fail "the program is not hepto-node $version"
-    cp 'dist/hepto-node@.service' $root/
+    cp dist/hepto-node@.service dist/hepto-pull@.{service,timer} $root/
     "${program[@]}" man --out $root/man1
     "${program[@]}" completions bash >$root/completions/hepto-node.bash
     "${program[@]}" completions zsh >$root/completions/_hepto-node
@@ -115,7 +115,7 @@ tarball() {
     local name=hepto-node-$version-$arch-linux
     local folder=$out/$name
     mkdir -p "$folder/completions" "$folder/man1"
-    cp $root/hepto-node $root/hepto-node@.service CHANGELOG.md LICENSE-* "$folder/"
+    cp $root/hepto-node $root/hepto-node@.service $root/hepto-pull@.{service,timer} CHANGELOG.md LICENSE-* "$folder/"
     cp -r $root/pages/. "$folder/"
     cp $root/completions/* "$folder/completions/"
     cp $root/man1/* "$folder/man1/"

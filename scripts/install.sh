@@ -24,6 +24,7 @@ program=${PROGRAM:-target/hepto-node}
 # Paths at run time, without DESTDIR.
 binary=$prefix/bin/hepto-node
 unit=${unit_dir%/}/hepto-node@.service
+pull_unit=${unit_dir%/}/hepto-pull@
 package_unit=/usr/lib/systemd/system/hepto-node@.service
 man_dir=$prefix/share/man/man1
 declare -A completions=(
@@ -94,6 +95,7 @@ install_files() {
     gzip -9n "$staging"/man1/*
     for shell in "${!completions[@]}"; do "$program" completions "$shell" >"$staging/$shell"; done
     sed "s|=/usr/bin/hepto-node |=$binary |" dist/hepto-node@.service >"$staging/unit"
+    sed "s|=/usr/bin/hepto-node |=$binary |" dist/hepto-pull@.service >"$staging/pull"
 
     install_file 0755 "$program" "$binary"
     if [ -f "$destdir$unit" ] && ! cmp -s "$staging/unit" "$destdir$unit"; then
@@ -101,6 +103,8 @@ install_files() {
         log "the previous unit is saved as $destdir$unit~; put local changes in a drop-in: systemctl edit hepto-node@"
     fi
     install_file 0644 "$staging/unit" "$unit"
+    install_file 0644 "$staging/pull" "$pull_unit.service"
+    install_file 0644 dist/hepto-pull@.timer "$pull_unit.timer"
     for shell in "${!completions[@]}"; do install_file 0644 "$staging/$shell" "${completions[$shell]}"; done
     # The previous version may have pages that this one does not.
     remove_man_pages
@@ -155,6 +159,10 @@ run_uninstall() {
     # A unit that starts another binary belongs to another installation.
     if grep -qsF "ExecStart=$binary " "$destdir$unit"; then
         rm "$destdir$unit"
+    fi
+    if grep -qsF "ExecStart=$binary " "$destdir$pull_unit.service"; then
+        if uses_systemd; then systemctl stop 'hepto-pull@*.timer'; fi
+        rm -f "$destdir$pull_unit".{service,timer} "$destdir"/etc/systemd/system/timers.target.wants/hepto-pull@*.timer
     fi
     for path in "$binary" "${completions[@]}"; do rm -f "$destdir$path"; done
     remove_man_pages

@@ -12,6 +12,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 BINARY = "usr/local/bin/hepto-node"
 UNIT = "etc/systemd/system/hepto-node@.service"
+PULL_UNIT = "etc/systemd/system/hepto-pull@"
 MAN_DIR = "usr/local/share/man/man1"
 
 STUB_BINARY = """#!/bin/sh
@@ -31,7 +32,8 @@ class InstallTest(unittest.TestCase):
         directory.chmod(0o755)
         self.source = directory / "source tree"
         self.destdir = directory / "dest dir"
-        for name in ["scripts/install.sh", "dist/package.sh", "dist/hepto-node@.service"]:
+        units = ["dist/hepto-node@.service", "dist/hepto-pull@.service", "dist/hepto-pull@.timer"]
+        for name in ["scripts/install.sh", "dist/package.sh", *units]:
             self.write(self.source / name, (ROOT / name).read_text())
         for name in [".cargo/config.toml", "Cargo.toml", "Cargo.lock", "rust-toolchain.toml", "versions.env"]:
             self.write(self.source / name, "")
@@ -67,6 +69,8 @@ class InstallTest(unittest.TestCase):
         expected = {
             BINARY: 0o755,
             UNIT: 0o644,
+            f"{PULL_UNIT}.service": 0o644,
+            f"{PULL_UNIT}.timer": 0o644,
             f"{MAN_DIR}/hepto-node.1.gz": 0o644,
             f"{MAN_DIR}/hepto-node-run.1.gz": 0o644,
             "usr/local/share/bash-completion/completions/hepto-node": 0o644,
@@ -83,6 +87,7 @@ class InstallTest(unittest.TestCase):
         lines = (self.destdir / UNIT).read_text().splitlines()
         commands = [line.split()[0] for line in lines if line.startswith(("ExecStart=", "ExecReload="))]
         self.assertEqual(commands, ["ExecStart=/opt/hepto/bin/hepto-node", "ExecReload=/opt/hepto/bin/hepto-node"])
+        self.assertIn("=/opt/hepto/bin/hepto-node volume pull", (self.destdir / f"{PULL_UNIT}.service").read_text())
         self.assertIn("opt/hepto/bin/hepto-node", self.installed())
 
     def test_rejects_invalid_prefix(self) -> None:

@@ -13,6 +13,8 @@ COPIED = [
     "LICENSE-MIT",
     "dist/deb/postinst",
     "dist/hepto-node@.service",
+    "dist/hepto-pull@.service",
+    "dist/hepto-pull@.timer",
     "dist/package.sh",
     "dist/rpm/post",
     "scripts/dist-check.sh",
