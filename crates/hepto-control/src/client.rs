@@ -23,6 +23,9 @@ use crate::protocol::{
 /// Default read timeout of a [`Client`].
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Lets a busy node respond to the last poll of a wait.
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
 const UNPARSABLE: &str = "cannot parse the node's response: is it running another version?";
 
 /// The error for a request that the running node is too old to support.
@@ -47,6 +50,12 @@ impl Client {
         Ok(Client {
             stream: BufReader::new(stream),
         })
+    }
+
+    /// Shortens the response timeout for a caller that has only `remaining` left.
+    pub fn limit_timeout(&mut self, remaining: Duration) -> std::io::Result<()> {
+        let timeout = remaining.clamp(MIN_RESPONSE_TIMEOUT, RESPONSE_TIMEOUT);
+        self.stream.get_mut().set_read_timeout(Some(timeout))
     }
 
     /// Sends a request and waits for the response.

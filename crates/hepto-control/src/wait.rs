@@ -65,7 +65,7 @@ pub fn wait(
 ) -> anyhow::Result<Option<Text>> {
     let deadline = Instant::now() + timeout;
     loop {
-        let missing = match status(target) {
+        let missing = match status(target, deadline) {
             Ok(status) => match missing(goal, &status)? {
                 None => return Ok(None),
                 Some(missing) => missing,
@@ -81,9 +81,10 @@ pub fn wait(
 }
 
 /// Polls once. Does not wait for a node that is starting, so that the caller's timeout holds.
-fn status(target: &Target) -> anyhow::Result<Status> {
+fn status(target: &Target, deadline: Instant) -> anyhow::Result<Status> {
     let mut client =
         node_selection::connect_within(&node_selection::resolve(target)?, Duration::ZERO)?;
+    client.limit_timeout(deadline.saturating_duration_since(Instant::now()))?;
     client.status()
 }
 

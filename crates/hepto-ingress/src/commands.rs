@@ -6,7 +6,7 @@ mod report;
 mod setup_change;
 pub mod update_url;
 
-pub use self::admin::{Admin, Overview};
+pub use self::admin::{Admin, Overview, with_timeout};
 pub use self::approval::ApprovalChange;
 pub use self::report::IngressReport;
 pub use self::setup_change::{Server, SetupChange};

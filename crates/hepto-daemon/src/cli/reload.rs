@@ -121,8 +121,9 @@ impl NodeState {
 
     /// Queries the state after the reload. The new binary may enforce a revocation that the
     /// previous one ignored.
-    fn after_reload(run_directory: &Path) -> anyhow::Result<NodeState> {
+    fn after_reload(run_directory: &Path, remaining: Duration) -> anyhow::Result<NodeState> {
         let mut client = Client::connect(run_directory)?;
+        client.limit_timeout(remaining)?;
         let mut state = NodeState::query(&mut client)?;
         // After a rollback to a release without revocations, this request fails.
         if let Ok(Response::Nodes(membership)) = client.request(Request::Nodes) {
@@ -189,7 +190,10 @@ fn wait(
     let mut since = start;
     let mut exited_at = None;
     loop {
-        let now = NodeState::after_reload(run_directory);
+        let remaining = timeout
+            .unwrap_or(DEFAULT_TIMEOUT)
+            .saturating_sub(since.elapsed());
+        let now = NodeState::after_reload(run_directory, remaining);
         // Check this first: after a rollback, the previous binary may already be responding
         // normally.
         if process.has_exited().context("the node's process")? {

@@ -27,6 +27,8 @@ use crate::rest::is_managed;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A node checks its ingress controller every 10 s, and then updates its Node.
 const NODE_CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time that the requests of the last poll may take after the timeout.
+const LAST_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each conflict means that another command has succeeded.
 const MAX_WRITE_ATTEMPTS: usize = 5;
 
@@ -105,6 +107,7 @@ impl Admin {
         timeout: Duration,
         on_wait: &mut dyn FnMut(&Pending),
     ) -> Result<bool, Diagnostic> {
+        let start = Instant::now();
         for _ in 0..MAX_WRITE_ATTEMPTS {
             let secret = SECRET.get(&self.client).await.map_err(api_error)?;
             let previous = secret.as_ref().and_then(Setup::from_secret);
@@ -120,7 +123,7 @@ impl Admin {
                     result => result.map_err(api_error)?,
                 }
             }
-            self.wait(Some(&setup), timeout, on_wait).await?;
+            self.wait(Some(&setup), start, timeout, on_wait).await?;
             return Ok(is_changed);
         }
         Err(diagnostic!(E_INGRESS_COMMAND::concurrent))
@@ -136,6 +139,7 @@ impl Admin {
         timeout: Duration,
         on_wait: &mut dyn FnMut(&Pending),
     ) -> Result<bool, Diagnostic> {
+        let start = Instant::now();
         let secret = self.secret().await.map_err(api_error)?;
         if let Some(secret) = &secret {
             match SECRET.delete(&self.client, secret).await {
@@ -144,7 +148,7 @@ impl Admin {
                 result => result.map_err(api_error)?,
             }
         }
-        self.wait(None, timeout, on_wait).await?;
+        self.wait(None, start, timeout, on_wait).await?;
         Ok(secret.is_some())
     }
 
@@ -175,24 +179,25 @@ impl Admin {
     }
 
     /// Reads the state after [`Admin::enable`]. A node's last check may be from before its
-    /// controller started, so a failed one counts only if it persists.
+    /// controller started, so a failed one counts only if it persists, or outlasts `timeout`.
     ///
     /// # Errors
     /// Those of [`Admin::overview`].
     pub async fn overview_after_checks(
         &self,
+        timeout: Duration,
         on_wait: &mut dyn FnMut(&Pending),
     ) -> Result<Overview, Diagnostic> {
         let start = Instant::now();
         loop {
             let overview = self.overview().await?;
             match overview.node_without_controller() {
-                Some(node) if start.elapsed() < NODE_CHECK_TIMEOUT => {
+                Some(node) if start.elapsed() < timeout.min(NODE_CHECK_TIMEOUT) => {
                     on_wait(&Pending::NodeCheck(node.name.clone()));
                 }
                 _ => return Ok(overview),
             }
-            sleep(POLL_INTERVAL).await;
+            wait_for_next_poll(start, timeout).await;
         }
     }
 
@@ -213,10 +218,10 @@ impl Admin {
     async fn wait(
         &self,
         wanted: Option<&Setup>,
+        start: Instant,
         timeout: Duration,
         on_wait: &mut dyn FnMut(&Pending),
     ) -> Result<(), Diagnostic> {
-        let start = Instant::now();
         let mut retried = Vec::new();
         loop {
             let pending = match self.converge().await {
@@ -242,11 +247,10 @@ impl Admin {
                 Err(error) => return Err(api_error(error)),
             };
             if start.elapsed() >= timeout {
-                let arguments = pending.kubectl_arguments();
-                return Err(diagnostic!(E_INGRESS_COMMAND::timeout, pending, arguments));
+                return Err(timeout_error(&pending));
             }
             on_wait(&pending);
-            sleep(POLL_INTERVAL).await;
+            wait_for_next_poll(start, timeout).await;
         }
     }
 
@@ -267,6 +271,27 @@ impl Admin {
             secret = latest;
         }
     }
+}
+
+/// Cancels a command whose requests outlast its timeout.
+///
+/// # Errors
+/// Those of `command`, and `E-INGRESS-COMMAND`.
+pub async fn with_timeout<T>(
+    timeout: Duration,
+    command: impl Future<Output = Result<T, Diagnostic>>,
+) -> Result<T, Diagnostic> {
+    let result = tokio::time::timeout(timeout.saturating_add(LAST_POLL_TIMEOUT), command).await;
+    result.map_err(|_| timeout_error(&Pending::Api("no response in time".into())))?
+}
+
+fn timeout_error(pending: &Pending) -> Diagnostic {
+    let arguments = pending.kubectl_arguments();
+    diagnostic!(E_INGRESS_COMMAND::timeout, pending, arguments)
+}
+
+async fn wait_for_next_poll(start: Instant, timeout: Duration) {
+    sleep(POLL_INTERVAL.min(timeout.saturating_sub(start.elapsed()))).await;
 }
 
 /// Compares two setups, except for their generations.

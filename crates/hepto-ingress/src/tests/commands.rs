@@ -199,3 +199,16 @@ async fn status_lists_each_hosts_certificate() {
     ];
     assert_eq!(states, expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_api_server_hits_the_timeout_and_a_second_run_finishes() {
+    let cluster = start();
+    cluster.inject(api("mars"), Fault::Delay(Duration::from_secs(2)));
+    let started = tokio::time::Instant::now();
+    let command = crate::commands::with_timeout(Duration::from_secs(10), enable(&cluster, ""));
+    let error = command.await.unwrap_err();
+    assert!(error.message().contains("timed out"), "{error}");
+    assert_eq!(started.elapsed().as_secs(), 13);
+    cluster.clear(api("mars"));
+    enable(&cluster, "").await.unwrap();
+}

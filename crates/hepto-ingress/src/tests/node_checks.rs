@@ -17,7 +17,10 @@ async fn problems_after_checks(cluster: &Cluster) -> (usize, Option<Pending>) {
     let mut last_step = None;
     let mut on_wait = |step: &Pending| last_step = Some(step.clone());
     let admin = admin(cluster, "mars");
-    let overview = admin.overview_after_checks(&mut on_wait).await.unwrap();
+    let overview = admin
+        .overview_after_checks(TIMEOUT, &mut on_wait)
+        .await
+        .unwrap();
     let counts = overview.nodes.iter().map(|node| node.status.problems.len());
     (counts.sum(), last_step)
 }
@@ -48,4 +51,18 @@ async fn working_or_unapproved_nodes_cause_no_wait() {
     assert_eq!(problems_after_checks(&cluster).await, (0, None));
     report_controller_down(&ceres).await;
     assert_eq!(problems_after_checks(&cluster).await, (1, None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_checks_ends_at_the_timeout() {
+    let (cluster, [mars, _ceres, _pluto]) = start_with_ingress().await;
+    report_controller_down(&mars).await;
+    let started = tokio::time::Instant::now();
+    let admin = admin(&cluster, "mars");
+    let timeout = Duration::from_secs(5);
+    admin
+        .overview_after_checks(timeout, &mut |_| {})
+        .await
+        .unwrap();
+    assert_eq!(started.elapsed().as_secs(), 5);
 }

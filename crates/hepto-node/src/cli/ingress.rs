@@ -14,7 +14,7 @@ use hepto_control::state::RunRecord;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_ingress::Setup;
-use hepto_ingress::commands::{Admin, Pending};
+use hepto_ingress::commands::{Admin, Pending, with_timeout};
 use hepto_k3s::api_target;
 use hepto_sandbox as sandbox;
 use hepto_setup::cli::opt_in;
@@ -48,13 +48,18 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
     if let Some(names) = &mut names {
         names.retain(|name| !name.is_empty());
     }
+    let start = Instant::now();
     let approvals = on_master(&args.common.target, async |admin| {
-        admin.approval_change(names.as_deref()).await
+        with_timeout(args.timeout, admin.approval_change(names.as_deref())).await
     })?;
+    // The time at the prompt does not count.
+    let timeout = args.timeout.saturating_sub(start.elapsed());
     if !confirm_approval(&approvals.added(), args.yes || names.is_some())? {
         eprintln!("nothing was changed; to approve only some, list all trusted agents in --nodes");
         return Ok(ExitCode::FAILURE);
     }
+    let start = Instant::now();
+    let remaining = || timeout.saturating_sub(start.elapsed());
     let mut check_id = [0; 16];
     SystemRandom.fill_bytes(&mut check_id);
     let (is_changed, overview) = on_master(&args.common.target, async |admin| {
@@ -66,8 +71,10 @@ fn enable(args: &EnableArgs) -> anyhow::Result<ExitCode> {
             options.apply(setup).map_err(usage)
         };
         let on_wait = &mut progress();
-        let is_changed = admin.enable(&update, args.timeout, on_wait).await?;
-        Ok((is_changed, admin.overview_after_checks(on_wait).await?))
+        let is_changed =
+            with_timeout(remaining(), admin.enable(&update, remaining(), on_wait)).await?;
+        let overview = admin.overview_after_checks(remaining(), on_wait);
+        Ok((is_changed, with_timeout(remaining(), overview).await?))
     })?;
     let report = IngressReport::after_change(&overview, is_changed);
     let text = format!("{}\n{}", report.text(), report.next_steps());
@@ -103,8 +110,11 @@ fn confirm_approval(agents: &[&str], is_confirmed: bool) -> anyhow::Result<bool>
 
 fn disable(args: &DisableArgs) -> anyhow::Result<ExitCode> {
     let (is_changed, overview) = on_master(&args.common.target, async |admin| {
-        let is_changed = admin.disable(args.timeout, &mut progress()).await?;
-        Ok((is_changed, admin.overview().await?))
+        let command = async {
+            let is_changed = admin.disable(args.timeout, &mut progress()).await?;
+            Ok((is_changed, admin.overview().await?))
+        };
+        with_timeout(args.timeout, command).await
     })?;
     let report = IngressReport::after_change(&overview, is_changed);
     output(&args.common, &report, report.disabled_text())
