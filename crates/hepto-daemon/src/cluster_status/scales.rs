@@ -45,19 +45,59 @@ async fn until<T>(
     result.map_err(|error| error.to_string())
 }
 
+/// Reads all objects, and returns the first error.
 async fn read_kind(
     client: &JsonClient,
     scan: &mut Scan,
     kind: &ScalableKind,
     objects: Vec<Value>,
 ) -> Result<(), Error> {
+    let mut result = Ok(());
     for object in objects {
-        // The request fails for an object that omits its number of replicas.
-        if scan.needs_scale(kind, &object)
-            && let Ok(scale) = client.require(&kind.scale(&object)).await
-        {
-            scan.add_scale(kind, &object, &scale);
+        if !scan.needs_scale(kind, &object) {
+            continue;
+        }
+        match client.require(&kind.scale(&object)).await {
+            Ok(scale) => scan.add_scale(kind, &object, &scale),
+            Err(error) if has_no_scale(&error) => {}
+            Err(error) => result = result.and(Err(error)),
         }
     }
-    Ok(())
+    result
+}
+
+/// Whether the object was deleted, or omits its number of replicas. The API server reports the
+/// latter as an internal error.
+fn has_no_scale(error: &Error) -> bool {
+    match error {
+        Error::Status { code: 404, .. } => true,
+        Error::Status { code: 500, message } => message.contains("the spec replicas field"),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_absent_scale_is_skipped() {
+        for (code, message, expected) in [
+            (404, "not found", true),
+            (
+                500,
+                "the spec replicas field \".spec.size\" does not exist",
+                true,
+            ),
+            (500, "conversion webhook failed", false),
+            (403, "forbidden", false),
+        ] {
+            let error = Error::Status {
+                code,
+                message: message.into(),
+            };
+            assert_eq!(has_no_scale(&error), expected, "{error}");
+        }
+        assert!(!has_no_scale(&Error::Timeout));
+    }
 }
