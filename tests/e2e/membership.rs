@@ -44,8 +44,8 @@ pub fn operator_key(lab: &Lab, name: &str) -> (String, String) {
 /// Runs the `sign` command printed in `text` with this key, and returns its output.
 pub fn sign(key: &str, text: &str) -> String {
     let command = printed_command(text);
-    assert_eq!(command[..3], ["sign", "--key", "operator.key"]);
-    run_offline(&["sign", "--key", key, "--yes", command[3]])
+    assert_eq!(command[..4], ["keys", "sign", "--key", "operator.key"]);
+    run_offline(&["keys", "sign", "--key", key, "--yes", command[4]])
 }
 
 /// Whether `list` has a node of this name under `key`.

@@ -2,13 +2,14 @@
 //! `tests/released/README.md` explains how to generate a release's list.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 
 use clap::ValueHint;
-use clap::{Arg, ArgAction, CommandFactory};
+use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
 use hepto_admin::command::policy;
 use hepto_tests::{read_list, releases};
 
-use super::{Cli, compat};
+use super::{Cli, compat, parse_arguments};
 
 /// The argument forms that a command accepts, and whether each is required. A form is an option
 /// name or a position, followed by `=` and the possible values if it takes any.
@@ -193,4 +194,58 @@ fn listed_commands_take_a_node_and_no_unexpected_path() {
             "volume restore path"
         ]
     );
+}
+
+fn parse_line(line: &str) -> Result<String, clap::Error> {
+    let matches = parse_arguments(line.split_whitespace().map(OsString::from).collect())?;
+    Ok(format!("{:?}", Cli::from_arg_matches(&matches)?))
+}
+
+#[test]
+fn old_spellings_run_the_same_command() {
+    for (group, name) in compat::MOVED {
+        let arguments = match name {
+            "completions" => "bash",
+            "import-inventory" => "hosts.ini --out configs",
+            "kubeconfig" => "192.0.2.1",
+            "ping" => "restore",
+            "preflight" | "uninstall" => "--config mars.toml",
+            "restore" => "--config mars.toml --from mars.age --identity key",
+            "sign" => "--key key text",
+            "snapshot" => "list --json",
+            "takeover" => "--identity key",
+            _ => "",
+        };
+        for remote in ["", "--remote restore", "--remote=file"] {
+            let old = parse_line(&format!("hepto-node {remote} {name} {arguments}"));
+            let new = parse_line(&format!("hepto-node {remote} {group} {name} {arguments}"));
+            assert_eq!(old.expect(name), new.expect(name));
+        }
+        for (line, code) in [
+            (format!("help {name}"), 0),
+            (format!("{name} --unknown"), 2),
+        ] {
+            let error = parse_line(&format!("hepto-node {line}")).unwrap_err();
+            assert_eq!(error.exit_code(), code, "{line}");
+            assert!(
+                error
+                    .to_string()
+                    .contains(&format!("Usage: hepto-node {name}")),
+                "{error}"
+            );
+        }
+    }
+}
+
+/// `--remote` sends the command line as it was typed, and a released master knows one spelling.
+#[test]
+fn no_remote_command_has_moved() {
+    for (group, name) in compat::MOVED {
+        for spelling in [name.to_owned(), format!("{group} {name}")] {
+            let is_remote = policy::COMMANDS
+                .iter()
+                .any(|command| command.starts_with(&spelling));
+            assert!(!is_remote, "{spelling}");
+        }
+    }
 }

@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
             let recipient = output.split('"').find(|part| part.starts_with("age1"));
             self.recipient = recipient.ok_or("no public key")?.into();
             Ok(output)
-        } else if step.is_command("takeover --dry-run") {
+        } else if step.is_command("master takeover --dry-run") {
             tutorial.shell.try_run(computer, &self.adapt(commands))
         } else if step.is_command("create") {
             self.create(commands)
