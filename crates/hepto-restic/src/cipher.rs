@@ -37,7 +37,17 @@ impl Cipher {
 
     /// Appends the encrypted form of `plaintext` to `output`.
     pub(crate) fn encrypt_into(&self, plaintext: &[u8], output: &mut Vec<u8>) {
-        let nonce = random::<NONCE_BYTES>();
+        self.encrypt_with(random(), plaintext, output);
+    }
+
+    /// Converts data from the key `old` to this one. It keeps the nonce, so the result is always the same.
+    pub(crate) fn reencrypt(&self, old: &Cipher, data: &[u8]) -> Option<Vec<u8>> {
+        let mut output = Vec::with_capacity(data.len());
+        self.encrypt_with(*data.first_chunk()?, &old.decrypt(data)?, &mut output);
+        Some(output)
+    }
+
+    fn encrypt_with(&self, nonce: [u8; NONCE_BYTES], plaintext: &[u8], output: &mut Vec<u8>) {
         output.extend_from_slice(&nonce);
         let start = output.len();
         output.extend_from_slice(plaintext);

@@ -108,7 +108,7 @@ fn chunk_bytes(volume_bytes: u64) -> u64 {
         .clamp(MIN_CHUNK_BYTES, MAX_CHUNK_BYTES)
 }
 
-fn create_key(storage: &dyn Storage, password: &Password) -> Result<MasterKey> {
+pub(crate) fn create_key(storage: &dyn Storage, password: &Password) -> Result<MasterKey> {
     let key = MasterKey {
         mac: MacKey {
             k: random(),
@@ -135,7 +135,7 @@ fn create_key(storage: &dyn Storage, password: &Password) -> Result<MasterKey> {
     Ok(key)
 }
 
-fn find_key(storage: &dyn Storage, password: &Password) -> Result<MasterKey> {
+pub(crate) fn find_key(storage: &dyn Storage, password: &Password) -> Result<MasterKey> {
     let mut files = Vec::new();
     for (id, _) in storage
         .list(FileType::Key)

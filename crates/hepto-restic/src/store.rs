@@ -19,6 +19,7 @@ mod maintenance;
 mod mark;
 mod policy;
 mod prune;
+mod rekey;
 mod repack;
 mod retention;
 mod scrub;

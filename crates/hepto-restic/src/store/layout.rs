@@ -17,6 +17,7 @@
 //! hepto/quarantine/      uploads that are not verified yet
 //! hepto/incoming/        index files whose packs are being moved in
 //! hepto/trash/           what an unfinished prune removed and added
+//! hepto/rekey/           the next key file, while the repository is encrypted with it
 //! hepto/tmp/             partial files, and the trash of a finished prune
 //! ```
 

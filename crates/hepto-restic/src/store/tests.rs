@@ -5,6 +5,7 @@ mod expiry;
 mod forger;
 mod interruption;
 mod maintenance;
+mod rekey;
 mod restic;
 mod retention;
 mod space;
