@@ -16,6 +16,7 @@ mod defaults;
 mod diagnostic;
 mod difference;
 mod file;
+pub mod former_keys;
 mod load;
 mod masters;
 mod mention;

@@ -40,7 +40,6 @@ use hepto_volume::model::{Operation, Progress, Record, Step, TaskId, VolumeId};
 use hepto_volume::requests::SyncRequest;
 use hepto_volume::status::{self, Status};
 use hepto_volume::system::{now, random};
-use zeroize::Zeroizing;
 
 pub use self::batch::Batch;
 pub use self::choice::Choice;
@@ -92,12 +91,7 @@ pub fn api_error(error: hepto_kube::Error) -> Diagnostic {
 impl Admin {
     /// Every method fails with `E-VOLUME-API` if Kubernetes is unavailable.
     /// Only those that read a backup need the cluster key.
-    pub fn new(
-        storage: Storage,
-        members: Members,
-        cluster_key: Result<Zeroizing<String>, Diagnostic>,
-    ) -> Admin {
-        let keys = cluster_key.map(Keys::new);
+    pub fn new(storage: Storage, members: Members, keys: Result<Keys, Diagnostic>) -> Admin {
         Admin {
             storage,
             members,

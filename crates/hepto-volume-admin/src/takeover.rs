@@ -19,7 +19,7 @@ use hepto_volume::core::replicas::may_fail_over;
 use hepto_volume::core::uncovered;
 use hepto_volume::core::view::View;
 use hepto_volume::history::Selector;
-use hepto_volume::model::{Step, VolumeId};
+use hepto_volume::model::{KeyState, Step, VolumeId};
 use hepto_volume::status;
 use hepto_volume::system::now;
 
@@ -249,6 +249,14 @@ impl Takeover {
         let may_wait = since.elapsed() < NODE_TIMEOUT;
         let record = world.view.records.get(application);
         let outdated = self.outdated.remove(application);
+        let has_keys = |state: KeyState| {
+            let mut reports = world.peers.volumes();
+            reports.any(|(_, report)| {
+                report.facts.keys == Some(state)
+                    && report.facts.repository.is_some()
+                    && report.assignment.volume.application() == application
+            })
+        };
         let plan = match next_action(world, master, application, may_wait) {
             Action::AwaitAdoption => {
                 *since = Instant::now();
@@ -306,6 +314,14 @@ impl Takeover {
                     self.failed.insert(application.into(), error);
                 }
                 return Ok(None);
+            }
+            // New keys change the IDs of the backups.
+            _ if has_keys(KeyState::Changing) => {
+                *since = Instant::now();
+                return Ok(Some("encrypting its backups with the new keys"));
+            }
+            _ if has_keys(KeyState::Expired) && since.elapsed() < CONTROLLER_TIMEOUT => {
+                return Ok(Some("sending the new keys of its backups"));
             }
             _ if *attempts == MAX_ATTEMPTS => {
                 let error = record.and_then(|record| record.finished.last()?.error.clone());

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-use hepto_config::ClusterSecret;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target, sandbox_error};
 use hepto_control::state::RunRecord;
@@ -14,10 +13,10 @@ use hepto_sandbox as sandbox;
 use hepto_status::{Role, Status, VolumeStatus, VolumesStatus};
 use hepto_volume::clock;
 use hepto_volume::command::{Command, Plan};
+use hepto_volume::keys::Keys;
 use hepto_volume::model::Operation;
 use hepto_volume_admin::{Admin, History, State, Ticket};
 use tokio::runtime::Runtime;
-use zeroize::Zeroizing;
 
 use crate::progress::Progress;
 
@@ -64,13 +63,10 @@ fn no_service(run: &RunDirectory) -> Diagnostic {
 }
 
 /// Reads the key that the running node's config names.
-fn cluster_key(run: &RunDirectory) -> Result<Zeroizing<String>, Diagnostic> {
+fn cluster_key(run: &RunDirectory) -> Result<Keys, Diagnostic> {
     let (config, _) = node_selection::running_config(run)
         .map_err(|error| diagnostic!(E_OBJECTS_REFUSED::no_key, error))?;
-    match config.k3s.map(|k3s| k3s.secret) {
-        Some(ClusterSecret::Master(key)) => Ok(key.expose().to_owned().into()),
-        _ => Err(no_service(run)),
-    }
+    Keys::of(&config).ok_or_else(|| no_service(run))
 }
 
 /// An administrator's session on a master.

@@ -23,7 +23,6 @@ use hepto_volume::system::{now, random};
 use hepto_volume_objects::exporter;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
-use zeroize::Zeroizing;
 
 /// A minimum interval for work whose cost grows with the cluster. Changes within it are handled
 /// together, so that a burst of them takes a constant share of the CPU.
@@ -48,8 +47,8 @@ const ROUTINE: Debounce = Debounce {
 pub struct Settings {
     /// For requests to the nodes.
     pub members: Members,
-    /// The cluster key, as text.
-    pub cluster_key: Zeroizing<String>,
+    /// What derives from the cluster key.
+    pub keys: Keys,
     /// The age recipient of the masters' snapshots.
     pub recipient: Option<String>,
 }
@@ -71,7 +70,7 @@ pub async fn run(
             changed(&mut clusters).await;
             continue;
         };
-        let keys = Keys::new(settings.cluster_key.clone());
+        let keys = settings.keys.clone();
         let core = Controller::new(keys.clone(), settings.recipient.clone(), random());
         let driver = Driver {
             storage: &storage,

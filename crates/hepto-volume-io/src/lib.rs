@@ -10,7 +10,7 @@ mod service;
 mod worker;
 
 pub use self::service::{
-    VolumeOffer, Volumes, drop_errors_of_failed_disk, enforce_fences, inherit_volumes,
+    VolumeOffer, Volumes, drop_errors_of_failed_disk, enforce_fences, expire_keys, inherit_volumes,
     state_directory,
 };
 pub use self::worker::worker_main;

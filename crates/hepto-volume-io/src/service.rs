@@ -20,6 +20,7 @@ mod inheritance;
 mod job_limits;
 mod job_queue;
 mod jobs;
+mod key_change;
 mod live_directory;
 mod main_loop;
 mod offer;
@@ -60,6 +61,7 @@ use self::settings::Settings;
 use self::shared::Shared;
 
 pub use self::inheritance::inherit_volumes;
+pub use self::key_change::expire_keys;
 pub use self::offer::VolumeOffer;
 pub use self::state_file::state_directory;
 pub use self::volume_disks::drop_errors_of_failed_disk;

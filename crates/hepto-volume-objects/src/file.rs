@@ -72,12 +72,16 @@ pub fn open(keys: &Keys, namespace: &str, id: ExportId, file: &[u8]) -> Result<E
     let body = body.strip_prefix(MAGIC).ok_or(Invalid::Format)?;
     let (nonce, msg) = body.split_first_chunk::<24>().ok_or(Invalid::Damaged)?;
     let name = id.to_string();
-    let payload = Payload {
-        msg,
-        aad: name.as_bytes(),
-    };
-    let compressed = cipher(keys, namespace).decrypt(&(*nonce).into(), payload);
-    let compressed = compressed.map_err(|_| Invalid::Forged)?;
+    let compressed = keys.for_reading().find_map(|keys| {
+        let payload = Payload {
+            msg,
+            aad: name.as_bytes(),
+        };
+        cipher(keys, namespace)
+            .decrypt(&(*nonce).into(), payload)
+            .ok()
+    });
+    let compressed = compressed.ok_or(Invalid::Forged)?;
     let mut json = Vec::new();
     zstd::Decoder::with_buffer(&compressed[..])
         .and_then(|decoder| decoder.take(MAX_FILE_BYTES).read_to_end(&mut json))

@@ -5,25 +5,69 @@
 use std::io::Write;
 
 use hepto_config::secret_file::SystemRandom;
+use hepto_config::{ClusterSecret, Config, former_keys};
 use hepto_restic::Password;
 use hmac::{KeyInit, Mac, SimpleHmac};
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use crate::model::{Assignment, Retention, VolumeId};
+use crate::requests::KeyChange;
 
 /// Derives passwords, and signs assignments.
 #[derive(Clone)]
-pub struct Keys(Zeroizing<String>);
+pub struct Keys {
+    cluster_key: Zeroizing<String>,
+    former: Vec<Keys>,
+}
 
 impl Keys {
     /// Takes the cluster key as text.
     pub fn new(cluster_key: Zeroizing<String>) -> Keys {
-        Keys(cluster_key)
+        Keys {
+            cluster_key,
+            former: Vec::new(),
+        }
+    }
+
+    /// Returns a master's keys, or `None` on an agent.
+    pub fn of(config: &Config) -> Option<Keys> {
+        let ClusterSecret::Master(key) = &config.k3s.as_ref()?.secret else {
+            return None;
+        };
+        let keys = Keys::new(key.expose().to_owned().into());
+        Some(keys.with_former(&former_keys::read(&config.node_directory())))
+    }
+
+    /// Adds the cluster keys that were replaced, one on each line.
+    #[must_use]
+    pub fn with_former(mut self, lines: &str) -> Keys {
+        self.former
+            .extend(lines.lines().map(|key| Keys::new(key.to_owned().into())));
+        self
+    }
+
+    /// Returns these keys, then the former ones. Those only read what was stored before.
+    pub fn for_reading(&self) -> impl Iterator<Item = &Keys> {
+        std::iter::once(self).chain(&self.former)
+    }
+
+    /// Returns what a node needs to replace a volume's keys, if the cluster key was ever replaced.
+    pub fn key_change(&self, volume: VolumeId, recipient: Option<&str>) -> Option<KeyChange> {
+        (!self.former.is_empty()).then(|| KeyChange {
+            volume,
+            former: self
+                .former
+                .iter()
+                .map(|keys| keys.password(volume))
+                .collect(),
+            password: self.password(volume),
+            recovery_key: recipient.and_then(|recipient| self.recovery_key(volume, recipient)),
+        })
     }
 
     fn mac(&self, purpose: &str, message: &[u8]) -> SimpleHmac<Sha256> {
-        let mac = SimpleHmac::<Sha256>::new_from_slice(self.0.as_bytes());
+        let mac = SimpleHmac::<Sha256>::new_from_slice(self.cluster_key.as_bytes());
         let mac = mac.expect("HMAC takes a key of any length");
         mac.chain_update(purpose)
             .chain_update([0])
@@ -90,9 +134,11 @@ impl Keys {
     /// Returns whether a master of this cluster has set the retention for this application.
     pub fn verify_retention(&self, application: &str, retention: &Retention) -> bool {
         let signature = hex::decode(&retention.signature).unwrap_or_default();
-        self.retention_mac(application, retention)
-            .verify_slice(&signature)
-            .is_ok()
+        self.for_reading().any(|keys| {
+            keys.retention_mac(application, retention)
+                .verify_slice(&signature)
+                .is_ok()
+        })
     }
 
     /// Sets the signature.
@@ -100,11 +146,18 @@ impl Keys {
         assignment.signature = hex::encode(self.assignment_mac(assignment).finalize().into_bytes());
     }
 
-    /// Returns whether a master of this cluster has signed the assignment.
+    /// Returns whether a master of this cluster has signed the assignment. A former key cannot
+    /// order the deletion of a history.
     pub fn verify(&self, assignment: &Assignment) -> bool {
         let signature = hex::decode(&assignment.signature).unwrap_or_default();
         let mac = self.assignment_mac(assignment);
         mac.verify_slice(&signature).is_ok()
+            || (!assignment.is_purged() && self.has_former_signature(assignment))
+    }
+
+    /// Returns whether the assignment is from before the cluster key was replaced.
+    pub fn has_former_signature(&self, assignment: &Assignment) -> bool {
+        self.former.iter().any(|keys| keys.verify(assignment))
     }
 }
 

@@ -40,8 +40,8 @@ pub use self::operation::{
 pub use self::record::{Entry, LastFailover, RECORD_FORMAT, Record, UnreadyPods};
 pub use self::replication::{Outage, Replication};
 pub use self::report::{
-    Facts, FirstBackup, JobError, LeftBehind, LocalState, Progress, Report, Repository, TaskState,
-    VolumeFacts, VolumeReport,
+    Facts, FirstBackup, JobError, KeyState, LeftBehind, LocalState, Progress, Report, Repository,
+    TaskState, VolumeFacts, VolumeReport,
 };
 pub use self::report_delta::ReportDelta;
 pub use self::rewind::Rewind;

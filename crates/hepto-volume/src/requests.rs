@@ -147,6 +147,9 @@ pub struct SyncRequest {
     /// For the snapshots that `volume backup` has just taken.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<NewLabel>,
+    /// For the volumes whose keys the node reports as expired.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_changes: Vec<KeyChange>,
     /// The digest of the report that the master already has.
     pub known: Option<u64>,
     /// The master can apply a delta to that report.
@@ -173,6 +176,26 @@ pub struct MasterTime {
     pub wall: Timestamp,
     /// The clocks of most nodes confirm it.
     pub is_agreed: bool,
+}
+
+/// A volume's passwords before and after the cluster key was replaced.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct KeyChange {
+    /// The volume.
+    pub volume: VolumeId,
+    /// One for each former cluster key.
+    pub former: Vec<Password>,
+    /// The current one.
+    pub password: Password,
+    /// See [`Delivery::recovery_key`].
+    pub recovery_key: Option<String>,
+}
+
+impl KeyChange {
+    /// Returns the age file with the password.
+    pub fn sealed_password(&self) -> Option<Vec<u8>> {
+        hex::decode(self.recovery_key.as_ref()?).ok()
+    }
 }
 
 /// An assignment with its keys.

@@ -3,13 +3,13 @@
 use std::sync::Mutex;
 
 use hepto_base::sync::lock;
-use hepto_config::{ClusterSecret, Config};
+use hepto_config::Config;
 use hepto_kube::storage::Storage;
 use hepto_rpc::Members;
 use hepto_service::{Job, Runtime};
+use hepto_volume::keys::Keys;
 use hepto_volume::status::Status;
 use tokio::sync::watch;
-use zeroize::Zeroizing;
 
 use crate::controller;
 
@@ -28,11 +28,8 @@ struct Running {
 impl Controller {
     /// Returns `None` on an agent.
     pub fn new(config: &Config, members: Members, runtime: Runtime) -> Option<Controller> {
-        let ClusterSecret::Master(key) = &config.k3s.as_ref()?.secret else {
-            return None;
-        };
         let settings = controller::Settings {
-            cluster_key: Zeroizing::new(key.expose().to_owned()),
+            keys: Keys::of(config)?,
             recipient: config.snapshot.recipient.as_ref().map(ToString::to_string),
             members,
         };

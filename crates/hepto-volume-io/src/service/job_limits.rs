@@ -61,7 +61,8 @@ pub fn class(work: &Work) -> Class {
         )
         | Work::StartGuard => Class::Inline,
         Work::Seed(_) => Class::Seed,
-        Work::Housekeeping => Class::Housekeeping,
+        // Backups wait for it, so it must not wait for their workers.
+        Work::Housekeeping | Work::Job(Job::Rekey(_)) => Class::Housekeeping,
         Work::Job(Job::UpdateStandby(_)) => Class::Standby,
         _ => Class::Background,
     }

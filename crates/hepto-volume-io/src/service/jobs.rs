@@ -15,6 +15,7 @@ use hepto_volume::model::{Branch, JobError, Progress, SnapshotKind, Volume, Volu
 use hepto_volume::sandbox::Sandbox;
 
 use super::error::{Error, Result, failed};
+use super::key_change;
 use super::repositories;
 use super::round::CACHE_DIR;
 use super::settings::{Paths, copy_path};
@@ -48,7 +49,7 @@ pub enum Output {
 
 pub fn run(shared: &Shared, job: &Running) -> Result<Output> {
     let priority = match &job.work {
-        Work::Job(Job::Backup { .. } | Job::Restore(..)) => Priority::Normal,
+        Work::Job(Job::Backup { .. } | Job::Restore(..) | Job::Rekey(_)) => Priority::Normal,
         _ => Priority::Background,
     };
     let cancel = &job.cancel;
@@ -114,6 +115,7 @@ impl Context<'_> {
                 self.remove(vec![paths.baseline(), paths.staging()])?;
             }
             Job::DiscardSnapshots(volume, branch) => self.discard(*volume, branch)?,
+            Job::Rekey(volume) => key_change::rekey(&self.0, *volume)?,
             Job::DeleteRepository(volume) => {
                 self.0.store::<()>(Operation::Remove(*volume), &mut || ())?;
                 tracing::info!(%volume, "deleted a backup repository");

@@ -59,7 +59,7 @@ impl<'a> Permit<'a> {
             {
                 return Ok(None);
             }
-            let mut is_free = true;
+            let mut is_free = !state.node.has_former_keys(volume);
             for other in state.sessions.iter().filter(|other| other.volume == volume) {
                 let preempts = match (access, other.access) {
                     (_, Some(Access::Read)) | (Access::Read, Some(_)) => continue,

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use hepto_base::Timestamp;
 use hepto_restic::{CatalogEntry, Id, Password, Store, StoreError};
 use hepto_volume::model::VolumeId;
+use hepto_volume::requests::KeyChange;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, to_value};
 
@@ -62,6 +63,7 @@ pub enum Operation {
     Maintain(VolumeId, Password),
     /// Its output is a `MaintenanceReport`.
     Erase(VolumeId, Password, Vec<Id>),
+    Rekey(KeyChange),
     Scrub(VolumeId),
     Remove(VolumeId),
     FinishRemovals,
@@ -105,6 +107,12 @@ impl StoreTask {
             Operation::Checkpoint(volume, password) => {
                 store.checkpoint(&volume.to_string(), password, now, &mut drop)?;
             }
+            Operation::Rekey(change) => store.rekey(
+                &change.volume.to_string(),
+                &change.former,
+                &change.password,
+                change.sealed_password().as_deref(),
+            )?,
             Operation::Scrub(volume) => _ = store.scrub(&volume.to_string(), now)?,
             Operation::Remove(volume) => store.remove(&volume.to_string())?,
             Operation::FinishRemovals => store.finish_removals()?,

@@ -14,6 +14,7 @@ mod contact;
 mod copies;
 mod failures;
 mod job;
+mod key_change;
 mod lease_renewal;
 mod order;
 mod plan;
@@ -42,7 +43,7 @@ use crate::model::{
     Assignment, Branch, Destination, Facts, JobError, Lifecycle, LocalState, Now, Phase, Progress,
     RECORD_FORMAT, Report, Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
 };
-use crate::requests::{Delivery, SyncRequest, SyncResponse, Token};
+use crate::requests::{Delivery, KeyChange, SyncRequest, SyncResponse, Token};
 
 /// The decisions of one node. It does no I/O and reads no clock.
 #[derive(Debug)]
@@ -57,6 +58,8 @@ pub struct Node {
     passwords: BTreeMap<VolumeId, Password>,
     /// Of the earlier claims that restores read, by their IDs.
     source_passwords: BTreeMap<VolumeId, Password>,
+    /// For the volumes whose keys are being replaced.
+    key_changes: BTreeMap<VolumeId, KeyChange>,
     /// When each volume's primary last requested a lease from this node.
     renewed_at: BTreeMap<VolumeId, Duration>,
     /// From [`SyncRequest::evictions`]. The master repeats them, so they are not stored.
@@ -97,6 +100,7 @@ impl Node {
             facts: Facts::default(),
             passwords: BTreeMap::new(),
             source_passwords: BTreeMap::new(),
+            key_changes: BTreeMap::new(),
             renewed_at: BTreeMap::new(),
             evictions: Vec::new(),
             next_renewal: Duration::ZERO,
@@ -174,6 +178,9 @@ impl Node {
 
     /// Returns the age file with the password, for a backup node to store in the repository.
     pub fn recovery_key(&self, volume: VolumeId) -> Option<Vec<u8>> {
+        if self.has_former_keys(volume) {
+            return None;
+        }
         hex::decode(self.saved.volumes.get(&volume)?.recovery_key.as_ref()?).ok()
     }
 
@@ -201,6 +208,9 @@ impl Node {
         self.contact.record(now.boot);
         for delivery in request.deliveries {
             self.accept(delivery, now);
+        }
+        for change in request.key_changes {
+            self.accept_key_change(change);
         }
         for grant in request.grants {
             self.extend_lease(grant, now);
@@ -403,6 +413,7 @@ impl Node {
         let mut facts = self.facts.volumes.get(&id).cloned().unwrap_or_default();
         facts.progress = self.progress(assignment);
         facts.standby = Some(entry.standby.clone());
+        facts.keys = self.key_state(id);
         facts.standby_error = self.reported_error(&Job::UpdateStandby(id));
         let uses_password = entry.stores_password(&self.name) || entry.restores(&self.name);
         let failures = self.failures.iter();

@@ -96,6 +96,21 @@ pub struct VolumeFacts {
     /// Why the updates of that copy keep failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby_error: Option<String>,
+    /// Set until the node has replaced the keys that derive from a former cluster key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyState>,
+}
+
+/// How far a node is in replacing a volume's keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KeyState {
+    /// It needs the passwords.
+    Expired,
+    /// It is encrypting the repository.
+    Changing,
+    /// That keeps failing.
+    Failing,
 }
 
 /// A summary of one repository.

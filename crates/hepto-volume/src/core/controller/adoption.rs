@@ -81,6 +81,14 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             context.finish(Some(diagnostic!(E_VOLUME_FAILED::outdated)));
         }
     }
+    for (id, Entry { assignment, .. }) in &mut context.record.volumes {
+        if keys.has_former_signature(assignment) {
+            // Until its owner trusts this master, the primary may hold a lease from the stolen one.
+            assignment.is_lease_confirmed = false;
+            assignment.signature.clear();
+            adopted.remove(id);
+        }
+    }
     context.record.retention = retention::newest(
         context.world.peers,
         keys,

@@ -12,8 +12,8 @@ use crate::core::replicas::Member;
 use crate::core::view::View;
 use crate::core::{labels, retention};
 use crate::model::image::revision;
-use crate::model::{Assignment, LocalState, Now, Phase, Standby, Version};
-use crate::requests::{Delivery, Lease, Rank, SyncRequest, SyncResponse};
+use crate::model::{Assignment, KeyState, LocalState, Now, Phase, Standby, Version};
+use crate::requests::{Delivery, KeyChange, Lease, Rank, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
 const OPERATION_INTERVAL: Duration = Duration::from_millis(500);
@@ -196,7 +196,9 @@ impl Controller {
     ) -> Option<Duration> {
         let peers = &self.peers;
         let change = World { view, peers, now }.standby_change(node, assignment);
-        let is_behind = change.is_some() || self.is_behind(view, node, assignment);
+        let is_behind = change.is_some()
+            || self.is_behind(view, node, assignment)
+            || self.key_change(view, node, assignment).is_some();
         if view.cluster.is_leader && peers.is_reachable(node) && is_behind {
             return Some(DELIVERY_INTERVAL);
         }
@@ -227,6 +229,19 @@ impl Controller {
         assignment.primary == node
             || standby.is_some_and(|state| *state != Standby::Off)
             || assignment.restore_on(node).is_some()
+    }
+
+    /// A former backup node has a repository too, so any node that could be one gets the passwords.
+    fn key_change(&self, view: &View, node: &str, assignment: &Assignment) -> Option<KeyChange> {
+        if self.peers.volume(node, assignment.id())?.facts.keys != Some(KeyState::Expired) {
+            return None;
+        }
+        let is_participant = assignment.participants().any(|name| name == node);
+        if !is_participant && !view.allows_backups(&assignment.volume.application(), node) {
+            return None;
+        }
+        self.keys
+            .key_change(assignment.id(), self.recipient.as_deref())
     }
 
     fn is_behind(&self, view: &View, node: &str, assignment: &Assignment) -> bool {
@@ -269,6 +284,9 @@ impl Controller {
         }
         for assignment in self.concerns(view, node) {
             let volume = assignment.id();
+            poll.request
+                .key_changes
+                .extend(self.key_change(view, node, assignment));
             if self.is_behind(view, node, assignment) {
                 poll.request
                     .deliveries

@@ -74,6 +74,8 @@ pub enum Job {
     DiscardSnapshots(VolumeId, Branch),
     /// Deletes the repository, and updates the facts.
     DeleteRepository(VolumeId),
+    /// Encrypts the repository, if there is one, with new keys, and updates the facts.
+    Rekey(VolumeId),
 }
 
 impl Job {
@@ -91,6 +93,7 @@ impl Job {
             | Job::DeleteCopy(volume, _)
             | Job::DeleteStaging(volume)
             | Job::DiscardSnapshots(volume, _)
+            | Job::Rekey(volume)
             | Job::DeleteRepository(volume) => vec![*volume],
         }
     }

@@ -97,7 +97,9 @@ impl Node {
                 jobs.extend(self.copy_jobs(entry));
             }
             let facts = self.facts.volumes.get(&entry.assignment.id());
-            if let Some(repository) = facts.and_then(|it| it.repository.as_ref()) {
+            if self.key_changes.contains_key(&entry.assignment.id()) {
+                jobs.push(Job::Rekey(entry.assignment.id()));
+            } else if let Some(repository) = facts.and_then(|it| it.repository.as_ref()) {
                 jobs.extend(self.repository_job(&entry.assignment, repository, now));
             }
         }
@@ -235,6 +237,9 @@ impl Node {
     }
 
     fn apply(&mut self, job: &Job, outcome: &Outcome) {
+        if let Job::Rekey(id) = job {
+            self.key_changes.remove(id);
+        }
         for (index, id) in job.volumes().into_iter().enumerate() {
             let Some(entry) = self.saved.volumes.get_mut(&id) else {
                 continue;
@@ -336,6 +341,7 @@ fn apply_to(entry: &mut Entry, node: &str, job: &Job, outcome: &Outcome, index: 
         }
         Job::DeleteCopy(_, copy) => drop(entry.copies.remove(copy)),
         Job::DeleteStaging(_) => entry.staging = Staging::None,
+        Job::Rekey(_) => entry.has_former_keys = false,
         Job::DiscardSnapshots(..) | Job::DeleteRepository(_) => {}
     }
     false

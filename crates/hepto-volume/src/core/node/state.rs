@@ -75,6 +75,9 @@ pub(super) struct Entry {
     pub exclusions: Exclusions,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rank: Option<Rank>,
+    /// A replaced cluster key may open the repository.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_former_keys: bool,
 }
 
 /// What is at the volume's path.
@@ -170,6 +173,7 @@ impl Entry {
             abandoned: None,
             exclusions: Exclusions::default(),
             rank: None,
+            has_former_keys: false,
         }
     }
 
