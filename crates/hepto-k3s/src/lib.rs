@@ -24,6 +24,7 @@ pub mod ha;
 mod host_arguments;
 mod last_logged_error;
 pub mod lifecycle;
+pub mod new_keys;
 mod no_proxy;
 mod path_overrides;
 pub mod paths;

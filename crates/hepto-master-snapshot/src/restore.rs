@@ -6,6 +6,7 @@
 //! moved aside, never deleted.
 
 mod in_place;
+mod new_keys;
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -24,6 +25,7 @@ use rand_core::Rng;
 use zeroize::Zeroizing;
 
 pub use self::in_place::latest_own;
+pub use self::new_keys::NewKeys;
 use super::archive::{self, Contents, Datastore};
 use super::store::{MasterSnapshotStore, parse_name};
 use crate::status::MasterSnapshot;
@@ -165,15 +167,7 @@ pub fn restore_verified<L>(
             contents.peer_store = current;
         }
     }
-    // k3s outlives its supervisor, and would keep writing to the old storage.
-    if hepto_sandbox::is_running(&config.run_directory()) {
-        let error = diagnostic!(E_RESTORE_RUNS, node = config.node.name);
-        return Err(error.with_exit(Exit::AlreadyRunning));
-    }
-    let staging = config
-        .node
-        .storage
-        .join(format!(".restore-{}", config.node.name));
+    let staging = staging_path(config)?;
     let restored =
         stage(config, file, keys, &staging, &contents, survivors).and_then(|()| match existing {
             Existing::Keep => {
@@ -299,14 +293,25 @@ fn lock_existing<L>(
     lock(directory).map(Some)
 }
 
+/// Returns where to extract a snapshot. Fails if the node's k3s is running.
+fn staging_path(config: &Config) -> Result<PathBuf, Diagnostic> {
+    // k3s outlives its supervisor, and would keep writing to the old storage.
+    if hepto_sandbox::is_running(&config.run_directory()) {
+        let error = diagnostic!(E_RESTORE_RUNS, node = config.node.name);
+        return Err(error.with_exit(Exit::AlreadyRunning));
+    }
+    Ok(config
+        .node
+        .storage
+        .join(format!(".restore-{}", config.node.name)))
+}
+
 /// Extracts into the staging directory and checks the result.
-fn stage(
-    config: &Config,
+fn extract(
     file: &Path,
     keys: &[hepto_age::Identity],
     staging: &Path,
     contents: &Contents,
-    survivors: &Survivors,
 ) -> Result<(), Diagnostic> {
     let created = match fs::remove_dir_all(staging) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -334,6 +339,20 @@ fn stage(
             file = file.display()
         ));
     }
+    Ok(())
+}
+
+/// Extracts the snapshot, and makes it supersede earlier masters.
+fn stage(
+    config: &Config,
+    file: &Path,
+    keys: &[hepto_age::Identity],
+    staging: &Path,
+    contents: &Contents,
+    survivors: &Survivors,
+) -> Result<(), Diagnostic> {
+    extract(file, keys, staging, contents)?;
+    let datastore = contents.kind.path(staging);
     let generation = supersede(config, staging, contents, survivors)
         .map_err(|error| write_error(staging, &error))?;
     match contents.kind {

@@ -155,7 +155,8 @@ impl Identity {
             .ok_or(IdentityError::Malformed { path })
     }
 
-    fn create(&self, directory: &Path) -> Result<(), IdentityError> {
+    /// Writes `<directory>/node.key`, in place of any other identity.
+    pub fn create(&self, directory: &Path) -> Result<(), IdentityError> {
         let path = file(directory);
         fs::DirBuilder::new()
             .recursive(true)

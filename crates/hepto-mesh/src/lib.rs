@@ -25,4 +25,5 @@ pub mod rotation;
 pub mod seal;
 pub mod sealed_keys;
 pub mod statement;
+pub mod trust_token;
 mod wire;

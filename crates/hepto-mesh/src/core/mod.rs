@@ -27,6 +27,7 @@ mod invitation;
 mod keyring;
 mod lost_anchor;
 mod membership;
+mod new_keys;
 mod notice;
 mod offline_timeout;
 mod operator;

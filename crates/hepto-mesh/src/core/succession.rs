@@ -109,7 +109,7 @@ fn merge(mut saved: Saved, agent: Saved, master: &NodeName) -> Saved {
 }
 
 /// Merges the stored statements, all of which the node had admitted.
-fn trust(saved: &Saved) -> Trust {
+pub(super) fn trust(saved: &Saved) -> Trust {
     let log = saved.log.clone();
     let latest = saved.statements.clone();
     let mut trust = Trust::new(Authorities::default(), log, latest);
