@@ -18,6 +18,7 @@ mod difference;
 mod file;
 pub mod former_keys;
 mod load;
+pub mod master_state;
 mod masters;
 mod mention;
 mod network;
@@ -141,7 +142,7 @@ pub struct Node {
 pub struct Cluster {
     /// The cluster's name.
     pub name: ClusterName,
-    /// The nodes that run the k3s server.
+    /// The nodes that run the k3s server. [`master_state`] may override those in the file.
     pub masters: Masters,
     /// Nodes with stable addresses, possibly including this one.
     pub anchors: Vec<Anchor>,

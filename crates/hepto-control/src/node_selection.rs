@@ -9,6 +9,7 @@ use std::{fs, iter, thread};
 use clap::Args;
 use hepto_base::name::NodeName;
 use hepto_config::Config;
+use hepto_config::master_state::effective_masters;
 use hepto_config::paths::{RUN_ROOT, RunDirectory};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_net::{Netns, namespace, stable_address};
@@ -132,8 +133,11 @@ fn only_master(mut nodes: Vec<RunDirectory>) -> Option<RunDirectory> {
 
 /// Whether the node runs as a master.
 pub fn is_master(run: &RunDirectory) -> bool {
-    hepto_config::read_table(&config_copy(&run.path))
-        .is_ok_and(|table| hepto_config::masters_in(&table).contains(&run.node.as_str()))
+    hepto_config::read_table(&config_copy(&run.path)).is_ok_and(|table| {
+        effective_masters(&table)
+            .iter()
+            .any(|name| name.as_str() == run.node)
+    })
 }
 
 /// Returns the config that the node runs with, and its settings as written. The file may have

@@ -58,7 +58,7 @@ const COMMON_FLAGS: &[&str] = &[
 ];
 
 /// Flags of `k3s server` only.
-const SERVER_FLAGS: &[&str] = &[
+pub(crate) const SERVER_FLAGS: &[&str] = &[
     "advertise-address",
     "advertise-port",
     "agent-token",

@@ -12,6 +12,7 @@ mod kubernetes_version;
 pub mod pins;
 mod refused_flags;
 mod role;
+pub mod role_args;
 pub mod server_settings;
 pub mod source;
 

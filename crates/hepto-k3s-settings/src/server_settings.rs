@@ -51,6 +51,11 @@ const FLAGS: [(&str, Kind); 18] = [
 /// The bytes of a digest that cover all flags.
 const TOTAL_BYTES: usize = 4;
 
+/// Whether all masters need the same value of this flag.
+pub(crate) fn is_shared_flag(name: &str) -> bool {
+    FLAGS.iter().any(|(flag, _)| *flag == name)
+}
+
 impl Kind {
     fn default(self) -> &'static str {
         match self {

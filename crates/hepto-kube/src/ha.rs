@@ -8,8 +8,10 @@ pub(crate) mod learner;
 pub(crate) mod leaving;
 mod masters;
 mod member;
+mod offline;
 pub(crate) mod restart_lock;
 pub(crate) mod version_skew;
 
 pub use self::leaving::{Datastore, LocalMember, Progress};
+pub use self::offline::remove_offline_member;
 pub use self::restart_lock::LockStatus;

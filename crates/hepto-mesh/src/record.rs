@@ -395,7 +395,7 @@ impl<'a> Unverified<'a> {
 }
 
 /// Whether `signature` over `message` is `identity`'s.
-pub(crate) fn verify(identity: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
+pub fn verify(identity: &[u8; 32], message: &[u8], signature: &[u8; 64]) -> bool {
     VerifyingKey::from_bytes(identity).is_ok_and(|key| {
         key.verify_strict(message, &Signature::from_bytes(signature))
             .is_ok()

@@ -5,6 +5,7 @@ use hepto_daemon::eviction_thresholds;
 use hepto_daemon::services::{Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
 use hepto_diagnostic::Diagnostic;
 use hepto_master_snapshot::MasterSnapshots;
+use hepto_masters::MasterRoles;
 use hepto_notify::Notifications;
 use hepto_service::Context;
 use hepto_volume_io::{VolumeOffer, Volumes};
@@ -14,6 +15,7 @@ pub fn start(context: &Context, services: &mut Services) -> Result<(), Diagnosti
     let thresholds = eviction_thresholds(context.config);
     let rate_limits = RateLimits::default();
     services.add(Logs::start(context));
+    services.add(MasterRoles::start(context)?);
     services.add(MasterSnapshots::start(context)?);
     services.add(VolumeOffer::new(context));
     services.add_optional(Volumes::start(context, thresholds)?);

@@ -63,6 +63,13 @@ pub const MASTER_SNAPSHOT_LIST: Rule = rule("list_master_snapshots", Members, Op
 /// Reads a master snapshot, which only the operator can decrypt.
 pub const MASTER_SNAPSHOT_READ: Rule = rule("read_master_snapshot", Members, Required, 1024, 30);
 
+/// Relays the signed lists of masters.
+pub const MASTERS_EXCHANGE: Rule = rule("exchange_masters", Members, Optional, 512 << 10, 10);
+/// Returns a node's role, and whether it can change.
+pub const MASTERS_QUERY: Rule = rule("query_role", Members, Optional, 1024, 5);
+/// Delivers the cluster key to a node whose owner has consented.
+pub const MASTERS_GRANT: Rule = rule("grant_master", Masters, Required, 64 << 10, 30);
+
 /// Delivers volume assignments, and returns the node's report.
 pub const VOLUME_SYNC: Rule = rule("sync", Masters, Required, 4 << 20, 30);
 /// Lists a volume's backups.

@@ -14,8 +14,9 @@ use super::network::is_reachable;
 use super::{Checker, KeyFilePolicy, SpannedDiagnostic, k3s};
 use crate::DEFAULT_PORT;
 use crate::file::{ClusterSection, File, Text};
+use crate::master_state::MasterState;
 use crate::secret_file::{self, SystemRandom, quote};
-use crate::{Anchor, ClusterSecret, KeyFiles, Masters};
+use crate::{Anchor, ClusterSecret, KeyFiles, Masters, Node};
 
 /// The maximum length of a DNS name (RFC 1035 §3.1), in bytes.
 const MAX_HOST_LEN: usize = 253;
@@ -34,6 +35,34 @@ pub(super) fn identity(file: &ClusterSection, checker: &mut Checker<'_>) -> Opti
         name: name?,
         masters: masters?,
     })
+}
+
+/// Applies what `master promote` and `master demote` have stored. Returns `None` if that is
+/// unreadable.
+pub(super) fn apply_master_state(
+    node: &Node,
+    identity: &mut Identity,
+    checker: &mut Checker<'_>,
+) -> Option<()> {
+    if !checker.reads_master_state {
+        return Some(());
+    }
+    let mut state = match MasterState::read(&node.storage.join(node.name.as_str())) {
+        Ok(state) => state,
+        Err(error) => {
+            checker.report(SpannedDiagnostic::new(error).caused_by_host());
+            return None;
+        }
+    };
+    let configured: Vec<NodeName> = identity.masters.iter().cloned().collect();
+    if let Some(masters) = state.effective(&node.name, &configured) {
+        identity.masters = masters;
+    }
+    if !identity.masters.contains(&node.name) {
+        state.grant = None;
+    }
+    checker.master_state = state;
+    Some(())
 }
 
 fn masters(file: &ClusterSection, checker: &mut Checker<'_>) -> Option<Masters> {
@@ -228,8 +257,13 @@ pub(super) fn keys(
         .map(|(identity, name)| identity.masters.contains(name));
     let secret = match (has_k3s, is_master) {
         (true, Some(true)) => {
-            master_needs_cluster_key(file, checker);
-            cluster.map(ClusterSecret::Master)
+            let grant = checker.master_state.grant.as_ref();
+            let granted: Option<ClusterKey> =
+                grant.and_then(|grant| grant.cluster_key.parse().ok());
+            if granted.is_none() {
+                master_needs_cluster_key(file, checker);
+            }
+            cluster.or(granted).map(ClusterSecret::Master)
         }
         (true, Some(false)) => {
             agent_needs_one_key(file, checker);

@@ -39,12 +39,16 @@ pub(super) fn k3s(
     secret: Option<ClusterSecret>,
     checker: &mut Checker<'_>,
 ) -> Option<K3s> {
-    // Only an agent that runs k3s is restricted to the flags of an agent.
+    // Only an agent that runs k3s is restricted to the flags of an agent. After a demotion, the
+    // others are dropped.
     let role = match is_master {
-        Some(false) if is_enabled(file) => Role::Agent,
+        Some(false) if is_enabled(file) && checker.master_state.lists.is_empty() => Role::Agent,
         _ => Role::Server,
     };
     let args = arguments(file.args.as_ref(), role, checker);
+    let args = checker
+        .master_state
+        .k3s_args(is_master == Some(true), &args);
     let drain = checker.optional(&file.drain, drain);
     let upgrade_timeout = checker.optional(&file.upgrade_timeout, upgrade_timeout);
     if !is_enabled(file) {

@@ -25,9 +25,9 @@ pub(super) fn settings(
     file: &MasterSnapshotSection,
     checker: &mut Checker<'_>,
 ) -> MasterSnapshotSettings {
-    let every = checker.optional(&file.every, interval);
+    let mut every = checker.optional(&file.every, interval);
     let keep = checker.optional(&file.keep, |value| count(*value, "keep", MAX_KEEP));
-    let agents = checker.optional(&file.agents, |value| count(*value, "agents", MAX_AGENTS));
+    let mut agents = checker.optional(&file.agents, |value| count(*value, "agents", MAX_AGENTS));
     let space = checker.optional(&file.space, |value| {
         quantity(value, "space", units::parse_size, 0)
     });
@@ -35,9 +35,15 @@ pub(super) fn settings(
         quantity(value, "rate", units::parse_byte_rate, MIN_RATE)
     });
     let key = file.recipient.as_ref();
+    let mut recipient = key.and_then(|text| recipient(text, checker));
+    if let Some(grant) = &checker.master_state.grant {
+        every.get_or_insert(grant.snapshot_interval);
+        agents.get_or_insert(grant.snapshot_agents);
+        recipient = recipient.or_else(|| grant.snapshot_recipient.as_ref()?.parse().ok());
+    }
     MasterSnapshotSettings {
         every: every.unwrap_or(Some(DEFAULT_MASTER_SNAPSHOT_INTERVAL)),
-        recipient: key.and_then(|text| recipient(text, checker)),
+        recipient,
         keep: keep.unwrap_or(DEFAULT_MASTER_SNAPSHOT_KEEP),
         space: space.unwrap_or(DEFAULT_MASTER_SNAPSHOT_SPACE),
         agents: agents.unwrap_or(DEFAULT_MASTER_SNAPSHOT_AGENTS),

@@ -36,6 +36,7 @@ use ipnet::IpNet;
 
 use super::diagnostic::{Report, Source, SpannedDiagnostic};
 use super::file::{File, Spanned, Text};
+use super::master_state::MasterState;
 use super::mention::{Mention, render_mentions};
 use super::{Config, FirewallMode, example, example_line, syntax};
 
@@ -110,7 +111,10 @@ fn validate(
 fn config(path: &Path, file: &File, checker: &mut Checker<'_>) -> Option<Config> {
     let node = node::node(&file.node, checker);
     let network = network::network(&file.network, checker);
-    let identity = cluster::identity(&file.cluster, checker);
+    let mut identity = cluster::identity(&file.cluster, checker);
+    if let Some((node, identity)) = node.as_ref().zip(identity.as_mut()) {
+        cluster::apply_master_state(node, identity, checker)?;
+    }
     let plan = cluster_networks::plan(&file.cluster, &file.mesh, identity.as_ref(), checker);
     let mesh = mesh::mesh(&file.mesh, checker);
     if let Some(plan) = &plan
@@ -177,6 +181,10 @@ struct Checker<'a> {
     /// The host's interfaces; `None` if the config is for another machine.
     host_interfaces: Option<&'a [Interface]>,
     key_files: KeyFilePolicy,
+    /// Whether the node's stored state overrides the file.
+    reads_master_state: bool,
+    /// That state. It has a grant only on a master.
+    master_state: MasterState,
     sections: BTreeMap<String, Range<usize>>,
     pruned: BTreeSet<String>,
     diagnostics: Vec<SpannedDiagnostic>,
@@ -191,6 +199,8 @@ impl<'a> Checker<'a> {
         let checker = Checker {
             host_interfaces,
             key_files: KeyFilePolicy::Required,
+            reads_master_state: host_interfaces.is_some(),
+            master_state: MasterState::default(),
             sections: parsed.sections,
             pruned: parsed.pruned,
             diagnostics: parsed.diagnostics,

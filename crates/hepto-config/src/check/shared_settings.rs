@@ -10,19 +10,26 @@ use hepto_mesh::identity::format_fingerprint;
 use hepto_mesh::key_derivation::{AgentKey, ClusterKey, KeyError, OverlayKey};
 use ipnet::IpNet;
 
-use super::{Checker, Report, cluster, cluster_networks, k3s, network, node, validate};
+use super::{Checker, Report, cluster, cluster_networks, config, k3s, network, node};
 use crate::file::{ClusterSection, File, Text};
 use crate::secret_file;
 use crate::shared_settings::{SERVER_ARGS, SharedSettings};
 
-/// Extracts the settings from a config's text. Accesses nothing on this host except the key files,
-/// which may be absent.
+/// Extracts the settings from a config's text. Accesses nothing on this host except the key files
+/// and the node's list of masters, which may be absent.
 ///
 /// # Errors
 /// All host-independent errors in the file.
 pub fn shared(path: &Path, text: &str) -> Result<SharedSettings, Report> {
-    let (_, report) = validate(path, text, None, super::KeyFilePolicy::Required);
-    let (file, checker) = Checker::new(text, None);
+    let parse = || {
+        let (file, mut checker) = Checker::new(text, None);
+        checker.reads_master_state = true;
+        (file, checker)
+    };
+    let (file, mut checker) = parse();
+    config(path, &file, &mut checker);
+    let report = checker.into_report(path, text, |current, mention| mention.in_config(current));
+    let (file, checker) = parse();
     match extract(&file, checker) {
         Some(shared) if report.errors() == 0 => Ok(shared),
         _ => Err(report),
@@ -32,7 +39,8 @@ pub fn shared(path: &Path, text: &str) -> Result<SharedSettings, Report> {
 fn extract(file: &File, mut checker: Checker<'_>) -> Option<SharedSettings> {
     let node = node::node(&file.node, &mut checker)?;
     let network = network::network(&file.network, &mut checker)?;
-    let identity = cluster::identity(&file.cluster, &mut checker)?;
+    let mut identity = cluster::identity(&file.cluster, &mut checker)?;
+    cluster::apply_master_state(&node, &mut identity, &mut checker)?;
     let plan = cluster_networks::plan(&file.cluster, &file.mesh, Some(&identity), &mut checker)?;
     let texts = |nets: &[IpNet]| {
         let texts: Vec<String> = nets.iter().map(ToString::to_string).collect();
@@ -80,6 +88,7 @@ fn extract(file: &File, mut checker: Checker<'_>) -> Option<SharedSettings> {
         if shared.is_ha_master() {
             let args = file.k3s.args.iter().flatten();
             let args: Vec<String> = args.map(|arg| arg.get_ref().clone()).collect();
+            let args = checker.master_state.k3s_args(true, &args);
             let settings = ServerSettings::configured(&args, &plan.pods, &plan.services);
             shared.record(SERVER_ARGS.0, Some(Ok(settings.to_string())));
             shared.server_settings = Some(settings.digest());

@@ -184,8 +184,9 @@ fn expect_free(membership: &MembershipState, name: &NodeName) -> Result<(), Diag
 
 /// What the running node was started with: the keys, and what all nodes have alike.
 fn running_config(node: &RunDirectory) -> Result<(Config, InheritedSettings), Diagnostic> {
-    let (config, table) = node_selection::running_config(node)
+    let (config, mut table) = node_selection::running_config(node)
         .map_err(|error| diagnostic!(E_INVITE_CONFIG::invalid, error).with_exit(Exit::BadConfig))?;
+    hepto_config::master_state::apply_to_table(&mut table);
     let mut settings = InheritedSettings::of(&table);
     if let Some(version) = hepto_rollout::follower::version_override(&config) {
         settings.set("k3s.version", version.to_string());

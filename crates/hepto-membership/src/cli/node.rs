@@ -207,7 +207,7 @@ fn revoke(
     if is_master {
         consequences.push_str(
             "It is a master: whoever has it has all secrets of the cluster, and you need a new cluster if it was stolen. \
-             Remove it from cluster.masters on all nodes. Until you do, or revoke it on a second master too, it can revoke this master in return.\n",
+             Also remove it with hepto-node master demote. Until you do, or revoke it on a second master too, it can revoke this master in return.\n",
         );
     }
     consequences.push_str(

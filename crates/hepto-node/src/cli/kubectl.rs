@@ -117,11 +117,11 @@ fn agent_error(node: &RunDirectory) -> Diagnostic {
     diagnostic!(E_KUBECTL_AGENT, name, master, cluster = node.cluster)
 }
 
-/// Returns the name of the first master in the node's config file.
+/// Returns the name of the first master.
 fn master(node: &RunDirectory) -> Option<String> {
     let table = hepto_config::read_table(&RunRecord::read(&node.path)?.config).ok()?;
-    let first = hepto_config::masters_in(&table).first().copied()?;
-    Some(first.to_owned())
+    let masters = hepto_config::master_state::effective_masters(&table);
+    masters.first().map(ToString::to_string)
 }
 
 /// Extracts the API server's address from a kubeconfig written by k3s.

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use hepto_masters::cli::{accept, roles};
 use hepto_setup::cli::{restore, takeover};
 
 use super::{master_snapshot, recover};
@@ -10,6 +11,12 @@ use super::{master_snapshot, recover};
 /// Subcommands of `master`.
 #[derive(Debug, Subcommand)]
 pub enum MasterCommand {
+    /// Consent to this node becoming a master
+    Accept(accept::AcceptArgs),
+    /// Turn agents into masters
+    Promote(roles::RoleArgs),
+    /// Turn masters into agents
+    Demote(roles::RoleArgs),
     /// Hand a master's role over to an agent, without losing a write
     Move(hepto_masters::cli::handover::MoveArgs),
     /// Create a snapshot of a master, or list the snapshots on this node
@@ -26,6 +33,9 @@ pub enum MasterCommand {
 /// Runs the subcommand.
 pub fn run(command: MasterCommand) -> anyhow::Result<ExitCode> {
     match command {
+        MasterCommand::Accept(args) => accept::run(&args),
+        MasterCommand::Promote(args) => roles::promote(&args),
+        MasterCommand::Demote(args) => roles::demote(&args),
         MasterCommand::Move(args) => hepto_masters::cli::handover::run(args),
         MasterCommand::Snapshot(command) => master_snapshot::run(command),
         MasterCommand::Takeover(args) => takeover::run(args),

@@ -125,7 +125,6 @@ fn master_warning(purge: bool) -> &'static str {
 fn multi_master_warning(node: &str, masters: usize) -> String {
     format!(
         "this is one of {masters} masters: Kubernetes keeps running as long as they have a \
-         quorum. To remove this one permanently,\nfirst replace {node} in cluster.masters on all \
-         nodes: see docs/guide/several-masters.md\n"
+         quorum. To remove this one permanently,\nfirst run: hepto-node master demote {node}\n"
     )
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hepto_config::paths::{BACKUP_DIRECTORY, CLUSTER_FILE};
-use hepto_config::{DEFAULT_STORAGE, config_path, is_same_file, masters_in, read_table};
+use hepto_config::{DEFAULT_STORAGE, config_path, is_same_file, master_state, read_table};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 
 /// A node's names and paths, according to its config file.
@@ -72,8 +72,8 @@ impl NodeInfo {
             return Err(diagnostic!(E_TARGET_CONFIG::relative_storage, path));
         }
         let storage = storage.canonicalize().unwrap_or(storage);
-        let masters = masters_in(&table);
-        let is_master = masters.contains(&node) && has_k3s(&table);
+        let masters = master_state::effective_masters(&table);
+        let is_master = masters.iter().any(|name| name.as_str() == node) && has_k3s(&table);
         let directory = storage.join(node);
         let backups = match string_value(&table, "backup", "directory").map(PathBuf::from) {
             Some(path) if path.is_absolute() => path.canonicalize().unwrap_or(path),

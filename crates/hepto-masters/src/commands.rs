@@ -1,0 +1,212 @@
+//! The steps that the command line has its node perform. Each may be repeated.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use hepto_base::name::NodeName;
+use hepto_config::master_state::{ListedMaster, MasterList};
+use hepto_diagnostic::{Diagnostic, diagnostic};
+use hepto_k3s::api_target;
+use hepto_kube::JsonClient;
+use hepto_rpc::{Error, Request};
+use hepto_service::{MeshReport, Responder, View};
+use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio::time::{sleep, timeout};
+
+use crate::history;
+use crate::local::Local;
+use crate::plan::{Peer, Survey};
+use crate::requests::{Deliver, Exchange, QueryRole};
+
+/// The name under which the node receives a [`Command`].
+pub const SERVICE_NAME: &str = "masters";
+const API_TIMEOUT: Duration = Duration::from_secs(15);
+/// A node that reloads briefly looks like one of an earlier release.
+const QUERY_RETRIES: usize = 3;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Command {
+    /// Returns a [`Survey`].
+    Survey,
+    /// Gives or withdraws the owner's consent.
+    Consent(bool),
+    /// Sends the grant to a node.
+    Deliver(NodeName),
+    Propose(Proposal),
+    /// Removes former masters from etcd, except those in this list. Returns one that is still a
+    /// member.
+    RemoveOffline {
+        except: Vec<NodeName>,
+    },
+}
+
+/// A new list, which only `arbiter` receives. That master adopts the first list of each version, so
+/// it serializes concurrent commands.
+#[derive(Serialize, Deserialize)]
+pub struct Proposal {
+    pub version: u64,
+    pub masters: Vec<NodeName>,
+    pub arbiter: NodeName,
+}
+
+/// Starts a command.
+pub fn run(
+    local: Arc<Local>,
+    runtime: &Handle,
+    view: &View,
+    mesh: &MeshReport,
+    command: Command,
+    responder: Responder,
+) {
+    match command {
+        Command::Consent(has_consent) => responder.respond(local.set_consent(has_consent)),
+        Command::Survey => {
+            let peers = view.peers.clone();
+            let nodes = view
+                .cluster_status()
+                .into_iter()
+                .flat_map(|status| status.nodes);
+            let versions = nodes
+                .filter_map(|node| Some((node.name, node.k3s_version?)))
+                .collect();
+            runtime
+                .spawn(async move { responder.respond(Ok(survey(&local, peers, versions).await)) });
+        }
+        Command::Deliver(node) => {
+            runtime.spawn(async move { responder.respond(deliver(&local, &node).await) });
+        }
+        Command::Propose(proposal) => {
+            let identities = local.trust(mesh).members;
+            runtime.spawn(async move {
+                responder.respond(propose(&local, proposal, &identities).await)
+            });
+        }
+        Command::RemoveOffline { except } => {
+            runtime.spawn(async move { responder.respond(remove_offline(&local, &except).await) });
+        }
+    }
+}
+
+pub async fn call<R: Request>(
+    local: &Local,
+    node: &str,
+    request: &R,
+) -> Result<R::Response, Error> {
+    let route = local.members.route(node)?;
+    route.call(request).await
+}
+
+async fn survey(
+    local: &Local,
+    peers: Vec<hepto_service::Peer>,
+    k3s_versions: BTreeMap<String, String>,
+) -> Survey {
+    let queries = peers.into_iter().map(|peer| async move {
+        let state = if peer.is_online {
+            query(local, &peer.name).await
+        } else {
+            Peer::Offline
+        };
+        (peer.name, state)
+    });
+    let mut nodes: BTreeMap<_, _> = join_all(queries).await.into_iter().collect();
+    let state = local.report();
+    let masters = state.listed.clone();
+    nodes.insert(local.name.clone(), Peer::Online(Box::new(state)));
+    Survey {
+        own: local.name.clone(),
+        masters,
+        nodes,
+        k3s_versions,
+    }
+}
+
+async fn query(local: &Local, node: &str) -> Peer {
+    for _ in 0..QUERY_RETRIES {
+        match call(local, node, &QueryRole {}).await {
+            Ok(state) => return Peer::Online(Box::new(state)),
+            Err(Error::Io(_) | Error::UnknownNode(_)) => return Peer::Offline,
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+    Peer::OldRelease
+}
+
+async fn deliver(local: &Local, node: &NodeName) -> Result<(), Diagnostic> {
+    let Some(grant) = local.own_grant.clone() else {
+        return Err(diagnostic!(
+            E_MASTERS_AGENT,
+            node = local.name,
+            masters = local.running.join(" or ")
+        ));
+    };
+    let response = call(local, node, &Deliver { grant }).await;
+    response.map_err(|error| diagnostic!(E_MASTERS_REQUEST, node, error))?
+}
+
+fn api(local: &Local) -> Result<JsonClient, Diagnostic> {
+    let target = api_target::last_started(&local.directory).ok_or_else(|| no_api(local))?;
+    Ok(JsonClient::connect(&target))
+}
+
+fn no_api(local: &Local) -> Diagnostic {
+    diagnostic!(E_MASTERS_QUORUM::no_api, node = local.name)
+}
+
+async fn propose(
+    local: &Local,
+    proposal: Proposal,
+    identities: &BTreeMap<NodeName, String>,
+) -> Result<(), Diagnostic> {
+    let client = api(local)?;
+    // A linearizable read needs the quorum. Readiness follows its loss only after a delay.
+    let path = format!("/api/v1/nodes/{}", local.name);
+    if !matches!(timeout(API_TIMEOUT, client.get(&path)).await, Ok(Ok(_))) {
+        return Err(no_api(local));
+    }
+    let mut list = MasterList {
+        version: proposal.version,
+        masters: Vec::new(),
+        signatures: BTreeMap::new(),
+    };
+    for name in proposal.masters {
+        let Some(identity) = identities.get(&name).cloned() else {
+            return Err(diagnostic!(E_MASTERS_CANDIDATE::unknown, node = name));
+        };
+        list.masters.push(ListedMaster { name, identity });
+    }
+    history::sign(&local.cluster, &mut list, &local.identity);
+    let mut lists = local.lists();
+    lists.push(list);
+    match call(local, &proposal.arbiter, &Exchange { lists }).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(diagnostic!(
+            E_MASTERS_REQUEST,
+            node = proposal.arbiter,
+            error
+        )),
+    }
+}
+
+async fn remove_offline(
+    local: &Local,
+    except: &[NodeName],
+) -> Result<Option<NodeName>, Diagnostic> {
+    let mut former = local.report().former;
+    former.retain(|name| !except.contains(name));
+    let client = api(local)?;
+    match timeout(
+        API_TIMEOUT,
+        hepto_kube::ha::remove_offline_member(&client, &former),
+    )
+    .await
+    {
+        Ok(Ok(member)) => Ok(member),
+        _ => Err(no_api(local)),
+    }
+}
