@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hepto_tests::{Families, Lab, Lan, Pod, assert_lacks, ensure, isolated, shell, within};
 
-use crate::{TIMEOUT, add_setting, server, start_ready};
+use crate::{PROGRAM, TIMEOUT, add_setting, server, start_ready};
 
 const HINT: &str = "W-NET-LAN-ACCESS";
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(400);
@@ -46,7 +46,7 @@ fn config_without_the_key_gets_a_hint() {
 #[test]
 fn created_node_keeps_pods_off_the_router() {
     isolated(|| {
-        let lab = Lab::new();
+        let lab = Lab::new(PROGRAM);
         lab.serve_dns_roots();
         let mut lan = Lan::new(&lab, 1, "192.168.1");
         lan.enable_upnp(&lab);

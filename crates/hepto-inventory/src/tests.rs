@@ -167,6 +167,25 @@ fn keys_are_redacted() {
 }
 
 #[test]
+fn lan_access_is_a_boolean_or_a_list() {
+    for (value, expected) in [
+        ("False", "false"),
+        ("yes", "true"),
+        ("192.168.1.20,fd12::/64", r#"["192.168.1.20", "fd12::/64"]"#),
+        ("['192.168.1.20']", r#"["192.168.1.20"]"#),
+    ] {
+        let variables = format!("[cluster:vars]\nlan_access={value}");
+        let (nodes, output) = import(&GUIDE.replace("[cluster:vars]", &variables));
+        let nodes = nodes.expect(&output);
+        let config = &nodes.nodes[0].config;
+        assert!(
+            config.contains(&format!("lan_access = {expected}\n")),
+            "{config}"
+        );
+    }
+}
+
+#[test]
 fn optional_variables_and_alternative_syntax() {
     let text = GUIDE
         .replace("mtu=1400", "mtu=\"1500\"")

@@ -152,3 +152,9 @@ fn host_link_works_with_an_ipvlan() {
         close(network).await;
     });
 }
+
+#[test]
+#[ignore = "needs a kernel with ipvlan"]
+fn pods_stay_off_the_lan() {
+    isolated(|| crate::lan_filter::check_filter(ipvlan(), true));
+}

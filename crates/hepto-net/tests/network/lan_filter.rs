@@ -136,7 +136,7 @@ fn assert_blocked(targets: &[&str]) {
     });
 }
 
-async fn check_filter(mut settings: Settings, has_nft: bool) {
+pub async fn check_filter(mut settings: Settings, has_nft: bool) {
     settings.host_link = true;
     let mut network = start(settings.clone()).await;
     converge(&mut network).await;
@@ -157,6 +157,7 @@ async fn check_filter(mut settings: Settings, has_nft: bool) {
         _ => ["192.0.2.1:443", "[2001:db8::1]:443"],
     };
     assert_reachable("lan", &sites);
+    // The router's link-local address is on another link.
     ip("-n pod route add fe80::1 via fd00:0:0:100::1 dev eth0");
     let ping = try_run("ip", "netns exec pod ping -c 1 -W 0.4 fe80::1%eth0");
     assert_eq!(ping.status.code(), Some(1), "{ping:?}");
@@ -169,14 +170,6 @@ async fn check_filter(mut settings: Settings, has_nft: bool) {
 #[test]
 fn macvlan_is_filtered() {
     isolated(|| check_filter(settings(), true));
-}
-
-#[test]
-#[ignore = "needs a kernel with ipvlan"]
-fn ipvlan_is_filtered() {
-    let mut settings = settings();
-    settings.uplink.kind = UplinkKind::Ipvlan;
-    isolated(|| check_filter(settings, true));
 }
 
 #[test]
