@@ -15,6 +15,7 @@ mod bulk;
 mod copy;
 mod image;
 mod loop_device;
+mod mirror;
 mod private_mount;
 mod quota;
 mod transfer;
@@ -36,6 +37,7 @@ pub use bulk::{BULK_RECORD, check_bulk_disk, last_bulk_directory};
 pub use copy::Progress;
 use copy::{Copier, size};
 pub(super) use image::open_locked;
+pub use mirror::{Mirror, copy_missing, disk_usage};
 pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};
 pub use volume_image::check_reflink_support;
 pub(super) use volume_mounts::ImageMount;
@@ -109,7 +111,7 @@ fn volumes_dir(directory: &Path) -> PathBuf {
 }
 
 /// Whether the node's volumes are in an image of their own.
-pub(super) fn has_volume_image(directory: &Path) -> bool {
+pub fn has_volume_image(directory: &Path) -> bool {
     volume_image::is_in_use(&volumes_dir(directory))
 }
 
@@ -349,9 +351,7 @@ impl Disk<'_> {
                     .copy(&root.join(name), &export_dir.join(name))
                     .map_err(|error| Error::disk("move", &image, error))?;
             }
-            File::open(&export_dir)
-                .and_then(|export_dir| Ok(rustix::fs::syncfs(export_dir)?))
-                .map_err(|error| Error::disk("write", &export_dir, error))
+            Ok(())
         })?;
         // Commit point: from here on the copies are authoritative.
         self.rename(&image, &self.path(OLD_IMAGE))?;
@@ -402,7 +402,7 @@ impl Disk<'_> {
 }
 
 /// Renames and syncs both parent directories.
-fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+pub fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     let mut dirs = [from.parent(), to.parent()].into_iter().flatten();
     dirs.try_for_each(|dir| File::open(dir)?.sync_all())

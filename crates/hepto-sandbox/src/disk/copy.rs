@@ -1,19 +1,27 @@
 //! Recursive copy that preserves everything containers rely on: owners, extended attributes, holes,
-//! hard links and device nodes.
+//! hard links and device nodes. It reads back what it writes, and can update an earlier copy.
 
-use std::collections::HashMap;
-use std::ffi::CStr;
-use std::fs::{self, File, Metadata, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown, symlink};
+mod attributes;
+mod contents;
+
+use std::collections::{BTreeMap, HashMap};
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, SeekFrom, Timespec, Timestamps, XattrFlags, lgetxattr,
-    llistxattr, lsetxattr, mknodat, seek, utimensat,
-};
+use hepto_base::atomic_file::folder;
+use rustix::fs::{CWD, FileType, Mode, mknodat, syncfs};
 use rustix::io::Errno;
+
+use self::attributes::copy_attributes;
+use self::contents::Writer;
+use super::{remove_tree, unix_time};
+
+/// A write may still be in progress this long after it has set the ctime.
+const SETTLE_SECONDS: u64 = 10;
 
 /// Progress and cancellation flag of a copy, shared between threads.
 #[derive(Debug, Default)]
@@ -59,14 +67,15 @@ pub fn size(path: &Path, device: u64) -> io::Result<u64> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         metadata => metadata?,
     };
-    if metadata.dev() != device {
-        let what = format!("another disk is mounted at {}", path.display());
-        return Err(io::Error::other(what));
-    }
+    check_device(path, &metadata, device)?;
     if !metadata.is_dir() {
         return Ok(bytes_per_link(&metadata));
     }
-    fs::read_dir(path)?.try_fold(bytes_per_link(&metadata), |sum, entry| {
+    let mut entries = match fs::read_dir(path) {
+        Err(error) if is_concurrent_change(&error) => return Ok(0),
+        entries => entries?,
+    };
+    entries.try_fold(bytes_per_link(&metadata), |sum, entry| {
         Ok(sum + size(&entry?.path(), device)?)
     })
 }
@@ -81,226 +90,269 @@ fn bytes_per_link(metadata: &Metadata) -> u64 {
     metadata.blocks() * 512 / links
 }
 
-/// The state of one copy.
+fn check_device(path: &Path, metadata: &Metadata, device: u64) -> io::Result<()> {
+    if metadata.dev() == device {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "another disk is mounted at {}",
+        path.display()
+    )))
+}
+
+/// Whether an entry was deleted or replaced between two system calls.
+fn is_concurrent_change(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NODATA)
+    )
+}
+
+/// What earlier passes have copied of a tree. It is invalid after an error.
+#[derive(Default)]
+pub struct Copied {
+    inode: u64,
+    /// The source's ctime, unless it could change without getting a new one.
+    ctime: Option<(i64, i64)>,
+    children: BTreeMap<OsString, Copied>,
+}
+
+/// The state of one pass.
 pub struct Copier<'a> {
+    /// The source may change meanwhile, so another pass has to follow.
+    pub is_live: bool,
+    /// Source paths that are neither copied nor deleted from the target.
+    pub excluded: Vec<PathBuf>,
+    /// The image file that holds the target, which has a page cache of its own.
+    pub target_image: Option<PathBuf>,
     progress: &'a Progress,
     /// The first destination of each hard-linked file, by device and inode.
     links: HashMap<(u64, u64), PathBuf>,
-    buffer: Vec<u8>,
+    device: u64,
+    /// Unix time at which the pass began.
+    start: u64,
+    read_bytes: u64,
 }
 
 impl<'a> Copier<'a> {
     pub fn new(progress: &'a Progress) -> Self {
         Copier {
+            is_live: false,
+            excluded: Vec::new(),
+            target_image: None,
             progress,
             links: HashMap::new(),
-            buffer: vec![0; 1 << 20],
+            device: 0,
+            start: 0,
+            read_bytes: 0,
         }
     }
 
-    /// Copies `from` to `to`, which must not exist or be an empty directory.
+    /// Returns how much file content it has read from the source.
+    pub fn read_bytes(&self) -> u64 {
+        self.read_bytes
+    }
+
+    /// Makes `to` a durable copy of `from`. Anything else in `to` is deleted.
     ///
     /// # Errors
     /// The error names the path that could not be copied.
     pub fn copy(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let result = self.copy_one(from, to);
-        result.map_err(|error| match error.get_ref() {
-            // The error already names a path.
-            Some(_) => error,
-            None => io::Error::new(error.kind(), format!("{}: {error}", from.display())),
-        })
+        self.update(from, to, &mut Copied::default())
     }
 
-    fn copy_one(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let metadata = fs::symlink_metadata(from)?;
-        let kind = metadata.file_type();
-        if !kind.is_dir() && metadata.nlink() > 1 {
-            let file = (metadata.dev(), metadata.ino());
-            if let Some(first) = self.links.get(&file) {
-                fs::hard_link(first, to)?;
-                return self.progress.advance(bytes_per_link(&metadata));
+    /// Like [`Copier::copy`], but skips the files that have not changed since the last pass.
+    pub fn update(&mut self, from: &Path, to: &Path, copied: &mut Copied) -> io::Result<()> {
+        self.device = from.symlink_metadata()?.dev();
+        self.start = unix_time();
+        if self.is_live {
+            // A write through a mapping sets the ctime only if its page was clean.
+            match syncfs(File::open(from)?) {
+                Err(Errno::ROFS) => {}
+                synced => synced?,
             }
-            self.links.insert(file, to.to_owned());
         }
-        if kind.is_dir() {
-            if !to.is_dir() {
-                fs::create_dir(to)?;
+        let directory = if to.is_dir() { to } else { folder(to) };
+        let mut writer = Writer::open(directory, self.target_image.as_deref())?;
+        self.visit(from, to, copied, &mut writer)?;
+        writer.verify()
+    }
+
+    fn visit(
+        &mut self,
+        from: &Path,
+        to: &Path,
+        copied: &mut Copied,
+        writer: &mut Writer,
+    ) -> io::Result<()> {
+        match self.copy_entry(from, to, copied, writer) {
+            Err(error) if self.is_live && is_concurrent_change(&error) => Ok(()),
+            // Other errors already name a path.
+            Err(error) if error.get_ref().is_none() => Err(io::Error::new(
+                error.kind(),
+                format!("{}: {error}", from.display()),
+            )),
+            result => result,
+        }
+    }
+
+    fn copy_entry(
+        &mut self,
+        from: &Path,
+        to: &Path,
+        copied: &mut Copied,
+        writer: &mut Writer,
+    ) -> io::Result<()> {
+        let previous_ctime = copied.ctime.take();
+        let metadata = from.symlink_metadata()?;
+        let ctime = (metadata.ctime(), metadata.ctime_nsec());
+        let is_unchanged = copied.inode == metadata.ino() && previous_ctime == Some(ctime);
+        let is_settled = self.is_settled(&metadata);
+        copied.inode = metadata.ino();
+        let file = (metadata.dev(), metadata.ino());
+        let mut unreported = bytes_per_link(&metadata);
+        if metadata.is_dir() {
+            check_device(from, &metadata, self.device)?;
+            self.copy_directory(from, to, copied, writer)?;
+            if !is_unchanged || to.metadata()?.modified()? != metadata.modified()? {
+                copy_attributes(from, to, &metadata)?;
             }
-            for entry in fs::read_dir(from)? {
-                let entry = entry?;
-                self.copy(&entry.path(), &to.join(entry.file_name()))?;
-            }
-        } else if kind.is_file() {
-            self.copy_contents(from, to, metadata.len())?;
-        } else if kind.is_symlink() {
-            symlink(fs::read_link(from)?, to)?;
+        } else if let Some(first) = self.links.get(&file) {
+            link(first, to)?;
+            return self.progress.advance(unreported);
         } else {
-            let kind = FileType::from_raw_mode(metadata.mode());
-            mknodat(CWD, to, kind, Mode::from_raw_mode(0o600), metadata.rdev())?;
-        }
-        self.progress.advance(bytes_per_link(&metadata))?;
-        copy_attributes(from, to, &metadata)
-    }
-
-    /// Copies a file's data and skips its holes.
-    fn copy_contents(&mut self, from: &Path, to: &Path, length: u64) -> io::Result<()> {
-        let mut source = File::open(from)?;
-        let mut target = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(to)?;
-        let mut offset = 0;
-        while offset < length {
-            let start = match seek(&source, SeekFrom::Data(offset)) {
-                // The rest of the file is a hole.
-                Err(Errno::NXIO) => break,
-                start => start?,
-            };
-            let end = seek(&source, SeekFrom::Hole(start))?;
-            seek(&source, SeekFrom::Start(start))?;
-            seek(&target, SeekFrom::Start(start))?;
-            let mut remaining = end - start;
-            while remaining > 0 {
-                let chunk = self
-                    .buffer
-                    .len()
-                    .min(usize::try_from(remaining).unwrap_or(usize::MAX));
-                let read = source.read(&mut self.buffer[..chunk])?;
-                if read == 0 {
-                    break;
-                }
-                target.write_all(&self.buffer[..read])?;
-                remaining -= read as u64;
-                self.progress.advance(0)?;
+            if !is_unchanged {
+                copy_file(from, to, &metadata, writer, |bytes| {
+                    self.read_bytes += bytes;
+                    let share = bytes.min(unreported);
+                    unreported -= share;
+                    self.progress.advance(share)
+                })?;
             }
-            offset = end;
+            if metadata.nlink() > 1 {
+                self.links.insert(file, to.to_owned());
+            }
         }
-        target.set_len(length)
+        copied.ctime = is_settled.then_some(ctime);
+        self.progress.advance(unreported)
+    }
+
+    /// Whether any later change gives the file another ctime. After the clock was set back, old
+    /// files have a ctime in the future.
+    fn is_settled(&self, metadata: &Metadata) -> bool {
+        let recent = self.start.saturating_sub(SETTLE_SECONDS)..=unix_time() + SETTLE_SECONDS;
+        !self.is_live || !recent.contains(&metadata.ctime().cast_unsigned())
+    }
+
+    fn copy_directory(
+        &mut self,
+        from: &Path,
+        to: &Path,
+        copied: &mut Copied,
+        writer: &mut Writer,
+    ) -> io::Result<()> {
+        if !to.symlink_metadata().is_ok_and(|target| target.is_dir()) {
+            remove_tree(to)?;
+            fs::create_dir(to)?;
+        }
+        let names = sorted_names(from)?;
+        let present = sorted_names(to)?;
+        copied
+            .children
+            .retain(|name, _| present.binary_search(name).is_ok());
+        follow_renames(from, to, &names, copied)?;
+        for name in present {
+            if names.binary_search(&name).is_err() && !self.excluded.contains(&from.join(&name)) {
+                copied.children.remove(&name);
+                remove_tree(&to.join(name))?;
+            }
+        }
+        for name in names {
+            let source = from.join(&name);
+            let target = to.join(&name);
+            if !self.excluded.contains(&source) {
+                self.visit(
+                    &source,
+                    &target,
+                    copied.children.entry(name).or_default(),
+                    writer,
+                )?;
+            }
+        }
+        Ok(())
     }
 }
 
-/// Copies owner, mode, extended attributes and times, ordered so that no step undoes an earlier
-/// one.
-fn copy_attributes(from: &Path, to: &Path, metadata: &Metadata) -> io::Result<()> {
-    lchown(to, Some(metadata.uid()), Some(metadata.gid()))?;
-    if !metadata.is_symlink() {
-        fs::set_permissions(to, fs::Permissions::from_mode(metadata.mode() & 0o7777))?;
-    }
-    copy_xattrs(from, to)?;
-    let time = |seconds, nanoseconds| Timespec {
-        tv_sec: seconds,
-        tv_nsec: nanoseconds as _,
-    };
-    let times = Timestamps {
-        last_access: time(metadata.atime(), metadata.atime_nsec()),
-        last_modification: time(metadata.mtime(), metadata.mtime_nsec()),
-    };
-    Ok(utimensat(CWD, to, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+/// Lists a directory.
+pub fn sorted_names(dir: &Path) -> io::Result<Vec<OsString>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.sort();
+    Ok(names)
 }
 
-fn copy_xattrs(from: &Path, to: &Path) -> io::Result<()> {
-    // The kernel's limits for the list and for a value (XATTR_LIST_MAX, XATTR_SIZE_MAX).
-    let mut names = vec![0; 64 << 10];
-    let length = match llistxattr(from, &mut names[..]) {
-        Err(Errno::OPNOTSUPP) => 0,
-        length => length?,
-    };
-    if length == 0 {
-        return Ok(());
-    }
-    let mut value = vec![0; 64 << 10];
-    for name in names[..length].split_inclusive(|byte| *byte == 0) {
-        let name = CStr::from_bytes_with_nul(name).map_err(io::Error::other)?;
-        let length = lgetxattr(from, name, &mut value[..])?;
-        lsetxattr(to, name, &value[..length], XattrFlags::empty())?;
+/// Renames the copies of subdirectories that have a new name. Fencing renames a whole volume, which
+/// would otherwise be copied again while the node is stopped.
+fn follow_renames(
+    from: &Path,
+    to: &Path,
+    names: &[OsString],
+    copied: &mut Copied,
+) -> io::Result<()> {
+    let mut directories: HashMap<u64, OsString> = copied
+        .children
+        .iter()
+        .filter(|(_, child)| !child.children.is_empty())
+        .map(|(name, child)| (child.inode, name.clone()))
+        .collect();
+    for name in names {
+        if !directories.is_empty()
+            && let Ok(source) = from.join(name).symlink_metadata()
+            && let Some(old_name) = directories.remove(&source.ino())
+            && old_name != *name
+            && let Some(child) = copied.children.remove(&old_name)
+        {
+            copied.children.remove(name);
+            remove_tree(&to.join(name))?;
+            fs::rename(to.join(old_name), to.join(name))?;
+            copied.children.insert(name.clone(), child);
+        }
     }
     Ok(())
 }
 
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::FileTypeExt;
-
-    use super::*;
-
-    #[test]
-    fn copy_preserves_metadata_links_and_holes() {
-        let temp = tempfile::tempdir().unwrap();
-        let from = temp.path().join("from");
-        let to = temp.path().join("to");
-        fs::create_dir_all(from.join("layer/bin")).unwrap();
-        let file = from.join("layer/bin/ping");
-        fs::write(&file, "x").unwrap();
-        fs::set_permissions(&file, fs::Permissions::from_mode(0o4751)).unwrap();
-        lsetxattr(&file, "user.origin", b"image", XattrFlags::empty()).unwrap();
-        fs::hard_link(&file, from.join("layer/ping6")).unwrap();
-        symlink("bin/ping", from.join("layer/link")).unwrap();
-        let sparse = File::create(from.join("database")).unwrap();
-        std::os::unix::fs::FileExt::write_all_at(&sparse, b"end", 64 << 20).unwrap();
-        mknodat(
-            CWD,
-            from.join("pipe"),
-            FileType::Fifo,
-            Mode::from_raw_mode(0o600),
-            0,
-        )
-        .unwrap();
-
-        let progress = Progress::default();
-        let device = fs::metadata(&from).unwrap().dev();
-        progress.begin(size(&from, device).unwrap());
-        Copier::new(&progress).copy(&from, &to).unwrap();
-
-        let [old, new] =
-            [&from, &to].map(|root| fs::metadata(root.join("layer/bin/ping")).unwrap());
-        assert_eq!(new.mode(), old.mode());
-        assert_eq!(
-            (new.mtime(), new.mtime_nsec()),
-            (old.mtime(), old.mtime_nsec())
-        );
-        assert_eq!(
-            fs::metadata(to.join("layer/ping6")).unwrap().ino(),
-            new.ino()
-        );
-        let mut value = [0; 16];
-        let length = lgetxattr(to.join("layer/bin/ping"), "user.origin", &mut value[..]).unwrap();
-        assert_eq!(&value[..length], b"image");
-        assert_eq!(
-            fs::read_link(to.join("layer/link")).unwrap(),
-            Path::new("bin/ping")
-        );
-        let database = fs::metadata(to.join("database")).unwrap();
-        assert_eq!(database.len(), (64 << 20) + 3);
-        assert!(
-            database.blocks() < 1000,
-            "the hole was filled: {}",
-            database.blocks()
-        );
-        assert!(fs::read(to.join("database")).unwrap().ends_with(b"\0end"));
-        assert!(
-            fs::symlink_metadata(to.join("pipe"))
-                .unwrap()
-                .file_type()
-                .is_fifo()
-        );
-        let (done, all) = progress.bytes().unwrap();
-        assert_eq!(done, all);
+fn link(first: &Path, to: &Path) -> io::Result<()> {
+    match to.symlink_metadata() {
+        Ok(target) if target.ino() == first.symlink_metadata()?.ino() => return Ok(()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        _ => remove_tree(to)?,
     }
-
-    #[test]
-    fn cancelled_copy_fails() {
-        let temp = tempfile::tempdir().unwrap();
-        fs::create_dir(temp.path().join("from")).unwrap();
-        let progress = Progress::default();
-        progress.cancel();
-        let copied =
-            Copier::new(&progress).copy(&temp.path().join("from"), &temp.path().join("to"));
-        assert!(
-            copied
-                .unwrap_err()
-                .to_string()
-                .contains("the node is stopping")
-        );
-    }
+    fs::hard_link(first, to)
 }
+
+/// Copies anything but a directory.
+fn copy_file(
+    from: &Path,
+    to: &Path,
+    metadata: &Metadata,
+    writer: &mut Writer,
+    on_read: impl FnMut(u64) -> io::Result<()>,
+) -> io::Result<()> {
+    // Its other names may no longer be links to the same source.
+    let is_reusable = |target: Metadata| target.is_file() && target.nlink() == 1;
+    if !metadata.is_file() || !to.symlink_metadata().is_ok_and(is_reusable) {
+        remove_tree(to)?;
+    }
+    if metadata.is_file() {
+        writer.copy(from, to, metadata, on_read)?;
+    } else if metadata.is_symlink() {
+        symlink(fs::read_link(from)?, to)?;
+    } else {
+        let kind = FileType::from_raw_mode(metadata.mode());
+        mknodat(CWD, to, kind, Mode::from_raw_mode(0o600), metadata.rdev())?;
+    }
+    copy_attributes(from, to, metadata)
+}
+
+#[cfg(test)]
+mod tests;

@@ -138,10 +138,15 @@ pub fn open_locked(path: &Path) -> Result<OwnedFd, Error> {
 /// mount.
 pub fn mount_at(file: &OwnedFd, target: &Path) -> io::Result<()> {
     let (device, _device_guard) = loop_device::attach(file)?;
+    mount_device(&device, target)
+}
+
+/// Mounts the loop device of an image.
+pub fn mount_device(device: &Path, target: &Path) -> io::Result<()> {
     // `discard` returns the space of deleted files to the host's disk immediately.
     let options = std::ffi::CString::new(format!("discard,resuid={GROUP},resgid={GROUP}"))?;
     Ok(mount(
-        &device,
+        device,
         target,
         "ext4",
         MountFlags::empty(),

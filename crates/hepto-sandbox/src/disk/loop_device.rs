@@ -105,29 +105,35 @@ pub fn lock(file: &OwnedFd) -> io::Result<()> {
 pub fn open_locked(path: &Path) -> io::Result<OwnedFd> {
     let file = OwnedFd::from(open(path)?);
     lock(&file)?;
+    if let Some((device, _)) = find(path)? {
+        let message = format!("it is in use as {}", device.display());
+        return Err(io::Error::new(ErrorKind::ResourceBusy, message));
+    }
+    Ok(file)
+}
+
+/// Returns the device that an image is attached to, and a handle that keeps it attached.
+pub fn find(path: &Path) -> io::Result<Option<(PathBuf, File)>> {
     let image = fs::metadata(path)?;
     for device in fs::read_dir("/sys/block")?.flatten() {
         // The listed path may be that of another mount namespace, so only its last part is reliable.
         let listed = fs::read_to_string(device.path().join("loop/backing_file"));
         if listed.is_ok_and(|listed| Path::new(listed.trim_end()).file_name() == path.file_name()) {
             let device = Path::new("/dev").join(device.file_name());
-            if backing_file(&device).is_ok_and(|id| id == [image.dev(), image.ino()]) {
-                let message = format!("it is in use as {}", device.display());
-                return Err(io::Error::new(ErrorKind::ResourceBusy, message));
+            if let Ok(handle) = File::open(&device)
+                && backing_file(&handle).is_ok_and(|id| id == [image.dev(), image.ino()])
+            {
+                return Ok(Some((device, handle)));
             }
         }
     }
-    Ok(file)
+    Ok(None)
 }
 
 /// Returns the device and inode numbers of the file behind a loop device.
-fn backing_file(device: &Path) -> io::Result<[u64; 2]> {
+fn backing_file(device: &File) -> io::Result<[u64; 2]> {
     let mut info = Info::new(0);
-    ioctl(
-        &File::open(device)?,
-        LOOP_GET_STATUS64,
-        (&raw mut info) as _,
-    )?;
+    ioctl(device, LOOP_GET_STATUS64, (&raw mut info) as _)?;
     Ok(info.file)
 }
 

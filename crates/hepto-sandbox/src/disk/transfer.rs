@@ -1,7 +1,7 @@
 //! Moves volumes between two directories of a stopped node, one volume at a time. On one disk, that
 //! needs only as much free space as the largest volume.
 //!
-//! A volume is copied under a temporary name, synced and renamed. Only then is the original renamed
+//! A volume is copied under a temporary name, verified and renamed. Only then is the original renamed
 //! and deleted. So after a crash, every volume is complete under its own name in at least one of the
 //! directories, and a move in either direction can follow.
 
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{statvfs, syncfs};
 
-use super::copy::{Copier, Progress, size};
+use super::copy::{Copier, Progress, size, sorted_names};
 use super::{
     BULK_DIR, HOST_MARGIN_BYTES, WORK_DIR, remove_tree, rename_durably, unix_time, volume_image,
 };
@@ -61,13 +61,6 @@ pub fn entries(dir: &Path) -> io::Result<Vec<OsString>> {
         names => names?,
     };
     names.retain(|name| name != BULK_DIR && name != TEMPORARY && !volume_image::is_own_file(name));
-    Ok(names)
-}
-
-fn sorted_names(dir: &Path) -> io::Result<Vec<OsString>> {
-    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name()));
-    let mut names = names.collect::<io::Result<Vec<_>>>()?;
-    names.sort();
     Ok(names)
 }
 
@@ -129,7 +122,6 @@ fn move_entry(from: &Path, to: &Path, name: &OsStr, progress: &Progress) -> io::
     } else {
         let copy = to.join(TEMPORARY);
         Copier::new(progress).copy(&source, &copy)?;
-        syncfs(&file_system)?;
         install(&copy, &target)?;
     }
     let original = from.join(TEMPORARY);

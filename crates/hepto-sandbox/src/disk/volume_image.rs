@@ -25,7 +25,7 @@ pub const IMAGE_ROOT: &str = "/run/hepto/volumes";
 /// The directory in the image that holds the volumes.
 pub const CONTENT_DIR: &str = "volumes";
 /// A file in the image with the bytes that XFS reports as used when it is empty.
-const OVERHEAD_FILE: &str = "overhead";
+pub const OVERHEAD_FILE: &str = "overhead";
 /// Beside the image. Without the image, it shows that one was lost.
 const NOTE: &str = "volumes.img holds this node's volumes in an XFS file system. Do not delete it.\n\
     To read them, stop the node and run:\n\n    \
@@ -159,9 +159,14 @@ fn mount_beside(file: &OwnedFd, dir: &Path) -> io::Result<Mounted> {
 pub fn mount_at(file: &OwnedFd, target: &Path) -> io::Result<()> {
     fs::create_dir_all(target)?;
     let (device, _device_guard) = loop_device::attach(file)?;
+    mount_device(&device, target)
+}
+
+/// Mounts the loop device of an image.
+pub fn mount_device(device: &Path, target: &Path) -> io::Result<()> {
     // `discard` returns freed blocks to the host. `nouuid` allows a copy to be mounted too.
     let options = c"discard,nouuid";
-    Ok(mount(&device, target, "xfs", MountFlags::NOATIME, options)?)
+    Ok(mount(device, target, "xfs", MountFlags::NOATIME, options)?)
 }
 
 /// Writes the note, and grows the image if the host's disk has grown.
