@@ -61,7 +61,7 @@ fn interrupted_move_continues_and_the_new_master_can_be_restored() {
         mars.run(&MOVE).assert_fails(&["master accept"]);
         venus.run(&["master", "accept", "--yes"]).success();
         mars.run(&["master", "move", "venus", "--dry-run"])
-            .assert(0, &["only venus receives"]);
+            .assert(0, &["venus receives"]);
         pluto.shut_down();
 
         interrupt_at_every_step(mars);

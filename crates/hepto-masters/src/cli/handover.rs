@@ -14,7 +14,7 @@ use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection;
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_diagnostic::diagnostic;
 use hepto_notify::NotifyReport;
 
 use self::departure::Departure;
@@ -55,13 +55,14 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
     let is_online = |node: &NodeName| survey.state(node).is_some();
     let handover = Handover::new(&survey.masters, from, new, is_online)?;
     plan::check(&survey, &handover.intermediate)?;
+    if !handover.intermediate.contains(new) {
+        // No master is removed unless its replacement can join.
+        plan::check(&survey, &handover.target)?;
+    }
     let mut lines = plan::describe(&survey, &handover.target);
-    lines.extend(handover.describe(new));
+    lines.extend(handover.describe());
     if !session.confirm(&lines)? {
-        return Ok(match args.options.dry_run {
-            true => ExitCode::SUCCESS,
-            false => Exit::Failed.into(),
-        });
+        return Ok(ExitCode::SUCCESS);
     }
 
     let run = &session.run;

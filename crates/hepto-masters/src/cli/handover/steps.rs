@@ -59,8 +59,10 @@ impl Handover {
             });
         }
         // etcd adds no member while one is unreachable.
-        let removes_first = masters.len() > 1 && old.is_some_and(|old| !is_online(old));
-        let intermediate = if removes_first {
+        let is_old_offline = masters.len() > 1 && old.is_some_and(|old| !is_online(old));
+        // A move back must not wait for a node that cannot join.
+        let is_cancelled = masters.first() == Some(new);
+        let intermediate = if is_old_offline || is_cancelled {
             without_old(masters)
         } else {
             with_new
@@ -73,7 +75,7 @@ impl Handover {
     }
 
     /// Returns the lines of the plan that only a move has.
-    pub fn describe(&self, new: &NodeName) -> Vec<String> {
+    pub fn describe(&self) -> Vec<String> {
         let Some(old) = &self.old else {
             return Vec::new();
         };
@@ -81,11 +83,11 @@ impl Handover {
         if self.intermediate.len() == 2 {
             let both = self.intermediate.join(" and ");
             lines.push(format!(
-                "{both} must stay online during the move: the API needs both"
+                "{both} must stay online during the move: the API needs both."
             ));
         }
         lines.push(format!(
-            "only {new} receives the Secrets; the applications, volumes and backups on {old} stay there"
+            "The applications, volumes and backups on {old} stay there."
         ));
         lines
     }
@@ -126,7 +128,7 @@ mod tests {
 
     #[test]
     fn moving_back_cancels_the_move() {
-        assert_eq!(steps("an", 'a', 'a'), "an a");
+        assert_eq!(steps("an", 'a', 'a'), "a a");
         assert_eq!(steps("ax", 'a', 'a'), "a a");
     }
 
