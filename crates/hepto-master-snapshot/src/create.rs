@@ -5,8 +5,9 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use hepto_age::Recipient;
-use hepto_base::Timestamp;
 use hepto_base::name::{ClusterName, NodeName};
+use hepto_base::{StateFile, Timestamp};
+use hepto_config::master_state::{self, MasterState};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_k3s::{datastore, datastore_guard, etcd_snapshot, ha};
@@ -21,6 +22,8 @@ use crate::status::MasterSnapshot;
 const TEMP_DATASTORE: &str = ".datastore";
 /// The temporary file of the snapshot.
 const TEMP_SNAPSHOT: &str = ".draft";
+/// Holds the [`Job::masters_version`] of the latest snapshot of the history.
+const MASTERS_VERSION: &str = ".masters-version";
 
 /// The inputs for creating a master's snapshots.
 pub struct Job {
@@ -32,6 +35,8 @@ pub struct Job {
     pub directory: PathBuf,
     /// The config that the node runs with. The file may have been edited since.
     pub config: Vec<u8>,
+    /// The version of the list of masters when the node started.
+    masters_version: u64,
     /// Path of the overlay key file.
     pub overlay_key: PathBuf,
     /// The cluster key, which also authenticates the snapshot.
@@ -40,6 +45,16 @@ pub struct Job {
     pub recipient: Recipient,
     /// Retention limits for the local store.
     pub retention: Retention,
+}
+
+/// Returns a config that describes this master, even if its file is still an agent's.
+fn config_text(config: &Config, masters_version: u64) -> Option<Vec<u8>> {
+    if masters_version == 0 {
+        return fs::read(&config.text_path).ok();
+    }
+    let mut table = hepto_config::read_table(&config.text_path).ok()?;
+    master_state::apply_to_table(&mut table);
+    Some(table.to_string().into_bytes())
 }
 
 impl Job {
@@ -54,12 +69,14 @@ impl Job {
         let Some(recipient) = &config.snapshot.recipient else {
             return Err(diagnostic!(W_SNAPSHOT_RECIPIENT));
         };
+        let masters_version = MasterState::read(&config.node_directory())?.version();
         Ok(Some(Job {
             cluster: config.cluster.name.clone(),
             node: config.node.name.clone(),
             directory: config.node_directory(),
             // A snapshot without it can still be restored.
-            config: fs::read(&config.text_path).unwrap_or_default(),
+            config: config_text(config, masters_version).unwrap_or_default(),
+            masters_version,
             overlay_key: config.cluster.key_files.overlay.clone(),
             cluster_key: Zeroizing::new(key.expose().to_owned()),
             recipient: recipient.clone(),
@@ -73,6 +90,17 @@ impl Job {
     /// Returns the local snapshot store.
     pub fn store(&self) -> MasterSnapshotStore {
         MasterSnapshotStore::for_node(&self.directory)
+    }
+
+    /// Whether the masters have changed since the latest snapshot. This node may have been an agent
+    /// in between.
+    pub(crate) fn have_masters_changed(&self) -> bool {
+        let recorded = self.masters_version_file().read().ok().flatten();
+        recorded.unwrap_or(0) != self.masters_version
+    }
+
+    fn masters_version_file(&self) -> StateFile<u64> {
+        StateFile::new(self.store().path(MASTERS_VERSION))
     }
 
     /// Reads the master's generation. The mesh may raise it at the first contact after a restore.
@@ -149,6 +177,9 @@ impl Job {
             self.write(metadata, datastore, &copy, output)?;
             store.set_label(&self.node, &name, &label)?;
             store.commit(TEMP_SNAPSHOT, &name, self.retention)?;
+            if !interim && self.have_masters_changed() {
+                self.masters_version_file().save(&self.masters_version)?;
+            }
             Ok(fs::metadata(store.path(&name))?.len())
         };
         let size = written().map_err(|error| self.write_error(store, error))?;

@@ -53,7 +53,12 @@ pub(super) fn run(
     mut changes: Option<Changes>,
 ) {
     job.remove_partial();
-    let latest = history(job).pop();
+    let is_outdated = every.is_some() && job.have_masters_changed();
+    let latest = if is_outdated {
+        None
+    } else {
+        history(job).pop()
+    };
     let age = latest
         .as_ref()
         .map(|last| last.made.until(Timestamp::now()));

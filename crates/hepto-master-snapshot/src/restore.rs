@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use hepto_base::Timestamp;
 use hepto_base::atomic_file;
+use hepto_config::master_state::{self, MasterState};
 use hepto_config::secret_file::{SystemRandom, quote};
 use hepto_config::{ClusterSecret, Config};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
@@ -353,6 +354,8 @@ fn stage(
 ) -> Result<(), Diagnostic> {
     extract(file, keys, staging, contents)?;
     let datastore = contents.kind.path(staging);
+    keep_newer_masters(&config.node_directory(), staging)
+        .map_err(|error| write_error(staging, &error))?;
     let generation = supersede(config, staging, contents, survivors)
         .map_err(|error| write_error(staging, &error))?;
     match contents.kind {
@@ -371,6 +374,19 @@ fn stage(
     let synced =
         File::open(&config.node.storage).and_then(|storage| Ok(rustix::fs::syncfs(&storage)?));
     synced.map_err(|error| write_error(staging, &error))
+}
+
+/// A rollback does not change who the masters are.
+fn keep_newer_masters(directory: &Path, staging: &Path) -> io::Result<()> {
+    let version =
+        |directory: &Path| MasterState::read(directory).map_or(0, |state| state.version());
+    if version(directory) > version(staging) {
+        fs::copy(
+            directory.join(master_state::FILE),
+            staging.join(master_state::FILE),
+        )?;
+    }
+    Ok(())
 }
 
 /// Gives the staged node the survivors' decisions, and a generation above that of every known

@@ -4,7 +4,7 @@
 /// rest: the API server and kubelet certificates are issued by the CAs in `tls`, the keys for
 /// encrypted Secrets are in `cred`, and `etc-rancher` has the node password, the tokens and the
 /// bootstrap settings.
-pub const INCLUDED_PATHS: [&str; 13] = [
+pub const INCLUDED_PATHS: [&str; 14] = [
     "cluster",
     // Records who drained the node. Without it, the stop before a move would leave it cordoned
     // forever.
@@ -12,6 +12,7 @@ pub const INCLUDED_PATHS: [&str; 13] = [
     "identity",
     // The version that `cluster upgrade` installed. An older k3s may not open the datastore.
     "k3s-version.json",
+    hepto_config::master_state::FILE,
     "mesh/book",
     "notify.json",
     "etc-rancher",
