@@ -4,7 +4,8 @@ import re
 from dataclasses import dataclass
 
 # Commands that only display something repair nothing. Of several repairs, a fix names the preferred one first.
-REPAIR = re.compile(r"`hepto-node ((?:takeover|volume (?:failover|discard|cancel|restore|move))\b[^`]*)`")
+# The group `master` is left out, because a released build does not have it.
+REPAIR = re.compile(r"`hepto-node (?:master )?((?:takeover|volume (?:failover|discard|cancel|restore|move))\b[^`]*)`")
 
 
 @dataclass(frozen=True)
