@@ -19,7 +19,7 @@ as_builder=("${@:4}")
 NO_TESTS_RUN=4
 
 has_ipvlan() {
-    unshare --net sh -c 'ip link add a type veth peer b && ip link add link a name c type ipvlan' 2>/dev/null
+    unshare --net sh -c 'ip link add name veth0 type veth peer name veth1 && ip link add link veth0 name probe type ipvlan' 2>/dev/null
 }
 
 is_in_program_name() {
