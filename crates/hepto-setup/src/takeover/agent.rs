@@ -32,7 +32,8 @@ impl Agent {
     pub fn open(run: RunDirectory) -> anyhow::Result<Agent> {
         let members = Members::default();
         members.set(&node_selection::members(&run)?);
-        let (config, table) = node_selection::running_config(&run)?;
+        let (config, mut table) = node_selection::running_config(&run)?;
+        hepto_config::master_state::apply_to_table(&mut table);
         if config.cluster.masters.is_ha() {
             anyhow::bail!(diagnostic!(E_TAKEOVER_MASTERS));
         }
