@@ -2,12 +2,16 @@
 
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::Stdio;
 
-use hepto_tests::{Lab, Node, Webhook, isolated_for, minutes, until};
+use hepto_lab::LAN;
+use hepto_tests::{
+    Lab, Machine, Node, Outcome, Webhook, assert_contains, isolated_for, minutes, serve_dns, shell,
+    until,
+};
 
 use crate::k3s_node::generate_operator_key;
-use crate::master_snapshot::restore;
 use crate::{
     PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, node_path, start_all,
     start_count, start_pod, start_ready, stop_node, wait_for_pid, wait_for_ready_nodes,
@@ -40,8 +44,32 @@ fn interrupt_at_every_step(node: &Node) {
     }
 }
 
+/// Takes over venus beside an agent whose config file still names mars.
+fn take_over(lab: &Lab, agent: &Node, key: &Path) {
+    let space = agent.home().space();
+    lab.serve_dns_roots();
+    serve_dns(lab.internet.space(), &["192.168.77.254"]);
+    shell(
+        space,
+        &format!("ip route replace default via 192.168.77.254 dev {LAN}"),
+    );
+    let master = Machine::new(lab, "next", agent.home().clone()).node("venus");
+    let mut command = master.command(&["master", "takeover", "--yes", "--force", "--identity"]);
+    command.arg(key).arg("--storage").arg(&master.spec.storage);
+    command
+        .arg("--out")
+        .arg(master.config.parent().expect("a directory"));
+    Outcome::in_space(space, &mut command).assert(0, &["venus is the master"]);
+    assert_contains(
+        fs::read_to_string(&master.config).expect("a config"),
+        &["recipient"],
+    );
+    wait_for_state(agent, "ready");
+    master.run(&["stop"]).success();
+}
+
 #[test]
-fn interrupted_move_continues_and_the_new_master_can_be_restored() {
+fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
     isolated_for(minutes(4), || {
         let lab = Lab::new(PROGRAM);
         let mut nodes = lab.nodes_with(&["mars", "venus", "pluto"], with_k3s);
@@ -78,16 +106,11 @@ fn interrupted_move_continues_and_the_new_master_can_be_restored() {
         start_ready(pluto);
         assert!(!node_path(pluto, "rancher/server").exists());
 
-        // The oldest snapshot is from the middle of the move.
-        let snapshots = entries_with_prefix(&node_path(mars, "snapshots"), "venus-");
-        let snapshot = snapshots.iter().min().expect("a copy");
-        venus.shut_down();
-        restore(venus, snapshot, &key, &["--force", "--old-is-gone"]).success();
-        start_ready(venus);
-        until(TIMEOUT, "venus is the only master", || {
-            venus.run(&MOVE).text.contains("venus is the master")
+        until(2 * TIMEOUT, "pluto has a snapshot of venus", || {
+            !entries_with_prefix(&node_path(pluto, "snapshots"), "venus-").is_empty()
         });
         venus.shut_down();
+        take_over(&lab, pluto, &key);
         pluto.shut_down();
     });
 }
