@@ -5,6 +5,7 @@
 mod client;
 mod handover;
 mod lan;
+mod masters;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -53,8 +54,8 @@ impl Event {
 const EVENTS: &[Event] = &[
     Event::planned("lan", lan::run),
     // import
-    // promote
-    // demote
+    Event::planned("promote", masters::promote),
+    Event::planned("demote", masters::demote),
     Event::planned("handover", handover::run),
     // disk
     // reinstall

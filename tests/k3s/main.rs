@@ -27,6 +27,7 @@ mod lan_access;
 mod limits;
 mod logs;
 mod master_move;
+mod master_roles;
 mod master_snapshot;
 mod masters;
 mod masters_recovery;

@@ -15,7 +15,7 @@ const MASTERS: [&str; 3] = ["mars", "venus", "pluto"];
 const SECOND_HOST: &str = "cloud.example.org";
 const SOLVER_LABEL: &str = "acme.cert-manager.io/http01-solver";
 
-/// Promotes both agents as `docs/guide/several-masters.md` describes, while a visitor watches.
+/// Promotes both agents by editing their configs, while a visitor watches.
 pub fn promote_agents(site: &Site, homes: &Homes) -> Result<String, String> {
     activate(site, homes, MARS)?;
     let cluster_key_line = config_line(site.master(), "cluster_key_file");

@@ -8,6 +8,7 @@ use hepto_base::name::NodeName;
 use hepto_control::terminal::print;
 use hepto_diagnostic::diagnostic;
 
+use super::handover::wait_for_notification_settings;
 use super::session::{ChangeOptions, Session};
 use crate::plan::{self, Survey};
 
@@ -39,7 +40,7 @@ pub fn promote(args: &RoleArgs) -> anyhow::Result<ExitCode> {
             count = masters.len()
         ));
     }
-    apply(&session, &survey, &masters)
+    apply(&session, &survey, &masters, &args.options)
 }
 
 /// Turns masters into agents.
@@ -56,12 +57,20 @@ pub fn demote(args: &RoleArgs) -> anyhow::Result<ExitCode> {
         bail!(diagnostic!(E_MASTERS_CANDIDATE::unknown, node));
     }
     let masters = plan::select(&survey.masters, |name| !args.nodes.contains(name));
-    apply(&session, &survey, &masters)
+    apply(&session, &survey, &masters, &args.options)
 }
 
-fn apply(session: &Session, survey: &Survey, masters: &[NodeName]) -> anyhow::Result<ExitCode> {
+fn apply(
+    session: &Session,
+    survey: &Survey,
+    masters: &[NodeName],
+    options: &ChangeOptions,
+) -> anyhow::Result<ExitCode> {
     plan::check(survey, masters)?;
     if session.confirm(&plan::describe(survey, masters))? {
+        if survey.masters != masters && !masters.contains(&survey.own) {
+            wait_for_notification_settings(&session.run, &masters[0], options.timeout)?;
+        }
         session.change(&survey.masters, masters)?;
         print(format!("Done. Masters: {}\n", masters.join(", ")).as_bytes())?;
     }
