@@ -6,6 +6,7 @@ mod client;
 mod handover;
 mod lan;
 mod masters;
+mod storage;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -57,8 +58,8 @@ const EVENTS: &[Event] = &[
     Event::planned("promote", masters::promote),
     Event::planned("demote", masters::demote),
     Event::planned("handover", handover::run),
-    // disk
-    // reinstall
+    Event::planned("disk", storage::replace_disk),
+    Event::planned("reinstall", storage::reinstall),
     // theft
 ];
 

@@ -40,6 +40,7 @@ mod rollout;
 mod secret;
 mod server_settings;
 mod stop;
+mod storage;
 mod upgrade;
 mod volumes;
 

@@ -6,6 +6,8 @@ pub mod immutable;
 pub mod lock;
 mod owner;
 pub mod probation;
+pub mod relocation;
+pub mod saved_config;
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -117,6 +119,7 @@ impl State {
     /// - `E-STORAGE-OTHER` if the storage belongs to another cluster.
     /// - `E-STORAGE-COPY` if it is a copy of another node's.
     /// - `E-MESH-MOVED` if the node has moved to another machine.
+    /// - `E-STORAGE-MOVED` if the storage is an old copy.
     /// - `E-STORAGE-ABSENT` if the storage with the node's identity is missing.
     /// - `E-STORAGE` or `E-RUN-DIR` if a directory cannot be created.
     pub fn acquire(config: &Config, inherited: Option<i32>) -> Result<State, Diagnostic> {
@@ -127,6 +130,7 @@ impl State {
             None => lock::take(&directory)?,
         };
         check_not_moved(&directory)?;
+        relocation::check(config)?;
         owner::check_not_copied(&directory, config)?;
         if config.k3s.is_some() && !config.is_master() && !has_started_k3s(&directory) {
             inherit_volumes(config)?;

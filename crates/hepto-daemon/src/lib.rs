@@ -48,4 +48,5 @@ mod watchdog;
 mod workload;
 
 pub use self::limits::hard_thresholds as eviction_thresholds;
+pub use self::pause::MARKER as PAUSE_MARKER;
 pub use self::workload::acquire_request;

@@ -15,7 +15,7 @@ use hepto_base::atomic_file;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 /// File in the node directory that holds the Unix time at which the pause began.
-const MARKER: &str = "paused";
+pub const MARKER: &str = "paused";
 
 fn marker_path(directory: &Path) -> PathBuf {
     directory.join(MARKER)

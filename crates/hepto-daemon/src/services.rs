@@ -1,5 +1,6 @@
 //! The list of a node's services, and those services that have no crate of their own.
 
+mod config_saver;
 mod ddns;
 mod ingress;
 pub(crate) mod lan_access;
@@ -15,6 +16,7 @@ use hepto_mesh_io::driver::{Command, Mesh, Report};
 use hepto_service::{Context, MeshReport, Service, View};
 use tokio::sync::oneshot;
 
+pub use self::config_saver::ConfigSaver;
 pub use self::ddns::Ddns;
 pub use self::ingress::Ingress;
 pub use self::lan_access::LanMonitor;

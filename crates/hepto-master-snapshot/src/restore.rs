@@ -5,6 +5,7 @@
 //! config. The storage directory is replaced only once all data is on disk, and existing storage is
 //! moved aside, never deleted.
 
+mod adoption;
 mod in_place;
 mod new_keys;
 
@@ -25,6 +26,7 @@ use hepto_mesh::identity::Identity;
 use rand_core::Rng;
 use zeroize::Zeroizing;
 
+pub use self::adoption::raise_generation;
 pub use self::in_place::latest_own;
 pub use self::new_keys::NewKeys;
 use super::archive::{self, Contents, Datastore};

@@ -2,7 +2,7 @@
 
 use hepto_admin::Administrators;
 use hepto_daemon::eviction_thresholds;
-use hepto_daemon::services::{Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
+use hepto_daemon::services::{ConfigSaver, Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
 use hepto_diagnostic::Diagnostic;
 use hepto_master_snapshot::MasterSnapshots;
 use hepto_masters::MasterRoles;
@@ -14,6 +14,7 @@ use hepto_volume_io::{VolumeOffer, Volumes};
 pub fn start(context: &Context, services: &mut Services) -> Result<(), Diagnostic> {
     let thresholds = eviction_thresholds(context.config);
     let rate_limits = RateLimits::default();
+    services.add_optional(ConfigSaver::start(context));
     services.add(Logs::start(context));
     services.add(MasterRoles::start(context)?);
     services.add(MasterSnapshots::start(context)?);

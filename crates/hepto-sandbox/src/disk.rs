@@ -33,12 +33,15 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock, statvfs};
 
 pub use crate::volume_error::VolumeError;
-pub use bulk::{BULK_RECORD, check_bulk_disk, last_bulk_directory};
+pub use bulk::{
+    BULK_RECORD, check_bulk_disk, last_bulk_directory, record as record_bulk_directory,
+};
 pub use copy::Progress;
 use copy::{Copier, size};
 pub(super) use image::open_locked;
 pub use mirror::{Mirror, copy_missing, disk_usage};
 pub use quota::{DiskStatus, DiskUsage, enforce_limit, path_via_init};
+pub use transfer::is_same_directory;
 pub use volume_image::check_reflink_support;
 pub(super) use volume_mounts::ImageMount;
 pub use volume_mounts::{BulkMount, VolumeMounts, is_placeholder};

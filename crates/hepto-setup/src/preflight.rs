@@ -22,7 +22,7 @@ use serde::Serialize;
 
 pub use anchors::check as check_anchors;
 pub use leftovers::{interruption, remove_leftovers};
-pub use storage::MIN_FREE_BYTES;
+pub use storage::{MIN_FREE_BYTES, check as check_storage};
 
 /// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]

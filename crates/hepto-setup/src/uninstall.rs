@@ -94,6 +94,10 @@ pub fn plan(info: &NodeInfo, options: &Options) -> Result<Plan, Diagnostic> {
         let reason = "node.bulk_storage: delete it yourself once its volumes are no longer needed";
         plan.kept.push((bulk, reason.to_owned()));
     }
+    for copy in state::relocation::copies(&info.directory) {
+        let reason = "an old copy, with the node's keys and data: delete it yourself";
+        plan.kept.push((copy, reason.to_owned()));
+    }
     if !options.purge {
         let kept = [&info.directory, &info.config];
         let reason = "only --purge removes it";

@@ -148,6 +148,7 @@ pub(super) fn check_storage_present(config: &Config) -> Result<(), Diagnostic> {
 /// The one with which it would fail to start.
 pub fn check_identity(config: &Config) -> Result<(), Diagnostic> {
     check_storage_present(config)?;
+    super::relocation::check(config)?;
     let identity = Identity::load(&identity_directory(&config.node_directory()));
     identity
         .map(drop)

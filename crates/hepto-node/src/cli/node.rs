@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use hepto_membership::cli::node as membership;
-use hepto_setup::cli::{preflight, uninstall};
+use hepto_setup::cli::{adopt, move_storage, preflight, uninstall};
 
 /// Subcommands of `node`.
 #[derive(Debug, Subcommand)]
@@ -13,6 +13,10 @@ pub enum NodeCommand {
     Membership(membership::NodeCommand),
     /// Check this machine and its network before the node's first start
     Preflight(preflight::PreflightArgs),
+    /// Move the node's storage to another disk, with a short stop
+    MoveStorage(move_storage::MoveStorageArgs),
+    /// Start a node from its existing storage, after a reinstallation or in another machine
+    Adopt(Box<adopt::AdoptArgs>),
     /// Remove the node from this machine
     Uninstall(uninstall::UninstallArgs),
 }
@@ -22,6 +26,8 @@ pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
     match command {
         NodeCommand::Membership(command) => membership::run(command),
         NodeCommand::Preflight(args) => preflight::run(args),
+        NodeCommand::MoveStorage(args) => move_storage::run(args),
+        NodeCommand::Adopt(args) => adopt::run(*args),
         NodeCommand::Uninstall(args) => uninstall::run(args),
     }
 }

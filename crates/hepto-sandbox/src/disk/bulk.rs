@@ -20,6 +20,7 @@ pub fn last_bulk_directory(directory: &Path) -> Option<PathBuf> {
     path.is_absolute().then_some(path)
 }
 
+/// Records the bulk directory that a node uses from now on.
 pub fn record(directory: &Path, bulk: Option<&Path>) -> Result<(), VolumeError> {
     if last_bulk_directory(directory).as_deref() == bulk {
         return Ok(());

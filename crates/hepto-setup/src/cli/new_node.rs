@@ -26,6 +26,8 @@ use hepto_net::{Connection, arp};
 use ipnet::IpNet;
 use toml::{Table, Value};
 
+pub(super) use self::start::wait_for;
+pub(super) use self::uplink_check::{exit_on_interrupt, print_problems};
 use crate::proposal::{self, Proposal};
 use crate::systemd::CONFIG_DIR;
 use crate::{
@@ -82,7 +84,7 @@ pub struct SetupArgs {
 }
 
 /// Parses `--mode`, and supplies the help text of each value.
-fn mode_parser() -> impl TypedValueParser<Value = Mode> {
+pub(super) fn mode_parser() -> impl TypedValueParser<Value = Mode> {
     let value = |mode: Mode, help: &'static str| PossibleValue::new(mode.name()).help(help);
     PossibleValuesParser::new([
         value(

@@ -79,7 +79,7 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Returns the config file given with `--config`, or else the one that the node runs with.
-fn config_file(target: Target, node: &RunDirectory) -> Result<PathBuf, Diagnostic> {
+pub(super) fn config_file(target: Target, node: &RunDirectory) -> Result<PathBuf, Diagnostic> {
     let recorded = || RunRecord::read(&node.path).map(|record| record.config);
     target.config.or_else(recorded).ok_or_else(|| {
         diagnostic!(E_TARGET_CONFIG::no_record, node = node.name()).with_exit(Exit::Usage)

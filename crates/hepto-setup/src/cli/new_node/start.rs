@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use hepto_config::secret_file::quote;
+use hepto_control::node_selection::Target;
 use hepto_control::terminal::print;
 use hepto_control::wait::{Goal, wait};
 use hepto_diagnostic::{Exit, diagnostic};
@@ -39,33 +40,36 @@ impl NewNode {
     /// # Errors
     /// `E-SETUP-WAIT` (exit code 3) after the timeout.
     pub fn wait(&self, goal: Goal, timeout: Duration) -> anyhow::Result<()> {
-        let mut state = String::new();
-        let mut since = Instant::now();
-        let mut is_reported = false;
-        let missing = wait(&self.target(), goal, timeout, |missing| {
-            // Counters and percentages change all the time, and are no new state.
-            let words: String = missing
-                .to_string()
-                .chars()
-                .filter(|c| !c.is_ascii_digit())
-                .collect();
-            if words != state {
-                state = words;
-                since = Instant::now();
-                is_reported = false;
-            }
-            if !is_reported && since.elapsed() > PROGRESS_DELAY {
-                eprintln!("Waiting: {missing}");
-                is_reported = true;
-            }
-        })?;
-        let Some(missing) = missing else {
-            return Ok(());
-        };
-        Err(
-            diagnostic!(E_SETUP_WAIT, node = self.files.node, reason = missing)
-                .with_exit(Exit::NotReady)
-                .into(),
-        )
+        wait_for(&self.target(), self.files.node.as_str(), goal, timeout)
     }
+}
+
+/// Like [`NewNode::wait`], for any node on this machine.
+pub fn wait_for(target: &Target, node: &str, goal: Goal, timeout: Duration) -> anyhow::Result<()> {
+    let mut state = String::new();
+    let mut since = Instant::now();
+    let mut is_reported = false;
+    let missing = wait(target, goal, timeout, |missing| {
+        // Counters and percentages change all the time, and are no new state.
+        let words: String = missing
+            .to_string()
+            .chars()
+            .filter(|c| !c.is_ascii_digit())
+            .collect();
+        if words != state {
+            state = words;
+            since = Instant::now();
+            is_reported = false;
+        }
+        if !is_reported && since.elapsed() > PROGRESS_DELAY {
+            eprintln!("Waiting: {missing}");
+            is_reported = true;
+        }
+    })?;
+    let Some(missing) = missing else {
+        return Ok(());
+    };
+    Err(diagnostic!(E_SETUP_WAIT, node, reason = missing)
+        .with_exit(Exit::NotReady)
+        .into())
 }

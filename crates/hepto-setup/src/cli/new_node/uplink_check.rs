@@ -111,7 +111,7 @@ impl NewNode {
 }
 
 /// Prints the warnings and errors of a report, if it has any.
-fn print_problems(mut report: Report) -> std::io::Result<()> {
+pub fn print_problems(mut report: Report) -> std::io::Result<()> {
     report.findings.retain(|found| found.level != Level::Ok);
     match report.findings.is_empty() {
         true => Ok(()),
@@ -121,7 +121,7 @@ fn print_problems(mut report: Report) -> std::io::Result<()> {
 
 /// Preflight has installed signal handlers, which tokio never removes. This restores the effect of
 /// those signals for the steps that follow.
-fn exit_on_interrupt(runtime: Runtime) {
+pub fn exit_on_interrupt(runtime: Runtime) {
     std::thread::spawn(move || {
         if runtime.block_on(preflight::interruption()).is_ok() {
             std::process::exit(Exit::Interrupted as i32);
