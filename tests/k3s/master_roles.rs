@@ -97,9 +97,11 @@ fn masters_change_without_config_edits_and_offline_nodes_follow() {
         assert_contains(steps, &["snapshot", "key to pluto", "signing", "waiting"]);
         let id = wait_for_one_cluster(&nodes[..3]);
         assert!(has_key(&nodes[2]));
-        nodes[1]
-            .run(&["config", "show"])
-            .assert(0, &["--disable=metrics-server", "age1"]);
+        Outcome::in_space(
+            nodes[1].home().space(),
+            nodes[1].command(&["config", "show"]).arg(&nodes[1].config),
+        )
+        .assert(0, &["--disable=metrics-server", "age1"]);
 
         nodes[0].shut_down();
         master(&nodes[1], "demote pluto --yes").assert_fails(&["E-MASTERS-QUORUM", "mars"]);

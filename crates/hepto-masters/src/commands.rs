@@ -25,7 +25,7 @@ use crate::requests::{Deliver, Exchange, QueryRole};
 pub const SERVICE_NAME: &str = "masters";
 const API_TIMEOUT: Duration = Duration::from_secs(15);
 /// A node that reloads briefly looks like one of an earlier release.
-const QUERY_RETRIES: usize = 3;
+const QUERY_RETRIES: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize, Deserialize)]
@@ -182,6 +182,18 @@ async fn propose(
     }
     history::sign(&local.cluster, &mut list, &local.identity);
     let mut lists = local.lists();
+    if proposal.version == 1 {
+        // Nodes that join later must recognize the original masters in a config as outdated too.
+        let original = local.listed().into_iter().map(|name| ListedMaster {
+            name,
+            identity: hex::encode([0; 32]),
+        });
+        lists.push(MasterList {
+            version: 0,
+            masters: original.collect(),
+            signatures: BTreeMap::new(),
+        });
+    }
     lists.push(list);
     match call(local, &proposal.arbiter, &Exchange { lists }).await {
         Ok(_) => Ok(()),

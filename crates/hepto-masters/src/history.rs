@@ -12,7 +12,7 @@ use hepto_mesh::record::verify;
 pub const MAX_LIST_LEN: usize = 6;
 /// A node that has missed more changes may need a manual edit.
 const MAX_LISTS: usize = 100;
-const MAX_SIGNATURES: usize = 16;
+const MAX_SIGNATURES: usize = 24;
 
 /// What a node knows besides its stored lists. Identities are in hex.
 pub struct Trust<'a> {

@@ -251,7 +251,7 @@ pub fn describe(survey: &Survey, masters: &[NodeName]) -> Vec<String> {
             "{node} is offline. It follows when it returns, unless its hepto-node needs an upgrade."
         ));
     }
-    lines.push("Every node reloads and restarts k3s. Pods keep running; the API may be unavailable for some minutes.".into());
+    lines.push("Every node reloads its config and its installed hepto-node. Pods keep running; the API may be unavailable for some minutes.".into());
     lines
 }
 
@@ -265,7 +265,8 @@ pub(crate) fn pending(start: &Survey, now: &Survey, masters: &[NodeName]) -> Vec
             !is_listed && start.reports(node, |state| state.is_master || state.has_etcd);
         let is_involved = is_listed || is_leaving;
         let step = match now.state(node) {
-            None if is_involved => "does not respond",
+            None if is_leaving => "does not respond (if it stays offline, run this command again)",
+            None if is_listed => "does not respond",
             None => continue,
             // An agent that cannot follow is reported at the end.
             Some(state) if !is_involved && state.error.is_some() => continue,

@@ -70,7 +70,7 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
     session.change(&survey.masters, &handover.intermediate)?;
     if handover.intermediate != handover.target {
         if handover.target.len() == 1 && *new != survey.own {
-            wait_for_notification_settings(run, new, args.options.timeout)?;
+            wait_for_notification_settings(run, new, session.remaining())?;
             wait_for_snapshot(run, &config, new);
         }
         session.change(&handover.intermediate, &handover.target)?;

@@ -40,7 +40,7 @@ pub fn promote(args: &RoleArgs) -> anyhow::Result<ExitCode> {
             count = masters.len()
         ));
     }
-    apply(&session, &survey, &masters, &args.options)
+    apply(&session, &survey, &masters)
 }
 
 /// Turns masters into agents.
@@ -57,19 +57,14 @@ pub fn demote(args: &RoleArgs) -> anyhow::Result<ExitCode> {
         bail!(diagnostic!(E_MASTERS_CANDIDATE::unknown, node));
     }
     let masters = plan::select(&survey.masters, |name| !args.nodes.contains(name));
-    apply(&session, &survey, &masters, &args.options)
+    apply(&session, &survey, &masters)
 }
 
-fn apply(
-    session: &Session,
-    survey: &Survey,
-    masters: &[NodeName],
-    options: &ChangeOptions,
-) -> anyhow::Result<ExitCode> {
+fn apply(session: &Session, survey: &Survey, masters: &[NodeName]) -> anyhow::Result<ExitCode> {
     plan::check(survey, masters)?;
     if session.confirm(&plan::describe(survey, masters))? {
         if survey.masters != masters && !masters.contains(&survey.own) {
-            wait_for_notification_settings(&session.run, &masters[0], options.timeout)?;
+            wait_for_notification_settings(&session.run, &masters[0], session.remaining())?;
         }
         session.change(&survey.masters, masters)?;
         print(format!("Done. Masters: {}\n", masters.join(", ")).as_bytes())?;

@@ -1,6 +1,8 @@
 //! Carries out a change of masters. The signed list is its only record, so a repeated command
 //! continues wherever the last one stopped.
 
+use std::cell::OnceCell;
+use std::io;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
@@ -11,7 +13,7 @@ use hepto_base::plain_text;
 use hepto_base::units::parse_duration;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
-use hepto_control::terminal::{confirmed, print};
+use hepto_control::terminal::{has_terminal, print};
 use hepto_diagnostic::{Exit, diagnostic};
 use serde::de::DeserializeOwned;
 
@@ -47,6 +49,8 @@ pub struct Session {
     /// The node.
     pub run: RunDirectory,
     options: ChangeOptions,
+    /// The start of the first wait.
+    started: OnceCell<Instant>,
 }
 
 pub(super) fn call<T: DeserializeOwned>(
@@ -64,11 +68,17 @@ pub(super) fn confirm(lines: &[String], dry_run: bool, yes: bool) -> anyhow::Res
     if dry_run {
         return Ok(false);
     }
-    let no_terminal = || diagnostic!(E_MASTERS_CONFIRM).with_exit(Exit::Usage);
-    ensure!(
-        yes || confirmed("y", "Continue? [y/N] ", no_terminal)?,
-        "nothing was changed"
-    );
+    if !yes {
+        ensure!(
+            has_terminal(),
+            diagnostic!(E_MASTERS_CONFIRM).with_exit(Exit::Usage)
+        );
+        eprint!("Continue? [y/N] ");
+        let mut reply = String::new();
+        io::stdin().read_line(&mut reply)?;
+        let is_confirmed = matches!(reply.trim().to_lowercase().as_str(), "y" | "yes");
+        ensure!(is_confirmed, "nothing was changed");
+    }
     Ok(true)
 }
 
@@ -78,7 +88,14 @@ impl Session {
         Ok(Session {
             run: node_selection::resolve_master(&options.target)?,
             options: options.clone(),
+            started: OnceCell::new(),
         })
+    }
+
+    /// Returns what is left of `--timeout`. The time at the prompt does not count.
+    pub fn remaining(&self) -> Duration {
+        let started = self.started.get_or_init(Instant::now);
+        self.options.timeout.saturating_sub(started.elapsed())
     }
 
     /// Queries all nodes.
@@ -110,8 +127,8 @@ impl Session {
             .context("the node did not report its own state")?;
         if start.migrates(masters) && own.takes_snapshots {
             eprintln!("taking a snapshot");
-            let snapshot =
-                node_selection::connect(&self.run)?.master_snapshot(self.options.timeout)?;
+            let snapshot = node_selection::connect(&self.run)?
+                .master_snapshot(self.remaining().max(POLL_INTERVAL))?;
             eprintln!("the snapshot is {}", snapshot.name);
         }
         for node in start.candidates(masters) {
@@ -206,18 +223,20 @@ impl Session {
         polls: u32,
         mut pending: impl FnMut(&Survey) -> anyhow::Result<Vec<String>>,
     ) -> anyhow::Result<Survey> {
-        let start = Instant::now();
         let mut shown = String::new();
         let mut complete_polls = 0;
         loop {
-            let survey = self.survey()?;
-            let steps = plain_text(&pending(&survey)?.join("; "));
+            let survey = self.survey();
+            let steps = match &survey {
+                Ok(survey) => plain_text(&pending(survey)?.join("; ")),
+                Err(_) => format!("{} does not respond", self.run.node),
+            };
             if steps.is_empty() {
                 complete_polls += 1;
                 if complete_polls >= polls {
-                    return Ok(survey);
+                    return survey;
                 }
-            } else if start.elapsed() >= self.options.timeout {
+            } else if self.remaining().is_zero() {
                 let error = diagnostic!(
                     E_MASTERS_TIMEOUT,
                     time = self.options.timeout,
