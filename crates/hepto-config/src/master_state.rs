@@ -60,6 +60,8 @@ pub struct ListedMaster {
 pub struct Grant {
     /// The cluster key.
     pub cluster_key: String,
+    /// See [`crate::former_keys`].
+    pub former_keys: String,
     /// The `k3s.args` that all masters share.
     pub server_args: Vec<String>,
     /// `snapshot.recipient`.
@@ -269,6 +271,7 @@ mod tests {
             superseded: vec![names("mars")],
             has_consent: true,
             grant: Some(Grant {
+                former_keys: String::new(),
                 cluster_key: "k".repeat(32),
                 server_args: vec!["--disable=traefik".into()],
                 snapshot_recipient: Some("age1".into()),

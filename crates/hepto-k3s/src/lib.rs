@@ -43,7 +43,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use hepto_diagnostic::{Diagnostic, diagnostic, impl_error};
-pub use hepto_k3s_settings::{Role, argument, server_settings};
+pub use hepto_k3s_settings::{Role, argument, role_args, server_settings};
 
 pub use self::argument::{Arguments, Join};
 pub use self::lifecycle::{Lifecycle, State};

@@ -230,6 +230,7 @@ fn grant_of(config: &Config) -> Option<Grant> {
     };
     Some(Grant {
         cluster_key: key.expose().to_owned(),
+        former_keys: hepto_config::former_keys::read(&config.node_directory()).to_string(),
         server_args: role_args::shared(&k3s.args),
         snapshot_recipient: config.snapshot.recipient.as_ref().map(ToString::to_string),
         snapshot_interval: config.snapshot.every,

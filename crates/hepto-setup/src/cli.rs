@@ -11,4 +11,5 @@ pub mod preflight;
 pub mod restore;
 mod storage_steps;
 pub mod takeover;
+pub mod trust;
 pub mod uninstall;

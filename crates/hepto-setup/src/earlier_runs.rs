@@ -30,6 +30,10 @@ pub struct TakeoverProgress {
     pub snapshot_time: u64,
     /// The lost master's settings that were not taken over.
     pub dropped_settings: Vec<String>,
+    /// With `--new-keys`: the fingerprint of the master's identity.
+    pub new_identity: Option<String>,
+    /// The config of the node beside the master.
+    pub local_node: Option<PathBuf>,
     /// The settings that have yet to change in the local agent's config.
     pub agent_changes: Table,
 }

@@ -18,6 +18,15 @@ pub fn config_files(folder: &Path) -> impl Iterator<Item = PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|found| found == "toml"))
 }
 
+/// Lists those, and the configs of the running nodes.
+pub fn known_configs(folder: &Path) -> BTreeSet<PathBuf> {
+    let runs = node_selection::running_nodes()
+        .unwrap_or_default()
+        .into_iter();
+    let running = runs.filter_map(|run| Some(RunRecord::read(&run.path)?.config));
+    config_files(folder).chain(running).collect()
+}
+
 /// The configs of the machine's other nodes, whether they run or not.
 #[derive(Debug, Default)]
 pub struct LocalNodes(Vec<Table>);
@@ -25,11 +34,7 @@ pub struct LocalNodes(Vec<Table>);
 impl LocalNodes {
     /// Reads the configs in `folder` and those of running nodes, except `own` and unreadable ones.
     pub fn read(folder: &Path, own: &Path) -> LocalNodes {
-        let runs = node_selection::running_nodes()
-            .unwrap_or_default()
-            .into_iter();
-        let running = runs.filter_map(|run| Some(RunRecord::read(&run.path)?.config));
-        let others: BTreeSet<_> = config_files(folder).chain(running).collect();
+        let others = known_configs(folder);
         let others = others.into_iter().filter(|path| !is_same_file(path, own));
         LocalNodes(others.filter_map(|path| read_table(&path).ok()).collect())
     }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use hepto_masters::cli::{accept, roles};
-use hepto_setup::cli::{restore, takeover};
+use hepto_setup::cli::{restore, takeover, trust};
 
 use super::{master_snapshot, recover};
 
@@ -24,6 +24,8 @@ pub enum MasterCommand {
     Snapshot(master_snapshot::MasterSnapshotCommand),
     /// Replace the lost master with this machine, and restart its applications
     Takeover(takeover::TakeoverArgs),
+    /// Confirm the new master and keys on this node, after a theft
+    Trust(trust::TrustArgs),
     /// Restore a master on this machine from a snapshot, under the same name
     Restore(restore::RestoreArgs),
     /// Reset the cluster to this master's data after quorum is lost
@@ -39,6 +41,7 @@ pub fn run(command: MasterCommand) -> anyhow::Result<ExitCode> {
         MasterCommand::Move(args) => hepto_masters::cli::handover::run(args),
         MasterCommand::Snapshot(command) => master_snapshot::run(command),
         MasterCommand::Takeover(args) => takeover::run(args),
+        MasterCommand::Trust(args) => trust::run(args),
         MasterCommand::Restore(args) => restore::run(args),
         MasterCommand::Recover(args) => recover::run(args),
     }

@@ -40,7 +40,7 @@ use crate::{
 const REQUIRED_KEYS: [(&str, &str); 2] = [("cluster", "overlay_key_file"), ("k3s", "version")];
 
 /// Options that override what is detected.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 pub struct SetupArgs {
     /// Do not prompt: accept what is detected or given here
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! The steps that `node move-storage` and `node adopt` share.
+//! The steps that `node move-storage`, `node adopt` and `master trust` share.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -60,22 +60,24 @@ impl Confirmation {
             print(b"This was a dry run: nothing was changed.\n")?;
             return Ok(Some(ExitCode::SUCCESS));
         }
-        if self.yes {
-            return Ok(None);
-        }
-        ensure!(
-            has_terminal(),
-            diagnostic!(E_SETUP_ASK).with_exit(Exit::Usage)
-        );
-        eprint!("Continue? [y/N] ");
-        let mut reply = String::new();
-        io::stdin().read_line(&mut reply)?;
-        if matches!(reply.trim().to_lowercase().as_str(), "y" | "yes") {
+        if self.yes || prompt()? {
             return Ok(None);
         }
         eprintln!("nothing was changed");
         Ok(Some(Exit::Failed.into()))
     }
+}
+
+/// Prompts for confirmation.
+pub fn prompt() -> anyhow::Result<bool> {
+    ensure!(
+        has_terminal(),
+        diagnostic!(E_SETUP_ASK).with_exit(Exit::Usage)
+    );
+    eprint!("Continue? [y/N] ");
+    let mut reply = String::new();
+    io::stdin().read_line(&mut reply)?;
+    Ok(matches!(reply.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
 /// Excludes other moves and adoptions of a node directory. The node itself can still run.

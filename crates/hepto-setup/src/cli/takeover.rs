@@ -4,6 +4,7 @@
 //! the cluster may have moved on; after that, it continues with the applications.
 
 mod install;
+mod new_keys;
 mod pulled;
 mod start;
 
@@ -15,7 +16,8 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
-use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, literal_anchor, secret_file};
+use hepto_config::paths::RunDirectory;
+use hepto_config::{Config, DEFAULT_STORAGE, MIN_MASTER_MEMORY, Mode, secret_file};
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state;
 use hepto_control::terminal::{confirmed, expect_root, print};
@@ -25,6 +27,7 @@ use hepto_status::format::{join, rfc3339};
 use hepto_volume_pull::Rebuild;
 
 use super::new_node::SetupArgs;
+use super::storage_steps;
 use crate::systemd::CONFIG_DIR;
 use crate::takeover::agent::{Agent, Survey};
 use crate::takeover::settings::Settings;
@@ -53,6 +56,15 @@ pub struct TakeoverArgs {
     /// Trust the snapshot on a machine that has no key to verify it with
     #[arg(long)]
     pub unproved: bool,
+    /// After a theft: replace all keys, certificates and tokens; each other owner must then confirm
+    #[arg(long)]
+    pub new_keys: bool,
+    /// Which of several masters was stolen; the others become agents
+    #[arg(long, value_name = "NAME", requires = "new_keys")]
+    pub stolen: Option<NodeName>,
+    /// Also print the command for a node that is not in the snapshot; `master trust` there prints the value
+    #[arg(long, value_name = "NAME=KEY", requires = "new_keys", value_parser = new_keys::parse_added_node)]
+    add_node: Vec<new_keys::AddedNode>,
     #[command(flatten)]
     pub(crate) agent: Target,
     /// The release of k3s, or the path of a k3s on this machine; by default, the lost master's
@@ -78,6 +90,7 @@ struct Takeover {
     is_proved: bool,
     /// What the master's storage must have room for.
     required_bytes: u64,
+    new_keys: Option<restore::NewKeys>,
 }
 
 /// Makes this machine the master.
@@ -97,7 +110,28 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
         .as_ref()
         .map(|path| Snapshot::metadata(path, &keys))
         .transpose()?;
-    let agent = find_agent(&args.agent, claimed.as_ref().map(|file| &*file.cluster))?;
+    let cluster = claimed.as_ref().map(|file| &*file.cluster);
+    let agent = find_agent(&args, cluster);
+    // An interrupted run may have left the agent stopped.
+    let running = agent
+        .iter()
+        .flatten()
+        .map(|agent| agent.run.cluster.as_str())
+        .next();
+    if args.new_keys
+        && let Some(config) = new_keys::find_master(&args, cluster.or(running))
+    {
+        eprintln!(
+            "{} has its new keys on this machine already.",
+            config.node.name
+        );
+        if args.dry_run {
+            print(b"This was a dry run: nothing was changed.\n")?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        return new_keys::finish(&config, &args, &keys, rebuild);
+    }
+    let agent = agent?;
     ensure!(
         agent.is_none() || rebuild.is_none() || args.dry_run,
         diagnostic!(E_PULL_REBUILD)
@@ -114,7 +148,7 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     let files = Files::new(
         &std::path::absolute(&args.setup.out)?,
         cluster,
-        master,
+        args.stolen.clone().unwrap_or(master),
         true,
     );
     let wanted = claimed.map(|file| file.created_at);
@@ -122,6 +156,7 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     if !args.dry_run
         && let Some(config) = restored_master(&files, agent.as_ref(), wanted)?
     {
+        ensure!(!args.new_keys, local_master(&config));
         eprintln!(
             "{} is already restored on this machine; continuing.",
             files.node
@@ -144,16 +179,27 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
     let file = from
         .map(|path| Snapshot::open(&path, &keys, accepts_key))
         .transpose()?;
-    let survey = agent
+    let mut survey = agent
         .as_ref()
         .map(Agent::survey)
         .transpose()?
         .unwrap_or_default();
+    survey.listings.retain(|(node, _)| *node != files.node);
     for node in &survey.outdated {
         eprintln!("warning: {}", diagnostic!(W_TAKEOVER_RELEASE, node));
     }
     let without_agent = file.as_ref().filter(|_| agent.is_none() && !args.dry_run);
-    let obstacle = obstacle(&survey, without_agent, &files.node, args.force);
+    // With new keys, it does not matter whether the old master runs.
+    let obstacle = if args.new_keys {
+        None
+    } else {
+        obstacle(&survey, without_agent, &files.node, args.force)
+    };
+    if args.new_keys
+        && let Some(agent) = &agent
+    {
+        agent.warn_about_thief(&survey, &files.node);
+    }
     if let Some(error) = obstacle.clone().filter(|_| !args.dry_run) {
         bail!(error);
     }
@@ -164,8 +210,11 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
         }
         (None, None) => bail!(no_agent()),
     };
-    let takeover = Takeover::check(agent, snapshot, is_proved, rebuild, &files, &args)?;
-    print(takeover.describe(rebuild).as_bytes())?;
+    let mut takeover = Takeover::check(agent, snapshot, is_proved, rebuild, &files, &args)?;
+    if args.new_keys {
+        takeover.plan_new_keys(&files, &keys, &args, rebuild.is_some())?;
+    }
+    print(takeover.describe(&files.node, rebuild).as_bytes())?;
     if args.dry_run {
         if let Some(error) = obstacle {
             print(format!("A takeover would be refused now: {}.\n", error.message()).as_bytes())?;
@@ -176,18 +225,21 @@ pub fn run(mut args: TakeoverArgs) -> anyhow::Result<ExitCode> {
             false => Exit::Failed.into(),
         });
     }
-    let force = args.force;
-    if confirm(args.setup.yes)?
-        && let Some(config) = takeover.install(args, &files, &keys)?
+    if confirm(&mut args)?
+        && let Some(config) = takeover.install(&args, &files, &keys)?
     {
-        return start::start_and_recover(&config, force, rebuild);
+        if args.new_keys {
+            return new_keys::finish(&config, &args, &keys, rebuild);
+        }
+        return start::start_and_recover(&config, args.force, rebuild);
     }
     print(b"nothing was changed\n")?;
     Ok(Exit::Failed.into())
 }
 
-/// Selects a running agent, of `cluster` if that is known.
-fn find_agent(target: &Target, cluster: Option<&str>) -> anyhow::Result<Option<Agent>> {
+/// Selects a running agent, of `cluster` if that is known. For new keys, a surviving master will do.
+fn find_agent(args: &TakeoverArgs, cluster: Option<&str>) -> anyhow::Result<Option<Agent>> {
+    let target = &args.agent;
     let mut nodes = if target.config.is_some() || target.node.is_some() {
         vec![node_selection::resolve(target)?]
     } else if let Some(cluster) = cluster {
@@ -198,7 +250,11 @@ fn find_agent(target: &Target, cluster: Option<&str>) -> anyhow::Result<Option<A
     } else {
         node_selection::running_nodes()?
     };
-    nodes.retain(|run| !node_selection::is_master(run));
+    let has_other_masters = |run: &RunDirectory| {
+        node_selection::running_config(run).is_ok_and(|(config, _)| config.cluster.masters.is_ha())
+    };
+    nodes
+        .retain(|run| !node_selection::is_master(run) || (args.new_keys && has_other_masters(run)));
     ensure!(
         nodes.len() <= 1,
         diagnostic!(
@@ -207,7 +263,40 @@ fn find_agent(target: &Target, cluster: Option<&str>) -> anyhow::Result<Option<A
         )
         .with_exit(Exit::Usage)
     );
-    nodes.pop().map(Agent::open).transpose()
+    let Some(mut agent) = nodes.pop().map(Agent::open).transpose()? else {
+        return Ok(None);
+    };
+    let masters = &agent.config.cluster.masters;
+    if !args.new_keys {
+        ensure!(!masters.is_ha(), diagnostic!(E_TAKEOVER_MASTERS));
+        return Ok(Some(agent));
+    }
+    ensure!(
+        !masters.is_ha() || args.stolen.is_some(),
+        diagnostic!(E_NEW_KEYS_STOLEN, masters = join(masters.iter())).with_exit(Exit::Usage)
+    );
+    let named = args
+        .snapshot
+        .as_deref()
+        .and_then(parse_name)
+        .map(|(master, _)| master);
+    let own = agent
+        .config
+        .is_master()
+        .then(|| agent.config.node.name.clone());
+    if let Some(master) = named.or(own).or(args.stolen.clone()) {
+        agent.master = master;
+    }
+    Ok(Some(agent))
+}
+
+fn local_master(config: &Config) -> Diagnostic {
+    let directory = config.node_directory();
+    diagnostic!(
+        E_TAKEOVER_ALIVE::local,
+        master = config.node.name,
+        path = directory.display()
+    )
 }
 
 /// Puts the master beside the agent. They share the downloaded k3s, and must reach each other.
@@ -258,11 +347,7 @@ fn restored_master(
         is_current
             && earlier
                 .is_some_and(|earlier| wanted.is_none_or(|time| time.0 == earlier.snapshot_time)),
-        diagnostic!(
-            E_TAKEOVER_ALIVE::local,
-            master = files.node,
-            path = directory.display()
-        )
+        local_master(&config)
     );
     Ok(Some(config))
 }
@@ -281,11 +366,15 @@ fn obstacle(
     })
 }
 
-fn confirm(yes: bool) -> anyhow::Result<bool> {
-    eprintln!(
-        "This machine will hold every Secret of the cluster, so its owner must agree.\n\
-         If the old machine was stolen, the thief has the same keys: follow docs/guide/stolen.md instead.\n"
-    );
+fn confirm(args: &mut TakeoverArgs) -> anyhow::Result<bool> {
+    eprintln!("This machine will hold every Secret of the cluster, so its owner must agree.");
+    let yes = args.setup.yes;
+    if args.new_keys {
+        // The setup does not prompt a second time.
+        args.setup.yes = true;
+        return Ok(yes || storage_steps::prompt()?);
+    }
+    eprintln!("If the old machine was stolen, the thief has the same keys: pass --new-keys.\n");
     let prompt = "If the owner agrees, and the old machine was not stolen, type yes: ";
     Ok(yes
         || confirmed("yes", prompt, || {
@@ -303,15 +392,15 @@ impl Takeover {
         args: &TakeoverArgs,
     ) -> anyhow::Result<Takeover> {
         ensure!(
-            rebuild.is_some() || hepto_config::masters_in(&snapshot.config).len() <= 1,
+            args.new_keys
+                || rebuild.is_some()
+                || hepto_config::masters_in(&snapshot.config).len() <= 1,
             diagnostic!(E_TAKEOVER_MASTERS)
         );
-        let lost = agent.as_ref().and_then(Agent::known_master);
-        let lost = lost.map(|known| known.endpoints).unwrap_or_default();
+        let lost =
+            old_address::LostAnchors::new(&snapshot, agent.as_ref(), &files.node, args.new_keys);
         // A new master in the same home finds its own address again.
-        let is_lost = |anchor: &str| {
-            rebuild.is_some() || literal_anchor(anchor).is_some_and(|it| lost.contains(&it))
-        };
+        let is_lost = |anchor: &str| rebuild.is_some() || lost.contains(anchor);
         let mut settings = Settings::new(
             &snapshot.config,
             agent.as_ref().map(|agent| &agent.table),
@@ -325,7 +414,10 @@ impl Takeover {
         });
         let mut agent_changes = toml::Table::new();
         if let Some(agent) = &agent {
-            snapshot.check_against(agent)?;
+            // The stolen identity may be revoked by now, and is not used again.
+            if !args.new_keys {
+                snapshot.check_against(agent)?;
+            }
             if files.config.exists() {
                 // The limits are divided only once.
                 let earlier = Progress::read(&files.config).and_then(|progress| progress.takeover);
@@ -355,14 +447,14 @@ impl Takeover {
             agent_changes,
             is_proved,
             required_bytes,
+            new_keys: None,
         })
     }
 
-    fn describe(&self, rebuild: Option<&Rebuild>) -> String {
+    fn describe(&self, master: &NodeName, rebuild: Option<&Rebuild>) -> String {
         let Snapshot {
             origin,
             cluster,
-            master,
             contents,
             ..
         } = &self.snapshot;
@@ -374,6 +466,12 @@ impl Takeover {
         text += &format!(
             "\nThe plan:\n  - Restore {master}, the master of {cluster}, as it was at {time}.\n"
         );
+        if let Some(new) = &self.new_keys {
+            text += &new_keys::describe(
+                new,
+                self.agent.as_ref().map(|agent| agent.run.node.as_str()),
+            );
+        }
         if let Some(agent) = self.agent.as_ref().map(|agent| &agent.run.node) {
             text += &format!("  - Run it as a second node on this machine, beside {agent}.\n");
             if let Some(limits) = self.agent_changes.get("limits") {

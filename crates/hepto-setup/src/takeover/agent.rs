@@ -17,7 +17,7 @@ use hepto_rpc::Members;
 use hepto_status::format::join;
 use zeroize::Zeroizing;
 
-/// A running node that is not a master.
+/// A running node that is not a master, or that new keys turn into an agent.
 pub struct Agent {
     pub run: RunDirectory,
     pub config: Config,
@@ -25,6 +25,8 @@ pub struct Agent {
     pub table: toml::Table,
     pub members: Members,
     pub network: Netns,
+    /// The master whose snapshots are used.
+    pub master: NodeName,
 }
 
 impl Agent {
@@ -34,11 +36,9 @@ impl Agent {
         members.set(&node_selection::members(&run)?);
         let (config, mut table) = node_selection::running_config(&run)?;
         hepto_config::master_state::apply_to_table(&mut table);
-        if config.cluster.masters.is_ha() {
-            anyhow::bail!(diagnostic!(E_TAKEOVER_MASTERS));
-        }
         let network = node_selection::network_entry(&run)?;
         Ok(Agent {
+            master: config.cluster.masters.first().clone(),
             run,
             config,
             table,
@@ -48,7 +48,23 @@ impl Agent {
     }
 
     pub fn master(&self) -> &NodeName {
-        self.config.cluster.masters.first()
+        &self.master
+    }
+
+    /// Names the nodes that are known to reach the stolen master.
+    pub fn warn_about_thief(&self, survey: &Survey, stolen: &NodeName) {
+        let mut nodes = Vec::new();
+        if *stolen == self.master {
+            nodes.extend(&survey.witnesses);
+        } else if self.members.peers().contains(stolen) && !survey.unreachable.contains(stolen) {
+            nodes.push(&self.config.node.name);
+        }
+        if !nodes.is_empty() {
+            eprintln!(
+                "warning: {}",
+                diagnostic!(W_NEW_KEYS_CONNECTED, nodes = join(nodes))
+            );
+        }
     }
 
     /// Whether the agent's key derives from `cluster_key`. Without k3s, it has no key to check.

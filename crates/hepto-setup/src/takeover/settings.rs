@@ -126,7 +126,7 @@ fn get<'a>(config: &'a Table, path: &str) -> Option<&'a Value> {
 }
 
 /// The strings of a list setting.
-pub(super) fn texts<'a>(config: &'a Table, path: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+pub fn texts<'a>(config: &'a Table, path: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let list = get(config, path).and_then(Value::as_array);
     list.into_iter().flatten().filter_map(Value::as_str)
 }

@@ -114,6 +114,7 @@ impl World {
                     }
                 }
             }
+            Job::Rekey(_) => unreachable!("the simulation has one cluster key"),
             Job::DeleteRepository(_) => {
                 disk.stored_bytes = 0;
                 disk.has_exceeded_offer = false;

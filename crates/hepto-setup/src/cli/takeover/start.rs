@@ -16,7 +16,7 @@ use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::print;
 use hepto_control::volumes::block_lost_directories;
-use hepto_diagnostic::{Exit, diagnostic};
+use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_status::format::{join, rfc3339};
 use hepto_volume_pull::Rebuild;
 
@@ -27,6 +27,37 @@ use crate::systemd::{self, systemctl};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// Starts the master unless it runs. Returns a warning if it will not start at boot.
+pub(super) fn start(config: &Config) -> anyhow::Result<Option<Diagnostic>> {
+    let run = RunDirectory::new(config.cluster.name.as_str(), config.node.name.as_str());
+    let is_running = node_selection::connect(&run).is_ok();
+    if !is_running {
+        let directory = config.node_directory();
+        block_lost_directories(&directory).map_err(|error| {
+            diagnostic!(E_RESTORE_WRITE::storage, path = directory.display(), error)
+        })?;
+    }
+    if let Some(unit) = systemd::unit(&config.path) {
+        // A master that fails to start must not replace another one at a later boot.
+        systemctl(&["start", &unit])
+            .and_then(|()| systemctl(&["enable", &unit]))
+            .map_err(|error| diagnostic!(E_SETUP_START, unit, error))?;
+        Ok(None)
+    } else {
+        let file = config.node_directory().join("hepto-node.log");
+        let log = file.display();
+        if !is_running {
+            start_in_background(config, &file)
+                .map_err(|error| diagnostic!(E_TAKEOVER_START, error, log))?;
+        }
+        Ok(Some(diagnostic!(
+            W_TAKEOVER_SYSTEMD,
+            log,
+            path = quote(&config.path)
+        )))
+    }
+}
+
 pub(super) fn start_and_recover(
     config: &Config,
     force: bool,
@@ -36,32 +67,7 @@ pub(super) fn start_and_recover(
     let cluster = &config.cluster.name;
     let master = &config.node.name;
     let run = RunDirectory::new(cluster.as_str(), master.as_str());
-    let is_running = node_selection::connect(&run).is_ok();
-    if !is_running {
-        let directory = config.node_directory();
-        block_lost_directories(&directory).map_err(|error| {
-            diagnostic!(E_RESTORE_WRITE::storage, path = directory.display(), error)
-        })?;
-    }
-    let mut warnings = Vec::new();
-    if let Some(unit) = systemd::unit(&config.path) {
-        // A master that fails to start must not replace another one at a later boot.
-        systemctl(&["start", &unit])
-            .and_then(|()| systemctl(&["enable", &unit]))
-            .map_err(|error| diagnostic!(E_SETUP_START, unit, error))?;
-    } else {
-        let file = config.node_directory().join("hepto-node.log");
-        let log = file.display();
-        if !is_running {
-            start_in_background(config, &file)
-                .map_err(|error| diagnostic!(E_TAKEOVER_START, error, log))?;
-        }
-        warnings.push(diagnostic!(
-            W_TAKEOVER_SYSTEMD,
-            log,
-            path = quote(&config.path)
-        ));
-    }
+    let mut warnings: Vec<_> = start(config)?.into_iter().collect();
     let target = Target {
         config: Some(config.path.clone()),
         node: None,
@@ -93,10 +99,16 @@ pub(super) fn start_and_recover(
             mesh.port,
         );
     } else {
+        let old_machine = match progress.new_identity {
+            Some(_) => "If the stolen machine is found, reinstall it before you invite it again.",
+            None => {
+                "If the old machine returns, join it under another name: it then uploads its last writes as diverged data."
+            }
+        };
         text += &format!(
             ", and reaches {} of {} nodes on UDP port {}.\n\
              Changes to Kubernetes objects after {time} are lost.\n\
-             If the old machine returns, join it under another name: it then uploads its last writes as diverged data.\n\
+             {old_machine}\n\
              Remove the operator key from this machine, then check: hepto-node status --node {master}\n",
             mesh.reachable, mesh.members, mesh.port,
         );

@@ -1,6 +1,7 @@
 //! The requests of the stand-in's kubelet: join, registration and heartbeats.
 
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
 use super::auth::{Identity, NODE_PREFIX};
 use super::operations::Operation;
@@ -29,8 +30,11 @@ impl Api {
         };
         let mut nodes = lock(&self.nodes);
         let node = nodes.entry(name.to_owned()).or_default();
-        if node.password.is_empty() {
-            node.password = password.to_owned();
+        // New keys remove the passwords from kine's table, which this datastore does not have.
+        let prefix = format!("{:02x?}:", &Sha256::digest(&self.tokens[0])[..4]);
+        let password = format!("{prefix}{password}");
+        if !node.password.starts_with(&prefix) {
+            node.password = password;
             node.version = next_version(node.version);
         } else if node.password != password {
             eprintln!("{name} sent a different node password");
