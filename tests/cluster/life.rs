@@ -4,6 +4,7 @@
 
 mod client;
 mod handover;
+mod import;
 mod lan;
 mod masters;
 mod storage;
@@ -54,7 +55,7 @@ impl Event {
 
 const EVENTS: &[Event] = &[
     Event::planned("lan", lan::run),
-    // import
+    Event::planned("import", import::run),
     Event::planned("promote", masters::promote),
     Event::planned("demote", masters::demote),
     Event::planned("handover", handover::run),

@@ -12,6 +12,7 @@ mod failover;
 mod faults;
 mod first_backup;
 mod fixture;
+mod import;
 mod interruptions;
 mod lifecycle;
 mod objects;

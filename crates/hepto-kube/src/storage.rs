@@ -206,6 +206,13 @@ impl Storage {
             .await
     }
 
+    /// Creates only the PersistentVolume, unless it exists. Kubernetes binds an unbound claim of
+    /// that name to it.
+    pub async fn reserve_volume(&self, claim: NewClaim) -> Result<(), Error> {
+        self.run(|client| persistent_volume::reserve(client, claim))
+            .await
+    }
+
     /// Has the provisioner delete the directory that was meant for a claim, unless that is bound to it.
     pub async fn release_directory(&self, claim: NewClaim) -> Result<(), Error> {
         self.run(|client| persistent_volume::release(client, claim))

@@ -10,6 +10,7 @@
 //! A file that cannot be read fails the capture: a snapshot is complete or does not exist.
 
 mod audit;
+mod builder;
 mod chunker;
 mod codec;
 mod detection;
@@ -43,6 +44,7 @@ use std::collections::BTreeMap;
 use std::thread::sleep;
 use std::time::{Duration, Instant, SystemTime};
 
+pub use builder::SnapshotBuilder;
 pub use file_cache::is_file_cache;
 pub use index_cache::is_index_cache;
 pub use request::{

@@ -21,8 +21,8 @@ mod watch;
 
 pub use capture::{
     Capture, CaptureLimits, CaptureProgress, CaptureRequest, Consistency, Freeze, LiveReason,
-    NoFreeze, RereadLimit, Round, Slice, Snapshot, Source, capture, capture_shared, inherit_cache,
-    is_file_cache, is_index_cache, read_spool, seed,
+    NoFreeze, RereadLimit, Round, Slice, Snapshot, SnapshotBuilder, Source, capture,
+    capture_shared, inherit_cache, is_file_cache, is_index_cache, read_spool, seed,
 };
 pub use depth::{MAX_DEPTH, with_depth_resources};
 pub use error::{Error, Result};

@@ -78,6 +78,8 @@ pub const VOLUME_HISTORY: Rule = rule("history", Masters, Required, 1024, 30);
 pub const VOLUME_ERASE: Rule = rule("erase", Masters, Required, 256 << 10, DAY);
 /// Checks a restore before the pods stop.
 pub const VOLUME_CHECK_RESTORE: Rule = rule("check_restore", Masters, Required, 64 << 10, DAY);
+/// Opens a session on the upload of an import.
+pub const VOLUME_IMPORT: Rule = rule("import", Masters, Required, 1024, 120);
 /// Renews leases, which only a volume's primary gets. Another request follows soon, so a slow one
 /// is not worth waiting for.
 pub const VOLUME_RENEW: Rule = rule("renew", Members, Required, 128 << 10, 10);

@@ -13,6 +13,7 @@ mod database_history;
 mod databases;
 pub mod erasure;
 mod fast_target;
+pub mod import;
 mod instants;
 mod restore_check;
 mod restored_workloads;
@@ -123,6 +124,11 @@ impl Admin {
 
     /// Checks a command, and returns what it would do. Changes nothing.
     pub async fn prepare(&self, command: Command) -> Result<Plan, Diagnostic> {
+        self.plan(command, true).await
+    }
+
+    /// `checks_files` has the primaries compare their files with the snapshots of a restore.
+    async fn plan(&self, command: Command, checks_files: bool) -> Result<Plan, Diagnostic> {
         let view = self.view().await?;
         let application = command::find_application(&view, command.subject())?;
         let peers = self.reports(all_nodes(&view)).await;
@@ -143,7 +149,9 @@ impl Admin {
         };
         let mut plan = plan(world, &command, &pods)?;
         databases::expect_instances(&self.storage, world, &mut plan).await?;
-        plan.is_unchanged = restore_check::run(self, world, &command, false).await?;
+        if checks_files {
+            plan.is_unchanged = restore_check::run(self, world, &command, false).await?;
+        }
         Ok(plan)
     }
 
@@ -176,7 +184,10 @@ impl Admin {
 
     /// Starts the operation, unless another one is in progress.
     pub async fn submit(&self, plan: &Plan) -> Result<Ticket, Diagnostic> {
-        let id = TaskId(random());
+        self.submit_as(plan, TaskId(random())).await
+    }
+
+    async fn submit_as(&self, plan: &Plan, id: TaskId) -> Result<Ticket, Diagnostic> {
         let edit = |record: &mut Record| submit_to(record, plan, id);
         self.update(&plan.application, edit).await?;
         Ok(Ticket {

@@ -5,9 +5,11 @@ use hepto_rpc::Reason;
 use hepto_volume::client;
 use hepto_volume::command::Command;
 use hepto_volume::core::placement::World;
+use hepto_volume::import::uploaded_snapshot;
 use hepto_volume::requests::RestoreCheck;
 
 use crate::Admin;
+use crate::import::node_error;
 
 /// Returns whether the command is a restore that would change nothing. See also
 /// [`RestoreCheck::is_prefetch`].
@@ -55,6 +57,9 @@ pub async fn run(
             }
             Err(error) => error,
         };
+        if uploaded_snapshot(&point.snapshot).is_some() {
+            return Err(node_error(node, &error));
+        }
         let is_check_required = if error.is(Reason::Failed) || error.is(Reason::Denied) {
             // A former backup node may admit the primary only once it has the operation.
             // So may one of an earlier claim.

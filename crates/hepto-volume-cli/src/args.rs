@@ -5,7 +5,10 @@ use std::path::{Component, Path, PathBuf};
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use hepto_control::node_selection::Target;
+use hepto_volume::core::checks::is_valid_claim_name;
 use hepto_volume::model::{Label, Retention};
+use hepto_volume_admin::import::CLASSES;
+use hepto_volume_import::Owner;
 use hepto_volume_objects::LabelSelector;
 
 use crate::browse::{ExportArgs, FilesArgs};
@@ -24,6 +27,8 @@ pub enum VolumeCommand {
     Files(FilesArgs),
     /// Write a volume's backup, or one path of it, as a tar archive (on a master)
     Export(ExportArgs),
+    /// Copy a directory or a tar archive into a new or existing claim (on a master)
+    Import(ImportArgs),
     /// Back up a namespace's volumes and objects now (on a master)
     Backup(BackupArgs),
     /// Restore a namespace, even a deleted one; or one volume or path, in place or into a new claim (on a master)
@@ -51,6 +56,9 @@ pub enum VolumeCommand {
     /// The master's side of `volume pull`
     #[command(hide = true)]
     ServePull(Target),
+    /// The master's side of `volume import`
+    #[command(hide = true)]
+    ServeImport(Target),
 }
 
 /// Options of every subcommand.
@@ -160,6 +168,70 @@ pub struct RestoreArgs {
     pub force: bool,
     #[command(flatten)]
     pub operation: OperationArgs,
+}
+
+/// Arguments of `volume import`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// The claim; it is created if it does not exist
+    #[arg(value_name = "NAMESPACE/CLAIM", value_parser = claim_name)]
+    pub volume: ClaimName,
+    /// A directory or a tar archive on this computer, plain or compressed with gzip, zstd, xz or bzip2
+    #[arg(required_unless_present = "discard")]
+    pub source: Option<PathBuf>,
+    /// Give all files to the user that the application runs as, such as 33:33
+    #[arg(long, value_name = "UID[:GID]")]
+    pub owner: Option<Owner>,
+    /// Replace only this directory, relative to the volume's root
+    #[arg(long, value_parser = PathBufValueParser::new().try_map(|path| relative_path(&path)))]
+    pub path: Option<PathBuf>,
+    /// The node of a new volume; by default that of the namespace's other volumes, or the one with the most space
+    #[arg(long, value_name = "NODE", value_parser = NonEmptyStringValueParser::new())]
+    pub to: Option<String>,
+    /// The storage class of a new claim; by default local-path
+    #[arg(long, value_parser = CLASSES)]
+    pub class: Option<String>,
+    /// The size that a new claim requests, such as 10Gi; by default that of the source, rounded up
+    #[arg(long, value_parser = claim_size)]
+    pub size: Option<String>,
+    /// Show the plan, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// Delete the upload of an unfinished import, and leave the claim as it is
+    #[arg(long, conflicts_with_all = ["source", "dry_run"])]
+    pub discard: bool,
+    #[command(flatten)]
+    pub common: CommonArgs,
+}
+
+/// A claim that need not exist.
+#[derive(Debug, Clone)]
+pub struct ClaimName {
+    pub namespace: String,
+    pub name: String,
+}
+
+fn claim_name(text: &str) -> Result<ClaimName, &'static str> {
+    match text.split_once('/') {
+        Some((namespace, name)) if is_valid_claim_name(namespace) && is_valid_claim_name(name) => {
+            Ok(ClaimName {
+                namespace: namespace.into(),
+                name: name.into(),
+            })
+        }
+        _ => Err("expected NAMESPACE/CLAIM, in lowercase letters, digits, hyphens and dots"),
+    }
+}
+
+fn claim_size(text: &str) -> Result<String, &'static str> {
+    let decimal = text.strip_suffix('i').unwrap_or(text);
+    match decimal.strip_suffix(['M', 'G', 'T']).map(str::parse::<u32>) {
+        Some(Ok(1..)) => Ok(text.into()),
+        _ => Err("expected a whole number of Mi, Gi or Ti, such as 10Gi"),
+    }
 }
 
 /// Arguments of `volume move`.

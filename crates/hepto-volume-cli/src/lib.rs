@@ -9,6 +9,7 @@ mod browse;
 mod confirm;
 mod erase;
 mod history;
+mod import;
 mod list;
 mod live_copies;
 mod names;
@@ -17,6 +18,7 @@ mod pull;
 mod rehearse;
 mod restore;
 mod retention;
+mod server_process;
 mod session;
 mod suggestions;
 mod takeover;
@@ -60,7 +62,7 @@ pub struct OperationReport {
     operation: &'static str,
     /// The namespace, or `node.NODE` for directories in `backup.include`.
     namespace: String,
-    /// `done`, or `started` with `--no-wait`.
+    /// `done`, or `started` with `--no-wait`. An import may also be `planned` or `discarded`.
     state: &'static str,
     /// What the operation leaves undone, such as volumes that now differ in age.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
@@ -68,7 +70,7 @@ pub struct OperationReport {
     /// After a backup: whether it is crash-consistent; `false` for a live copy.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     consistent: Option<bool>,
-    /// After a restore: the shell command that undoes it.
+    /// After a restore or an import: the shell command that undoes it.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     undo: Option<String>,
 }
@@ -90,6 +92,8 @@ pub fn run(command: VolumeCommand) -> anyhow::Result<ExitCode> {
         VolumeCommand::History(args) => history(&args),
         VolumeCommand::Files(args) => browse::files(&args),
         VolumeCommand::Export(args) => export(&args, None),
+        VolumeCommand::Import(args) => import::run(&args),
+        VolumeCommand::ServeImport(target) => import::serve(&target),
         VolumeCommand::Backup(args) => backup(&args),
         VolumeCommand::Restore(args) => restore::run(&args),
         VolumeCommand::Rehearse(args) => rehearse::run(&args),

@@ -2,15 +2,11 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 use std::num::NonZeroUsize;
-use std::os::fd::OwnedFd;
-use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
-use std::process::{Child, ExitCode, Stdio};
+use std::process::{ExitCode, Stdio};
 use std::time::Duration;
 
 use clap::Args;
-use hepto_admin::cli::remote;
-use hepto_base::helper_process::{self, SELF_EXE};
 use hepto_base::units::parse_duration;
 use hepto_base::{Timestamp, plain_text};
 use hepto_control::node_selection::{self, Target};
@@ -20,6 +16,7 @@ use hepto_status::format::bytes;
 use hepto_volume_pull::{Archive, Extent, Options, Pulled, Server, Verification, pull};
 
 use crate::progress::Progress;
+use crate::server_process;
 use crate::session::{LocalNode, Session};
 
 /// The master sends a file only once it has all of it.
@@ -129,7 +126,9 @@ fn transfer(
     archive: &Archive,
     verification: &mut Verification,
 ) -> anyhow::Result<Pulled> {
-    let (mut child, socket) = start_server(&args.target)?;
+    let (mut child, socket) = server_process::start("serve-pull", &args.target, Stdio::piped())?;
+    socket.set_read_timeout(Some(IO_TIMEOUT))?;
+    socket.set_write_timeout(Some(IO_TIMEOUT))?;
     let stderr = child.stderr.take().expect("stderr is a pipe");
     let stderr = BufReader::new(stderr.take(MAX_STDERR_BYTES));
     let logger = std::thread::spawn(|| {
@@ -153,29 +152,6 @@ fn transfer(
     );
     drop((display, child.kill(), child.wait(), logger.join()));
     Ok(result?)
-}
-
-/// On a computer that is not a node, the child forwards its command to a master, like any other.
-fn start_server(target: &Target) -> io::Result<(Child, UnixStream)> {
-    let (socket, peer) = UnixStream::pair()?;
-    socket.set_read_timeout(Some(IO_TIMEOUT))?;
-    socket.set_write_timeout(Some(IO_TIMEOUT))?;
-    let mut command = helper_process::command(SELF_EXE);
-    let peer = OwnedFd::from(peer);
-    command.envs(remote::kubeconfig().map(|path| ("HEPTO_REMOTE", path)));
-    command.args(["volume", "serve-pull"]);
-    command.args(target.node.iter().flat_map(|node| ["--node", node]));
-    command.args(
-        target
-            .config
-            .iter()
-            .flat_map(|path| ["--config".as_ref(), path.as_os_str()]),
-    );
-    command
-        .stdin(peer.try_clone()?)
-        .stdout(peer)
-        .stderr(Stdio::piped());
-    Ok((command.spawn()?, socket))
 }
 
 pub fn serve(target: &Target) -> anyhow::Result<ExitCode> {

@@ -17,7 +17,7 @@ use crate::session::Session;
 use crate::suggestions::{self, option};
 
 /// With the ID of a restore, it stands for a safety backup whose own ID was not known yet.
-const REFERENCE_PREFIX: &str = "before:";
+pub const REFERENCE_PREFIX: &str = "before:";
 
 /// Snapshots by the names of their volumes.
 type Snapshots = BTreeMap<String, String>;

@@ -16,6 +16,7 @@ mod first_backups;
 mod first_data;
 mod handlers;
 mod images;
+mod imports;
 mod inheritance;
 mod job_limits;
 mod job_queue;

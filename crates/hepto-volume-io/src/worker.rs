@@ -2,6 +2,7 @@
 //! cannot hurt the mesh. A worker runs one [`Task`] and dies with the thread that started it.
 
 pub mod backup;
+pub mod import;
 mod priority;
 pub mod restore;
 pub mod store;
@@ -68,6 +69,7 @@ pub enum Task {
     /// Moves the excluded files into this directory.
     ReturnExcluded(FormerDirectory, PathBuf),
     CheckRestore(restore::Check),
+    Extract(import::Extract),
     Store(store::StoreTask),
     /// Deletes files and directories.
     Remove(Vec<PathBuf>),
@@ -183,6 +185,7 @@ fn run_task(context: &Context, task: &Task) -> Result<serde_json::Value, Failure
         Task::Store(task) => task.run(),
         Task::Restore(restore) => Ok(restore.run(context)?.into()),
         Task::CheckRestore(check) => Ok(serde_json::to_value(check.run(context)?)?),
+        Task::Extract(extract) => Ok(extract.run()?.into()),
         Task::Trim(former) => Ok(former.trim()?.into()),
         Task::ReturnExcluded(former, live) => Ok(former.return_to(live)?.into()),
         Task::Remove(paths) => Ok(paths.iter().try_for_each(|path| remove_tree(path))?.into()),

@@ -19,6 +19,7 @@ pub mod core;
 pub mod directory_identity;
 pub mod fence;
 pub mod history;
+pub mod import;
 pub mod keys;
 pub mod leader;
 pub mod model;

@@ -60,10 +60,11 @@ impl Remote {
     pub fn select(mut matches: &ArgMatches) -> anyhow::Result<Option<Remote>> {
         let (option, arguments) = split_arguments();
         let is_listed = policy::authorize(&Scope::Cluster, &arguments).is_some();
-        let is_pull = ["pull", "verify"]
+        let starts_own_server = ["pull", "verify", "import"]
             .iter()
             .any(|name| arguments.iter().take(2).eq(["volume", name]));
-        let Some(path) = kubeconfig().filter(|_| is_listed || (option.is_some() && !is_pull))
+        let Some(path) =
+            kubeconfig().filter(|_| is_listed || (option.is_some() && !starts_own_server))
         else {
             return Ok(None);
         };

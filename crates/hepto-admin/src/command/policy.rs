@@ -16,7 +16,7 @@ pub const COMMANDS: &[&str] = &[
     "notify unmute",
     "volume backup", "volume cancel", "volume discard", "volume erase", "volume export", "volume failover",
     "volume files", "volume history", "volume list", "volume move", "volume rehearse", "volume restore",
-    "volume retention", "volume failback", SERVE_PULL,
+    "volume retention", "volume failback", "volume serve-import", SERVE_PULL,
 ];
 
 /// Returns the subcommand and its own arguments, if `scope` allows them.
@@ -58,6 +58,8 @@ mod tests {
             ("volume erase blog --before today", 1),
             ("volume failback mars", 1),
             ("logs mars", 1),
+            ("volume serve-import", 1),
+            ("volume import blog/data x", 0),
             ("volume pull x", 0),
             ("volume", 0),
             ("cluster lock", 0),

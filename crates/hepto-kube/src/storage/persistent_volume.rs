@@ -179,6 +179,13 @@ pub async fn create_claim(client: Client, new: NewClaim) -> Result<(), Error> {
     Ok(())
 }
 
+pub async fn reserve(client: Client, new: NewClaim) -> Result<(), Error> {
+    let (volume, _) = new_objects(&new)?;
+    let post = PostParams::default();
+    tolerate(&[CONFLICT], Api::all(client).create(&post, &volume).await)?;
+    Ok(())
+}
+
 /// Kubernetes releases a PersistentVolume whose `claimRef` has the UID of no claim.
 pub async fn release(client: Client, mut new: NewClaim) -> Result<(), Error> {
     // The directory is only a copy of a backup.

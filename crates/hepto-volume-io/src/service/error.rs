@@ -38,6 +38,8 @@ pub enum Error {
     RestoreRefused(Diagnostic),
     #[error("{}", .0.message())]
     BackupDisk(Diagnostic),
+    #[error("{0}")]
+    Import(&'static str),
     #[error("the repository is in use")]
     RepositoryBusy,
     #[error("cannot {0}: {1}")]

@@ -13,7 +13,7 @@ use hepto_volume::system::now;
 use super::shared::Shared;
 use super::state::Subject;
 use super::worker_runner::Runner;
-use super::{exports, images, jobs, repositories, repository_session, retention};
+use super::{exports, images, imports, jobs, repositories, repository_session, retention};
 use crate::worker::Priority;
 
 /// Starts serving.
@@ -21,6 +21,7 @@ pub fn register(shared: &Arc<Shared>) {
     let requests = &shared.requests;
     requests.handle_stream(bind(shared, repository_session::serve));
     requests.handle(bind(shared, check_restore));
+    requests.handle_stream(bind(shared, imports::serve));
     requests.handle(bind(shared, |shared, call, request| {
         Ok(retention::erase(shared, call, request)?)
     }));

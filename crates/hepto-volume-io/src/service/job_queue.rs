@@ -13,6 +13,7 @@ use hepto_volume::{clock, fence};
 
 use super::error::Error;
 use super::first_backups::Captures;
+use super::imports;
 use super::job_limits::{Class, Contender, class, destination, has_room};
 use super::jobs::{self, Output};
 use super::round::Round;
@@ -105,7 +106,9 @@ impl JobQueue {
         if self.next_housekeeping.is_some_and(|time| time <= now.boot) {
             self.next_housekeeping = Some(now.boot + HOUSEKEEPING_INTERVAL);
             due.push(Work::Housekeeping);
-        } else if state.node.assignments().next().is_some() {
+        } else if state.node.assignments().next().is_some()
+            || imports::has_directory(&shared.settings, state.sandbox.as_ref())
+        {
             let first = now.boot + HOUSEKEEPING_DELAY;
             self.next_housekeeping.get_or_insert(first);
         }

@@ -7,8 +7,8 @@ use hepto_base::atomic_file;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_restic::{
-    Error, Exclusions, Id, Lock, Password, RestoreError, RestoreRequest, check_restore,
-    check_snapshot, prefetch, restore_prefetched, restore_with_copies, update_copy,
+    Directory, Error, Exclusions, Id, Lock, Password, RestoreError, RestoreRequest, Storage,
+    check_restore, check_snapshot, prefetch, restore_prefetched, restore_with_copies, update_copy,
 };
 use hepto_rpc::Route;
 use hepto_volume::directory_identity::create_private_directory;
@@ -31,6 +31,8 @@ pub struct Restore {
     pub volume: VolumeId,
     /// The earlier claim whose repository it reads instead.
     pub source: Option<VolumeId>,
+    /// The local repository of an import, which it reads instead.
+    pub upload: Option<PathBuf>,
     /// Of the repository.
     pub password: Password,
     pub snapshot: Id,
@@ -58,7 +60,7 @@ impl Restore {
         let parent = atomic_file::folder(&self.target);
         create_private_directory(parent)
             .map_err(|error| self.job_error(&Error::io("create", parent)(error).into()))?;
-        let request = &self.request(&storage);
+        let request = &self.request(&*storage);
         let progress = &mut |progress: hepto_restic::RestoreProgress| {
             let done = progress.done;
             let total = progress.total;
@@ -72,14 +74,18 @@ impl Restore {
         Ok(report.map_err(|error| self.job_error(&error))?.skipped)
     }
 
-    fn connect(&self) -> Result<Readers, JobError> {
+    fn connect(&self) -> Result<Box<dyn Storage>, JobError> {
+        if let Some(path) = &self.upload {
+            return Ok(Box::new(Directory::new(path)));
+        }
         let from = &self.from;
         let failed =
             |error| JobError::Transient(format!("cannot open the repository on {from}: {error}"));
-        Readers::open(self.route, self.source.unwrap_or(self.volume)).map_err(failed)
+        let readers = Readers::open(self.route, self.source.unwrap_or(self.volume));
+        Ok(Box::new(readers.map_err(failed)?))
     }
 
-    fn request<'a>(&'a self, storage: &'a Readers) -> RestoreRequest<'a> {
+    fn request<'a>(&'a self, storage: &'a dyn Storage) -> RestoreRequest<'a> {
         let disk = self
             .target
             .ancestors()
@@ -107,7 +113,7 @@ impl Restore {
             error.is_damage() || matches!(error, RestoreError::Engine(Error::Storage { .. }));
         // A rollback waits for space, rather than leave a mix of old and new files.
         let waits = self.is_rollback && matches!(error, RestoreError::NoSpace { .. });
-        let message = if is_remote {
+        let message = if is_remote && self.upload.is_none() {
             format!("backup node {}: {error}", self.from)
         } else {
             error.to_string()
@@ -129,7 +135,7 @@ pub struct Check {
 impl Check {
     pub(super) fn run(&self, context: &Context) -> Result<Result<bool, Diagnostic>, JobError> {
         let storage = self.restore.connect()?;
-        let request = self.restore.request(&storage);
+        let request = self.restore.request(&*storage);
         let result = if let Some(directory) = &self.restore.prefetch {
             // Without it the restore is only slower, so a full disk is no reason to refuse.
             let damage = prefetch(&request, directory)
@@ -185,6 +191,9 @@ impl Check {
             }
             RestoreError::NoSpace { .. } => {
                 diagnostic!(E_BACKUP_RESTORE::space, volume, node, error)
+            }
+            _ if cause.is_damage() && self.restore.upload.is_some() => {
+                diagnostic!(E_IMPORT_FAILED::node, node, error)
             }
             _ if cause.is_damage() => {
                 diagnostic!(E_BACKUP_RESTORE::damaged, volume, node, error, from)

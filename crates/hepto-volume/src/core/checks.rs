@@ -50,6 +50,15 @@ pub fn by_primary<'a>(
     groups
 }
 
+/// Returns whether Kubernetes accepts a claim of this name.
+pub fn is_valid_claim_name(claim: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+    let is_label = |label: &str| {
+        !label.is_empty() && label.chars().all(is_allowed) && label.trim_matches('-') == label
+    };
+    claim.len() <= MAX_CLAIM_NAME && claim.split('.').all(is_label)
+}
+
 fn require(condition: bool, error: impl FnOnce() -> Diagnostic) -> Result<(), Diagnostic> {
     if condition { Ok(()) } else { Err(error()) }
 }
@@ -316,12 +325,7 @@ impl<'a> Group<'a> {
     }
 
     fn check_new_claim(&self, claim: &str) -> Result<(), Diagnostic> {
-        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-        let is_label = |label: &str| {
-            !label.is_empty() && label.chars().all(is_allowed) && label.trim_matches('-') == label
-        };
-        let is_valid = claim.len() <= MAX_CLAIM_NAME && claim.split('.').all(is_label);
-        require(is_valid, || {
+        require(is_valid_claim_name(claim), || {
             diagnostic!(E_VOLUME_REFUSED::claim_name, claim)
         })?;
         let view = self.world.view;

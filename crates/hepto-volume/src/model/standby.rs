@@ -42,7 +42,7 @@ impl Standby {
 
 impl Snapshot {
     /// Estimates the disk space after a restore. A file wastes half a block on average.
-    pub(crate) fn restored_size(&self) -> u64 {
+    pub fn restored_size(&self) -> u64 {
         let data = self.data_bytes();
         data.saturating_add(self.files.saturating_mul(2048))
     }

@@ -3,19 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::time::Duration;
 
 use hepto_volume::core::node::Job;
 use hepto_volume::system::now;
 
 use super::{CACHE_DIR, Context, NEW_DIR, PREFETCH_DIR};
 use crate::service::error::Result;
+use crate::service::imports::{IMPORT_DIR, UPLOAD_RETENTION};
 use crate::service::repositories;
 use crate::service::repository_permit::Permit;
 use crate::service::round::cache_name;
 use crate::worker::store::Operation;
 
 /// After this time, a prefetch belongs to a restore that never started.
-const PREFETCH_SECONDS: u64 = 24 * 3600;
+const PREFETCH_RETENTION: Duration = Duration::from_secs(24 * 3600);
 
 impl Context<'_> {
     /// Finishes interrupted removals, and deletes the caches and drafts that nothing needs.
@@ -47,13 +49,9 @@ impl Context<'_> {
         let found: Vec<_> = list(CACHE_DIR).chain(list(NEW_DIR)).collect();
         let needed = self.needed_temporary_names();
         let unused = found.into_iter().filter(|(_, name)| !needed.contains(name));
-        let unused = unused.chain(list(PREFETCH_DIR).filter(|(path, _)| {
-            let time = fs::metadata(path).and_then(|metadata| metadata.modified());
-            time.is_ok_and(|time| {
-                time.elapsed()
-                    .is_ok_and(|age| age.as_secs() > PREFETCH_SECONDS)
-            })
-        }));
+        let prefetches = list(PREFETCH_DIR).filter(|(path, _)| is_older(path, PREFETCH_RETENTION));
+        let uploads = list(IMPORT_DIR).filter(|(path, _)| is_older(path, UPLOAD_RETENTION));
+        let unused = unused.chain(prefetches).chain(uploads);
         let unused: Vec<_> = unused.map(|(path, _)| path).collect();
         if unused.is_empty() {
             Ok(())
@@ -93,6 +91,11 @@ impl Context<'_> {
         }
         needed
     }
+}
+
+fn is_older(path: &Path, limit: Duration) -> bool {
+    let time = fs::metadata(path).and_then(|metadata| metadata.modified());
+    time.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > limit))
 }
 
 fn names(directory: &Path) -> Vec<String> {

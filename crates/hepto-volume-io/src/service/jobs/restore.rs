@@ -8,6 +8,7 @@ use hepto_sandbox::disk::WORK_DIR;
 use hepto_volume::core::node::{Access, Gate, Job, Outcome, STANDBY_RESERVE_PERCENT};
 use hepto_volume::directory_identity::create_private_directory;
 use hepto_volume::fence::hide;
+use hepto_volume::import::{self, Upload};
 use hepto_volume::model::{Destination, JobError, Progress, RestoreTask, Volume, VolumeId};
 use hepto_volume::quantity::available_before_eviction;
 use hepto_volume::requests::{RestoreCheck, RestorePreview};
@@ -15,6 +16,7 @@ use hepto_volume::system::now;
 
 use super::{Context, NEW_DIR, PREFETCH_DIR};
 use crate::service::error::{Error, Result, failed};
+use crate::service::imports::Location;
 use crate::service::settings::{Paths, copy_path};
 use crate::service::state::{Session, Work};
 use crate::service::worker_runner::{Runner, poll_until};
@@ -238,11 +240,14 @@ impl Context<'_> {
         path: Option<&Path>,
         target: PathBuf,
     ) -> Result<Restore> {
-        Ok(Restore {
+        let uploaded = import::uploaded_snapshot(snapshot);
+        let snapshot = uploaded.unwrap_or(snapshot);
+        let mut restore = Restore {
             from: from.into(),
             route: self.0.shared.requests.members().route(from)?,
             volume,
             source: None,
+            upload: None,
             password: self.password(volume)?,
             snapshot: snapshot.parse().map_err(|_| Error::InvalidSnapshotId)?,
             target,
@@ -254,7 +259,19 @@ impl Context<'_> {
             reserve: None,
             prefetch: None,
             exclusions: None,
-        })
+        };
+        if uploaded.is_some() {
+            let (claim, ..) = self.claim(volume)?;
+            let upload = Upload {
+                volume: claim.name(),
+                is_bulk: claim.is_bulk(),
+            };
+            let location = Location::of(self.0.shared, &upload)?;
+            restore.upload = Some(location.repository.root().into());
+            restore.password = import::password();
+            restore.reserve = Some(location.reserve);
+        }
+        Ok(restore)
     }
 
     fn run_restore(&self, restore: Restore, progress: &mut dyn FnMut(Progress)) -> Result<()> {
