@@ -5,11 +5,12 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use hepto_tests::{Laptop, Outcome, poll, stdout};
 
 use super::world::{NAMESPACE, World, printed_command};
 use crate::gitea::{DATABASE, FILES};
+use crate::objects::elements;
 use crate::terminal;
 
 const UNBOUND_CLAIM: &str = r#"{
@@ -19,7 +20,16 @@ const UNBOUND_CLAIM: &str = r#"{
 
 pub fn run(world: &mut World) -> Result<()> {
     let laptop = Laptop::new(&world.gitea.cluster.lab, 8);
-    laptop.enroll(world.master(), &["importer"]);
+    // The laptop's router has no IPv4 route to these homes.
+    let master = world.master();
+    let status = master.status().map_err(Error::msg)?;
+    let addresses = elements(&status["network"]["addresses"]).filter_map(|value| value.as_str());
+    let mut hosts = addresses.filter_map(|address| address.split('/').next());
+    let host = hosts
+        .find(|host| host.starts_with("2001:"))
+        .context("no IPv6 address")?;
+    let gateway = format!("--gateway={}=[{host}]:51820", master.name());
+    laptop.enroll(master, &["importer", &gateway]);
     laptop.shell(
         "git init --quiet work; cd work; echo legacy >README; git add README
          git -c user.name=tester -c user.email=tester@example.org commit --quiet --message=README
