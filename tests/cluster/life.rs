@@ -8,6 +8,7 @@ mod import;
 mod lan;
 mod masters;
 mod storage;
+mod theft;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -61,7 +62,7 @@ const EVENTS: &[Event] = &[
     Event::planned("handover", handover::run),
     Event::planned("disk", storage::replace_disk),
     Event::planned("reinstall", storage::reinstall),
-    // theft
+    Event::unplanned("theft", theft::run),
 ];
 
 /// Runs the selected events, until one fails.

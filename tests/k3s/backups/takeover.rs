@@ -1,6 +1,7 @@
 //! `takeover` after the loss of the only master, which is also the only anchor and runs the pod.
 
 mod guide;
+mod new_keys;
 mod old_snapshot;
 
 use std::fs;
@@ -268,6 +269,10 @@ fn refusals_change_nothing_and_a_new_machine_takes_over() {
                 "[W-VOLUME-LOST] cache/data",
             ],
         );
+        let config = fs::read_to_string(&new.master.config).unwrap();
+        for anchor in &cluster.master().spec.anchors {
+            assert!(!config.contains(&format!("{anchor:?}")), "{config}");
+        }
         let mut old = std::mem::replace(&mut cluster.nodes[0], new.master);
         cluster.wait_until_ready();
         for name in ["shop/data", "wiki/data"] {
