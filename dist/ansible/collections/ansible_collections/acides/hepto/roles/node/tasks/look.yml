@@ -34,7 +34,7 @@
     that: hepto_k3s_key.stat.checksum == hepto_keys[hepto_secret] | hash('sha1')
     fail_msg: >-
       cluster_key is not the one with which k3s was started, and it cannot change. Put the earlier one back.
-      If it was stolen, make a new cluster.
+      If it was stolen, run hepto-node master takeover --new-keys.
     quiet: true
   when:
     - hepto_k3s_key.stat.exists
