@@ -157,6 +157,17 @@ impl Node {
         );
     }
 
+    /// Returns a handle for a node that a command sets up in the same directories as this one.
+    #[must_use]
+    pub fn sibling(&self, name: &str) -> Node {
+        let spec = NodeSpec {
+            name: name.into(),
+            ..self.spec.clone()
+        };
+        let config = self.config.with_file_name(format!("{name}.toml"));
+        Node::new(self.program.clone(), self.home.clone(), spec, config)
+    }
+
     /// Whether [`Node::start`] has spawned a process whose exit has not been awaited.
     #[must_use]
     pub fn is_started(&self) -> bool {

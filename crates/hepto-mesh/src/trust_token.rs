@@ -116,3 +116,49 @@ fn signed_message(cluster: &ClusterName, bytes: &[u8]) -> Vec<u8> {
     ]
     .concat()
 }
+
+#[cfg(test)]
+mod tests {
+    use rand_chacha::ChaCha8Rng;
+    use rand_core::SeedableRng;
+
+    use super::*;
+    use crate::core::testing::{cluster, identity};
+    use crate::identity::digest;
+
+    #[test]
+    fn opens_only_unchanged_on_its_node_and_from_the_operator() {
+        let [node, signer, other] = [1, 2, 3].map(identity);
+        let token = TrustToken {
+            keys: Keys {
+                overlay: "a".repeat(32).parse().unwrap(),
+                agent: None,
+            },
+            master: "mars".parse().unwrap(),
+            identity: [7; 32],
+            anchors: vec!["mars.example.org".into()],
+        };
+        let rng = &mut ChaCha8Rng::seed_from_u64(9);
+        let mut bytes = token
+            .seal(&cluster(), &node.wireguard_public(), &signer, rng)
+            .unwrap();
+        let open = |bytes: &[u8], own: &Identity, operator: &Identity| {
+            TrustToken::open(bytes, &cluster(), own, Some(digest(&operator.public())))
+        };
+        assert_eq!(open(&bytes, &node, &signer), Ok(token));
+        assert_eq!(
+            open(&bytes, &other, &signer),
+            Err(TokenError::OtherRecipient)
+        );
+        assert_eq!(open(&bytes, &node, &other), Err(TokenError::OtherSigner));
+        for index in 0..bytes.len() {
+            assert_eq!(
+                open(&bytes[..index], &node, &signer),
+                Err(TokenError::Malformed)
+            );
+            bytes[index] ^= 1;
+            assert_eq!(open(&bytes, &node, &signer), Err(TokenError::Malformed));
+            bytes[index] ^= 1;
+        }
+    }
+}

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::{fs, mem, thread};
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
-use hepto_tests::{Node, NodeSpec, RepositoryCopy, stdout};
+use hepto_tests::{Node, RepositoryCopy, stdout};
 
 use super::world::{NAMESPACE, World, printed_command, wait};
 use crate::cluster::install_images;
@@ -42,15 +42,7 @@ pub fn run(world: &mut World) -> Result<()> {
     world.begin_event();
 
     let agent = world.node(host);
-    let lab = &world.gitea.cluster.lab;
-    let mut master = lab.node(
-        agent.home(),
-        NodeSpec {
-            storage: agent.spec.storage.clone(),
-            ..lab.spec(5, &name)
-        },
-    );
-    master.config = agent.config.with_file_name(format!("{name}.toml"));
+    let master = agent.sibling(&name);
     let takeover = format!(
         "hepto-node master takeover --new-keys --stolen {name} --identity {:?}",
         operator_key()

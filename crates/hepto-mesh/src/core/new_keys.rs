@@ -106,3 +106,45 @@ impl Saved {
             .chain(&self.own)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::core::testing::{cluster, identity, record};
+
+    fn store(own: &str, members: &[&str]) -> Saved {
+        let members = members.iter().map(|name| SavedMember {
+            record: record(name, 1, &[]),
+            idle: Duration::ZERO,
+            unreachable: Duration::ZERO,
+        });
+        Saved {
+            own: Some(record(own, 1, &[])),
+            members: members.collect(),
+            ..Saved::default()
+        }
+    }
+
+    #[test]
+    fn neither_the_stolen_identity_nor_later_nodes_are_members() {
+        let mars = "mars".parse().unwrap();
+        let local = store("venus", &["mars", "pluto", "later"]);
+        for snapshot in [
+            store("mars", &["pluto"]),
+            store("pluto", &["mars", "venus"]),
+        ] {
+            let mut saved = Saved::for_new_master(&snapshot, &local, &mars);
+            saved.lock(&cluster(), &mars, identity(1).public(), &identity(1));
+            let trust = trust(&saved);
+            let is_member = |name: &str| {
+                trust
+                    .check_member(record(name, 1, &[]).content(), false)
+                    .is_ok()
+            };
+            assert_eq!(
+                ["venus", "pluto", "mars", "later"].map(is_member),
+                [true, true, false, false]
+            );
+        }
+    }
+}

@@ -11,8 +11,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::ensure;
 use clap::Args;
@@ -24,7 +23,6 @@ use hepto_control::config_file::read_as_is;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{self, RunRecord, relocation};
 use hepto_control::terminal::{expect_root, print};
-use hepto_daemon::cli::stop;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_sandbox::disk::{self, Mirror};
 use hepto_status::format::{bytes, duration, join};
@@ -33,12 +31,9 @@ use toml::Table;
 use self::staging::Staging;
 use super::storage_steps::{self as steps, Confirmation};
 use super::{opt_in, uninstall};
-use crate::systemd::{self, systemctl};
 
 /// The k3s binaries, which the nodes of one storage share.
 const SHARED_DIR: &str = ".hepto";
-const STOP_TIMEOUT: Duration = Duration::from_secs(180);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `node move-storage`.
 #[derive(Debug, Args)]
@@ -227,7 +222,7 @@ impl Move {
         relocation::record_copy(&self.source, self.staging.path());
         // The first pass reads everything, so the node should not wait for it.
         if self.staging.has_stopped_node() && node_selection::status(&self.run).is_err() {
-            self.stop()?;
+            steps::stop(&self.config.path, &self.run)?;
         }
         self.undo_stop();
         disk::copy_missing(
@@ -250,24 +245,8 @@ impl Move {
         Ok(stopped_at)
     }
 
-    fn stop(&self) -> anyhow::Result<()> {
-        if let Some(unit) = systemd::unit(&self.config.path) {
-            eprintln!("Stopping {unit}.");
-            systemctl(&["stop", &unit])?;
-        }
-        let start = Instant::now();
-        while self.run.path.exists()
-            && let Err(error) = stop::stop(&self.run)
-        {
-            // A node that is already stopping rejects the request.
-            ensure!(start.elapsed() < STOP_TIMEOUT, error);
-            thread::sleep(RETRY_INTERVAL);
-        }
-        Ok(())
-    }
-
     fn copy_stopped(&self, mirror: &mut Mirror) -> anyhow::Result<()> {
-        self.stop()?;
+        steps::stop(&self.config.path, &self.run)?;
         let _lock = state::lock(&self.source)?;
         let failed = |error| self.copy_error(error);
         passes::run(mirror, false).map_err(failed)?;

@@ -4,12 +4,14 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use clap::Args;
 use hepto_base::mountinfo;
 use hepto_config::Config;
+use hepto_config::paths::RunDirectory;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
 use hepto_control::config_file::print_diagnostics;
@@ -26,6 +28,8 @@ use crate::background::start_in_background;
 use crate::preflight::{Level, check_storage};
 use crate::systemd::{self, systemctl};
 
+const STOP_TIMEOUT: Duration = Duration::from_secs(180);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const READY_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The settings with one path on the host, other than `node.storage`.
@@ -187,6 +191,23 @@ pub fn retire(directory: &Path, new_storage: &Path) {
             diagnostic!(W_MOVE_MARK, path = directory.display(), error)
         );
     }
+}
+
+/// Stops the node, if it runs.
+pub fn stop(config: &Path, run: &RunDirectory) -> anyhow::Result<()> {
+    if let Some(unit) = systemd::unit(config) {
+        eprintln!("Stopping {unit}.");
+        systemctl(&["stop", &unit])?;
+    }
+    let start = Instant::now();
+    while run.path.exists()
+        && let Err(error) = hepto_daemon::cli::stop::stop(run)
+    {
+        // A node that is already stopping rejects the request.
+        ensure!(start.elapsed() < STOP_TIMEOUT, error);
+        thread::sleep(RETRY_INTERVAL);
+    }
+    Ok(())
 }
 
 /// Starts the node, unless it runs.

@@ -165,16 +165,10 @@ pub(super) fn switch(survivor: &Survivor, token: &TrustToken) -> anyhow::Result<
     let node = &survivor.files.node;
     let path = &survivor.files.config;
     let run = RunDirectory::new(survivor.files.cluster.as_str(), node.as_str());
-    let unit = systemd::unit(path);
     let _others = storage_steps::lock_out_others(&survivor.directory)?;
     if !survivor.has_accepted(token)? {
         eprintln!("Stopping {node}.");
-        if let Some(unit) = &unit {
-            systemctl(&["stop", unit])?;
-        }
-        if run.path.exists() {
-            hepto_daemon::cli::stop::stop(&run)?;
-        }
+        storage_steps::stop(path, &run)?;
         let _lock = state::lock(&survivor.directory)?;
         eprintln!("Replacing the keys of {node}.");
         let replaced = survivor
@@ -182,7 +176,7 @@ pub(super) fn switch(survivor: &Survivor, token: &TrustToken) -> anyhow::Result<
             .and_then(|text| Ok(opt_in::replace(path, &text)?));
         replaced.map_err(|error| diagnostic!(E_TRUST_WRITE, node, error, path = quote(path)))?;
     }
-    if let Some(unit) = &unit {
+    if let Some(unit) = &systemd::unit(path) {
         // Owners disable it after the theft.
         systemctl(&["enable", unit]).map_err(|error| diagnostic!(E_SETUP_START, unit, error))?;
     }

@@ -176,14 +176,6 @@ impl Node {
             .as_deref()
     }
 
-    /// Returns the age file with the password, for a backup node to store in the repository.
-    pub fn recovery_key(&self, volume: VolumeId) -> Option<Vec<u8>> {
-        if self.has_former_keys(volume) {
-            return None;
-        }
-        hex::decode(self.saved.volumes.get(&volume)?.recovery_key.as_ref()?).ok()
-    }
-
     /// Returns whether a regular backup has writes that a takeover has left out. The service must
     /// relabel it before it reports the assignment.
     pub fn is_abandoned(&self, volume: VolumeId, snapshot: &Snapshot) -> bool {

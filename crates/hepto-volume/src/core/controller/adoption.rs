@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 use hepto_diagnostic::diagnostic;
 
 use super::context::Context;
+use crate::core::peers::Peers;
 use crate::core::retention;
 use crate::keys::Keys;
-use crate::model::{Assignment, Entry, Lifecycle, Phase, VolumeId};
+use crate::model::{Assignment, Entry, Lifecycle, LocalState, Phase, VolumeId};
 
 /// Returns whether a node's assignment is from another history, which the record must replace.
 fn must_override(own: &Assignment, reported: &Assignment) -> bool {
@@ -18,6 +19,19 @@ fn must_override(own: &Assignment, reported: &Assignment) -> bool {
     let is_other_directory = ours.generation > theirs.generation
         || (ours.generation == theirs.generation && own.origin != reported.origin);
     ours.is_concurrent_with(theirs) || (is_other_directory && ours.epoch <= theirs.epoch)
+}
+
+/// Returns whether a stolen master has failed a volume over although its primary still runs it. To
+/// that master, a node with new keys is offline.
+fn is_stolen_failover(own: &Assignment, reported: &Assignment, peers: &Peers, keys: &Keys) -> bool {
+    reported.version > own.version
+        && !reported.version.is_same_phase(own.version)
+        && keys.has_former_signature(reported)
+        && peers.volume(&own.primary, own.id()).is_some_and(|primary| {
+            matches!(primary.state, LocalState::Open | LocalState::Fenced)
+                && own.version.phase == Phase::Active
+                && primary.assignment.version.is_same_phase(own.version)
+        })
 }
 
 /// Returns the volumes whose assignments are now those of a node.
@@ -30,12 +44,15 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
         if let Some(Entry {
             assignment: own, ..
         }) = context.record.volumes.get_mut(&id)
-            && must_override(own, reported)
+            && (must_override(own, reported)
+                || is_stolen_failover(own, reported, context.world.peers, keys))
             && keys.verify(reported)
         {
             // A new epoch would reopen a closed directory.
             if own.version.phase != Phase::Stopped {
-                if own.version.is_concurrent_with(reported.version) {
+                if own.version.is_concurrent_with(reported.version)
+                    || own.version.generation < reported.version.generation
+                {
                     own.version.raise_rank();
                 }
                 // A node never lowers its epoch.

@@ -1,6 +1,7 @@
 //! Single reconciliations, for what the simulation does not model.
 
 mod leases;
+mod new_keys;
 mod objects;
 mod rewind;
 

@@ -29,6 +29,14 @@ impl Node {
         entry.is_some_and(|entry| entry.has_former_keys)
     }
 
+    /// Returns the age file with the password, for a backup node to store in the repository.
+    pub fn recovery_key(&self, volume: VolumeId) -> Option<Vec<u8>> {
+        if self.has_former_keys(volume) {
+            return None;
+        }
+        hex::decode(self.saved.volumes.get(&volume)?.recovery_key.as_ref()?).ok()
+    }
+
     /// Returns the passwords for [`Job::Rekey`].
     pub fn key_change(&self, volume: VolumeId) -> Option<&KeyChange> {
         self.key_changes.get(&volume)
