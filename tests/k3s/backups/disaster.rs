@@ -88,7 +88,15 @@ fn restored_master_and_stock_restic_find_the_backups() {
 #[test]
 #[ignore = "waits for the lost nodes: make test-slow"]
 fn pulled_copies_rebuild_a_cluster_with_one_master() {
-    isolated_for(TEST_TIMEOUT, || rebuild(Cluster::start(), "mars"));
+    isolated_for(TEST_TIMEOUT, || rebuild(Cluster::start(), "mars", &[]));
+}
+
+#[test]
+#[ignore = "waits for the lost nodes: make test-slow"]
+fn pulled_copies_rebuild_a_cluster_with_new_keys() {
+    isolated_for(TEST_TIMEOUT, || {
+        rebuild(Cluster::start(), "mars", &["--new-keys"])
+    });
 }
 
 #[test]
@@ -100,7 +108,7 @@ fn pulled_copies_rebuild_a_cluster_with_three_masters() {
             NodeSpec { masters, ..spec }.with("backup", OFFER)
         });
         // In its snapshot, mars holds the controllers' Lease.
-        rebuild(cluster, "pluto");
+        rebuild(cluster, "pluto", &[]);
     });
 }
 
@@ -125,7 +133,7 @@ fn pulled_copies_rebuild_a_cluster_from_a_snapshot_without_backup_space() {
 
         let machine = replace_all_homes(&cluster);
         let master = machine.node("mars");
-        take_over(&master, copies, &cluster.key).assert(0, &["blog: restored"]);
+        take_over(&master, copies, &cluster.key, &[]).assert(0, &["blog: restored"]);
         cluster.nodes = vec![master];
         cluster.wait_for_write("mars");
         let restored = journal(&cluster.directory(DATA));
@@ -135,7 +143,7 @@ fn pulled_copies_rebuild_a_cluster_from_a_snapshot_without_backup_space() {
 }
 
 /// The master `name` serves the pulls, and is restored.
-fn rebuild(mut cluster: Cluster, name: &str) {
+fn rebuild(mut cluster: Cluster, name: &str, options: &[&str]) {
     cluster.lab.serve_dns_roots();
     cluster.create_namespace("kube-system", &json!({}));
     let copies = &cluster.lab.directory.join("copies");
@@ -179,7 +187,7 @@ fn rebuild(mut cluster: Cluster, name: &str) {
     let machine = replace_all_homes(&cluster);
     let master = machine.node(name);
     for _ in 0..2 {
-        let outcome = take_over(&master, copies, &cluster.key);
+        let outcome = take_over(&master, copies, &cluster.key, options);
         outcome.assert(
             0,
             &[
@@ -235,7 +243,7 @@ fn pull_onto_a_full_disk(master: &Node) {
     run("umount /run/disk");
 }
 
-fn take_over(master: &Node, copies: &Path, key: &Path) -> Outcome {
+fn take_over(master: &Node, copies: &Path, key: &Path, options: &[&str]) -> Outcome {
     let mut command = master.command(&[
         "takeover",
         "--unproved",
@@ -246,6 +254,7 @@ fn take_over(master: &Node, copies: &Path, key: &Path) -> Outcome {
         path_text(key),
     ]);
     command
+        .args(options)
         .arg("--out")
         .arg(master.config.with_file_name(""))
         .arg("--storage")

@@ -10,7 +10,7 @@ use hepto_tests::{
 };
 use serde_json::json;
 
-use super::{Cluster, DATA, OPERATION_TIMEOUT, Site, create_application};
+use super::{Cluster, DATA, NODES, OFFER, OPERATION_TIMEOUT, Site, create_application};
 use crate::k3s_node::node_path;
 use crate::master_snapshot::{create_master_snapshot, wait_for_copies};
 
@@ -139,6 +139,87 @@ fn stolen_master_loses_all_access_despite_kills() {
             within(OPERATION_TIMEOUT, "the node stops", || {
                 node.run(&["stop"]).into_result()
             });
+        }
+    });
+}
+
+#[test]
+#[ignore = "takes over twice: make test-slow"]
+fn stopped_nodes_follow_two_takeovers_from_a_file() {
+    isolated_for(minutes(10), || {
+        let mut cluster = Cluster::create(&NODES, |spec| spec.with("backup", OFFER));
+        let pluto = cluster.nodes.pop().unwrap();
+        cluster.nodes.iter_mut().for_each(Node::start);
+        cluster.wait_until_ready();
+        cluster.lab.serve_dns_roots();
+        cluster.deploy(&json!({ "hepto-node/failover": "automatic" }), &["data"]);
+        let mut snapshot = create_master_snapshot(cluster.master());
+        // The snapshot lacks this node.
+        cluster.nodes.push(pluto);
+        cluster.restart("pluto");
+        cluster.wait_for_backups(DATA, &["mars", "pluto"]);
+        cluster.run_with_retries("backup blog --name first");
+        let request = cluster.node("pluto").run(&["master", "trust"]).success();
+        let added = request.split_whitespace().last().unwrap();
+
+        let mut tokens = Vec::new();
+        for number in [4, 5] {
+            for node in &cluster.nodes {
+                node.run(&["stop"]).success();
+            }
+            let site = Site::new(
+                &cluster,
+                &format!("next{number}"),
+                &cluster.lab.home(number),
+            );
+            let from = snapshot.to_str().unwrap();
+            let options = [
+                "--new-keys",
+                "--yes",
+                "--unproved",
+                "--from",
+                from,
+                "--add-node",
+                added,
+            ];
+            let output = site.run(&cluster.key, &options).success();
+            cluster.nodes[0] = site.master;
+            for name in ["venus", "pluto"] {
+                let token = output
+                    .split_whitespace()
+                    .find(|word| word.contains(&format!(".{name}.")))
+                    .unwrap();
+                std::thread::scope(|scope| {
+                    let node = cluster.node(name);
+                    scope.spawn(|| node.run(&["master", "trust", token, "--yes"]).success());
+                    if output.contains(&format!("node accept {name}")) {
+                        within(OPERATION_TIMEOUT, "the node is admitted", || {
+                            cluster
+                                .master()
+                                .run(&["node", "accept", name, "--yes"])
+                                .into_result()
+                        });
+                    }
+                });
+                tokens.push(token.to_owned());
+            }
+            cluster.wait_until_ready();
+            cluster.assert_nothing_lost("venus");
+            cluster.run_with_retries("backup blog");
+            assert!(
+                cluster
+                    .extract("blog/data --snapshot first")
+                    .join("installed")
+                    .exists()
+            );
+            snapshot = create_master_snapshot(cluster.master());
+        }
+        let outdated = cluster
+            .node("venus")
+            .run(&["master", "trust", &tokens[0], "--yes"]);
+        outdated.assert(1, &["have been replaced since"]);
+        for node in cluster.nodes.iter().rev() {
+            node.run(&["stop"]).success();
         }
     });
 }
