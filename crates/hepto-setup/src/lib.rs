@@ -7,6 +7,7 @@
 //! `dialog` shows the plan, `draft` renders it as a config, `edit` carries changes into an
 //! existing config, and `files` writes config and keys. `earlier_runs` lets a later run continue.
 
+mod background;
 pub mod cli;
 mod cluster_networks;
 mod dialog;

@@ -194,6 +194,19 @@ fn missing_secrets(
     let mut missing = Vec::new();
     for (setting, path) in saved_config::secret_files(settings) {
         if path.exists() {
+            // These two change only when the cluster gets new keys. The others rotate.
+            if ["cluster_key_file", "agent_key_file"].contains(&setting)
+                && let Some(saved) = storage
+                    .saved
+                    .as_ref()
+                    .and_then(|saved| saved.secrets.get(setting))
+                && secret_file::read(&path).is_ok_and(|installed| *installed != *saved)
+            {
+                return Err(diagnostic!(
+                    E_ADOPT_CONFIG::other_key,
+                    path = path.display()
+                ));
+            }
             continue;
         }
         match storage.secret(setting) {

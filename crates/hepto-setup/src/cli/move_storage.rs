@@ -225,12 +225,7 @@ impl Move {
             steps::stop(&self.config.path, &self.run)?;
         }
         self.undo_stop();
-        disk::copy_missing(
-            &self.config.node.storage.join(SHARED_DIR),
-            &self.storage.join(SHARED_DIR),
-            &self.staging.path().join(SHARED_DIR),
-        )
-        .map_err(failed)?;
+        self.copy_binaries().map_err(failed)?;
         let mut mirror = Mirror::new(self.source.clone(), self.staging.incomplete(), size);
         let mut stopped_at = None;
         if self.run.path.exists() {
@@ -245,10 +240,20 @@ impl Move {
         Ok(stopped_at)
     }
 
+    fn copy_binaries(&self) -> io::Result<()> {
+        disk::copy_missing(
+            &self.config.node.storage.join(SHARED_DIR),
+            &self.storage.join(SHARED_DIR),
+            &self.staging.path().join(SHARED_DIR),
+        )
+    }
+
     fn copy_stopped(&self, mirror: &mut Mirror) -> anyhow::Result<()> {
         steps::stop(&self.config.path, &self.run)?;
         let _lock = state::lock(&self.source)?;
         let failed = |error| self.copy_error(error);
+        // k3s may have been upgraded meanwhile.
+        self.copy_binaries().map_err(failed)?;
         passes::run(mirror, false).map_err(failed)?;
         relocation::record_copy(&self.staging.incomplete(), &self.source);
         disk::rename_durably(&self.staging.incomplete(), &self.staging.verified())

@@ -209,6 +209,10 @@ impl Storage {
                     .map(|endpoint| endpoint.address),
             );
         }
+        // Homes often have the same private network.
+        for member in &self.peer_store.members {
+            addresses.retain(|address| !member.record.content().has_endpoint(*address));
+        }
         addresses.sort();
         addresses.dedup();
         let file = text_setting(config, "cluster", "overlay_key_file");

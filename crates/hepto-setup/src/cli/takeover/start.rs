@@ -1,18 +1,10 @@
 //! Starts the restored master, recovers its applications, and reports the result.
 
-use std::fs::OpenOptions;
-use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::process::ExitCode;
 
-use anyhow::{bail, ensure};
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
-use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::print;
 use hepto_control::volumes::block_lost_directories;
@@ -22,10 +14,8 @@ use hepto_volume_pull::Rebuild;
 
 use super::pulled;
 use crate::Progress;
+use crate::background::start_in_background;
 use crate::systemd::{self, systemctl};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Starts the master unless it runs. Returns a warning if it will not start at boot.
 pub(super) fn start(config: &Config) -> anyhow::Result<Option<Diagnostic>> {
@@ -119,49 +109,4 @@ pub(super) fn start_and_recover(
         true => code,
         false => Exit::Failed.into(),
     })
-}
-
-/// Starts a node that outlives this command and its terminal, and waits until it responds.
-fn start_in_background(config: &Config, log: &Path) -> anyhow::Result<()> {
-    let log = OpenOptions::new()
-        .append(true)
-        .create(true)
-        .mode(0o600)
-        .open(log)?;
-    let mut command = Command::new(std::env::current_exe()?);
-    command.args(["run", "--config"]).arg(&config.path);
-    command
-        .current_dir("/")
-        .process_group(0)
-        .stdin(Stdio::null());
-    let mut child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-    wait_for_response(&mut child, &config.run_directory(), START_TIMEOUT)
-}
-
-/// After a timeout, the node keeps starting, and another run continues with it.
-fn wait_for_response(node: &mut Child, run: &Path, timeout: Duration) -> anyhow::Result<()> {
-    let start = Instant::now();
-    while Client::connect(run).is_err() {
-        ensure!(start.elapsed() < timeout, "no response in {timeout:?}");
-        if let Some(status) = node.try_wait()? {
-            bail!(status);
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unresponsive_node_hits_the_start_timeout() {
-        let run = tempfile::tempdir().unwrap();
-        let mut node = Command::new("sleep").arg("60").spawn().unwrap();
-        assert!(wait_for_response(&mut node, run.path(), POLL_INTERVAL).is_err());
-        assert!(node.try_wait().unwrap().is_none());
-        node.kill().unwrap();
-        node.wait().unwrap();
-    }
 }
