@@ -40,6 +40,9 @@ pub fn parse(text: &str) -> impl Iterator<Item = Mount<'_>> {
 
 /// Decodes the octal escapes in a path from the kernel's tables, such as `\040` for a space.
 pub fn unescape(path: &str) -> PathBuf {
+    if !path.contains('\\') {
+        return path.into();
+    }
     let bytes = path.as_bytes();
     let mut unescaped = Vec::with_capacity(bytes.len());
     let mut at = 0;

@@ -180,6 +180,10 @@ fn parse_arguments(arguments: Vec<OsString>) -> Result<ArgMatches, clap::Error> 
 
 /// Parses the command line, runs the command, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
+    // Building the parser takes longer than many a worker's task.
+    if env::args_os().skip(1).eq(["volume-worker"]) {
+        return hepto_volume_io::worker_main();
+    }
     let matches = parse_arguments(env::args_os().collect()).unwrap_or_else(|error| error.exit());
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let result = match (remote::Remote::select(&matches), cli.command) {

@@ -105,7 +105,10 @@ fn store_slice(
         uploaded_bytes: slice.bytes,
         read_bytes,
     });
-    let result = group.store_files(false);
+    let result = match slice.bytes {
+        0 => Err(Error::SliceEnded),
+        _ => group.store_files(false),
+    };
     let is_saved = group.volumes[0].save_cache();
     let is_last = match result {
         Err(Error::SliceEnded) => false,

@@ -24,8 +24,11 @@ pub fn mapped_inodes(cgroups: &[Cgroup]) -> Result<HashSet<u64>> {
     let mut inodes = HashSet::new();
     for cgroup in cgroups {
         for pid in cgroup.pids()? {
+            let Some(thread) = procfs::live_thread(pid)? else {
+                continue;
+            };
             inodes.extend(
-                procfs::read(procfs::live_thread(pid)?, "maps")?
+                procfs::read(thread, "maps")?
                     .lines()
                     .filter_map(shared_writable_inode),
             );

@@ -18,7 +18,9 @@ const RING_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 /// Adds the regular files that a process has open for writing or mapped shared, on any file system.
 /// Clears `is_complete` if it may hold more as the registered files of an io_uring. Once that is false, no ring is inspected.
 pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bool) -> Result<()> {
-    let pid = procfs::live_thread(pid)?;
+    let Some(pid) = procfs::live_thread(pid)? else {
+        return Ok(());
+    };
     for descriptor in procfs::numbers(&format!("/proc/{pid}/fd"))? {
         let path = format!("/proc/{pid}/fd/{descriptor}");
         // DONT_SYNC never waits for an NFS server, or for a FUSE daemon that may be frozen.
@@ -29,9 +31,9 @@ pub fn add_open_inodes(pid: u32, inodes: &mut HashSet<u64>, is_complete: &mut bo
             Err(error) => return Err(Error::io("inspect", Path::new(&path))(error)),
         };
         let is_ring = |target| target == Path::new("anon_inode:[io_uring]");
-        if stat.stx_size == 0 && fs::read_link(&path).is_ok_and(is_ring) {
+        if *is_complete && stat.stx_size == 0 && fs::read_link(&path).is_ok_and(is_ring) {
             let read_info = || procfs::read(pid, &format!("fdinfo/{descriptor}"));
-            *is_complete = *is_complete && has_no_registered_files(read_info)?;
+            *is_complete = has_no_registered_files(read_info)?;
         } else if FileType::from_raw_mode(stat.stx_mode.into()) == FileType::RegularFile
             && !is_read_only(&path)
         {

@@ -26,14 +26,20 @@ pub(super) fn numbers(path: &str) -> Result<Vec<u32>> {
     unless_exited(path, list())
 }
 
-/// Returns a thread that shows the process's descriptors and mappings. A main thread that has exited shows none.
-pub(super) fn live_thread(pid: u32) -> Result<u32> {
-    let is_live = |thread: &u32| fs::read_link(format!("/proc/{thread}/exe")).is_ok();
+/// Returns a thread that shows the process's descriptors and mappings. A main thread that has exited shows none, and neither
+/// does a kernel thread.
+pub(super) fn live_thread(pid: u32) -> Result<Option<u32>> {
+    let is_live = |thread: &u32| {
+        let program = fs::read_link(format!("/proc/{thread}/exe"));
+        !program.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    };
     if is_live(&pid) {
-        return Ok(pid);
+        return Ok(Some(pid));
     }
     let threads = numbers(&format!("/proc/{pid}/task"))?;
-    Ok(threads.into_iter().find(is_live).unwrap_or(pid))
+    Ok(threads
+        .into_iter()
+        .find(|thread| *thread != pid && is_live(thread)))
 }
 
 fn unless_exited<T: Default>(path: &str, result: io::Result<T>) -> Result<T> {

@@ -103,7 +103,12 @@ pub struct BackupOutput {
 impl Backup {
     pub(super) fn run(&self, context: &Context) -> Result<BackupResult, Failure> {
         let directories = (self.volumes.iter()).map(|volume| volume.sandbox_path.clone());
-        let freeze = &mut PodFreeze::new(context, self.sandbox.clone(), directories.collect());
+        let freeze = &mut PodFreeze::new(
+            context,
+            self.sandbox.clone(),
+            directories.collect(),
+            self.limits.settle_time,
+        );
         let report = &mut |progress| context.report(convert(progress));
         let (remotes, request) = self.open()?;
         if self.is_seed {

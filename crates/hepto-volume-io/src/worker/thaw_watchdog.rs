@@ -80,6 +80,17 @@ pub struct PodFreeze {
     pub priority: Priority,
     pub frozen: Option<Frozen>,
     pub client: ChangeClient,
+    pub lookup: PodLookup,
+}
+
+/// The last search for the pods, which reads the mount table of every container on the node.
+#[derive(Default)]
+pub struct PodLookup {
+    pods: Vec<Cgroup>,
+    /// The boot time at which it started.
+    started: Option<Duration>,
+    /// Below the capture's settle time, so that no file of a newer pod counts as settled.
+    max_age: Duration,
 }
 
 /// A freeze in progress.
@@ -91,7 +102,12 @@ pub struct Frozen {
 }
 
 impl PodFreeze {
-    pub(super) fn new(context: &Context, sandbox: Sandbox, directories: Vec<PathBuf>) -> Self {
+    pub(super) fn new(
+        context: &Context,
+        sandbox: Sandbox,
+        directories: Vec<PathBuf>,
+        settle_time: Duration,
+    ) -> Self {
         Self {
             launcher: context.settings.launcher.clone(),
             run_directory: context.settings.run_directory.clone(),
@@ -100,13 +116,27 @@ impl PodFreeze {
             priority: context.settings.priority,
             frozen: None,
             client: ChangeClient::default(),
+            lookup: PodLookup {
+                max_age: settle_time / 2,
+                ..PodLookup::default()
+            },
         }
     }
 
-    fn pods(&self) -> Result<Vec<Cgroup>, Error> {
-        if let Some(frozen) = &self.frozen {
-            return Ok(frozen.pods.clone());
+    fn pods(&mut self, max_age: Duration) -> Result<Vec<Cgroup>, Error> {
+        let now = boot_time();
+        let is_recent = self
+            .lookup
+            .started
+            .is_some_and(|started| now.saturating_sub(started) < max_age);
+        if !is_recent && self.frozen.is_none() {
+            self.lookup.pods = self.find_pods()?;
+            self.lookup.started = Some(now);
         }
+        Ok(self.lookup.pods.clone())
+    }
+
+    fn find_pods(&self) -> Result<Vec<Cgroup>, Error> {
         let directories = self.directories.iter();
         let paths: Vec<_> = directories
             .flat_map(|it| [hide::hidden_path(it), it.clone()])
@@ -141,11 +171,12 @@ impl PodFreeze {
 
 impl Freeze for PodFreeze {
     fn mapped_inodes(&mut self) -> Result<HashSet<u64>, Error> {
-        mapped_inodes(&self.pods()?)
+        mapped_inodes(&self.pods(self.lookup.max_age)?)
     }
 
     fn changes(&mut self, volumes: &[(&Path, Option<Cursor>)]) -> Vec<Changes> {
-        let (Ok(pods), Ok(mut service)) = (self.pods(), Channel::to_parent()) else {
+        // A capture has just called `mapped_inodes`.
+        let (Ok(pods), Ok(mut service)) = (self.pods(Duration::MAX), Channel::to_parent()) else {
             return vec![Changes::default(); volumes.len()];
         };
         self.client.changes(&pods, volumes, &mut |query| {
@@ -156,7 +187,7 @@ impl Freeze for PodFreeze {
     }
 
     fn freeze(&mut self, timeout: Duration) -> Result<(), Error> {
-        let pods = self.pods()?;
+        let pods = self.pods(Duration::ZERO)?;
         if pods.is_empty() {
             return Ok(());
         }

@@ -48,25 +48,50 @@ pub fn users(sandbox: &Sandbox, directories: &[PathBuf]) -> io::Result<Users> {
     };
     let mounted = mounts.iter().filter(|mount| is_volume(mount));
     let uids: BTreeSet<_> = mounted.filter_map(|it| pod_uid(&it.point)).collect();
-    let has_mount = |pid: &i32| {
-        let table = read_mountinfo(Path::new(&format!("/proc/{pid}"))).unwrap_or_default();
+    let mut unrelated = BTreeSet::new();
+    let mut has_mount = |pid: i32| {
+        let process = PathBuf::from(format!("/proc/{pid}"));
+        let view = mount_view(&process);
+        if view.as_ref().is_some_and(|view| unrelated.contains(view)) {
+            return false;
+        }
+        let table = read_mountinfo(&process).unwrap_or_default();
+        let lines = table.lines().filter(|line| {
+            let found = line.split(' ').nth(2);
+            sources.iter().any(|(device, _)| found == Some(*device))
+        });
         // A pod that mounts the node's root also sees kubelet's mounts for other pods.
-        mountinfo::parse(&table).any(|it| is_volume(&it) && pod_uid(&it.point).is_none())
+        let mut mounts = lines.flat_map(mountinfo::parse);
+        let is_user = mounts.any(|mount| is_volume(&mount) && pod_uid(&mount.point).is_none());
+        if !is_user && !table.is_empty() {
+            unrelated.extend(view);
+        }
+        is_user
     };
+    let roots = sandbox.cgroups.freezer.iter();
+    let cgroups: Vec<_> = roots.flat_map(|root| subtree(root)).collect();
     let mut pods = BTreeSet::new();
-    for cgroup in sandbox.cgroups.freezer.iter().flat_map(|it| subtree(it)) {
-        let Some(uid) = cgroup_uid(&cgroup) else {
+    for (index, pod) in cgroups.iter().enumerate() {
+        let Some(uid) = cgroup_uid(pod) else {
             continue;
         };
-        let mut first_processes = subtree(&cgroup)
-            .into_iter()
-            .flat_map(|it| processes(&it).into_iter().take(8));
-        if uids.contains(&uid) || first_processes.any(|pid| has_mount(&pid)) {
-            pods.insert(cgroup);
+        let own = cgroups[index..]
+            .iter()
+            .take_while(|cgroup| cgroup.starts_with(pod));
+        let mut first_processes = own.flat_map(|cgroup| processes(cgroup).into_iter().take(8));
+        if uids.contains(&uid) || first_processes.any(&mut has_mount) {
+            pods.insert(pod.clone());
         }
     }
     let is_mounted = !uids.is_empty();
     Ok(Users { pods, is_mounted })
+}
+
+/// Returns a process's mount namespace and root, which determine its mount table. The kernel is
+/// slow to format that table, and the processes of a container share it.
+fn mount_view(process: &Path) -> Option<[PathBuf; 2]> {
+    let link = |name| fs::read_link(process.join(name)).ok();
+    Some([link("ns/mnt")?, link("root")?])
 }
 
 fn read_mountinfo(process: &Path) -> io::Result<String> {

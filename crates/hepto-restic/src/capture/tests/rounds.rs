@@ -69,7 +69,7 @@ fn repositories_with_different_chunk_sizes_share_one_freeze_under_either_leader(
     first.write("large", noise(2, 2 * MIB));
     first.capture();
     fs::create_dir(&second.source.cache).unwrap();
-    second.source.inherit_cache(&first.source.cache);
+    inherit_cache(&second.source.cache, &first.source.cache);
     second.capture();
     assert_eq!([round(&first, &second), round(&second, &first)], [1, 1]);
     assert_eq!(first.capture().1, 0, "the follower has the leader's cache");

@@ -137,6 +137,7 @@ fn as_root_thaw_of_a_backup_does_not_lift_a_fence() {
             priority: Priority::Normal,
             frozen: None,
             client: Default::default(),
+            lookup: Default::default(),
         };
         freeze.freeze(TIMEOUT).unwrap();
         assert!(pod.cgroup.is_frozen().unwrap());
