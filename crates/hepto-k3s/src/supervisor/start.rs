@@ -163,8 +163,10 @@ impl Supervisor {
         let has_explicit_join = (arguments.role, join) != (Role::Agent, &Join::Implicit);
         if arguments.is_ha() && !has_explicit_join {
             // With a different server URL, k3s would forget the masters that it has discovered.
-            arguments.join =
-                config_files::last_join_target(directory).map_or(Join::Implicit, Join::Via);
+            let target = config_files::last_join_target(directory);
+            arguments.join = target
+                .filter(|name| arguments.masters.contains(name))
+                .map_or(Join::Implicit, Join::Via);
         }
         if arguments.role == Role::Server {
             ha::record_bootstrap(directory, join)?;

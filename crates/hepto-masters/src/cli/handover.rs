@@ -71,7 +71,7 @@ pub fn run(args: MoveArgs) -> anyhow::Result<ExitCode> {
     if handover.intermediate != handover.target {
         if handover.target.len() == 1 && *new != survey.own {
             wait_for_notification_settings(run, new, session.remaining())?;
-            wait_for_snapshot(run, &config, new);
+            wait_for_snapshot(&session, &config, new);
         }
         session.change(&handover.intermediate, &handover.target)?;
     }
@@ -107,9 +107,9 @@ pub fn wait_for_notification_settings(
 }
 
 /// A takeover needs a snapshot of the master that it replaces, so those of the old one do not help.
-fn wait_for_snapshot(run: &RunDirectory, config: &Config, node: &NodeName) {
+fn wait_for_snapshot(session: &Session, config: &Config, node: &NodeName) {
     let has_copy = || {
-        let status = node_selection::connect(run)?.cluster_status()?;
+        let status = node_selection::connect(&session.run)?.cluster_status()?;
         Ok(status.nodes.iter().any(|member| {
             member.name == node.as_str()
                 && member.reports(|summary| !summary.snapshot_on.is_empty())
@@ -118,7 +118,7 @@ fn wait_for_snapshot(run: &RunDirectory, config: &Config, node: &NodeName) {
     let settings = &config.snapshot;
     if settings.recipient.is_some() && settings.every.is_some() && settings.agents > 0 {
         eprintln!("waiting until another node has a snapshot of {node}");
-        if wait_until(SNAPSHOT_TIMEOUT, has_copy) {
+        if wait_until(SNAPSHOT_TIMEOUT.min(session.remaining() / 2), has_copy) {
             return;
         }
     }

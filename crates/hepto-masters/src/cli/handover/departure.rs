@@ -81,7 +81,7 @@ impl Departure {
         lines.push(format!(
             "- its disk still has the Secrets; finally, on {old}: `hepto-node node uninstall --purge --node {old}`"
         ));
-        lines.push(format!("- then, on {new}: `hepto-node node forget {old}`"));
+        lines.push(format!("- once every home has been online since the move, on {new}: `hepto-node node forget {old}`"));
         lines
     }
 
