@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use hepto_volume::core::node::{Job, Position};
+use hepto_volume::core::node::{Job, MAX_URGENT_TRANSFERS, Position};
 
 use super::state::Work;
 
 /// Workers for standby copies. A first copy takes hours, and must not delay backups.
 const MAX_STANDBY: usize = 2;
-/// Workers that an operation waits for.
-const MAX_URGENT: usize = 4;
 /// Workers for regular backups and cleanup.
 const MAX_BACKGROUND: usize = 3;
 /// Further workers for jobs that overtake others. Short transfers have as many again.
@@ -101,7 +99,7 @@ pub fn has_room(job: &Contender<'_>, running: &[Contender<'_>]) -> bool {
         Class::Inline => return true,
         Class::Seed => return peers.all(|other| destination(other.work) != destination(work)),
         Class::Housekeeping => 1,
-        Class::Urgent => MAX_URGENT,
+        Class::Urgent => MAX_URGENT_TRANSFERS,
         Class::Standby => MAX_STANDBY,
         Class::Background => MAX_BACKGROUND,
     };

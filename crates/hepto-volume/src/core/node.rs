@@ -34,7 +34,7 @@ use hepto_restic::{Exclusions, Password};
 use self::contact::Contact;
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
-pub use self::order::Position;
+pub use self::order::{MAX_URGENT_TRANSFERS, Position};
 use self::report_versions::ReportVersions;
 pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};

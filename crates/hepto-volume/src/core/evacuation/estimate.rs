@@ -4,13 +4,12 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use crate::core::checks::{Group, Points};
+use crate::core::node::MAX_URGENT_TRANSFERS;
 
 /// The steps of an operation besides the restore, and the start of the pods.
 const STARTUP_TIME: Duration = Duration::from_secs(30);
 /// How long each volume, with its worker and its pod, delays the next application on its target.
 const QUEUE_TIME_PER_VOLUME: Duration = Duration::from_secs(3);
-/// On one node.
-const CONCURRENT_RESTORES: usize = 4;
 /// With [`STARTUP_TIME`], a little slower than the failover in docs/benchmarks/cluster.md.
 const RESTORED_BYTES_PER_SECOND: u64 = 50_000_000;
 const RESTORED_FILES_PER_SECOND: u64 = 2_000;
@@ -96,14 +95,14 @@ impl Transfer {
         // A few longer ones run beside it and take equal shares. It waits for the rest.
         let longer = earlier
             .partition_point(|time| *time > own)
-            .min(CONCURRENT_RESTORES - 1);
+            .min(MAX_URGENT_TRANSFERS - 1);
         let (running, finished) = earlier.split_at(longer);
         let later = behind.iter().filter_map(|&other| work(other));
         let beside = running
             .iter()
             .copied()
             .chain(later)
-            .take(CONCURRENT_RESTORES - 1);
+            .take(MAX_URGENT_TRANSFERS - 1);
         let delays = beside
             .map(|time| time.min(own))
             .chain(finished.iter().copied());

@@ -16,6 +16,8 @@ use crate::model::OperationKind;
 /// Small applications that are spread out may leave no node with room for a large one. Each retry
 /// starts with those that did not fit.
 const MAX_RETRIES: usize = 2;
+/// Sizes are compared by powers of two, and all below this one are equal.
+const MIN_SIZE_CLASS_BYTES: u64 = 64 << 20;
 
 pub struct Planner<'a> {
     goal: Goal<'a>,
@@ -105,8 +107,12 @@ impl<'a> Planner<'a> {
     pub fn plan(mut self, groups: impl Iterator<Item = Group<'a>>) -> Vec<Item> {
         let mut attempt: Vec<_> = groups.map(|group| self.candidate(group)).collect();
         // The sizes change with every backup, which must not reshuffle the targets.
-        attempt
-            .sort_by_key(|candidate| (candidate.rank(), (candidate.bytes >> 26).checked_ilog2()));
+        attempt.sort_by_key(|candidate| {
+            (
+                candidate.rank(),
+                (candidate.bytes / MIN_SIZE_CLASS_BYTES).checked_ilog2(),
+            )
+        });
         self.assign(&mut attempt);
         let mut best = attempt.clone();
         for _ in 0..MAX_RETRIES {

@@ -7,6 +7,8 @@ use super::job::Job;
 use crate::model::Phase;
 use crate::requests::Rank;
 
+/// How many transfers of operations a node runs at a time, besides those that overtake them.
+pub const MAX_URGENT_TRANSFERS: usize = 4;
 /// Less than half a minute at 20 Mbit/s.
 const MAX_SMALL_BYTES: u64 = 64 << 20;
 /// A transfer does not wait for one that is this many times as large.
