@@ -32,6 +32,9 @@ fn redact_private_keys(text: &str) -> String {
 /// Redacts JSON Web Tokens (RFC 7519): three dot-separated base64 parts, starting with a JSON
 /// object.
 fn redact_jwts(text: &str) -> String {
+    if !text.contains("eyJ") {
+        return text.to_owned();
+    }
     let is_token_char = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let words = text.split_inclusive(|c| !is_token_char(c));
     words
@@ -66,7 +69,7 @@ fn redact_url_passwords(text: &str) -> String {
 
 /// Redacts k3s join tokens (`K10<digest>::<user>:<password>`), including those of other clusters.
 fn redact_k3s_tokens(text: &str) -> String {
-    map_words(text, |word| {
+    map_words(text, "::", |word| {
         let (head, rest) = word.split_once("::")?;
         let is_token = head
             .rsplit(|c: char| !c.is_ascii_alphanumeric())
@@ -83,7 +86,7 @@ fn redact_k3s_tokens(text: &str) -> String {
 /// Redacts arguments such as `--secret-key=value`, since programs log their command lines. File
 /// paths are kept.
 fn redact_arguments(text: &str) -> String {
-    map_words(text, |word| {
+    map_words(text, "=", |word| {
         let (name, value) = word.split_once('=')?;
         name.find("--").filter(|at| is_secret_name(&name[*at..]))?;
         let end = value
@@ -95,8 +98,12 @@ fn redact_arguments(text: &str) -> String {
     })
 }
 
-/// Replaces the words for which `replace_word` returns a value, and preserves the whitespace.
-fn map_words(text: &str, replace_word: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces the words for which `replace_word` returns a value, and preserves the whitespace. Each of
+/// them contains `marker`.
+fn map_words(text: &str, marker: &str, replace_word: impl Fn(&str) -> Option<String>) -> String {
+    if !text.contains(marker) {
+        return text.to_owned();
+    }
     text.split_inclusive(char::is_whitespace)
         .map(|word| replace_word(word).unwrap_or_else(|| word.to_owned()))
         .collect()

@@ -87,8 +87,6 @@ pub struct RepositoryInfo {
     pub epoch: u64,
     /// The bytes that it uses.
     pub used: u64,
-    /// The bytes that the primary may still upload.
-    pub available: u64,
     /// What maintenance has found, and whether it is due.
     pub health: Health,
 }
@@ -162,9 +160,13 @@ impl Store {
             metadata: layout.metadata()?,
             epoch: layout.epoch()?,
             used: self.space.used_by(&layout)?,
-            available: self.space.available(&layout, Purpose::Upload)?,
             health: Health::load(&layout)?,
         })
+    }
+
+    /// Returns the bytes that the primary may still upload. It reads all repositories.
+    pub fn available(&self, volume: &str) -> Result<u64, StoreError> {
+        self.space.available(&self.layout(volume)?, Purpose::Upload)
     }
 
     /// Returns a volume's backups in order of arrival, oldest first.

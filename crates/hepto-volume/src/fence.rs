@@ -5,6 +5,7 @@
 //! table outlives a reload or a crash, so neither lifts a fence or causes one. The guard runs in
 //! the node's cgroups, where the sandbox's teardown kills it.
 
+mod enforcer;
 pub mod hide;
 pub mod pods;
 
@@ -18,6 +19,7 @@ use hepto_base::StateFile;
 use rustix::time::{ClockId, Timespec};
 use serde::{Deserialize, Serialize};
 
+pub use self::enforcer::Enforcer;
 use crate::clock::boot_time;
 use crate::sandbox::Sandbox;
 
@@ -127,11 +129,15 @@ pub fn enforce(lock: &Lock, sandbox: &Sandbox) -> io::Result<bool> {
     let table = read_table(&lock.run_directory)?;
     let now = boot_time();
     let evicted = table.iter().filter(|(_, rule)| **rule == Rule::Evict);
-    let evicted: Vec<_> = evicted.map(|(directory, _)| directory.clone()).collect();
+    let mut evicted: Vec<_> = evicted.map(|(directory, _)| directory.clone()).collect();
     let mut results = Vec::new();
     let to_freeze = fenced_pods(&table, sandbox, now)?;
-    let to_kill = pods::users(sandbox, &evicted)?;
     let before = lock.frozen_pods();
+    if before.is_empty() && to_freeze.is_empty() {
+        // The target of a failover rarely has anything to set aside, and finding pods is expensive.
+        evicted.retain(|copy| sandbox.host_path(copy).try_exists().unwrap_or(true));
+    }
+    let to_kill = pods::users(sandbox, &evicted)?;
     let after: BTreeSet<PathBuf> = to_freeze.union(&to_kill.pods).cloned().collect();
     if !after.is_subset(&before) {
         results.push(lock.frozen_file().save(&(&before | &after)));

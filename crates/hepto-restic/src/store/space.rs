@@ -194,9 +194,12 @@ impl Space {
     /// Accounts for a file of `bytes` before it is written.
     pub(super) fn charge(&self, layout: &Layout, bytes: u64, purpose: Purpose) -> Result<()> {
         let _lock = self.lock()?;
-        let (available, limit) = self.allowance(layout, purpose)?;
-        if cost(bytes) > available {
-            return Err(StoreError::Full(limit));
+        // The claims of the others matter only near the limit, and are expensive to read.
+        if purpose != Purpose::Upload || cost(bytes) > self.min_upload_allowance(layout)? {
+            let (available, limit) = self.allowance(layout, purpose)?;
+            if cost(bytes) > available {
+                return Err(StoreError::Full(limit));
+            }
         }
         record(layout, usage(layout)? + cost(bytes))
     }
@@ -274,6 +277,22 @@ impl Space {
             .map(Layout::new)
             .filter(|layout| layout.path("version").exists())
             .collect())
+    }
+
+    /// Returns what a repository could upload if all others had unlimited claims.
+    fn min_upload_allowance(&self, layout: &Layout) -> Result<u64> {
+        let mut others = Vec::new();
+        for other in self.repositories()? {
+            if other.root() != layout.root() {
+                others.push(Share {
+                    used: usage(&other)?,
+                    claim: u64::MAX,
+                    quota: None,
+                });
+            }
+        }
+        let (allowance, _) = upload_allowance(self.offered, share(layout)?, &others);
+        Ok(allowance.min(self.disk_allowance(Purpose::Upload)?))
     }
 
     fn allowance(&self, layout: &Layout, purpose: Purpose) -> Result<(u64, Limit)> {

@@ -20,7 +20,7 @@ use hepto_volume::model::VolumeId;
 use hepto_volume::system::random;
 use serde::{Deserialize, Serialize};
 
-use super::disk_health::{Mounts, missing_mount, resolve};
+use super::disk_health::{HOST, missing_mount, resolve, write_error};
 use super::settings::Settings;
 
 const MARKER_FILE: &str = ".hepto-store";
@@ -96,7 +96,7 @@ impl BackupDisk<'_> {
 
     /// Checks that the disk accepts writes. Without `probe`, this does not spin it up.
     pub fn check_writable(&self, probe: bool) -> Result<(), Unavailable> {
-        if let Some(error) = Mounts::of_host().error(&resolve(self.directory())) {
+        if let Some(error) = write_error(Path::new(HOST), &resolve(self.directory())) {
             return Err(match error.kind() {
                 ErrorKind::ReadOnlyFilesystem => self.unwritable(error),
                 _ => unreadable(self.directory(), error),

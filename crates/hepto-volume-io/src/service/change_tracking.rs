@@ -1,7 +1,7 @@
 //! Serves the workers' queries for changed files, and reports why a volume gets full listings or
 //! is read again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -47,9 +47,10 @@ impl ChangeTracking {
     /// Returns the hints for the volumes whose primary is `name`, and forgets all others.
     pub fn problems(&self, node: &Node, name: &str) -> Vec<Diagnostic> {
         let mut problems = Vec::new();
+        let own = node.assignments().filter(|own| own.primary == name);
+        let by_path: HashMap<_, _> = own.map(|own| (&own.volume.path, own)).collect();
         lock(&self.reasons).retain(|directory, reason| {
-            let mut assignments = node.assignments();
-            let own = assignments.find(|own| own.primary == name && own.volume.path == *directory);
+            let own = by_path.get(directory);
             if let Some(own) = own.filter(|_| is_lasting(reason)) {
                 let volume = own.volume.name();
                 let reason = describe(reason);

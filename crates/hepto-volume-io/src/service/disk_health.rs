@@ -1,46 +1,65 @@
 //! Detects a disk that has failed or is not mounted. It writes nothing, so that an idle disk can
 //! spin down.
 
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use hepto_base::mountinfo::{self, Mount};
-use rustix::fs::{StatVfsMountFlags, getxattr, statvfs};
+use rustix::fs::{StatVfsMountFlags, getxattr, major, minor, stat, statvfs};
 use rustix::io::Errno;
 
-/// The mounts that a process sees.
+/// The process that sees the host's mounts.
+pub const HOST: &str = "/proc/self";
+/// The kernel formats only as much of a mount table as is read. Disks precede the pods' many mounts.
+const TABLE_BUFFER_BYTES: usize = 1024;
+
+/// Returns why the file system of a directory accepts no writes. `process` is `/proc/PID`.
+pub fn write_error(process: &Path, directory: &Path) -> Option<io::Error> {
+    let path = process.join("root").join(directory.strip_prefix("/").ok()?);
+    // After a shutdown, ext4 still serves stat(2) from its cache, but refuses this call.
+    if getxattr(&path, "user.hepto", &mut [0_u8; 1][..]) == Err(Errno::IO) {
+        return Some(Errno::IO.into());
+    }
+    let flags = statvfs(&path).ok()?.f_flag;
+    // With `errors=remount-ro`, recent kernels set this option instead of the flag.
+    let is_read_only = flags.contains(StatVfsMountFlags::RDONLY)
+        || superblock_options(process, &path)?
+            .split(',')
+            .any(|option| option == "emergency_ro");
+    is_read_only.then(|| Errno::ROFS.into())
+}
+
+/// All mounts of a device have the same ones. Returns `None` unless it is a block device.
+fn superblock_options(process: &Path, path: &Path) -> Option<String> {
+    let device = stat(path).ok()?.st_dev;
+    if major(device) == 0 {
+        return None;
+    }
+    let table = File::open(process.join("mountinfo")).ok()?;
+    let table = BufReader::with_capacity(TABLE_BUFFER_BYTES, table);
+    find_options(table, &format!("{}:{}", major(device), minor(device)))
+}
+
+fn find_options(table: impl BufRead, device: &str) -> Option<String> {
+    let mut lines = table.split(b'\n').map_while(Result::ok);
+    let line =
+        lines.find(|line| line.split(|byte| *byte == b' ').nth(2) == Some(device.as_bytes()))?;
+    let line = String::from_utf8_lossy(&line);
+    Some(mountinfo::parse(&line).next()?.options.to_owned())
+}
+
+/// The host's mounts.
 pub struct Mounts {
-    root: PathBuf,
     table: String,
 }
 
 impl Mounts {
     pub fn of_host() -> Mounts {
-        Mounts::of(Path::new("/proc/self"))
-    }
-
-    /// `process` is `/proc/PID`.
-    pub fn of(process: &Path) -> Mounts {
-        let table = fs::read(process.join("mountinfo")).unwrap_or_default();
+        let table = fs::read(Path::new(HOST).join("mountinfo")).unwrap_or_default();
         Mounts {
-            root: process.join("root"),
             table: String::from_utf8_lossy(&table).into_owned(),
         }
-    }
-
-    /// Returns why the file system of a directory accepts no writes.
-    pub fn error(&self, directory: &Path) -> Option<io::Error> {
-        let path = self.root.join(directory.strip_prefix("/").ok()?);
-        // After a shutdown, ext4 still serves stat(2) from its cache, but refuses this call.
-        if getxattr(&path, "user.hepto", &mut [0_u8; 1][..]) == Err(Errno::IO) {
-            return Some(Errno::IO.into());
-        }
-        let flags = statvfs(&path).ok()?.f_flag;
-        // With `errors=remount-ro`, recent kernels set this option instead of the flag.
-        let options = self.find(directory).map_or("", |mount| mount.options);
-        let is_read_only = flags.contains(StatVfsMountFlags::RDONLY)
-            || options.split(',').any(|option| option == "emergency_ro");
-        is_read_only.then(|| Errno::ROFS.into())
     }
 
     /// Returns the mount point and the device of a directory.
@@ -81,4 +100,18 @@ pub fn missing_mount(directory: &Path, node_directory: &Path) -> Option<PathBuf>
                 .find(point)
                 .is_some_and(|mount| mount.point != *point)
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_is_read_only_up_to_the_device() {
+        let mut table = &b"1 0 8:11 / /\xff rw - ext4 /dev/sda11 rw\n\
+            2 1 8:1 / /srv rw - ext4 /dev/sda1 rw,emergency_ro\n\
+            unread"[..];
+        assert_eq!(find_options(&mut table, "8:1").unwrap(), "rw,emergency_ro");
+        assert_eq!(table, b"unread");
+    }
 }

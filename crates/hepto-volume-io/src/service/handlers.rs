@@ -85,22 +85,17 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     let delivered: Vec<_> = deliveries.map(|new| new.assignment.id()).collect();
     shared.update(|state| {
         // The core must know whether a directory exists before it acts on a new assignment.
-        state.observe(&shared.settings);
+        state.observe(&shared.settings, &delivered);
         if let Some(sandbox) = &state.sandbox {
             let usage = &mut state.node.facts.usage;
             state
                 .meter
                 .sample(&shared.settings.run_directory, sandbox, usage);
         }
-        state.node.sync(request, now());
-        if !delivered.is_empty() {
-            state.observe(&shared.settings);
-        }
+        state.node.receive(request, now());
+        state.inspect_directories(&shared.settings, &delivered);
     });
-    for volume in delivered {
-        // It is reported as a problem, and to the primary when that sends a backup.
-        let _ = repositories::reconcile(shared, volume);
-    }
+    repositories::reconcile_all(shared, &delivered);
     let mut state = shared.state();
     if state.node.facts.disk_failures.affects_state() {
         if !accepts_unstored {
@@ -109,12 +104,7 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
     } else if let Some(problem) = state.problems.get(&Subject::Save) {
         return Err(Reason::Failed.with(problem.message()));
     }
-    let request = SyncRequest {
-        known,
-        accepts_delta,
-        ..SyncRequest::default()
-    };
-    let mut response = state.node.sync(request, now());
+    let mut response = state.node.respond(known, accepts_delta, now());
     // The cluster time must not confirm itself.
     response.time = Some(clock::local().wall);
     Ok(response)

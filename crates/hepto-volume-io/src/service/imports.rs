@@ -48,7 +48,7 @@ impl Location {
     pub fn of(shared: &Shared, upload: &Upload) -> Result<Location> {
         let settings = &shared.settings;
         let mut state = shared.state();
-        state.observe(settings);
+        state.observe(settings, &[]);
         let sandbox = state.sandbox.clone().ok_or(JobError::NoSandbox)?;
         let facts = &state.node.facts;
         let failures = &facts.disk_failures;

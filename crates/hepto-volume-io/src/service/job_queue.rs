@@ -289,6 +289,7 @@ fn finish(state: &mut State, job: &Running, result: Result<Output, Error>) {
     state
         .running
         .retain(|other| !other.cancel.is_same(&job.cancel));
+    state.touch(&job.work);
     // The same job may be wanted again by now, but it must then start from the beginning.
     if job.cancel.is_cancelled() {
         return;

@@ -23,13 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const SANDBOX_POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// The interval at which the disks and directories are checked when nothing else happens.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// A pass inspects every volume, so a burst of changes shares one.
-const DEBOUNCE_TIME: Duration = Duration::from_millis(50);
+/// A pass visits every volume, so a burst of changes shares one.
+const DEBOUNCE_PER_VOLUME: Duration = Duration::from_millis(4);
+const MIN_DEBOUNCE: Duration = Duration::from_millis(50);
+const MAX_DEBOUNCE: Duration = Duration::from_millis(400);
 
 /// Runs until the node stops.
 pub fn run(shared: &Arc<Shared>) {
     let mut inherited = launcher::inherited_workers();
     repositories::scan(shared);
+    shared.publish_report(&shared.state());
     // Dropping the sender stops the monitor.
     let (_monitor, stop) = mpsc::channel();
     let store = &shared.settings.store;
@@ -47,7 +50,8 @@ pub fn run(shared: &Arc<Shared>) {
     while !shared.is_stopping() {
         launcher::reap(&mut inherited);
         let next = reconcile(shared, &mut queue);
-        std::thread::sleep(DEBOUNCE_TIME);
+        let volumes = shared.state().node.assignments().count() as u32;
+        std::thread::sleep((DEBOUNCE_PER_VOLUME * volumes).clamp(MIN_DEBOUNCE, MAX_DEBOUNCE));
         let retry = (!inherited.is_empty()).then(|| boot_time() + POLL_INTERVAL);
         let deadline = next.into_iter().chain(retry).min();
         let timeout = deadline.map(|deadline| deadline.saturating_sub(boot_time()));
@@ -64,12 +68,13 @@ fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
     let mut state = shared.state();
     let is_own = |volume: &Assignment| volume.primary == *settings.name;
     let is_primary = state.node.assignments().any(is_own);
-    state.observe(settings);
+    state.observe(settings, &[]);
     // A former primary still backs up its diverged copy.
     let may_back_up = is_primary || !state.running.is_empty();
     shared.changes.watcher.stop_unused(may_back_up);
     finish_evictions(&mut state);
     shared.apply(&mut state);
+    shared.publish_report(&state);
     let now = now();
     for (node, leases) in state.node.renewal_requests(now) {
         // Without a thread, the next round tries again.

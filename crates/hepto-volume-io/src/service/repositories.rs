@@ -8,7 +8,7 @@ use std::sync::MutexGuard;
 use hepto_base::Timestamp;
 use hepto_base::sync::lock;
 use hepto_diagnostic::{Diagnostic, diagnostic};
-use hepto_restic::{CatalogEntry, Retention, StoreError};
+use hepto_restic::{CatalogEntry, Retention, StoreError, StoreUsage};
 use hepto_volume::clock::correct_catalog;
 use hepto_volume::core::node::Job;
 use hepto_volume::model::{Assignment, Destination, Repository, Snapshot, SnapshotKind, VolumeId};
@@ -107,20 +107,28 @@ pub fn scan(shared: &Shared) {
         .err()
         .map(|error| diagnostic!(W_BACKUP_STORE::directory, path = directory.display(), error));
     shared.update(|state| state.set_problem(Subject::Store, problem));
-    for volume in known_volumes(shared) {
-        // It is reported as a problem.
-        let _ = reconcile(shared, volume);
-    }
+    reconcile_all(shared, &known_volumes(shared));
 }
 
-/// Creates or updates a volume's repository, if this node has one or should have one.
-pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
-    let writing = lock(&shared.metadata);
-    if let Err(error) = check_disk(shared, &writing, false) {
-        drop(writing);
-        refresh(shared, volume);
-        return Err(Error::BackupDisk(error.diagnostic));
+/// Like [`reconcile`], without the inspection. Errors are reported as problems.
+pub fn reconcile_all(shared: &Shared, volumes: &[VolumeId]) {
+    for volume in volumes {
+        let _ = write_assignment(shared, *volume);
     }
+    refresh_all(shared, volumes);
+}
+
+/// Creates or updates a volume's repository, if this node has one or should have one, and inspects it.
+pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
+    let result = write_assignment(shared, volume);
+    inspect(shared, &[volume]);
+    result
+}
+
+/// The caller publishes the result, with a refresh.
+fn write_assignment(shared: &Shared, volume: VolumeId) -> Result<()> {
+    let writing = lock(&shared.metadata);
+    check_disk(shared, &writing, false).map_err(|error| Error::BackupDisk(error.diagnostic))?;
     let state = shared.state();
     let Some(assignment) = state.node.assignment(volume).cloned() else {
         return Ok(());
@@ -129,11 +137,11 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
     // A write that overlaps the deletion would leave a directory that is no repository, and that
     // prevents the creation of a new one.
     let deletion = Job::DeleteRepository(volume);
-    let is_obsolete = state.node.jobs(now()).contains(&deletion);
+    let is_assigned = is_assigned(shared, &assignment);
+    let is_obsolete = !is_assigned && state.node.jobs(now()).contains(&deletion);
     drop(state);
     let store = shared.settings.store.open();
     let id = volume.to_string();
-    let is_assigned = is_assigned(shared, &assignment);
     let mut result = Ok(());
     if is_assigned || (!is_obsolete && shared.settings.store.directory.join(&id).exists()) {
         let created = store.create(&id, &metadata(&assignment), recovery_key.as_deref());
@@ -161,9 +169,6 @@ pub fn reconcile(shared: &Shared, volume: VolumeId) -> Result<()> {
     }
     let has_rejected_upload = state.problems.contains_key(&Subject::Space(volume));
     state.facts(volume).is_full = has_rejected_upload || matches!(result, Err(StoreError::Full(_)));
-    drop(state);
-    // This publishes the changes above too.
-    refresh(shared, volume);
     Ok(result?)
 }
 
@@ -172,8 +177,7 @@ pub fn retry_failed_update(shared: &Shared, volume: VolumeId) {
     let subject = Subject::Repository(volume);
     let has_failed = shared.state().problems.contains_key(&subject);
     if has_failed {
-        // It is reported as a problem.
-        let _ = reconcile(shared, volume);
+        reconcile_all(shared, &[volume]);
     }
 }
 
@@ -194,72 +198,104 @@ fn mark_diverged(shared: &Shared, volume: VolumeId) -> Result<(), StoreError> {
     )
 }
 
-/// Like [`refresh`], but first checks whether the repository has lost files.
-pub fn inspect(shared: &Shared, volume: VolumeId) {
+/// Like [`refresh`], but first checks whether the repositories have lost files.
+pub fn inspect(shared: &Shared, volumes: &[VolumeId]) {
     let store = shared.settings.store.open();
-    if require_writable(shared, false).is_ok()
-        && let Err(error) = store.detect_lost_files(&volume.to_string())
-    {
-        tracing::debug!(%volume, %error, "cannot count the files of a repository");
+    for volume in volumes {
+        if require_writable(shared, false).is_ok()
+            && let Err(error) = store.detect_lost_files(&volume.to_string())
+        {
+            tracing::debug!(%volume, %error, "cannot count the files of a repository");
+        }
     }
-    refresh(shared, volume);
+    refresh_all(shared, volumes);
 }
 
 /// Updates the facts about a repository and about the store's space.
 pub fn refresh(shared: &Shared, volume: VolumeId) {
+    refresh_all(shared, &[volume]);
+}
+
+/// Measuring the store and applying the state visit every volume, so a batch does both once.
+fn refresh_all(shared: &Shared, volumes: &[VolumeId]) {
+    if volumes.is_empty() {
+        return;
+    }
     // Otherwise an older listing could replace a newer one.
     let reading = lock(&shared.metadata);
-    let store = shared.settings.store.open();
-    let is_readable = || check_readable(shared, &reading).is_ok();
-    let result = is_readable().then(|| (read_contents(shared, volume), store.usage()));
-    // A disk that was unmounted meanwhile looks empty.
-    let Some((contents, usage)) = result.filter(|_| is_readable()) else {
-        let is_offered = shared.settings.store.offered > 0;
-        return shared.update(|state| state.facts(volume).is_store_unavailable = is_offered);
-    };
+    if check_readable(shared, &reading).is_ok() {
+        let contents: Vec<_> = volumes
+            .iter()
+            .map(|volume| read_contents(shared, *volume))
+            .collect();
+        let usage = shared.settings.store.open().usage();
+        // A disk that was unmounted meanwhile looks empty.
+        if check_readable(shared, &reading).is_ok() {
+            return shared.update(|state| {
+                for (volume, contents) in volumes.iter().zip(contents) {
+                    record_contents(shared, state, *volume, contents);
+                }
+                if let Ok(usage) = usage {
+                    record_usage(state, usage);
+                }
+            });
+        }
+    }
     shared.update(|state| {
-        let assignment = state.node.assignment(volume);
-        let is_assigned = assignment.is_some_and(|assignment| is_assigned(shared, assignment));
-        let name = assignment.map(|assignment| assignment.volume.name());
-        let contents = contents.unwrap_or_else(|error| {
-            let path = shared.settings.store.directory.join(volume.to_string());
-            let volume = name.unwrap_or_default();
-            let path = path.display();
-            Contents {
-                is_damaged: true,
-                problem: Some(diagnostic!(W_BACKUP_UNUSABLE, volume, path, error)),
-                ..Contents::default()
-            }
-        });
-        if !is_assigned {
-            state.is_unsaved |= state.histories.remove(&volume).is_some();
-        } else if contents.problem.is_none() {
-            let repository = contents.repository.as_ref();
-            track_history(
-                state,
-                volume,
-                repository.is_some_and(|found| !found.newest.is_empty()),
-            );
+        for volume in volumes {
+            state.facts(*volume).is_store_unavailable = shared.settings.store.offered > 0;
         }
-        if let Ok(usage) = usage {
-            // Masters stop polling a node without repositories, and would keep an outdated limit.
-            let is_limited_by_disk = usage.used > 0 && usage.used + usage.free < usage.offered;
-            state.node.facts.used = usage.used;
-            state.node.facts.backup_available = is_limited_by_disk.then_some(usage.free);
-        }
-        let lost_at = state
-            .histories
-            .get(&volume)
-            .and_then(|history| history.lost_at);
-        let is_writable = state.disk == Some(Ok(()));
-        let facts = state.facts(volume);
-        facts.repository = contents.repository;
-        facts.is_damaged = contents.is_damaged;
-        facts.is_store_unavailable = !is_writable;
-        facts.has_lost_history =
-            lost_at.is_some_and(|time| time.0.abs_diff(now().wall.0) < LOSS_REPORT_SECONDS);
-        state.set_problem(Subject::Damage(volume), contents.problem);
     });
+}
+
+fn record_usage(state: &mut State, usage: StoreUsage) {
+    // Masters stop polling a node without repositories, and would keep an outdated limit.
+    let is_limited_by_disk = usage.used > 0 && usage.used + usage.free < usage.offered;
+    state.node.facts.used = usage.used;
+    state.node.facts.backup_available = is_limited_by_disk.then_some(usage.free);
+}
+
+fn record_contents(
+    shared: &Shared,
+    state: &mut State,
+    volume: VolumeId,
+    contents: Result<Contents, StoreError>,
+) {
+    let assignment = state.node.assignment(volume);
+    let is_assigned = assignment.is_some_and(|assignment| is_assigned(shared, assignment));
+    let name = assignment.map(|assignment| assignment.volume.name());
+    let contents = contents.unwrap_or_else(|error| {
+        let path = shared.settings.store.directory.join(volume.to_string());
+        let volume = name.unwrap_or_default();
+        let path = path.display();
+        Contents {
+            is_damaged: true,
+            problem: Some(diagnostic!(W_BACKUP_UNUSABLE, volume, path, error)),
+            ..Contents::default()
+        }
+    });
+    if !is_assigned {
+        state.is_unsaved |= state.histories.remove(&volume).is_some();
+    } else if contents.problem.is_none() {
+        let repository = contents.repository.as_ref();
+        track_history(
+            state,
+            volume,
+            repository.is_some_and(|found| !found.newest.is_empty()),
+        );
+    }
+    let lost_at = state
+        .histories
+        .get(&volume)
+        .and_then(|history| history.lost_at);
+    let is_writable = state.disk == Some(Ok(()));
+    let facts = state.facts(volume);
+    facts.repository = contents.repository;
+    facts.is_damaged = contents.is_damaged;
+    facts.is_store_unavailable = !is_writable;
+    facts.has_lost_history =
+        lost_at.is_some_and(|time| time.0.abs_diff(now().wall.0) < LOSS_REPORT_SECONDS);
+    state.set_problem(Subject::Damage(volume), contents.problem);
 }
 
 /// Records when a repository that had backups no longer has any. Retention never causes that.
@@ -413,7 +449,7 @@ mod tests {
         let mut available = |lifecycle| {
             other.lifecycle = lifecycle;
             store.create("other", &metadata(&other), None).unwrap();
-            store.info("own").unwrap().available
+            store.available("own").unwrap()
         };
         assert!(available(Lifecycle::Bound) < OFFER / 2);
         assert!(available(Lifecycle::Deleted(Timestamp(1))) > OFFER * 3 / 4);

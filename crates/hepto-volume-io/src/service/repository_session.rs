@@ -153,7 +153,7 @@ impl Upload<'_> {
         drop(session);
         let result = commit.map(|commit| self.commit(connection, commit));
         // Before the response, so that any later report has the snapshot.
-        repositories::inspect(shared, volume);
+        repositories::inspect(shared, &[volume]);
         match result? {
             Ok(snapshot) => connection.send(&snapshot).map(|()| true),
             Err(reason) => connection.reject(&reason).map(|()| false),
@@ -171,7 +171,6 @@ impl Upload<'_> {
             password,
         } = self.append;
         let reconciled = repositories::reconcile(shared, volume);
-        repositories::inspect(shared, volume);
         self.authorize()?;
         if *kind == SnapshotKind::Regular {
             self.permit.repair(password, &mut keepalive(connection));

@@ -39,6 +39,7 @@ pub struct Shared {
 /// A copy for the handle, since the state is locked during writes to the disk.
 #[derive(Default)]
 pub struct View {
+    /// From the last pass of the main loop.
     pub report: Report,
     pub problems: Vec<Diagnostic>,
 }
@@ -59,7 +60,7 @@ impl Shared {
             has_panicked: AtomicBool::new(false),
             settings,
         };
-        shared.update(|_| ());
+        shared.update(|state| shared.publish_report(state));
         Ok(shared)
     }
 
@@ -81,7 +82,11 @@ impl Shared {
         result
     }
 
-    /// Applies a change, and publishes the result.
+    pub fn publish_report(&self, state: &State) {
+        self.view().report = state.node.report(now());
+    }
+
+    /// Applies a change, and publishes the problems.
     pub fn apply(&self, state: &mut State) {
         state.apply(&self.settings);
         // By default, the backups are on the node's own disk, whose failure is reported already.
@@ -91,18 +96,14 @@ impl Shared {
                 .store
                 .directory
                 .starts_with(&settings.node_directory);
-        let view = View {
-            report: state.node.report(now()),
-            problems: state
-                .problems
-                .iter()
-                .filter(|(subject, _)| !(is_store_explained && **subject == Subject::Disk))
-                .map(|(_, problem)| problem.clone())
-                .chain(job_problems(&state.node))
-                .chain(self.changes.problems(&state.node, &self.settings.name))
-                .collect(),
-        };
-        *self.view() = view;
+        self.view().problems = state
+            .problems
+            .iter()
+            .filter(|(subject, _)| !(is_store_explained && **subject == Subject::Disk))
+            .map(|(_, problem)| problem.clone())
+            .chain(job_problems(&state.node))
+            .chain(self.changes.problems(&state.node, &self.settings.name))
+            .collect();
     }
 
     pub fn request_stop(&self) {

@@ -1,5 +1,8 @@
 //! The service's mutable state, and the steps that follow each change of the core.
 
+mod observation;
+
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
@@ -10,10 +13,9 @@ use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_rpc::Cancel;
-use hepto_volume::core::disk_failure;
 use hepto_volume::core::node::{Access, Capture, Denied, Gate, Job, Node, Saved};
 use hepto_volume::directory_identity::create_private_directory;
-use hepto_volume::fence::{self, Rule, Table, hide};
+use hepto_volume::fence::{self, Enforcer, Rule, Table};
 use hepto_volume::model::{Lifecycle, Now, Phase, VolumeFacts, VolumeId};
 use hepto_volume::sandbox::Sandbox;
 use hepto_volume::system::{now, random};
@@ -21,17 +23,10 @@ use hepto_volume::system::{now, random};
 use super::backup_disk::Unavailable;
 use super::backup_schedule::{EMPTY_INTERVAL, Schedule};
 use super::first_backups::{Captures, Seeds};
-use super::first_data::has_data;
-use super::live_directory::inspect;
 use super::pod_usage::Meter;
 use super::round::Round;
 use super::settings::Settings;
 use super::state_file::{self, HistoryState, Stored};
-use super::volume_disks;
-
-/// While a volume is fenced, enforcing the table reads the mounts of all pods. The guard repeats
-/// that anyway, so an unchanged table is enforced here only this often.
-const ENFORCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What a job's thread does.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -144,8 +139,11 @@ pub struct State {
     inherited: Table,
     /// The run directory may have a table that is not empty.
     has_table: bool,
-    /// The last table, if it was enforced and needs the guard, and the boot time of that.
-    guarded: Option<(Table, Duration)>,
+    enforcer: Enforcer,
+    /// The boot time from which the next observation checks all directories.
+    next_inspection: Duration,
+    /// The volumes of the jobs that have ended since the last observation.
+    touched: BTreeSet<VolumeId>,
 }
 
 impl State {
@@ -189,7 +187,9 @@ impl State {
             problems: BTreeMap::new(),
             inherited: Table::new(),
             has_table: !table.is_empty(),
-            guarded: None,
+            enforcer: Enforcer::default(),
+            next_inspection: Duration::ZERO,
+            touched: BTreeSet::new(),
         };
         state.schedule.resume(now());
         if let Some(error) = error {
@@ -236,57 +236,15 @@ impl State {
         self.node.facts.volumes.entry(volume).or_default()
     }
 
-    /// Finds the sandbox, and checks the disks and the directories of which this node is the primary.
-    pub fn observe(&mut self, settings: &Settings) {
-        let find = || Sandbox::find(&settings.run_directory, self.sandbox.take());
-        self.sandbox = settings.sandbox.clone().or_else(find);
-        let previous = self.node.facts.disk_failures.clone();
-        volume_disks::observe(settings, self.sandbox.as_ref(), &mut self.node.facts);
-        if self.node.facts.disk_failures != previous {
-            for problem in disk_failure::problems(&settings.name, &self.node.report(now())) {
-                log!(ERROR, problem);
-            }
-        }
-        let Some(sandbox) = self.sandbox.clone() else {
-            return;
-        };
-        let results: Vec<_> = self
-            .node
-            .assignments()
-            .filter_map(|own| {
-                Some((
-                    own.id(),
-                    inspect(settings, &sandbox, &self.node.facts, own)?,
-                ))
-            })
-            .collect();
-        if sandbox.is_running() {
-            for (id, found) in results {
-                found.record(self.facts(id));
-                self.facts(id).has_unsaved_data = self.has_unsaved_data(settings, &sandbox, id);
-            }
-        }
-    }
-
-    fn has_unsaved_data(&self, settings: &Settings, sandbox: &Sandbox, id: VolumeId) -> bool {
-        let facts = self.node.facts.volumes.get(&id).into_iter();
-        let mut sent = facts.flat_map(|facts| facts.sent.values());
-        let assignment = self.node.assignment(id);
-        let assignment = assignment.filter(|_| sent.any(|snapshot| snapshot.size == 0));
-        let paths = assignment.and_then(|own| settings.paths(sandbox, &own.volume).ok());
-        paths.is_some_and(|paths| {
-            has_data(
-                &hide::locate(&paths.marked.directory),
-                &self.node.exclusions(id),
-            )
-        })
-    }
-
     /// Stores the state, applies the gates, and cancels what is no longer wanted or allowed. Call
     /// it after every change of the core, before unlocking.
     pub fn apply(&mut self, settings: &Settings) {
-        self.forget_former_backup_nodes(settings);
         self.node.reconcile_standby();
+        self.is_unsaved |= self.node.take_unsaved().is_some();
+        // Only an assignment or the result of a job can leave something to forget.
+        if self.is_unsaved || !self.touched.is_empty() {
+            self.forget_former_backup_nodes(settings);
+        }
         self.save(settings);
         let now = now();
         self.cancel_unwanted(settings, now);
@@ -330,7 +288,6 @@ impl State {
     }
 
     fn save(&mut self, settings: &Settings) {
-        self.is_unsaved |= self.node.take_unsaved().is_some();
         if !self.is_unsaved {
             return;
         }
@@ -355,13 +312,13 @@ impl State {
     }
 
     fn cancel_unwanted(&self, settings: &Settings, now: Now) {
-        let jobs = self.node.jobs(now);
-        let (captures, seeds) = self.captures_and_seeds();
+        let jobs = LazyCell::new(|| self.node.jobs(now));
+        let backups = LazyCell::new(|| self.captures_and_seeds());
         for running in &self.running {
             let is_wanted = match &running.work {
                 Work::Job(job) => jobs.contains(job),
-                Work::Scheduled(capture) => captures.iter().any(|(wanted, _)| wanted == capture),
-                Work::Seed(capture) => seeds.iter().any(|(wanted, _)| wanted == capture),
+                Work::Scheduled(capture) => backups.0.iter().any(|(wanted, _)| wanted == capture),
+                Work::Seed(capture) => backups.1.iter().any(|(wanted, _)| wanted == capture),
                 Work::StartGuard | Work::Housekeeping => true,
             };
             if !is_wanted {
@@ -408,22 +365,17 @@ impl State {
         if table.is_empty() && !self.has_table {
             return Ok(false);
         }
-        if let Some((guarded, time)) = &self.guarded
-            && *guarded == table
-            && now.boot < *time + ENFORCE_INTERVAL
-        {
-            return Ok(true);
-        }
-        self.guarded = None;
         self.has_table = true;
-        let lock = fence::Lock::acquire(&settings.run_directory)?;
-        lock.write(&table)?;
         let Some(sandbox) = &self.sandbox else {
+            self.enforcer = Enforcer::default();
+            fence::Lock::acquire(&settings.run_directory)?.write(&table)?;
             return Ok(table.values().any(|rule| *rule != Rule::Open));
         };
-        let needs_guard = fence::enforce(&lock, sandbox)?;
-        self.has_table = !table.is_empty();
-        self.guarded = needs_guard.then_some((table, now.boot));
+        let is_empty = table.is_empty();
+        let needs_guard = self
+            .enforcer
+            .apply(&settings.run_directory, sandbox, table, now.boot)?;
+        self.has_table = !is_empty;
         Ok(needs_guard)
     }
 

@@ -12,11 +12,14 @@ use super::shared::Shared;
 const INTERVAL: Duration = Duration::from_secs(3);
 /// One check in this many includes the directories of the packs, and retries failed updates.
 const FULL_CHECK_PERIOD: usize = 10;
+/// The checks in between take turns among the repositories if there are more than this.
+const MAX_QUICK_CHECKS: usize = 8;
 
 /// Runs until the sender of `stop` is dropped.
 pub fn run(shared: &Shared, stop: &Receiver<()>) {
     let store = shared.settings.store.open();
     let mut known = BTreeMap::new();
+    let mut cursor = 0;
     for round in (0..FULL_CHECK_PERIOD).cycle() {
         if stop.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
             return;
@@ -27,9 +30,16 @@ pub fn run(shared: &Shared, stop: &Receiver<()>) {
         if shared.state().is_scan_due {
             repositories::scan(shared);
         }
-        let volumes = repositories::known_volumes(shared);
+        let mut volumes = repositories::known_volumes(shared);
         let is_full_check = round == 0;
-        known.retain(|(volume, _), _| volumes.contains(volume));
+        if is_full_check {
+            known.retain(|(volume, _), _| volumes.contains(volume));
+        } else if volumes.len() > MAX_QUICK_CHECKS {
+            cursor = (cursor + MAX_QUICK_CHECKS) % volumes.len();
+            volumes.rotate_left(cursor);
+            volumes.truncate(MAX_QUICK_CHECKS);
+        }
+        let mut changed = Vec::new();
         for volume in volumes {
             if is_full_check {
                 repositories::retry_failed_update(shared, volume);
@@ -37,8 +47,9 @@ pub fn run(shared: &Shared, stop: &Receiver<()>) {
             let times = store.modification_times(&volume.to_string(), is_full_check);
             if known.get(&(volume, is_full_check)) != Some(&times) {
                 known.insert((volume, is_full_check), times);
-                repositories::inspect(shared, volume);
+                changed.push(volume);
             }
         }
+        repositories::inspect(shared, &changed);
     }
 }

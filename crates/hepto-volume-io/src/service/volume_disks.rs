@@ -9,7 +9,7 @@ use hepto_volume::model::{DiskFailure, Facts, Space};
 use hepto_volume::quantity::available_before_eviction;
 use hepto_volume::sandbox::Sandbox;
 
-use super::disk_health::{Mounts, resolve};
+use super::disk_health::{HOST, Mounts, resolve, write_error};
 use super::settings::Settings;
 
 /// Updates the facts. Without a sandbox, what only it can show stays as it was.
@@ -72,11 +72,10 @@ pub fn observe(settings: &Settings, sandbox: Option<&Sandbox>, facts: &mut Facts
 }
 
 fn host_failure(directory: &Path) -> Option<DiskFailure> {
-    let host = Mounts::of_host();
     let directory = resolve(directory);
     Some(DiskFailure {
-        error: Some(host.error(&directory)?.to_string()),
-        disk: host.describe(&directory),
+        error: Some(write_error(Path::new(HOST), &directory)?.to_string()),
+        disk: Mounts::of_host().describe(&directory),
         ..DiskFailure::default()
     })
 }
@@ -100,7 +99,7 @@ impl Mounted<'_> {
 
     /// `storage` is the directory on the host that has the volumes.
     fn failure(&self, storage: &Path) -> Option<DiskFailure> {
-        let error = Mounts::of(&self.sandbox.init).error(&self.directory)?;
+        let error = write_error(&self.sandbox.init, &self.directory)?;
         Some(DiskFailure {
             disk: self
                 .image

@@ -35,7 +35,7 @@ impl Runner<'_> {
     fn settings(&self) -> worker::Settings {
         let settings = &self.shared.settings;
         let mut state = self.shared.state();
-        state.observe(settings);
+        state.find_sandbox(settings);
         worker::Settings {
             launcher: settings.launcher.clone(),
             node_directory: settings.node_directory.clone(),

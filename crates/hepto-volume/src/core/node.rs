@@ -10,6 +10,7 @@
 //!
 //! It repeats steps 2 and 4 at [`Node::next_wakeup`], and sends [`Node::renewal_requests`].
 
+mod advance;
 mod contact;
 mod copies;
 mod failures;
@@ -31,6 +32,7 @@ use std::time::Duration;
 
 use hepto_restic::{Exclusions, Password};
 
+use self::advance::{advance, is_repointed};
 use self::contact::Contact;
 pub use self::failures::{REPORTED_FAILURES, RETRY_BACKOFF};
 pub use self::job::{Access, Capture, Denied, Gate, Job, Outcome};
@@ -38,9 +40,9 @@ pub use self::order::{MAX_URGENT_TRANSFERS, Position};
 use self::report_versions::ReportVersions;
 pub use self::standby::STANDBY_RESERVE_PERCENT;
 pub use self::state::{CopyId, Saved};
-use self::state::{Directory, Entry, Staging};
+use self::state::{Directory, Entry};
 use crate::model::{
-    Assignment, Branch, Destination, Facts, JobError, Lifecycle, LocalState, Now, Phase, Progress,
+    Assignment, Branch, Facts, JobError, Lifecycle, LocalState, Now, Phase, Progress,
     RECORD_FORMAT, Report, Snapshot, SnapshotKind, Version, VolumeId, VolumeReport,
 };
 use crate::requests::{Delivery, KeyChange, SyncRequest, SyncResponse, Token};
@@ -197,6 +199,14 @@ impl Node {
 
     /// Handles [`crate::requests::SyncRequest`]. The caller has verified that a master sent it.
     pub fn sync(&mut self, request: SyncRequest, now: Now) -> SyncResponse {
+        let known = request.known;
+        let accepts_delta = request.accepts_delta;
+        self.receive(request, now);
+        self.respond(known, accepts_delta, now)
+    }
+
+    /// The first half of [`Node::sync`]: applies the request.
+    pub fn receive(&mut self, request: SyncRequest, now: Now) {
         self.contact.record(now.boot);
         for delivery in request.deliveries {
             self.accept(delivery, now);
@@ -215,9 +225,13 @@ impl Node {
         }
         self.reconcile_standby();
         self.forget_purged_volumes();
+    }
+
+    /// The second half: returns what a master with the digest `known` lacks.
+    pub fn respond(&mut self, known: Option<u64>, accepts_delta: bool, now: Now) -> SyncResponse {
         let report = self.report(now);
         self.reports.update(report);
-        let (report, delta) = self.reports.since(request.known, request.accepts_delta);
+        let (report, delta) = self.reports.since(known, accepts_delta);
         SyncResponse {
             token: self.token(now),
             time: Some(now.wall),
@@ -427,68 +441,6 @@ impl Node {
             exclusions: entry.exclusions.clone(),
             facts,
         }
-    }
-}
-
-/// Whether a person has pointed the PersistentVolume to another directory or node.
-fn is_repointed(old: &Assignment, new: &Assignment) -> bool {
-    let is_elsewhere = new.primary != old.primary && new.origin == old.origin;
-    new.version.generation > old.version.generation
-        && (is_elsewhere || new.volume.path != old.volume.path)
-}
-
-/// Replaces the assignment with a newer one.
-fn advance(entry: &mut Entry, new: Assignment, node: &str, last_copy: &mut CopyId) {
-    let old = std::mem::replace(&mut entry.assignment, new);
-    let new = &entry.assignment;
-    if is_repointed(&old, new) {
-        // The former directory is that person's now.
-        entry.directory = Directory::None;
-        for copy in entry.copies.values_mut() {
-            copy.former_path
-                .get_or_insert_with(|| old.volume.path.clone());
-        }
-    }
-    if new.origin != old.origin && new.handover.is_none() && !old.has_backup {
-        // A move's target was lost before its first backup, and its successor may start from older data.
-        for copy in entry.copies.values_mut().filter(|copy| !copy.is_trimmed) {
-            copy.is_superseded = false;
-            copy.is_handed_over = false;
-        }
-    }
-    let is_same_data = new.primary == node && new.origin == old.origin;
-    let mut retire = |epoch, final_backup| {
-        *last_copy += 1;
-        Directory::Retiring {
-            copy: *last_copy,
-            epoch,
-            final_backup,
-        }
-    };
-    entry.directory = match entry.directory {
-        Directory::Live { final_backup, .. } if !is_same_data => {
-            retire(old.version.epoch, final_backup)
-        }
-        // The provisioner deletes the directory of a deleted claim.
-        Directory::Live { .. } if new.is_purged() => Directory::None,
-        Directory::Live { .. } if new.version.epoch > old.version.epoch => Directory::OPEN,
-        Directory::Installing if !is_same_data => retire(old.version.epoch, None),
-        // The path may hold a directory that this node has never adopted.
-        Directory::None if entry.can_install(node) => retire(old.version.epoch, None),
-        unchanged => unchanged,
-    };
-    let tasks = [
-        new.backup.as_ref().map(|task| task.id),
-        new.restore.as_ref().map(|task| task.id),
-    ];
-    entry.tasks.retain(|(id, _)| tasks.contains(&Some(*id)));
-    if let Some(task) = new.restore_on(node)
-        // A restore in place uses staging if the claim has lost its directory.
-        && !matches!(task.destination, Destination::NewDirectory(_))
-        && new.volume.claim().is_some()
-        && entry.staging != Staging::Complete(task.id)
-    {
-        entry.staging = Staging::Partial;
     }
 }
 

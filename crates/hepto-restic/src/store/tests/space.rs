@@ -73,7 +73,7 @@ fn one_volume_cannot_take_the_room_of_another() {
         )
         .unwrap();
     assert_eq!(flood(&fixture.session(), 50_000), Limit::Share);
-    assert!(fixture.store.info("v2").unwrap().available >= 300_000);
+    assert!(fixture.store.available("v2").unwrap() >= 300_000);
 }
 
 #[test]

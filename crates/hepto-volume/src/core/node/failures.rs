@@ -88,6 +88,9 @@ impl Node {
     }
 
     pub(super) fn forget_obsolete_failures(&mut self, now: Now) {
+        if self.failures.is_empty() {
+            return;
+        }
         let pending = self.pending_jobs(now);
         let obsolete = self
             .failures

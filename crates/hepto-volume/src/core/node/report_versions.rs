@@ -49,7 +49,7 @@ impl ReportVersions {
 
     /// Returns what a master with the digest `known` needs: the whole report, a delta or nothing.
     pub fn since(
-        &self,
+        &mut self,
         known: Option<u64>,
         accepts_delta: bool,
     ) -> (Option<Report>, Option<ReportDelta>) {
@@ -58,10 +58,15 @@ impl ReportVersions {
         match known.map(|digest| digest.wrapping_sub(self.session)) {
             Some(base) if base == self.version => (None, None),
             Some(base) if allows_delta && (self.oldest_base..self.version).contains(&base) => {
+                // The unchanged volumes are most of the report, so they are not cloned.
+                let volumes = std::mem::take(&mut self.report.volumes);
                 let mut changes = self.report.clone();
-                changes
-                    .volumes
-                    .retain(|id, _| self.changed_in.get(id) > Some(&base));
+                for (id, version) in &self.changed_in {
+                    if *version > base {
+                        changes.volumes.insert(*id, volumes[id].clone());
+                    }
+                }
+                self.report.volumes = volumes;
                 (None, Some(ReportDelta(changes)))
             }
             _ => (Some(self.report.clone()), None),

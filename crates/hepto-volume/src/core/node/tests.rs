@@ -1,7 +1,7 @@
 //! The progress and the failures of jobs, and what a former primary keeps.
 
 use super::*;
-use crate::model::{BackupTask, TaskId, fixtures};
+use crate::model::{BackupTask, Destination, TaskId, fixtures};
 
 fn at(seconds: u64) -> Now {
     fixtures::at(seconds, seconds)
