@@ -54,7 +54,22 @@ struct Shared {
     transport: Arc<dyn Transport>,
     /// Each is owned by its task.
     collections: Mutex<BTreeMap<Query, Weak<Collection>>>,
+    /// A client's request queue takes 10 KiB, so the watches without selectors share clients.
+    watch_clients: Mutex<BTreeMap<(SocketAddr, Detail), Client>>,
     list_permits: Semaphore,
+}
+
+impl Shared {
+    fn watch_client(&self, query: &Query, endpoint: SocketAddr) -> Client {
+        let create = || query.client(self.transport.clone(), endpoint);
+        if query.has_selectors() {
+            return create();
+        }
+        lock(&self.watch_clients)
+            .entry((endpoint, query.detail))
+            .or_insert_with(create)
+            .clone()
+    }
 }
 
 /// What a watch is valid for. The datastore may be restored while k3s is stopped.
@@ -99,6 +114,7 @@ impl Cache {
             client,
             transport,
             collections: Mutex::default(),
+            watch_clients: Mutex::default(),
             list_permits: Semaphore::new(MAX_CONCURRENT_LISTS),
         };
         Cache {
@@ -122,6 +138,22 @@ impl Cache {
     ) -> Result<(), Error> {
         for object in self.objects(path).await?.iter() {
             visitor(object.parse().unwrap_or_default());
+        }
+        Ok(())
+    }
+
+    /// Like [`Cache::visit`], but parses only the objects that have the DNS name `name` as a string.
+    pub async fn visit_mentions(
+        &self,
+        path: &str,
+        name: &str,
+        visitor: &mut (dyn FnMut(Value) + Send),
+    ) -> Result<(), Error> {
+        let quoted = format!("\"{name}\"");
+        for object in self.objects(path).await?.iter() {
+            if object.contains(&quoted) {
+                visitor(object.parse().unwrap_or_default());
+            }
         }
         Ok(())
     }
@@ -221,7 +253,7 @@ impl Cache {
     async fn run(self, query: Query, collection: Arc<Collection>) {
         let shared = &self.shared;
         let reflector = Reflector {
-            client: query.client(shared.transport.clone(), collection.source.endpoint),
+            client: shared.watch_client(&query, collection.source.endpoint),
             query: &query,
             content: &collection.content,
             list_permits: &shared.list_permits,

@@ -6,6 +6,7 @@ mod demand;
 mod objects;
 mod persistent_volume;
 mod pods;
+mod projection;
 mod reader;
 mod record;
 mod resources;

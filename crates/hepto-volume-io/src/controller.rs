@@ -33,12 +33,12 @@ struct Debounce {
 
 /// For what an operation waits for.
 const URGENT: Debounce = Debounce {
-    per_application: Duration::from_millis(4),
+    per_application: Duration::from_millis(12),
     max: Duration::from_secs(1),
 };
 /// For the status, and for applications without an operation.
 const ROUTINE: Debounce = Debounce {
-    per_application: Duration::from_millis(40),
+    per_application: Duration::from_millis(125),
     max: Duration::from_secs(5),
 };
 
@@ -151,19 +151,24 @@ impl Driver<'_> {
     /// Returns when the leadership has changed, or Kubernetes is unavailable.
     async fn follow_cluster(&self, clusters: &mut Clusters) {
         let is_leader = self.view().cluster.is_leader;
-        let mut latest = None;
+        // The cluster is not held meanwhile, or the watch would copy it for every event.
+        let mut is_outdated = false;
         let mut debounce = Box::pin(sleep(Duration::ZERO));
         loop {
             tokio::select! {
-                () = changed(clusters) => match clusters.borrow_and_update().clone() {
-                    Some(cluster) if cluster.is_leader == is_leader => latest = Some(cluster),
+                () = changed(clusters) => match &*clusters.borrow_and_update() {
+                    Some(cluster) if cluster.is_leader == is_leader => is_outdated = true,
                     _ => return,
                 },
-                () = &mut debounce, if latest.is_some() => {
-                    if let Some(cluster) = latest.take() {
-                        self.view.replace(Arc::new(self.view().updated(cluster)));
-                        self.view_changed.notify_one();
-                    }
+                () = &mut debounce, if is_outdated => {
+                    let cluster = match clusters.borrow_and_update().clone() {
+                        Some(cluster) if cluster.is_leader == is_leader => cluster,
+                        _ => return,
+                    };
+                    let previous = Arc::unwrap_or_clone(self.view.take());
+                    self.view.replace(Arc::new(previous.updated(cluster)));
+                    self.view_changed.notify_one();
+                    is_outdated = false;
                     debounce.set(sleep(self.interval(URGENT)));
                 }
             }

@@ -72,7 +72,10 @@ pub async fn list(storage: &Storage, namespace: &str) -> Result<BTreeSet<String>
                 paths.insert(format!("{collection}/{}", object.name()));
             }
         };
-        let mut result = storage.cache.visit(collection, &mut add).await;
+        let mut result = storage
+            .cache
+            .visit_mentions(collection, namespace, &mut add)
+            .await;
         // The collection may be too large for the cache.
         if result.is_err() {
             result = storage.json.visit(collection, &mut add).await;

@@ -43,6 +43,10 @@ impl Object {
         Ok(serde_json::from_str(&self.json)?)
     }
 
+    pub fn contains(&self, json: &str) -> bool {
+        self.json.contains(json)
+    }
+
     /// Keeps only the version.
     pub fn discard_json(&mut self) {
         self.json = Box::default();

@@ -49,7 +49,11 @@ pub struct Query {
 pub type Events = BoxStream<'static, watcher::Result<Event<Item>>>;
 
 impl Query {
-    /// Returns the client for [`Query::watch`].
+    pub fn has_selectors(&self) -> bool {
+        self.path.contains('?')
+    }
+
+    /// Returns the client for [`Query::watch`]. It depends only on the selectors and the detail.
     pub fn client(&self, inner: Arc<dyn Transport>, endpoint: SocketAddr) -> Client {
         let transport = QueryTransport {
             inner,

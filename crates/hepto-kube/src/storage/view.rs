@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
-    self as core, ConfigMap, Namespace, PersistentVolume, PersistentVolumeClaim,
+    self as core, Namespace, PersistentVolume, PersistentVolumeClaim,
 };
 use kube::api::ListParams;
 use kube::runtime::watcher::Config;
@@ -12,7 +12,10 @@ use kube::{Api, Client, ResourceExt};
 use tokio::sync::watch::Sender;
 use tokio::time::{Instant, sleep};
 
-use super::objects::{Claim, Cluster, ForeignVolume, Node, own_annotations};
+use super::objects::{
+    Annotations, Claim, Cluster, ForeignVolume, LocalVolume, Node, own_annotations,
+};
+use super::projection::{Change, Projection};
 use super::scheduling::selects_node;
 use super::{persistent_volume, record};
 use crate::Error;
@@ -20,7 +23,6 @@ use crate::backoff::{Failures, STABLE_WATCH};
 use crate::cache::WATCH_TIMEOUT_SECS;
 use crate::context::Context;
 use crate::node::NodeExt;
-use crate::node_cache::Watch;
 use crate::state::State;
 
 type Output = Sender<Option<Arc<Cluster>>>;
@@ -28,16 +30,6 @@ type Output = Sender<Option<Arc<Cluster>>>;
 impl Cluster {
     fn set_nodes<'a>(&mut self, objects: impl Iterator<Item = &'a core::Node>) {
         self.nodes = objects.map(|it| (it.name().into(), Node::of(it))).collect();
-    }
-
-    fn set_namespaces<'a>(&mut self, objects: impl Iterator<Item = &'a Namespace>) {
-        let namespaces = objects.map(|it| (it.name_any(), own_annotations(it)));
-        self.namespaces = namespaces.collect();
-    }
-
-    fn set_claims<'a>(&mut self, objects: impl Iterator<Item = &'a PersistentVolumeClaim>) {
-        let claims = objects.map(Claim::of);
-        self.claims = claims.map(|it| (it.uid.clone(), it)).collect();
     }
 
     /// Returns the objects that are not from the local-path provisioner.
@@ -63,10 +55,15 @@ impl Cluster {
             .filter_map(|object| parse_foreign(object, nodes));
         self.foreign_volumes = volumes.collect();
     }
+}
 
-    fn set_records<'a>(&mut self, objects: impl Iterator<Item = &'a ConfigMap>) {
-        self.records = objects.filter_map(record::parse).collect();
-    }
+fn parse_namespace(object: &Namespace) -> Option<(String, Annotations)> {
+    Some((object.metadata.name.clone()?, own_annotations(object)))
+}
+
+fn parse_claim(object: &PersistentVolumeClaim) -> Option<(String, Claim)> {
+    let claim = Claim::of(object);
+    Some((claim.uid.clone(), claim))
 }
 
 /// Returns the UID of the claim and the volume, if it is bound.
@@ -97,13 +94,17 @@ pub async fn list(client: Client) -> Result<Cluster, Error> {
     let mut cluster = Cluster::default();
     let nodes = Api::<core::Node>::all(client.clone()).list(&all).await?;
     cluster.set_nodes(nodes.iter());
-    cluster.set_namespaces(Api::all(client.clone()).list(&all).await?.iter());
-    cluster.set_claims(Api::all(client.clone()).list(&all).await?.iter());
+    let namespaces = Api::<Namespace>::all(client.clone()).list(&all).await?;
+    cluster.namespaces = namespaces.iter().filter_map(parse_namespace).collect();
+    let claims = Api::<PersistentVolumeClaim>::all(client.clone())
+        .list(&all)
+        .await?;
+    cluster.claims = claims.iter().filter_map(parse_claim).collect();
     let foreign = cluster.set_volumes(Api::all(client.clone()).list(&all).await?.iter());
     let nodes: Vec<_> = nodes.into_iter().map(Arc::new).collect();
     cluster.set_foreign_volumes(&foreign, &nodes);
-    let records = all.labels(record::LABEL);
-    cluster.set_records(record::api(client).list(&records).await?.iter());
+    let records = record::api(client).list(&all.labels(record::LABEL)).await?;
+    cluster.records = records.iter().filter_map(record::parse).collect();
     Ok(cluster)
 }
 
@@ -148,16 +149,37 @@ async fn watch_once(
 ) -> Result<std::convert::Infallible, Error> {
     let client = context.client_for([endpoint]);
     let all = || Config::default().timeout(WATCH_TIMEOUT_SECS);
-    let mut namespaces = Watch::new(Api::all(client.clone()), all(), strip);
-    let mut claims = Watch::new(Api::all(client.clone()), all(), strip);
-    let mut volumes = Watch::new(Api::all(client.clone()), all(), strip);
-    let mut records = Watch::new(record::api(client), all().labels(record::LABEL), strip);
-    let mut cluster = Cluster::default();
+    let mut namespaces = Projection::new(
+        Api::all(client.clone()),
+        all(),
+        parse_namespace,
+        |cluster| &mut cluster.namespaces,
+    );
+    let mut claims = Projection::new(Api::all(client.clone()), all(), parse_claim, |cluster| {
+        &mut cluster.claims
+    });
+    let mut volumes = Projection::new(
+        Api::all(client.clone()),
+        all(),
+        persistent_volume::parse,
+        |cluster| &mut cluster.volumes,
+    );
+    let mut records = Projection::new(
+        record::api(client),
+        all().labels(record::LABEL),
+        record::parse,
+        |cluster| &mut cluster.records,
+    );
+    let mut cluster = Arc::default();
+    let mut foreign = Vec::new();
     // Records come first: a claim is then never older than the record that mentions it.
-    cluster.set_records(records.next().await?.iter().map(Arc::as_ref));
-    let mut foreign = cluster.set_volumes(volumes.next().await?.iter().map(Arc::as_ref));
-    cluster.set_claims(claims.next().await?.iter().map(Arc::as_ref));
-    cluster.set_namespaces(namespaces.next().await?.iter().map(Arc::as_ref));
+    records.load(&mut cluster).await?;
+    while let Some(change) = volumes.next_listed().await? {
+        volumes.apply(&change, &mut cluster);
+        track_foreign(&mut foreign, &volumes, change);
+    }
+    claims.load(&mut cluster).await?;
+    namespaces.load(&mut cluster).await?;
     let shared = |state: &State, foreign: &[PersistentVolume]| {
         let mut part = Cluster::default();
         part.set_nodes(state.cached_nodes().iter().map(Arc::as_ref));
@@ -166,25 +188,67 @@ async fn watch_once(
         part.is_leader = state.is_leading();
         part
     };
+    let mut current = context.state.read(|state| shared(state, &foreign));
+    set_shared(&mut cluster, &current);
+    if output.borrow().as_ref() != Some(&cluster) {
+        output.send_replace(Some(cluster));
+    } else {
+        drop(cluster);
+    }
     loop {
-        let current = context.state.read(|state| shared(state, &foreign));
-        cluster.nodes.clone_from(&current.nodes);
-        cluster.foreign_volumes.clone_from(&current.foreign_volumes);
-        cluster.removed.clone_from(&current.removed);
-        cluster.is_leader = current.is_leader;
-        if output.borrow().as_deref() != Some(&cluster) {
-            output.send_replace(Some(Arc::new(cluster.clone())));
-        }
         tokio::select! {
             () = context.state.wait(|state| shared(state, &foreign) != current) => {}
-            new = records.next() => cluster.set_records(new?.iter().map(Arc::as_ref)),
-            new = volumes.next() => foreign = cluster.set_volumes(new?.iter().map(Arc::as_ref)),
-            new = claims.next() => cluster.set_claims(new?.iter().map(Arc::as_ref)),
-            new = namespaces.next() => cluster.set_namespaces(new?.iter().map(Arc::as_ref)),
+            change = records.next() => {
+                let change = change?;
+                modify(output, |cluster| records.apply(&change, cluster));
+            }
+            change = volumes.next() => {
+                let change = change?;
+                modify(output, |cluster| volumes.apply(&change, cluster));
+                track_foreign(&mut foreign, &volumes, change);
+            }
+            change = claims.next() => {
+                let change = change?;
+                modify(output, |cluster| claims.apply(&change, cluster));
+            }
+            change = namespaces.next() => {
+                let change = change?;
+                modify(output, |cluster| namespaces.apply(&change, cluster));
+            }
+        }
+        let latest = context.state.read(|state| shared(state, &foreign));
+        if latest != current {
+            current = latest;
+            output.send_modify(|cluster| set_shared(cluster.get_or_insert_default(), &current));
         }
     }
 }
 
-fn strip<K: ResourceExt>(object: &mut K) {
-    object.meta_mut().managed_fields = None;
+/// Changes the published value in place. `change` returns whether it has changed anything.
+fn modify(output: &Output, change: impl FnOnce(&mut Arc<Cluster>) -> bool) {
+    output.send_if_modified(|cluster| cluster.as_mut().is_some_and(change));
+}
+
+/// Copies the fields that depend on the shared state.
+fn set_shared(cluster: &mut Arc<Cluster>, part: &Cluster) {
+    let cluster = Arc::make_mut(cluster);
+    cluster.nodes.clone_from(&part.nodes);
+    cluster.foreign_volumes.clone_from(&part.foreign_volumes);
+    cluster.removed.clone_from(&part.removed);
+    cluster.is_leader = part.is_leader;
+}
+
+/// Keeps the objects that are not among the `local` ones, sorted by name.
+fn track_foreign(
+    foreign: &mut Vec<PersistentVolume>,
+    local: &Projection<PersistentVolume, LocalVolume>,
+    change: Change<PersistentVolume>,
+) {
+    let mut object = *change.object;
+    foreign.retain(|other| other.metadata.name != object.metadata.name);
+    if !change.is_deleted && !local.contains(&object) {
+        object.metadata.managed_fields = None;
+        let index = foreign.partition_point(|other| other.metadata.name < object.metadata.name);
+        foreign.insert(index, object);
+    }
 }

@@ -22,7 +22,7 @@ mod tests;
 mod transitions;
 mod usage;
 
-use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ use super::peers::Peers;
 use super::placement::{self, World};
 use super::view::View;
 use crate::keys::Keys;
-use crate::model::{Now, Record};
+use crate::model::{Now, Record, VolumeId};
 
 /// One master's controller. Only the leader reconciles; the others only poll.
 pub struct Controller {
@@ -52,6 +52,8 @@ pub struct Controller {
     schedules: BTreeMap<String, Schedule>,
     /// By application.
     timers: BTreeMap<String, Timers>,
+    /// By volume and recipient. Each encryption differs, and makes the nodes write the key again.
+    recovery_keys: RefCell<BTreeMap<(VolumeId, String), Option<String>>>,
     assumed: AssumedRecords,
     outage_plan: OutagePlan,
 }
@@ -66,6 +68,7 @@ impl Controller {
             peers: Peers::default(),
             schedules: BTreeMap::new(),
             timers: BTreeMap::new(),
+            recovery_keys: RefCell::default(),
             assumed: AssumedRecords::default(),
             outage_plan: OutagePlan::default(),
         }
@@ -95,14 +98,14 @@ impl Controller {
         pods: Option<&Pods>,
         now: Now,
     ) -> Plan {
-        // No target is selected without the pods.
-        let view = match pods {
-            Some(_) => self.assumed.apply(view, application, now),
-            None => Cow::Borrowed(view),
-        };
-        let view = &*view;
         let empty = Record::default();
         let old = view.records.get(application).unwrap_or(&empty);
+        self.assumed.expire(view, now);
+        // No target is selected without the pods.
+        let view = match pods {
+            Some(_) => self.assumed.apply(view, application),
+            None => view,
+        };
         let peers = &self.peers;
         let mut context = Context {
             world: World { view, peers, now },

@@ -55,12 +55,12 @@ impl View {
         View::default().updated(cluster)
     }
 
-    /// Like [`View::new`], but parses only the records that differ from this view's.
-    pub fn updated(&self, cluster: Arc<Cluster>) -> View {
+    /// Like [`View::new`], but takes over the records and claims that have not changed.
+    pub fn updated(mut self, cluster: Arc<Cluster>) -> View {
         let mut view = View::default();
         for (application, stored) in &cluster.records {
             let record = if self.cluster.records.get(application) == Some(stored) {
-                self.records.get(application).cloned()
+                self.records.remove(application)
             } else {
                 parse_record(&stored.json)
             };
@@ -69,9 +69,17 @@ impl View {
                 None => drop(view.unreadable.insert(application.clone())),
             }
         }
+        let mut known: BTreeMap<_, _> = self
+            .claims
+            .into_iter()
+            .map(|(id, claim)| (claim.uid.clone(), (id, claim)))
+            .collect();
         for (uid, claim) in &cluster.claims {
-            let id = VolumeId::of_claim(uid);
-            view.claims.insert(id, claim.clone());
+            let (id, copy) = match known.remove(uid) {
+                Some((id, old)) if old == *claim => (id, old),
+                _ => (VolumeId::of_claim(uid), claim.clone()),
+            };
+            view.claims.insert(id, copy);
             if let Some(local) = cluster.volumes.get(uid)
                 && !is_rehearsal(&cluster, claim)
                 && !claim.is_ephemeral

@@ -88,7 +88,8 @@ impl World {
         let current = &mut self.api.data.cluster;
         current.is_leader = true;
         if master.core.is_none() || (!is_stalled && *master.view.cluster != *current) {
-            master.view = Rc::new(master.view.updated(Arc::new(current.clone())));
+            let previous = Rc::unwrap_or_clone(std::mem::take(&mut master.view));
+            master.view = Rc::new(previous.updated(Arc::new(current.clone())));
             master.wake_at = 0;
         }
         let keys = || Keys::new("cluster key".to_owned().into());

@@ -3,8 +3,8 @@
 //! Applications are reconciled concurrently. Like the assumed pods of Kubernetes' scheduler, these
 //! keep two of them from counting on the same memory, CPU or disk space of a node.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::core::view::View;
@@ -19,9 +19,13 @@ struct Write {
     expires_at: Duration,
 }
 
-/// By application.
 #[derive(Default)]
-pub struct AssumedRecords(BTreeMap<String, Write>);
+pub struct AssumedRecords {
+    /// By application.
+    writes: BTreeMap<String, Write>,
+    /// One copy of the view for all reconciliations, until the watch delivers a change.
+    overlay: Option<View>,
+}
 
 impl AssumedRecords {
     pub fn insert(&mut self, application: &str, old: &Record, new: &Record, now: Now) {
@@ -30,23 +34,37 @@ impl AssumedRecords {
             new: new.clone(),
             expires_at: now.boot + LIFETIME,
         };
-        self.0.insert(application.into(), write);
+        self.writes.insert(application.into(), write);
+    }
+
+    /// Forgets the writes that were delivered or have failed. Call it before [`Self::apply`].
+    pub fn expire(&mut self, view: &View, now: Now) {
+        let count = self.writes.len();
+        self.writes.retain(|name, write| {
+            now.boot < write.expires_at && view.records.get(name) == Some(&write.old)
+        });
+        self.overlay.take_if(|overlay| {
+            self.writes.len() < count || !Arc::ptr_eq(&overlay.cluster, &view.cluster)
+        });
     }
 
     /// Returns `view` with the assumed records of all applications but this one.
-    pub fn apply<'a>(&mut self, view: &'a View, application: &str, now: Now) -> Cow<'a, View> {
-        self.0.retain(|name, write| {
-            now.boot < write.expires_at && view.records.get(name) == Some(&write.old)
-        });
-        let mut view = Cow::Borrowed(view);
-        for (name, write) in &self.0 {
-            if name != application {
-                view.to_mut()
-                    .records
-                    .insert(name.clone(), write.new.clone());
+    pub fn apply<'a>(&'a mut self, view: &'a View, application: &str) -> &'a View {
+        if self.writes.keys().all(|name| name == application) {
+            return view;
+        }
+        let overlay = self.overlay.get_or_insert_with(|| view.clone());
+        for (name, write) in &self.writes {
+            let record = if name == application {
+                &write.old
+            } else {
+                &write.new
+            };
+            if overlay.records.get(name) != Some(record) {
+                overlay.records.insert(name.clone(), record.clone());
             }
         }
-        view
+        overlay
     }
 }
 
@@ -79,7 +97,12 @@ mod tests {
             assumed.insert("blog", &old, &decided, at(0, 0));
             let mut view = View::default();
             view.records.insert("blog".into(), stored.clone());
-            let seen = assumed.apply(&view, reader, at(seconds, seconds));
+            // Another reader has used the overlay, and another write outlasts the first.
+            assumed.insert("shop", &old, &decided, at(1, 1));
+            view.records.insert("shop".into(), old.clone());
+            assumed.apply(&view, "forum");
+            assumed.expire(&view, at(seconds, seconds));
+            let seen = assumed.apply(&view, reader);
             assert_eq!(
                 &seen.records["blog"], expected,
                 "{reader} after {seconds} s"

@@ -12,7 +12,7 @@ use crate::core::replicas::Member;
 use crate::core::view::View;
 use crate::core::{labels, retention};
 use crate::model::image::revision;
-use crate::model::{Assignment, KeyState, LocalState, Now, Phase, Standby, Version};
+use crate::model::{Assignment, KeyState, LocalState, Now, Phase, Standby, Version, VolumeId};
 use crate::requests::{Delivery, KeyChange, Lease, Rank, SyncRequest, SyncResponse};
 
 const DELIVERY_INTERVAL: Duration = Duration::from_millis(100);
@@ -346,8 +346,19 @@ impl Controller {
             assignment: assignment.clone(),
             fork: record.and_then(|record| record.volumes.get(&volume)?.fork),
             password: uses_password.then(|| self.keys.password(volume)),
-            recovery_key: recipient.and_then(|it| self.keys.recovery_key(volume, it)),
+            recovery_key: recipient
+                .and_then(|recipient| self.recovery_key(view, volume, recipient)),
         }
+    }
+
+    fn recovery_key(&self, view: &View, volume: VolumeId, recipient: &str) -> Option<String> {
+        let mut keys = self.recovery_keys.borrow_mut();
+        if keys.len() > 2 * view.found.len() {
+            keys.retain(|(id, _), _| view.found.contains_key(id));
+        }
+        keys.entry((volume, recipient.to_owned()))
+            .or_insert_with(|| self.keys.recovery_key(volume, recipient))
+            .clone()
     }
 
     /// Drops the grants while all of the node's leases are recent. They cost a linearizable read,
