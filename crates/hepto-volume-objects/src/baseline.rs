@@ -4,6 +4,7 @@
 //! of the changed kind shows that, for many applications at once. Only hashes are kept.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use hepto_diagnostic::Diagnostic;
 use hepto_kube::storage::Storage;
@@ -12,10 +13,12 @@ use tokio::time::timeout;
 
 use crate::discovery::Resource;
 use crate::index::{Collection, Index};
-use crate::live::{Digests, LIST_TIMEOUT, Live, Purpose};
+use crate::live::{Digests, Live, Purpose};
 
 /// A kind that has changed in more namespaces than this is listed in the whole cluster.
 const MAX_SEPARATE_LISTS: usize = 2;
+/// For one kind. All exports wait for these lists, which only save work.
+const KIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 struct Observation {
@@ -120,7 +123,9 @@ pub async fn skip_irrelevant_changes(
     for changes in kinds.into_values() {
         let resource = changes[0].1.resource;
         let namespaces = changes.iter().map(|(_, new)| new.namespace).collect();
-        let digests = read_digests(storage, resource, namespaces).await;
+        let digests = timeout(KIND_TIMEOUT, read_digests(storage, resource, namespaces))
+            .await
+            .unwrap_or_default();
         for (position, collection) in changes {
             if let Some(digest) = digests.get(collection.namespace) {
                 baselines[position].1.accept_if_equal(&collection, *digest);
@@ -157,7 +162,6 @@ async fn list(storage: &Storage, resource: &Resource, namespace: Option<&str>) -
     let path = resource.path(namespace);
     let mut digests = Digests::default();
     let mut add = |object: Value| digests.add(&resource.with_type(object));
-    let request = storage.json.visit_cached(&path, &mut add);
-    timeout(LIST_TIMEOUT, request).await.ok()?.ok()?;
+    storage.json.visit_cached(&path, &mut add).await.ok()?;
     Some(digests)
 }

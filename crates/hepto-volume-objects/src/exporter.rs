@@ -4,14 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt, stream};
 use hepto_base::{Backoff, Timestamp};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::storage::Storage;
 use hepto_volume::clock;
 use hepto_volume::core::objects::{Holders, destinations};
-use hepto_volume::leader::Leader;
+use hepto_volume::leader::{Leader, with_slot};
 use hepto_volume::model::{ExportId, Step, StoredExport};
 use hepto_volume::system::now;
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 use tokio::time::sleep;
 
 use crate::baseline::{Baseline, skip_irrelevant_changes};
@@ -31,6 +33,8 @@ const VERIFY_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(10), VERIFY_INTERVAL);
 /// A failure is reported when it has occurred this often in a row.
 const REPORTED_FAILURES: u32 = 2;
+/// Limits the memory of the exports that wait for a slow kind or node.
+const MAX_SLOW_EXPORTS: usize = 8;
 
 /// An export that is on some or all of its backup nodes.
 pub struct Outcome {
@@ -189,38 +193,97 @@ impl Progress {
     }
 }
 
+/// An export that is due.
+struct Task {
+    application: String,
+    /// While it is locked, the application gets no other task.
+    progress: OwnedMutexGuard<Progress>,
+    /// Shared by the tasks of one poll.
+    index: Result<Arc<Mutex<Index>>, Diagnostic>,
+}
+
+/// Finds the exports that are due.
+#[derive(Default)]
+struct Poller {
+    applications: BTreeMap<String, Arc<Mutex<Progress>>>,
+    failing_kinds: BTreeSet<String>,
+    poll_at: Duration,
+}
+
+type Candidates = Vec<(String, OwnedMutexGuard<Progress>)>;
+
 /// Runs on the leading master until it is dropped.
 pub async fn run(leader: Leader<'_>) {
-    let mut applications = BTreeMap::<String, Progress>::new();
-    let mut failing_kinds = BTreeSet::new();
-    let mut poll_at = Duration::ZERO;
-    loop {
+    let polls = stream::unfold(Poller::default(), |mut poller| async move {
         sleep(TICK).await;
-        let is_poll_due = now().boot >= poll_at;
-        let mut due = BTreeSet::new();
-        let mut previous = std::mem::take(&mut applications);
+        let tasks = Box::pin(poller.poll(leader)).await;
+        Some((stream::iter(tasks), poller))
+    });
+    run_exports(polls.flatten().map(|task| Box::pin(task.run(leader)))).await;
+}
+
+/// Runs one export at a time, but does not wait for a slow one.
+pub(super) async fn run_exports(exports: impl Stream<Item = impl Future<Output = ()>>) {
+    let slot = Semaphore::new(1);
+    exports
+        .for_each_concurrent(MAX_SLOW_EXPORTS, |export| with_slot(&slot, export))
+        .await;
+}
+
+impl Poller {
+    fn candidates(&mut self, leader: Leader, is_poll_due: bool) -> Candidates {
+        let mut candidates = Vec::new();
+        let is_idle = |_: &String, progress: &mut Arc<Mutex<Progress>>| progress.try_lock().is_ok();
+        let mut idle: BTreeMap<_, _> = self.applications.extract_if(.., is_idle).collect();
         for application in leader.view().records.keys() {
             let holders = leader.with_world(|world| destinations(world, application));
             if holders.is_empty() || is_being_restored(leader, application) {
                 continue;
             }
-            let mut progress = previous.remove(application).unwrap_or_default();
-            if progress.set_holders(holders) || is_poll_due {
-                due.insert(application.clone());
+            let entry = self.applications.entry(application.clone());
+            let shared = entry.or_insert_with(|| idle.remove(application).unwrap_or_default());
+            if let Ok(mut progress) = shared.clone().try_lock_owned()
+                && (progress.set_holders(holders) || is_poll_due)
+            {
+                candidates.push((application.clone(), progress));
             }
-            applications.insert(application.clone(), progress);
         }
-        if due.is_empty() {
-            continue;
+        candidates
+    }
+
+    async fn poll(&mut self, leader: Leader<'_>) -> Vec<Task> {
+        let is_poll_due = now().boot >= self.poll_at;
+        let mut candidates = self.candidates(leader, is_poll_due);
+        if candidates.is_empty() {
+            return Vec::new();
         }
-        let selected = applications
-            .iter_mut()
-            .filter(|(application, _)| due.contains(*application))
-            .collect();
-        Box::pin(poll(leader, selected, &mut failing_kinds)).await;
+        // Timeouts come last.
+        candidates.sort_by_key(|(_, progress)| progress.failures);
+        let index = Index::read(leader.storage, &mut self.failing_kinds).await;
+        if let Ok(index) = &index {
+            let baselines = candidates
+                .iter_mut()
+                .filter(|(_, progress)| now().boot < progress.verify_at)
+                .map(|(application, progress)| (application.as_str(), &mut progress.baseline))
+                .collect();
+            skip_irrelevant_changes(leader.storage, index, baselines).await;
+            candidates.retain(|(application, progress)| {
+                let time = now().boot;
+                time >= progress.verify_at
+                    || progress.churn.has_overdue_change(time)
+                    || progress.baseline.is_outdated(index, application)
+            });
+        }
         if is_poll_due {
-            poll_at = now().boot + POLL_INTERVAL;
+            self.poll_at = now().boot + POLL_INTERVAL;
         }
+        let index = index.map(|index| Arc::new(Mutex::new(index)));
+        let tasks = candidates.into_iter().map(|(application, progress)| Task {
+            application,
+            progress,
+            index: index.clone(),
+        });
+        tasks.collect()
     }
 }
 
@@ -234,33 +297,17 @@ fn is_being_restored(leader: Leader, application: &str) -> bool {
     operation.is_some_and(|operation| operation.objects.is_some() && operation.step < Step::Reopen)
 }
 
-async fn poll(
-    leader: Leader<'_>,
-    mut applications: Vec<(&String, &mut Progress)>,
-    failing_kinds: &mut BTreeSet<String>,
-) {
-    // Timeouts come last.
-    applications.sort_by_key(|(_, progress)| progress.failures);
-    let mut index = Index::read(leader.storage, failing_kinds).await;
-    if let Ok(index) = &index {
-        let baselines = applications
-            .iter_mut()
-            .filter(|(_, progress)| now().boot < progress.verify_at)
-            .map(|(application, progress)| (application.as_str(), &mut progress.baseline))
-            .collect();
-        skip_irrelevant_changes(leader.storage, index, baselines).await;
-        applications.retain(|(application, progress)| {
-            let time = now().boot;
-            time >= progress.verify_at
-                || progress.churn.has_overdue_change(time)
-                || progress.baseline.is_outdated(index, application)
-        });
-    }
-    for (application, progress) in applications {
-        let result = match &mut index {
-            Ok(index) => {
-                index.refresh(leader.storage).await;
-                update(leader, index, application, progress).await
+impl Task {
+    async fn run(mut self, leader: Leader<'_>) {
+        let application = self.application.as_str();
+        let progress = &mut *self.progress;
+        let result = match &self.index {
+            Ok(shared) => {
+                let mut latest = shared.lock().await;
+                latest.refresh(leader.storage).await;
+                let index = latest.clone();
+                drop(latest);
+                update(leader, &index, application, progress).await
             }
             Err(error) => Err(error.clone()),
         };

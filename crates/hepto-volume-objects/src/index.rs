@@ -1,6 +1,7 @@
 //! Which namespaces have objects of which kinds, and in which versions, from the watched cache.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -25,6 +26,7 @@ const RECHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// For each namespace with objects of one kind, a hash of their resource versions.
 type Versions = BTreeMap<String, u64>;
 
+#[derive(Clone)]
 enum Kind {
     Watched(Versions),
     /// The cache does not have it.
@@ -47,8 +49,9 @@ impl Collection<'_> {
     }
 }
 
+#[derive(Clone)]
 pub struct Index {
-    pub resources: Resources,
+    pub resources: Arc<Resources>,
     /// In the order of [`Resources::preferred`].
     kinds: Vec<Kind>,
     /// The versions of the Namespace objects.
@@ -85,7 +88,7 @@ impl Index {
             .map(|(resource, _)| resource.path(None))
             .collect();
         Ok(Index {
-            resources,
+            resources: Arc::new(resources),
             kinds,
             namespaces,
             read_at,

@@ -25,7 +25,7 @@ const MAX_FINISHED_JOBS: usize = 20;
 const MAX_EDITED_OBJECTS: usize = 20;
 /// The query that reads from the API server's cache.
 const CACHED: &str = "?resourceVersion=0";
-/// How long a hanging webhook may delay the periodic exports of other namespaces.
+/// How long a hanging webhook may delay the periodic export of its namespace.
 pub(crate) const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the objects are read.

@@ -1,16 +1,23 @@
 //! What the tasks that run beside the leading master's controller may use.
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hepto_kube::storage::Storage;
 use hepto_rpc::Members;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::core::controller::Controller;
 use crate::core::placement::World;
 use crate::core::view::View;
 use crate::keys::Keys;
 use crate::system::now;
+
+/// How long one application's work may delay that of another.
+const MAX_SLOT_TIME: Duration = Duration::from_secs(1);
 
 /// One term as the leader. A task shares the controller's thread, so it must not block.
 #[derive(Clone, Copy)]
@@ -41,4 +48,15 @@ impl Leader<'_> {
             now: now(),
         })
     }
+}
+
+/// Runs `work` once a slot is free. Slow work gives up its slot, and continues.
+pub async fn with_slot<T>(slots: &Semaphore, work: impl Future<Output = T>) -> T {
+    let slot = slots.acquire().await;
+    let mut work = pin!(work);
+    if let Ok(result) = timeout(MAX_SLOT_TIME, &mut work).await {
+        return result;
+    }
+    drop(slot);
+    work.await
 }

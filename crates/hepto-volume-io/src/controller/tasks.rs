@@ -5,13 +5,13 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_kube::Error;
+use hepto_volume::leader::with_slot;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{sleep, timeout};
 
@@ -20,8 +20,6 @@ use super::{Driver, ROUTINE, URGENT, changed};
 
 /// Each concurrent request needs a connection to the API server.
 const MAX_CONCURRENT: usize = 8;
-/// A reconciliation that takes longer no longer counts towards [`MAX_CONCURRENT`].
-const MAX_SLOT_TIME: Duration = Duration::from_secs(1);
 /// If the watch takes longer to deliver a record, a read checks that a newer one exists.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before an application is reconciled again after a failed request.
@@ -134,17 +132,6 @@ impl Driver<'_> {
             self.core.borrow_mut().rejected(application, error);
         }
     }
-}
-
-/// Runs `work` once a slot is free.
-async fn with_slot<T>(slots: &Semaphore, work: impl Future<Output = T>) -> T {
-    let slot = slots.acquire().await;
-    let mut work = pin!(work);
-    if let Ok(result) = timeout(MAX_SLOT_TIME, &mut work).await {
-        return result;
-    }
-    drop(slot);
-    work.await
 }
 
 #[cfg(test)]

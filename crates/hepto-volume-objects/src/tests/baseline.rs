@@ -8,6 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::restore::{Fixture, group};
 use super::*;
 use crate::baseline::{Baseline, skip_irrelevant_changes};
+use crate::exporter::run_exports;
 use crate::index::Index;
 
 const APPLICATIONS: usize = 40;
@@ -135,4 +136,24 @@ async fn kind_that_fails_or_hangs_affects_only_its_namespace() {
         read.retain(|_, live| !live.unreadable.is_empty());
         assert_eq!(read.keys().collect::<Vec<_>>(), ["blog"]);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hanging_export_does_not_hold_up_the_next() {
+    let mut poller = Poller::new();
+    poller.fixture.put("widgets/first", json!({}));
+    poller.poll().await;
+    let hang = Fault::Delay(Duration::from_secs(3600));
+    poller.fixture.cluster.inject("/blog/widgets", hang);
+    let storage = &poller.fixture.storage;
+    let index = &Index::read(storage, &mut BTreeSet::new()).await.unwrap();
+    let start = Instant::now();
+    let exports = [("blog", 10), ("app1", 1)].map(|(name, seconds)| async move {
+        Baseline::default()
+            .read(storage, index, name)
+            .await
+            .unwrap();
+        assert_eq!(start.elapsed().as_secs(), seconds, "{name}");
+    });
+    run_exports(futures_util::stream::iter(exports)).await;
 }
