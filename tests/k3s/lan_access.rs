@@ -4,7 +4,9 @@ use std::io::ErrorKind;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use hepto_tests::{Families, Lab, Lan, Pod, assert_lacks, ensure, isolated, shell, within};
+use hepto_tests::{
+    DNS_ROOTS, Families, Lab, Lan, Pod, assert_lacks, ensure, isolated, shell, within,
+};
 
 use crate::{PROGRAM, TIMEOUT, add_setting, server, start_ready};
 
@@ -67,7 +69,10 @@ fn created_node_keeps_pods_off_the_router() {
 
         machine.set_resolver("192.168.1.254");
         wait_for_reachability(&pod, resolver, true);
-        node.edit_config("[network]", "[network]\ndns = [\"11.0.1.1\"]");
+        node.edit_config(
+            "[network]",
+            &format!("[network]\ndns = [{:?}]", DNS_ROOTS[0]),
+        );
         node.reload();
         assert!(!is_reachable(&pod, &public) && !is_reachable(&pod, router));
         // Running pods still use the former resolver.
@@ -81,5 +86,9 @@ fn created_node_keeps_pods_off_the_router() {
         wait_for_reachability(&pod, router, true);
         wait_for_reachability(&pod, &public, true);
         node.shut_down();
+
+        machine.create("mars", &["--no-k3s"]).success();
+        let config = std::fs::read_to_string(&node.config).unwrap();
+        assert!(config.contains("lan_access = ["), "{config}");
     });
 }

@@ -6,6 +6,10 @@ use super::Network;
 use crate::error::Error;
 use crate::firewall::{self, Ruleset};
 use crate::settings::LanFilter;
+use crate::state::{Origin, Route};
+
+/// The length of the IPv6 prefixes that routers advertise.
+const SUBNET_PREFIX_LEN: u8 = 64;
 
 impl Network {
     /// The filter for the pods' traffic, if any. Changes take effect at the next
@@ -39,15 +43,19 @@ impl Network {
         for netlink in [&self.host, &self.node] {
             let addresses = netlink.addresses().await?;
             networks.extend(addresses.iter().map(|address| address.net));
-            let routes = netlink.routes().await?;
-            networks.extend(
-                routes
-                    .iter()
-                    .filter_map(|route| route.gateway)
-                    .map(IpNet::from),
-            );
+            networks.extend(netlink.routes().await?.iter().filter_map(neighbors));
         }
         networks.retain(|net| !net.addr().is_loopback());
         Ok(networks)
+    }
+}
+
+/// A route's gateway, or a prefix that is on-link although no address is in it. The static routes
+/// of a VPN have no gateway either, and may cover the whole Internet.
+fn neighbors(route: &Route) -> Option<IpNet> {
+    match route.gateway {
+        Some(gateway) => Some(gateway.into()),
+        None if route.origin == Origin::Static => None,
+        None => (route.destination.prefix_len() == SUBNET_PREFIX_LEN).then_some(route.destination),
     }
 }

@@ -217,6 +217,20 @@ fn advertised_prefix_is_blocked() {
     });
 }
 
+#[test]
+fn on_link_prefix_is_blocked_but_not_the_routes_of_a_vpn() {
+    isolated(async || {
+        let mut network = start(restricted(settings())).await;
+        ip("route add 2001:db8:5::/64 dev ens1 proto ra");
+        ip("route add 128.0.0.0/1 dev ens1");
+        converge(&mut network).await;
+        assert_reachable(NAMESPACE, &["[2001:db8:5::5]:80"]);
+        assert_blocked(&["[2001:db8:5::5]:80"]);
+        assert_reachable("pod", &["203.0.113.5:80"]);
+        close(network).await;
+    });
+}
+
 async fn check_host_prefix(settings: Settings) {
     let mut network = start(restricted(settings)).await;
     settle(&mut network).await;
