@@ -12,5 +12,6 @@ class Settings:
         # ../benchmark.rs applies it.
         self.round_trip_ms = read_number(environment, "ROUND_TRIP_MS", 0, minimum=0)
         self.settle_seconds = read_number(environment, "SETTLE_SECONDS", 60, minimum=0)
-        self.idle_seconds = read_number(environment, "IDLE_SECONDS", 120)
+        self.idle_seconds = read_number(environment, "IDLE_SECONDS", 900)
+        self.kubelet_sync_seconds = read_number(environment, "KUBELET_SYNC_SECONDS", 0, minimum=0)
         self.output = Path(environment["HEPTO_BENCH_OUTPUT"])

@@ -37,6 +37,9 @@ BACKUP_INTERVAL = 900
 MONTH = 30 * 86_400
 STATUS_DELAY = 100
 SUMMARY_INTERVAL = 15
+SETTLE_TIMEOUT = 900
+# The reports for `volume list` are a burst, after which the shaper sends probes.
+PROBE_DELAY = 10
 # For effects that may follow the end of a command.
 EFFECT_TIMEOUT = 90
 
@@ -58,12 +61,12 @@ class Benchmark(Runner):
 
     def _steps(self) -> Steps:
         yield "disks", self._create_disks
-        yield "cluster", self.cluster.create_cluster
+        yield "cluster", self._create_cluster
         yield "description", self._describe
         yield "applications", self.applications.deploy
         yield "data", self._read_data
         yield "first backups", self.applications.enable_backups
-        yield "settling", lambda: time.sleep(self.settings.settle_seconds)
+        yield "settling", self._settle
         yield "idle", self._measure_idle
         yield "healthy status", self._read_healthy_status
         yield "power cut", self._cut_power
@@ -89,10 +92,24 @@ class Benchmark(Runner):
                 image.truncate(DISK_BYTES)
                 node.machine.storage.format(Path(image.name))
 
+    def _create_cluster(self) -> None:
+        seconds = self.settings.kubelet_sync_seconds
+        self.cluster.create_cluster([f"--kubelet-arg=sync-frequency={seconds}s"] if seconds else None)
+
+    def _settle(self) -> None:
+        """Waits for a period without a master snapshot. The set-up causes many, each as large as ten minutes of idle traffic."""
+        deadline = time.monotonic() + SETTLE_TIMEOUT
+        while time.monotonic() < deadline:
+            meters.start_traffic_counters(self.primary)
+            time.sleep(self.settings.settle_seconds)
+            if not meters.traffic(self.primary)["snapshots received"]:
+                return
+
     def _describe(self) -> None:
         self._record("build", self.master.machine.run("hepto-node --version"))
         self._record("applications", f"{self.settings.applications}, of which {len(self.lost)} on {self.primary.name}")
         self._record("added round-trip time", f"{self.settings.round_trip_ms} ms")
+        self._record("the agents' kubelet `sync-frequency`", f"{self.settings.kubelet_sync_seconds or 60} s")
         commands.run(self.master, "peers")
 
     def _read_data(self) -> None:
@@ -110,6 +127,7 @@ class Benchmark(Runner):
         for agent in agents:
             meters.start_traffic_counters(agent)
         snapshots = self.applications.snapshots()
+        time.sleep(PROBE_DELAY)
         requests = meters.api_requests(self.master)
         traffic = {agent: meters.traffic(agent) for agent in agents}
         ticks = meters.cpu_ticks([self.master])

@@ -31,11 +31,14 @@ class Cluster:
             node.machine.power_off()
             shutil.rmtree(node.machine.logs / node.machine.home, ignore_errors=True)
 
-    def create_cluster(self) -> None:
+    def create_cluster(self, agent_arguments: list[str] | None = None) -> None:
         for node in self.nodes:
             self._install_program(node.machine)
             if not node.config.exists():
                 self._configure(node)
+                if agent_arguments and node != self.master:
+                    before, after = node.config.read_text().split("\n[k3s]\n")
+                    node.config.write_text(f"{before}\n[k3s]\nargs = {json.dumps(agent_arguments)}\n{after}")
             node.install_images()
             node.start()
         for node in self.nodes:
