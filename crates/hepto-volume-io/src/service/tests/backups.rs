@@ -5,6 +5,9 @@ mod restores;
 
 use hepto_restic::{FileType, Storage};
 use hepto_volume::model::{Branch, Destination, Lifecycle, RestoreTask};
+use hepto_volume::repository::cached::CachedRemote;
+use hepto_volume::repository::client::Remote;
+use hepto_volume::repository::message::{Append, Open};
 
 use super::*;
 use crate::service::jobs;
@@ -94,6 +97,48 @@ fn backup_waits_for_its_node_and_the_schedule_survives_a_restart() {
         .collect();
     assert_eq!(codes, ["E-BACKUP-STATE"]);
     [sleepy, happy].into_iter().for_each(stop);
+}
+
+#[test]
+fn cached_overview_follows_commits_and_the_loss_of_the_repository() {
+    let mut cluster = Cluster::new();
+    let nodes = BOTH.map(|node| cluster.start(node));
+    let cache = tempfile::tempdir().unwrap();
+    // Returns how many index files a session has, and how many of them it must still download.
+    let count_indexes = |cluster: &Cluster| {
+        let open = Open {
+            volume: cluster.assignment.id(),
+            append: Some(Append {
+                kind: SnapshotKind::Regular,
+                epoch: 1,
+                password: cluster.password.clone(),
+            }),
+            known: None,
+        };
+        let route = cluster.route("sleepy", "happy");
+        let session = CachedRemote::open(route, open.clone(), cache.path()).unwrap();
+        // This closes the first session.
+        Remote::open(route, &open).unwrap();
+        let indexes = session.list(FileType::Index).unwrap();
+        let uncached = indexes
+            .iter()
+            .filter(|(id, _)| session.read(FileType::Index, id).is_err());
+        (indexes.len(), uncached.count())
+    };
+    cluster.back_up(&BOTH, "happy", SnapshotKind::Regular);
+    assert_eq!(count_indexes(&cluster), (1, 1));
+    fs::write(cluster.data("sleepy").join("file"), "second").unwrap();
+    cluster.back_up(&BOTH, "happy", SnapshotKind::Regular);
+    assert_eq!(count_indexes(&cluster), (2, 1));
+
+    let repository = cluster
+        .path("happy", "backups")
+        .join(cluster.assignment.id().to_string());
+    fs::remove_dir_all(repository).unwrap();
+    assert_eq!(count_indexes(&cluster), (0, 0));
+    cluster.back_up(&BOTH, "happy", SnapshotKind::Regular);
+    assert_eq!(count_indexes(&cluster), (1, 0));
+    nodes.into_iter().for_each(stop);
 }
 
 #[test]
