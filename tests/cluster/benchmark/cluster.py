@@ -47,7 +47,7 @@ class Cluster:
         retry(lambda: self.master.kubectl("-n kube-system scale deployment metrics-server --replicas 0"))
 
     def _install_program(self, machine: Machine) -> None:
-        """The node reads it from a disk, as after a reboot. In a tmpfs, or just after a write, unused code would count as resident."""
+        """The node reads it from a disk, as after a reboot. Just after a write, unused code would count as resident."""
         copy = machine.logs / machine.home / "hepto-node"
         copy.parent.mkdir(exist_ok=True)
         # After `resume`, a node may be running the earlier copy.
