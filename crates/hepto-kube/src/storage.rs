@@ -160,9 +160,7 @@ impl Storage {
     /// Returns what runs in a namespace. The list of pods is linearizable. In a running master, their
     /// controllers come from the [`Cache`], unless it lacks one.
     pub async fn workloads(&self, namespace: &str) -> Result<Workloads, Error> {
-        self.reader
-            .workloads(namespace, Consistency::Linearizable)
-            .await
+        self.reader.current_workloads(namespace).await
     }
 
     /// Like [`Storage::scheduler`], from the [`Cache`]. It parses only what has changed.
@@ -172,7 +170,7 @@ impl Storage {
 
     /// Like [`Storage::workloads`], from the [`Cache`].
     pub async fn cached_workloads(&self, namespace: &str) -> Result<Workloads, Error> {
-        self.reader.workloads(namespace, Consistency::Cached).await
+        self.reader.cached_workloads(namespace).await
     }
 
     /// Like [`Storage::cached_workloads`]. In a command, it costs four lists for any number of namespaces.

@@ -1,6 +1,7 @@
 //! On the leading master: records each application's images, and sends the lists to its nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -58,6 +59,9 @@ pub async fn run(leader: Leader<'_>) {
     let mut trackers = BTreeMap::<String, Tracker>::new();
     let mut sent = BTreeMap::new();
     let mut scanned_at: Option<Duration> = None;
+    // The inputs of the lists that all nodes have received.
+    let mut delivered_view = Weak::new();
+    let mut delivered_sessions = Vec::new();
     loop {
         sleep(TICK).await;
         let view = leader.view();
@@ -71,6 +75,18 @@ pub async fn run(leader: Leader<'_>) {
                 Ok(all) => inventories = Some(all),
                 Err(error) => tracing::debug!(%error, "cannot read the workloads' images"),
             }
+        }
+        let sessions: Vec<_> = view
+            .cluster
+            .nodes
+            .keys()
+            .map(|node| session(leader, node))
+            .collect();
+        if inventories.is_none()
+            && Arc::downgrade(&view).ptr_eq(&delivered_view)
+            && sessions == delivered_sessions
+        {
+            continue;
         }
         for (application, record) in &view.records {
             let tracker = trackers.entry(application.clone()).or_default();
@@ -98,6 +114,12 @@ pub async fn run(leader: Leader<'_>) {
             })
         });
         let delivered = join_all(calls).await;
+        delivered_sessions = sessions;
+        delivered_view = if delivered.iter().all(Option::is_some) {
+            Arc::downgrade(&view)
+        } else {
+            Weak::new()
+        };
         sent.extend(delivered.into_iter().flatten());
     }
 }

@@ -33,7 +33,7 @@ struct Debounce {
 
 /// For what an operation waits for.
 const URGENT: Debounce = Debounce {
-    per_application: Duration::from_millis(12),
+    per_application: Duration::from_millis(15),
     max: Duration::from_secs(1),
 };
 /// For the status, and for applications without an operation.

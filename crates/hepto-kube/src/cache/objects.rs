@@ -107,6 +107,14 @@ impl Objects {
         }
     }
 
+    /// Returns whether both have the very same objects, from the same events or list.
+    pub fn is_same(&self, other: &Objects) -> bool {
+        self.sorted
+            .iter()
+            .map(Arc::as_ptr)
+            .eq(other.sorted.iter().map(Arc::as_ptr))
+    }
+
     /// Returns the approximate memory use.
     pub fn bytes(&self) -> usize {
         self.bytes

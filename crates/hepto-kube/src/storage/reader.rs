@@ -2,25 +2,40 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use hepto_base::sync::lock;
+use hepto_diagnostic::{diagnostic, log};
 use k8s_openapi::api::core::v1 as core;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::pods::{self, Owners, SCALED_KINDS, Workloads};
 use super::scheduling::Scheduler;
 use super::template::{self, Template};
 use crate::Error;
-use crate::cache::{Cache, Detail, Objects, Parsed};
+use crate::cache::{Cache, Detail, Object, Objects, Parsed};
 use crate::json::Consistency;
 use crate::pod::has_finished;
 
 const NODES: &str = "/api/v1/nodes";
 const PODS: &str = "/api/v1/pods";
+/// An operation reads the workloads of its namespace much more often than they change.
+const WORKLOADS_LIFETIME: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
 pub struct Reader {
     cache: Cache,
     last_scheduler: Arc<Mutex<SchedulerParts>>,
+    /// By namespace.
+    last_workloads: Arc<Mutex<BTreeMap<String, ParsedWorkloads>>>,
+}
+
+struct ParsedWorkloads {
+    /// The pods, and then each of the [`SCALED_KINDS`].
+    sources: Vec<Objects>,
+    workloads: Workloads,
+    parsed_at: Instant,
 }
 
 #[derive(Default)]
@@ -34,11 +49,9 @@ struct SchedulerParts {
 impl SchedulerParts {
     /// `workloads` has the order of [`template::KINDS`].
     fn update(&mut self, nodes: Objects, pods: Objects, workloads: Vec<Objects>) -> Scheduler {
-        self.nodes.update(nodes, |node| node.parse().ok());
+        self.nodes.update(nodes, |node| parse_or_warn("Node", node));
         self.pods.update(pods, |pod| {
-            pod.parse::<core::Pod>()
-                .ok()
-                .filter(|pod| !has_finished(pod))
+            parse_or_warn::<core::Pod>("Pod", pod).filter(|pod| !has_finished(pod))
         });
         let mut has_changed = false;
         for (index, objects) in workloads.into_iter().enumerate() {
@@ -61,6 +74,17 @@ impl SchedulerParts {
     }
 }
 
+/// An error would let one object block the failovers of all namespaces.
+fn parse_or_warn<T: DeserializeOwned>(kind: &str, object: &Object) -> Option<T> {
+    let result = object.parse();
+    if let Err(error) = &result {
+        let path = format!("{}/{}", object.version.namespace, object.version.name);
+        let name = path.trim_start_matches('/');
+        log!(WARN, diagnostic!(W_VOLUME_UNPARSABLE, kind, name, error));
+    }
+    result.ok()
+}
+
 fn owner_collection(kind: &str) -> String {
     format!("/apis/apps/v1/{}s", kind.to_lowercase())
 }
@@ -70,6 +94,7 @@ impl Reader {
         Reader {
             cache,
             last_scheduler: Arc::default(),
+            last_workloads: Arc::default(),
         }
     }
 
@@ -83,16 +108,45 @@ impl Reader {
         Ok(lock(&self.last_scheduler).update(nodes, pods, workloads))
     }
 
-    pub async fn workloads(
-        &self,
-        namespace: &str,
-        consistency: Consistency,
-    ) -> Result<Workloads, Error> {
-        let objects = match consistency {
-            Consistency::Cached => self.watched_or_listed(PODS, namespace, consistency).await?,
-            Consistency::Linearizable => self.list(PODS, namespace, consistency).await?,
+    pub async fn cached_workloads(&self, namespace: &str) -> Result<Workloads, Error> {
+        let mut sources = vec![
+            self.watched_or_listed(PODS, namespace, Consistency::Cached)
+                .await?,
+        ];
+        for kind in SCALED_KINDS {
+            sources.push(
+                self.watched_or_listed(&owner_collection(kind), namespace, Consistency::Cached)
+                    .await?,
+            );
+        }
+        let mut known = lock(&self.last_workloads);
+        if let Some(last) = known.get(namespace)
+            && last
+                .sources
+                .iter()
+                .zip(&sources)
+                .all(|(old, new)| old.is_same(new))
+        {
+            return Ok(last.workloads.clone());
+        }
+        let mut owners = Owners::new();
+        for (kind, objects) in SCALED_KINDS.into_iter().zip(&sources[1..]) {
+            pods::add_owners(&mut owners, kind, objects)?;
+        }
+        let workloads = pods::workloads(&sources[0].parse()?, owners);
+        let parsed = ParsedWorkloads {
+            sources,
+            workloads: workloads.clone(),
+            parsed_at: Instant::now(),
         };
-        let pods = objects.parse()?;
+        known.retain(|_, last| last.parsed_at.elapsed() < WORKLOADS_LIFETIME);
+        known.insert(namespace.to_owned(), parsed);
+        Ok(workloads)
+    }
+
+    pub async fn current_workloads(&self, namespace: &str) -> Result<Workloads, Error> {
+        let consistency = Consistency::Linearizable;
+        let pods = self.list(PODS, namespace, consistency).await?.parse()?;
         let mut owners = Owners::new();
         // ReplicaSets come before their Deployments.
         for kind in SCALED_KINDS.into_iter().rev() {
@@ -101,7 +155,7 @@ impl Reader {
                 .watched_or_listed(&path, namespace, consistency)
                 .await?;
             pods::add_owners(&mut owners, kind, &objects)?;
-            if consistency == Consistency::Linearizable && pods::lacks_owner(&pods, &owners, kind) {
+            if pods::lacks_owner(&pods, &owners, kind) {
                 let objects = self.list(&path, namespace, consistency).await?;
                 pods::add_owners(&mut owners, kind, &objects)?;
             }

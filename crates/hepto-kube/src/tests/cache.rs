@@ -282,6 +282,14 @@ async fn workloads_cost_no_list_and_current_pods_cost_one() {
         let pods = storage.cached_scheduler().await.unwrap().pods;
         assert_eq!(pods[0].metadata.name.as_deref(), Some(remaining));
     }
+    assert!(
+        storage
+            .cached_workloads("blog")
+            .await
+            .unwrap()
+            .pods
+            .is_empty()
+    );
     cluster.stall_watches();
     cluster.delete("pods/shop");
     assert!(storage.workloads("shop").await.unwrap().pods.is_empty());

@@ -11,9 +11,9 @@ use hepto_volume::core::controller::{Controller, Poll};
 use hepto_volume::core::view::View;
 use hepto_volume::requests::SyncResponse;
 use hepto_volume::system::now;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
-use super::Driver;
+use super::{Driver, URGENT};
 
 impl Driver<'_> {
     /// Never completes.
@@ -29,12 +29,20 @@ impl Driver<'_> {
             self.changes.send_replace(());
             let next = next.map(|next| next.saturating_sub(time.boot));
             let delay = next.into_iter().chain(Controller::tick(&view)).min();
-            tokio::select! {
-                Some((node, result)) = calls.next() => {
-                    self.core.borrow_mut().polled(&node, result, now());
+            drop(view);
+            // A pass visits every volume and wakes every task, so responses and timers share one.
+            // Changes of the view are debounced already.
+            let earliest = Instant::now() + self.interval(URGENT);
+            let mut deadline = delay.map(|delay| earliest.max(Instant::now() + delay));
+            loop {
+                tokio::select! {
+                    Some((node, result)) = calls.next() => {
+                        self.core.borrow_mut().polled(&node, result, now());
+                        deadline = Some(earliest);
+                    }
+                    () = self.view_changed.notified() => break,
+                    () = sleep_until(deadline.unwrap_or(earliest)), if deadline.is_some() => break,
                 }
-                () = self.view_changed.notified() => {}
-                () = sleep(delay.unwrap_or_default()), if delay.is_some() => {}
             }
         }
     }

@@ -172,6 +172,10 @@ impl<'a> Generations<'a> {
 
 /// Returns the deleted claims whose successors have started without their data.
 pub fn predecessors<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignment> {
+    let record = world.view.records.get(application);
+    if record.is_none_or(|record| record.volumes.keys().all(|id| world.view.exists(*id))) {
+        return Vec::new();
+    }
     let claims = world.view.claims.iter();
     let claims = claims
         .filter(|(id, claim)| claim.namespace == application && !world.view.is_excluded(**id));

@@ -153,9 +153,9 @@ impl View {
 
     /// Returns the Nodes, and the nodes that only an assignment names.
     pub fn known_nodes(&self) -> BTreeSet<&str> {
-        let participants = self.assignments().flat_map(Assignment::participants);
-        let nodes = self.cluster.nodes.keys().map(String::as_str);
-        participants.chain(nodes).collect()
+        let mut nodes: BTreeSet<_> = self.cluster.nodes.keys().map(String::as_str).collect();
+        nodes.extend(self.assignments().flat_map(Assignment::participants));
+        nodes
     }
 
     /// Returns whether there can be any backup. Until then, the controller contacts no node.

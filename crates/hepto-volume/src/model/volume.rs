@@ -24,9 +24,22 @@ pub struct Now {
 }
 
 /// Identifies a volume across moves. It is written as 32 hex digits, so it is a safe file name.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct VolumeId([u8; 16]);
+
+/// The order of the bytes. The derived one would call `memcmp` at each step of a map lookup.
+impl Ord for VolumeId {
+    fn cmp(&self, other: &VolumeId) -> std::cmp::Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for VolumeId {
+    fn partial_cmp(&self, other: &VolumeId) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 impl VolumeId {
     /// Derives the id from the claim's random UID, so that a master restored from an old snapshot

@@ -1,7 +1,7 @@
 //! When a master polls each node, and what it sends. Polling costs the nodes' idle traffic, so it
 //! is frequent only during an operation or shortly after a change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use hepto_restic::Exclusions;
@@ -11,7 +11,7 @@ use crate::core::placement::World;
 use crate::core::replicas::Member;
 use crate::core::view::View;
 use crate::core::{labels, retention};
-use crate::model::image::revision;
+use crate::model::image::Images;
 use crate::model::{Assignment, KeyState, LocalState, Now, Phase, Standby, Version, VolumeId};
 use crate::requests::{Delivery, KeyChange, Lease, Rank, SyncRequest, SyncResponse};
 
@@ -33,6 +33,7 @@ pub(super) struct Schedule {
     completed_at: Option<Duration>,
     /// What concerns the node, and when it last changed.
     inputs: Inputs,
+    images: Vec<Images>,
     changed_at: Duration,
     /// The leases that were last granted count from this time or later.
     granted_from: Option<Duration>,
@@ -44,8 +45,6 @@ struct Inputs {
     offer: u64,
     versions: Vec<Version>,
     volumes: usize,
-    /// The revisions of the lists of images.
-    images: Vec<u32>,
 }
 
 /// A request to send.
@@ -122,14 +121,14 @@ impl Controller {
         let concerns = self.concerns(view, node);
         let object = view.cluster.nodes.get(node);
         let found = view.found.values();
-        let records = concerns
-            .iter()
-            .filter_map(|assignment| view.records.get(&assignment.volume.application()));
-        let images = records
+        let ids: BTreeSet<_> = concerns.iter().map(|assignment| assignment.id()).collect();
+        let images = view
+            .records
+            .values()
+            .filter(|record| record.volumes.keys().any(|id| ids.contains(id)))
             .map(|record| &record.images)
             .filter(|images| !images.is_empty());
         let inputs = Inputs {
-            images: images.map(revision).collect(),
             is_ready: view.is_ready(node),
             offer: object.map_or(0, |it| it.offer.space),
             versions: concerns.iter().map(|it| it.version).collect(),
@@ -140,6 +139,10 @@ impl Controller {
         let schedule = self.schedules.entry(node.into()).or_default();
         if schedule.inputs != inputs {
             schedule.inputs = inputs;
+            schedule.changed_at = now.boot;
+        }
+        if !images.clone().eq(&schedule.images) {
+            schedule.images = images.cloned().collect();
             schedule.changed_at = now.boot;
         }
         let changed_at = schedule.changed_at;
