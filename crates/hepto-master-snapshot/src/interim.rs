@@ -24,6 +24,11 @@ const TOTAL_LIMIT: Limit = Limit {
 };
 /// Further objects are subject only to the total limit.
 const MAX_TRACKED_OBJECTS: usize = 512;
+/// So many writes between two polls are a bulk change, such as the failover of a whole home. A
+/// snapshot would compete with it for the CPU and the uplink, and be outdated at once.
+const BULK_WRITES: usize = 40;
+/// For how many polls a snapshot waits for the end of a bulk change.
+const MAX_BULK_POLLS: u32 = 3;
 
 #[derive(Clone, Copy)]
 struct Limit {
@@ -53,6 +58,10 @@ pub struct Changes {
     /// The objects that changed recently, and whether they have since the last snapshot.
     objects: BTreeMap<String, (Bucket, bool)>,
     has_other_change: bool,
+    /// What the last poll has found, without the objects that are beyond their limit.
+    writes: usize,
+    /// The polls since the last snapshot that have followed a bulk change.
+    deferred_polls: u32,
     revision: Option<i64>,
     peer_store_modified: Option<SystemTime>,
     membership: Option<String>,
@@ -67,6 +76,8 @@ impl Changes {
             total: Bucket(now),
             objects: BTreeMap::new(),
             has_other_change: false,
+            writes: 0,
+            deferred_polls: 0,
             revision: None,
             peer_store_modified: None,
             membership: None,
@@ -75,7 +86,7 @@ impl Changes {
 
     /// Reads what was written to the datastore and the peer store since the last poll.
     pub fn poll(&mut self, job: &Job, now: Instant) {
-        self.next_poll = now + POLL_INTERVAL;
+        self.start_poll(now);
         let since = self.revision;
         let has_etcd = ha::has_etcd(&job.directory);
         let report = &mut |key: &str| self.record(key, now);
@@ -99,8 +110,18 @@ impl Changes {
         }
     }
 
+    fn start_poll(&mut self, now: Instant) {
+        self.next_poll = now + POLL_INTERVAL;
+        self.deferred_polls += u32::from(self.writes >= BULK_WRITES);
+        self.writes = 0;
+    }
+
     fn record(&mut self, key: &str, now: Instant) {
         tracing::debug!(key, "a change needs a snapshot");
+        let known = self.objects.get(key);
+        if known.is_none_or(|(bucket, _)| bucket.has_token(OBJECT_LIMIT, now)) {
+            self.writes += 1;
+        }
         if let Some((_, is_changed)) = self.objects.get_mut(key) {
             *is_changed = true;
         } else if self.objects.len() < MAX_TRACKED_OBJECTS {
@@ -112,6 +133,9 @@ impl Changes {
 
     /// Whether there is a change for which the limits allow a snapshot.
     pub fn is_due(&self, now: Instant) -> bool {
+        if self.writes >= BULK_WRITES && self.deferred_polls < MAX_BULK_POLLS {
+            return false;
+        }
         let is_object_due = (self.objects.values())
             .any(|(bucket, is_changed)| *is_changed && bucket.has_token(OBJECT_LIMIT, now));
         (is_object_due || self.has_other_change) && self.total.has_token(TOTAL_LIMIT, now)
@@ -122,6 +146,8 @@ impl Changes {
         self.total.take(TOTAL_LIMIT, now);
         self.has_other_change = false;
         self.failures = 0;
+        self.writes = 0;
+        self.deferred_polls = 0;
         self.objects.retain(|_, (bucket, is_changed)| {
             if std::mem::take(is_changed) {
                 bucket.take(OBJECT_LIMIT, now);

@@ -11,6 +11,7 @@ fn simulate(writes: impl Fn(u32) -> Vec<String>) -> Vec<u32> {
     let takes_snapshot = |poll: &u32| {
         let now = start + POLL_INTERVAL * *poll;
         let is_due = changes.is_due(now);
+        changes.start_poll(now);
         for key in writes(*poll) {
             changes.record(&key, now);
         }
@@ -53,4 +54,16 @@ fn endless_new_objects_hit_the_total_limit() {
 fn change_beyond_the_limit_is_deferred() {
     let snapshots = simulate(|poll| Vec::from_iter((poll < 40).then(String::new)));
     assert_eq!(snapshots[11..], [23, 91]);
+}
+
+#[test]
+fn bulk_change_defers_its_snapshot_for_a_limited_time() {
+    let until = |end: u32| {
+        simulate(|poll| {
+            let count = if poll < end { BULK_WRITES } else { 0 };
+            (0..count).map(|index| index.to_string()).collect()
+        })
+    };
+    assert_eq!(until(1), [2]);
+    assert_eq!(until(10), [4, 9]);
 }
