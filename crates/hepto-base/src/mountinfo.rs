@@ -43,9 +43,6 @@ pub fn unescape(path: &str) -> PathBuf {
     if !path.contains('\\') {
         return path.into();
     }
-    if !path.contains('\\') {
-        return path.into();
-    }
     let bytes = path.as_bytes();
     let mut unescaped = Vec::with_capacity(bytes.len());
     let mut at = 0;
