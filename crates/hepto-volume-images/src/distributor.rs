@@ -18,7 +18,8 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use crate::inventory::{Container, Inventory, merge, normalize};
-use crate::requests::{ImageList, KeepImages, ResolveImages};
+use crate::requests::{ImageList, KeepImages};
+use crate::resolver::Resolver;
 
 /// Between checks of the records, which need no request.
 const TICK: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ pub struct Tracker {
     is_started: bool,
     resolve_at: Duration,
     /// Of the primaries. One that returns or is upgraded is queried again.
-    sessions: Vec<Option<u64>>,
+    sessions: BTreeMap<String, Option<u64>>,
     /// When each container was last seen.
     pub containers: BTreeMap<Container, Duration>,
     /// When each node was last the target of an operation.
@@ -88,10 +89,12 @@ pub async fn run(leader: Leader<'_>) {
         {
             continue;
         }
+        let mut resolver = inventories.as_ref().map(Resolver::new);
         for (application, record) in &view.records {
             let tracker = trackers.entry(application.clone()).or_default();
-            if let Some(all) = &inventories
-                && let Err(error) = Box::pin(tracker.scan(leader, application, record, all)).await
+            if let Some(resolver) = &mut resolver
+                && let Err(error) =
+                    Box::pin(tracker.scan(leader, application, record, resolver)).await
             {
                 tracing::debug!(application, %error, "cannot record the images");
             }
@@ -168,13 +171,14 @@ impl Tracker {
         leader: Leader<'_>,
         application: &str,
         record: &Record,
-        inventories: &BTreeMap<String, Inventory>,
+        resolver: &mut Resolver<'_>,
     ) -> Result<(), Error> {
         let time = now();
         let primaries = primaries(leader, application);
         if primaries.is_empty() && record.images.is_empty() {
             return Ok(());
         }
+        let inventories = resolver.inventories;
         let empty = Inventory::default();
         let inventory = inventories.get(application).unwrap_or(&empty);
         let copy = rehearsal_copy(&leader.view(), application);
@@ -182,18 +186,24 @@ impl Tracker {
             .and_then(|copy| inventories.get(&copy))
             .unwrap_or(&empty);
         for container in inventory.containers.union(&of_copy.containers) {
-            if self
-                .containers
-                .insert(container.clone(), time.boot)
-                .is_none()
-            {
+            if self.needs_lookup(container, &record.images) {
                 self.resolve_at = Duration::ZERO;
             }
+            self.containers.insert(container.clone(), time.boot);
         }
-        let sessions = Vec::from_iter(primaries.iter().map(|node| session(leader, node)));
-        if sessions != self.sessions {
-            self.sessions = sessions;
-            self.resolve_at = Duration::ZERO;
+        let is_resolved = !record.images.is_empty()
+            && record.images.values().all(|image| image.resolved.is_some());
+        self.sessions.retain(|node, _| primaries.contains(node));
+        for node in &primaries {
+            let current = session(leader, node);
+            let may_differ = match self.sessions.insert(node.clone(), current) {
+                Some(previous) => previous != current,
+                // A new primary has received the recorded images.
+                None => !is_resolved,
+            };
+            if may_differ {
+                self.resolve_at = Duration::ZERO;
+            }
         }
         // The list of a deleted application stays as it is, for as long as its record.
         if primaries.is_empty() || inventory.images.is_empty() {
@@ -202,7 +212,7 @@ impl Tracker {
         let mut images = merge(&record.images, inventory.images.clone(), time.wall);
         let mut next = self.resolve_at;
         if time.boot >= next || (images != record.images && !record.images.is_empty()) {
-            let (current, is_complete) = resolve(leader, inventory, &primaries).await?;
+            let (current, is_complete) = resolve(leader, resolver, inventory, &primaries).await?;
             images = merge(&record.images, current, time.wall);
             next = if is_complete {
                 time.boot + RESOLVE_INTERVAL
@@ -217,6 +227,24 @@ impl Tracker {
             self.resolve_at = next;
         }
         Ok(())
+    }
+
+    /// Returns whether the container is new, and may run something other than what is recorded.
+    pub fn needs_lookup(&self, container: &Container, recorded: &Images) -> bool {
+        if self.containers.contains_key(container) {
+            return false;
+        }
+        if recorded
+            .get(&container.image)
+            .is_none_or(|image| image.resolved.is_none())
+        {
+            return true;
+        }
+        let others = self.containers.keys();
+        let started =
+            others.filter(|other| other.image == container.image && !other.image_id.is_empty());
+        let known_ids: BTreeSet<_> = started.map(|other| &other.image_id).collect();
+        !container.image_id.is_empty() && known_ids != BTreeSet::from([&container.image_id])
     }
 
     /// Returns what each node keeps.
@@ -296,6 +324,7 @@ async fn read(leader: Leader<'_>) -> Result<BTreeMap<String, Inventory>, Error> 
 /// Returns the images in use with their digests, and whether all sources have responded.
 async fn resolve(
     leader: Leader<'_>,
+    resolver: &mut Resolver<'_>,
     inventory: &Inventory,
     primaries: &[String],
 ) -> Result<(Images, bool), Error> {
@@ -323,10 +352,9 @@ async fn resolve(
         sources.entry(source).or_default().push(name.clone());
     }
     for (node, mut names) in sources {
-        let request = ResolveImages(names.clone());
         let mut response = None;
         if session(leader, node).is_some() {
-            response = client::call(leader.members, node, &request).await.ok();
+            response = resolver.resolve(leader.members, node, &names).await;
             is_complete &= response.is_some();
         }
         let mut response = response.unwrap_or_default();

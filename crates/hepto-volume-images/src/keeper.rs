@@ -1,6 +1,6 @@
 //! Applies a node's plan to its containerd, and reports the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{fs, io};
 
@@ -10,13 +10,15 @@ use hepto_volume::clock::boot_time;
 use hepto_volume::model::image::{Digest, ImageReport, Unavailable};
 
 use crate::blobs::Blobs;
-use crate::containerd::Containerd;
+use crate::containerd::{Containerd, Names};
 use crate::plan::{Action, Entry, Space, entries, plan};
 use crate::requests::KeepImages;
 use crate::transfer::Download;
 
 /// Between checks that containerd still has everything. They use no network.
 const CHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// The lists change at each step of each application of a failover, and `ctr` is expensive.
+const MAX_LISTING_AGE: Duration = Duration::from_secs(120);
 const RETRY: Backoff = Backoff::from_secs(2, 3600);
 /// A failure is reported when it has occurred this often in a row.
 pub const REPORTED_FAILURES: u32 = 4;
@@ -48,9 +50,21 @@ struct Failure {
     retry_at: Duration,
 }
 
-/// Remembers the failed downloads. One starts over when its image becomes active.
+/// containerd's images when they last needed no change.
+struct Listing {
+    names: Names,
+    /// The tags that pods could need then. Any other is looked up again before a pod depends on it.
+    active: BTreeSet<String>,
+    time: Duration,
+}
+
+/// The state between two reconciliations.
 #[derive(Default)]
-pub struct Keeper(BTreeMap<(Digest, bool), Failure>);
+pub struct Keeper {
+    /// The failed downloads. One starts over when its image becomes active.
+    failures: BTreeMap<(Digest, bool), Failure>,
+    listing: Option<Listing>,
+}
 
 fn key(entry: &Entry) -> (Digest, bool) {
     (entry.digest.clone(), entry.is_active)
@@ -81,7 +95,7 @@ pub fn reports(lists: &KeepImages, unavailable: &[(&Entry, Unavailable)]) -> Rep
 impl Keeper {
     /// Makes every retry due.
     pub fn reset_backoff(&mut self) {
-        self.0
+        self.failures
             .values_mut()
             .for_each(|failure| failure.retry_at = Duration::ZERO);
     }
@@ -91,13 +105,33 @@ impl Keeper {
         let containerd = &context.containerd;
         let space = (context.space)();
         let size = |entry: &Entry| containerd.blobs.size(&entry.digest, entry.is_foreign);
-        let entries = entries(lists, containerd.pause.as_ref());
+        let entries = || entries(lists, containerd.pause.as_ref());
         let is_complete = |entry: &Entry| size(entry).is_some();
         let is_same = |one: &Digest, other: &Digest| {
             let config = containerd.blobs.config(one);
             config.is_some() && config == containerd.blobs.config(other)
         };
-        let plan = plan(entries, containerd.names()?, space, &is_complete, &is_same);
+        let plan_for =
+            |names: &Names| plan(entries(), names.clone(), space, &is_complete, &is_same);
+        let active = entries().into_iter().filter(|entry| entry.is_active);
+        let active: BTreeSet<_> = active.map(|entry| entry.tag.clone()).collect();
+        let time = boot_time();
+        if let Some(listing) = &self.listing
+            && time < listing.time + MAX_LISTING_AGE
+            && active.is_subset(&listing.active)
+            && plan_for(&listing.names).is_empty()
+        {
+            (context.publish)(reports(lists, &[]));
+            return Ok(listing.time + MAX_LISTING_AGE - time);
+        }
+        self.listing = None;
+        let names = containerd.names()?;
+        let plan = plan_for(&names);
+        self.listing = plan.is_empty().then_some(Listing {
+            names,
+            active,
+            time,
+        });
         plan.stale_tags
             .iter()
             .try_for_each(|name| containerd.remove(name))?;
@@ -119,7 +153,7 @@ impl Keeper {
                     Action::Download => {
                         downloads.push(entry);
                         Err(self
-                            .0
+                            .failures
                             .get(&key(entry))
                             .map_or(Unavailable::Copying, |failure| failure.reason.clone()))
                     }
@@ -149,11 +183,11 @@ impl Keeper {
                 let _ = interruptible.unpack(&entry.digest);
             }
         }
-        self.0
+        self.failures
             .retain(|failed, _| downloads.iter().any(|entry| key(entry) == *failed));
         let now = boot_time();
         let delay = |entry: &Entry| {
-            self.0
+            self.failures
                 .get(&key(entry))
                 .map_or(now, |failure| failure.retry_at)
                 .saturating_sub(now)
@@ -169,7 +203,10 @@ impl Keeper {
     }
 
     fn download(&mut self, context: &Context, containerd: &Containerd, entry: &Entry) {
-        let count = self.0.get(&key(entry)).map_or(0, |failure| failure.count);
+        let count = self
+            .failures
+            .get(&key(entry))
+            .map_or(0, |failure| failure.count);
         let sources = entry
             .nodes
             .iter()
@@ -194,7 +231,7 @@ impl Keeper {
             Err(reason) => reason,
         };
         let retry_at = boot_time() + RETRY.delay(count);
-        self.0.insert(
+        self.failures.insert(
             key(entry),
             Failure {
                 count: count + 1,

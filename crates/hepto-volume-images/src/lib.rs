@@ -12,6 +12,7 @@ mod inventory;
 pub mod keeper;
 pub mod plan;
 pub mod requests;
+mod resolver;
 #[cfg(test)]
 mod tests;
 pub mod transfer;

@@ -91,6 +91,15 @@ pub struct Plan<'a> {
     pub entries: Vec<(Entry<'a>, Vec<Action>)>,
 }
 
+impl Plan<'_> {
+    /// Whether containerd already has everything, and nothing more.
+    pub fn is_empty(&self) -> bool {
+        self.stale_tags.is_empty()
+            && self.unused_pins.is_empty()
+            && self.entries.iter().all(|(_, actions)| actions.is_empty())
+    }
+}
+
 /// Returns the images of all applications. `pause` is this node's pause image.
 pub fn entries<'a>(lists: &'a KeepImages, pause: Option<&'a String>) -> Vec<Entry<'a>> {
     let mut entries = Vec::new();

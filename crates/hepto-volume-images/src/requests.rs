@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct ResolveImages(pub Vec<String>);
 
 /// The response to [`ResolveImages`].
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Resolution {
     /// The name of the node's pause image.
     pub pause: Option<String>,

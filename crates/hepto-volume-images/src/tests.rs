@@ -16,10 +16,11 @@ use hepto_volume::model::image::{
 use hepto_volume::model::{Assignment, Entry, Lifecycle, Record, UNUSED_RETENTION, fixtures};
 use serde_json::json;
 
-use crate::blobs::architecture;
-use crate::containerd::{Target, parse_names, pin_name};
+use crate::blobs::{Blobs, architecture};
+use crate::containerd::{Containerd, Target, parse_names, pin_name};
 use crate::distributor::Tracker;
 use crate::inventory::{Container, Inventory, merge, normalize};
+use crate::keeper::{Context, Keeper};
 use crate::plan::Action::{self, Download, Pin, Report, Tag};
 use crate::plan::{Space, entries, plan};
 use crate::requests::{ImageList, KeepImages};
@@ -362,4 +363,68 @@ fn missing_image_is_an_obstacle_only_if_no_registry_can_help() {
         );
         assert!(!is_preparing(world, "blog", "old") && obstacle(world, "blog", "old").is_none());
     }
+}
+
+#[test]
+fn moved_container_needs_a_lookup_only_if_its_image_may_differ() {
+    let container = |node: &str, image_id: &str| Container {
+        node: node.into(),
+        image: APP.into(),
+        image_id: image_id.into(),
+    };
+    let recorded = record().images;
+    let mut tracker = Tracker::default();
+    tracker
+        .containers
+        .insert(container("old", "a"), Duration::ZERO);
+    for (id, expected) in [("", false), ("a", false), ("b", true)] {
+        assert_eq!(
+            tracker.needs_lookup(&container("new", id), &recorded),
+            expected
+        );
+        assert!(tracker.needs_lookup(&container("new", id), &Images::new()));
+    }
+    tracker
+        .containers
+        .insert(container("old", "b"), Duration::ZERO);
+    assert!(tracker.needs_lookup(&container("new", "a"), &recorded));
+}
+
+#[test]
+fn keeper_lists_again_only_for_a_newly_active_tag_or_before_a_change() {
+    let directory = tempfile::tempdir().unwrap();
+    let log = directory.path().join("log");
+    let image = digest(1);
+    let pin = pin_name(&image);
+    let script = format!("echo $2 >>{log:?}; echo {APP} type {image}; echo {pin} type {image}");
+    let context = Context {
+        containerd: Containerd {
+            command: vec!["/bin/sh".into(), "-c".into(), script],
+            blobs: Blobs(directory.path().join("blobs")),
+            pause: None,
+            snapshotter: String::new(),
+            is_cancelled: &|| false,
+        },
+        staging: Blobs(directory.path().join("staging")),
+        space: &|| Space {
+            size: 2000,
+            available: 1000,
+        },
+        route: &|_| None,
+        publish: &drop,
+        is_outdated: &|| false,
+    };
+    let mut keeper = Keeper::default();
+    let mut commands = |lists: &KeepImages| {
+        std::fs::write(&log, "").unwrap();
+        keeper.reconcile(&context, lists).unwrap();
+        std::fs::read_to_string(&log).unwrap()
+    };
+    assert_eq!(commands(&lists(Usage::Stateful, false)), "list\n");
+    let mut active = lists(Usage::Stateful, true);
+    assert_eq!(commands(&active), "list\n");
+    let list = active.applications["blog"].clone();
+    active.applications.insert("wiki".into(), list);
+    assert_eq!(commands(&active), "");
+    assert_eq!(commands(&KeepImages::default()), "list\nremove\n");
 }
