@@ -11,7 +11,7 @@ class Settings:
         self.applications = read_number(environment, "APPLICATIONS", 40, minimum=2)
         # ../benchmark.rs applies it.
         self.round_trip_ms = read_number(environment, "ROUND_TRIP_MS", 0, minimum=0)
-        self.settle_seconds = read_number(environment, "SETTLE_SECONDS", 60, minimum=0)
+        self.settle_seconds = read_number(environment, "SETTLE_SECONDS", 120, minimum=0)
         self.idle_seconds = read_number(environment, "IDLE_SECONDS", 900)
         self.kubelet_sync_seconds = read_number(environment, "KUBELET_SYNC_SECONDS", 0, minimum=0)
         self.output = Path(environment["HEPTO_BENCH_OUTPUT"])
