@@ -23,12 +23,13 @@ use crate::{Error, datastore, etcd_snapshot, ha};
 const ENCRYPTION_CONFIG: &str = "server/cred/encryption-config.json";
 const NODE_PASSWORD: &str = "/etc/rancher/node/password";
 /// In the config directory: credentials, and the state of an etcd member.
-const CONFIG_FILES: [&str; 6] = [
+const CONFIG_FILES: [&str; 7] = [
     "token",
     "agent-token",
     "k3s.yaml",
     "founds-cluster",
     "left-masters",
+    "refounded",
     "refounds",
 ];
 

@@ -23,10 +23,20 @@ pub fn newest(peers: &Peers, keys: &Keys, application: &str, record: &Record) ->
         .filter_map(|(_, repository)| repository.retention.as_ref())
         .filter(|reported| reported.revision > record.retention.revision)
         .filter(|reported| keys.verify_retention(application, reported));
-    newer
+    let newest = newer
         .max_by_key(|reported| reported.revision)
-        .unwrap_or(&record.retention)
-        .clone()
+        .unwrap_or(&record.retention);
+    let mut former = keys.for_reading().skip(1);
+    if newest.covers(&record.retention)
+        || !former.any(|old| old.verify_retention(application, newest))
+    {
+        return newest.clone();
+    }
+    // A stolen master may have shortened it on one node. That must not spread.
+    let mut kept = record.retention.clone();
+    kept.revision = newest.revision.saturating_add(1);
+    keys.sign_retention(application, &mut kept);
+    kept
 }
 
 /// Returns what to send to a node whose repositories have an older setting.

@@ -81,7 +81,17 @@ impl Takeover {
         args: &TakeoverArgs,
         is_rebuild: bool,
     ) -> anyhow::Result<()> {
-        let masters = master_state::configured_masters(&self.snapshot.config);
+        let mut masters = master_state::configured_masters(&self.snapshot.config);
+        // During a handover, the config in a snapshot names only its own node.
+        for name in self
+            .agent
+            .iter()
+            .flat_map(|agent| agent.config.cluster.masters.iter())
+        {
+            if !masters.contains(name) {
+                masters.push(name.clone());
+            }
+        }
         ensure!(
             masters.contains(&files.node)
                 && (masters.len() == 1 || args.stolen.is_some() || is_rebuild)
