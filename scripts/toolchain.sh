@@ -26,6 +26,7 @@ if [ -z "${BUILD_ONLY:-}" ]; then
     need miniupnpd miniupnpd-nftables
     need age age
     need restic restic
+    need curl curl
     need jq jq
     need python3 python3
     need git git
