@@ -36,12 +36,16 @@ MAX_FAILOVER_CPU_SECONDS = 15
 BACKUP_INTERVAL = 900
 MONTH = 30 * 86_400
 STATUS_DELAY = 100
+SETTLE_POLL_INTERVAL = 10
 SUMMARY_INTERVAL = 15
 SETTLE_TIMEOUT = 900
 # The reports for `volume list` are a burst, after which the shaper sends probes.
 PROBE_DELAY = 10
 # For effects that may follow the end of a command.
 EFFECT_TIMEOUT = 90
+
+# A master also polls the list of snapshots on an agent.
+MAX_SNAPSHOT_POLL_BYTES = 50_000
 
 # The lost node writes this file after its last backup.
 DIVERGED_FILE = "after-the-last-backup"
@@ -99,11 +103,12 @@ class Benchmark(Runner):
     def _settle(self) -> None:
         """Waits for a period without a master snapshot. The set-up causes many, each as large as ten minutes of idle traffic."""
         deadline = time.monotonic() + SETTLE_TIMEOUT
-        while time.monotonic() < deadline:
+        last_snapshot = time.monotonic()
+        while time.monotonic() < min(deadline, last_snapshot + self.settings.settle_seconds):
             meters.start_traffic_counters(self.primary)
-            time.sleep(self.settings.settle_seconds)
-            if not meters.traffic(self.primary)["snapshots received"]:
-                return
+            time.sleep(SETTLE_POLL_INTERVAL)
+            if meters.traffic(self.primary)["snapshots received"] > MAX_SNAPSHOT_POLL_BYTES:
+                last_snapshot = time.monotonic()
 
     def _describe(self) -> None:
         self._record("build", self.master.machine.run("hepto-node --version"))
