@@ -12,7 +12,6 @@ use clap::Args;
 use hepto_base::mountinfo;
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
-use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
 use hepto_control::config_file::print_diagnostics;
 use hepto_control::node_selection::{self, Target};
