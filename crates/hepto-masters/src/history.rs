@@ -12,6 +12,8 @@ use hepto_mesh::record::verify;
 pub const MAX_LIST_LEN: usize = 6;
 /// A node that has missed more changes may need a manual edit.
 const MAX_LISTS: usize = 100;
+/// Keeps a master from exhausting the versions, which would prevent its demotion.
+const MAX_VERSION_STEP: u64 = 10_000;
 const MAX_SIGNATURES: usize = 24;
 
 /// What a node knows besides its stored lists. Identities are in hex.
@@ -112,7 +114,7 @@ impl Trust<'_> {
             outcome = Outcome::UpToDate;
             if list.version > state.version() {
                 let signatures = self.trusted_signatures(state, list);
-                if signatures.is_empty() {
+                if signatures.is_empty() || list.version - state.version() > MAX_VERSION_STEP {
                     outcome = Outcome::Unverified;
                     continue;
                 }

@@ -28,7 +28,7 @@ const SYNC_POLICY: SyncPolicy = SyncPolicy {
     retry: Backoff::from_secs(3, 600),
 };
 /// Lists from agents wait, so that the masters' arrive first. A former master could otherwise
-/// withhold its own demotion from a node that has missed it, and sign another list.
+/// show a new node its promotion, withhold its demotion, and sign another list.
 const AGENT_OFFER_DELAY: Duration = Duration::from_secs(10);
 const RELOAD_BACKOFF: Backoff = Backoff::from_secs(15, 600);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(90);

@@ -82,7 +82,15 @@ fn only_a_current_master_changes_the_list() {
     let by_agent = cluster.list(2, &[PLUTO], PLUTO);
     let by_former_master = cluster.list(2, &[MARS], MARS);
     let empty = cluster.list(2, &[], VENUS);
-    for list in [altered, other_cluster, by_agent, by_former_master, empty] {
+    let last_version = cluster.list(u64::MAX, &[VENUS], VENUS);
+    for list in [
+        altered,
+        last_version,
+        other_cluster,
+        by_agent,
+        by_former_master,
+        empty,
+    ] {
         assert_eq!(trust.merge(&mut state, &[list]), Outcome::Unverified);
         assert_eq!(state.version(), 1);
     }
