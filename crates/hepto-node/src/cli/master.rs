@@ -23,7 +23,7 @@ pub enum MasterCommand {
     #[command(subcommand)]
     Snapshot(master_snapshot::MasterSnapshotCommand),
     /// Replace the lost master with this machine, and restart its applications
-    Takeover(takeover::TakeoverArgs),
+    Takeover(Box<takeover::TakeoverArgs>),
     /// Confirm the new master and keys on this node, after a theft
     Trust(trust::TrustArgs),
     /// Restore a master on this machine from a snapshot, under the same name
@@ -40,7 +40,7 @@ pub fn run(command: MasterCommand) -> anyhow::Result<ExitCode> {
         MasterCommand::Demote(args) => roles::demote(&args),
         MasterCommand::Move(args) => hepto_masters::cli::handover::run(args),
         MasterCommand::Snapshot(command) => master_snapshot::run(command),
-        MasterCommand::Takeover(args) => takeover::run(args),
+        MasterCommand::Takeover(args) => takeover::run(*args),
         MasterCommand::Trust(args) => trust::run(args),
         MasterCommand::Restore(args) => restore::run(args),
         MasterCommand::Recover(args) => recover::run(args),
