@@ -17,6 +17,8 @@ const FULL_PASS_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Enforcer {
     table: Table,
+    /// The written table has more entries.
+    is_incomplete: bool,
     needs_guard: bool,
     next_full_pass: Duration,
 }
@@ -30,7 +32,7 @@ impl Enforcer {
         table: Table,
         now: Duration,
     ) -> io::Result<bool> {
-        if now < self.next_full_pass && table == self.table {
+        if now < self.next_full_pass && !self.is_incomplete && table == self.table {
             return Ok(self.needs_guard);
         }
         // After an error, nothing is known to be in force.
@@ -67,8 +69,9 @@ impl Enforcer {
 
     /// Has the next call reveal an open directory, which a cancelled job may have hidden.
     pub fn recheck(&mut self, directory: &Path) {
-        if let Some(rule @ Rule::Open) = self.table.get_mut(directory) {
-            *rule = Rule::Until(Duration::ZERO);
+        if self.table.get(directory) == Some(&Rule::Open) {
+            self.table.remove(directory);
+            self.is_incomplete = true;
         }
     }
 }
@@ -94,6 +97,7 @@ mod tests {
         let mut enforcer = Enforcer::default();
         let mut apply = |rule, now| {
             let table = [("/blog".into(), rule), ("/wiki".into(), FENCED)].into();
+            enforcer.recheck(Path::new("/blog"));
             enforcer.apply(run.path(), &sandbox, table, now)
         };
         apply(Rule::Open, Duration::ZERO).unwrap();
@@ -103,6 +107,9 @@ mod tests {
         // From here on, a search fails.
         fs::remove_file(mounts).unwrap();
         assert!(apply(Rule::Open, Duration::ZERO).unwrap());
+        assert!(blog.is_dir());
+        hide::hide(&blog).unwrap();
+        apply(Rule::Open, Duration::ZERO).unwrap();
         assert!(blog.is_dir());
         assert!(apply(Rule::Open, FULL_PASS_INTERVAL).is_err());
     }
