@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use hepto_tests::{
-    Disk, Families, Lab, Lan, Node, Outcome, assert_contains, isolated, until, wait_for_mesh,
+    Disk, Families, Lab, Lan, Node, Outcome, assert_contains, isolated, shell, until, wait_for_mesh,
 };
 
 use crate::{
@@ -138,12 +138,18 @@ fn clone_is_refused_while_its_original_runs_and_then_supersedes_it() {
             let saved = fs::read_to_string(node_path(&nodes[1], "saved-config.json")).unwrap();
             !saved.contains(old_key.trim())
         });
+        fs::create_dir(lab.directory.join("etc")).unwrap();
         let clone = lab.node_at(
             &lab.home(3),
             lab.spec(3, "venus"),
-            lab.directory.join("clone.toml"),
+            lab.directory.join("etc/venus.toml"),
         );
         fs::remove_file(&clone.config).unwrap();
+        // The refusal leaves the original's address in the ARP cache.
+        shell(
+            clone.home().space(),
+            "for link in /proc/sys/net/ipv4/neigh/*; do echo 500 >$link/base_reachable_time_ms; done",
+        );
         let storage = &clone.spec.storage;
         run(&clone, "adopt", storage, &[]).assert_fails(&["E-ADOPT-STORAGE"]);
         Outcome::of(

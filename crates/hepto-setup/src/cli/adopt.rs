@@ -35,6 +35,9 @@ use crate::local_nodes::config_files;
 use crate::systemd::{self, CONFIG_DIR, systemctl};
 use crate::{Address, Fallbacks, LocalNodes, Machine, Options, Plan, Uplink, preflight};
 
+/// Linux trusts an ARP entry for up to 45 s, and each check of a cached address takes 9 s.
+const ARP_CHECKS: usize = 6;
+
 /// Arguments of `node adopt`.
 #[derive(Debug, Args)]
 pub struct AdoptArgs {
@@ -120,7 +123,7 @@ pub fn run(args: AdoptArgs) -> anyhow::Result<ExitCode> {
         local_nodes: &local_nodes,
         names: [&run.cluster, &run.node],
         needs_ipv6: false,
-        probe_unused: &|batch: &[Ipv4Addr], interface: &str| arp::unanswered(batch, interface),
+        probe_unused: &probe_unused,
     };
     let uplink = adoption.select_uplink(&args, &machine)?;
     if let Some(code) = args.confirmation.review(&adoption.describe(&uplink))? {
@@ -128,6 +131,21 @@ pub fn run(args: AdoptArgs) -> anyhow::Result<ExitCode> {
     }
     adoption.install(uplink, &machine)?;
     enable_and_start(&adoption.path)
+}
+
+/// A single address is the node's old one. The ARP cache may still have it from a machine that has
+/// just stopped, which must not cost the node its address.
+fn probe_unused(addresses: &[Ipv4Addr], interface: &str) -> Vec<Ipv4Addr> {
+    let unused = arp::unanswered(addresses, interface);
+    if let [address] = addresses
+        && unused.is_empty()
+    {
+        eprintln!("Checking whether another device has {address}; this takes up to a minute.");
+        if (0..ARP_CHECKS).any(|_| !arp::is_in_use(*address, interface)) {
+            return vec![*address];
+        }
+    }
+    unused
 }
 
 fn enable_and_start(path: &Path) -> anyhow::Result<ExitCode> {
