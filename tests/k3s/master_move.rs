@@ -13,7 +13,7 @@ use hepto_tests::{
 
 use crate::k3s_node::generate_operator_key;
 use crate::{
-    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, node_path, start_all,
+    PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, k3s_log, node_path, start_all,
     start_count, start_pod, start_ready, stop_node, wait_for_pid, wait_for_ready_nodes,
     wait_for_state, with_k3s,
 };
@@ -25,9 +25,11 @@ fn interrupt_at_every_step(node: &Node) {
     let mut seen = Vec::new();
     loop {
         let mut command = node.command(&MOVE);
-        let mut child = command
-            .stderr(Stdio::piped())
-            .spawn()
+        command.stderr(Stdio::piped());
+        let mut child = node
+            .home()
+            .space()
+            .spawn(&mut command)
             .expect("start the command");
         let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
         let mut lines = stderr.lines().map_while(Result::ok);
@@ -138,6 +140,7 @@ fn new_master_completes_the_move_after_the_old_one_is_lost() {
             fs::metadata(node_path(mars, "rancher/server/db")).is_err()
         });
         wait_for_state(mars, "ready");
+        assert!(!k3s_log(mars).contains("etcd: joined by"));
         wait_for_ready_nodes(venus, &["mars", "venus"]);
         nodes.into_iter().for_each(stop_node);
     });

@@ -48,6 +48,9 @@ pub use self::settings::acquire_request;
 
 /// Grace period for stopping a sandbox that this process never adopted.
 const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// A master that missed a cluster reset may have missed its demotion too. It waits this long for
+/// the list of masters, because a rejoin would copy the current Secrets.
+const REJOIN_DELAY: Duration = Duration::from_secs(6);
 
 /// A shutdown in progress. It yields the teardown errors.
 type Shutdown = Pin<Box<dyn Future<Output = Vec<sandbox::Error>>>>;
@@ -70,6 +73,8 @@ pub struct Workload {
     supervisor: Option<Box<Supervisor>>,
     /// Set while the workload is stopping for a pause.
     shutdown: Option<Shutdown>,
+    /// Since when another master has served a cluster that was reset without this one.
+    reset_seen_since: Option<Instant>,
     /// Start of the current pause.
     paused: Option<SystemTime>,
     /// Sets the pause label. There is no supervisor during a pause.
@@ -129,6 +134,7 @@ impl Workload {
             sandbox: None,
             supervisor: None,
             shutdown: None,
+            reset_seen_since: None,
             paused: None,
             pause_client: None,
             start_error: None,
@@ -333,6 +339,14 @@ impl Workload {
 
     /// Passes on the time of the latest cluster reset among the serving masters, or 0.
     pub fn set_served_reset_time(&mut self, reset_at: u64) {
+        if self.lifecycle.is_ha_master() && self.is_member() && reset_at > self.reset_at() {
+            let since = self.reset_seen_since.get_or_insert_with(Instant::now);
+            if since.elapsed() < REJOIN_DELAY {
+                return;
+            }
+        } else {
+            self.reset_seen_since = None;
+        }
         let event = Event::ServedResetTime { reset_at };
         self.lifecycle.handle(Instant::now(), event);
     }
