@@ -6,7 +6,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use hepto_tests::{
-    Node, Outcome, assert_contains, assert_lacks, isolated_for, minutes, serve_dns, until, within,
+    Node, Outcome, assert_contains, assert_lacks, isolated_for, minutes, serve_dns, shell, until,
+    within,
 };
 use serde_json::json;
 
@@ -56,7 +57,18 @@ fn opens(repository: &Path, password: &str) -> bool {
 #[test]
 fn stolen_master_loses_all_access_despite_kills() {
     isolated_for(minutes(8), || {
-        let mut cluster = Cluster::start();
+        // All homes share one LAN, on which both masters would have the same MAC address.
+        let mut cluster = Cluster::create(&NODES, |mut spec| {
+            spec.nat = spec.name == "mars";
+            spec.anchors = vec!["192.168.77.1".into()];
+            spec.with("backup", OFFER)
+        });
+        shell(
+            cluster.master().home().space(),
+            "ip route replace default via 192.168.77.254",
+        );
+        cluster.nodes.iter_mut().for_each(Node::start);
+        cluster.wait_until_ready();
         cluster.lab.serve_dns_roots();
         serve_dns(cluster.lab.internet.space(), &["192.168.77.254"]);
         cluster.deploy_on("pluto", &json!({}), &["data"]);
