@@ -47,11 +47,15 @@ fn run(node: &Node, verb: &str, directory: &Path, options: &[&str]) -> Outcome {
 /// Kills a move once it has printed `text`.
 fn kill_move_at(node: &Node, storage: &Path, text: &str) {
     let mut command = node.command(&["node", "move-storage", "--yes"]);
-    command.arg(storage).stderr(Stdio::piped());
+    kill_at(node, command.arg(storage), text);
+}
+
+fn kill_at(node: &Node, command: &mut Command, text: &str) {
+    command.stderr(Stdio::piped());
     let mut child = node
         .home()
         .space()
-        .spawn(&mut command)
+        .spawn(command)
         .expect("the command starts");
     let mut lines = BufReader::new(child.stderr.take().expect("a pipe"))
         .lines()
@@ -62,7 +66,7 @@ fn kill_move_at(node: &Node, storage: &Path, text: &str) {
         .any(|line| line.contains(text));
     child.kill().expect("it is a child");
     child.wait().expect("it is a child");
-    assert!(is_reached, "the move ended before: {text}");
+    assert!(is_reached, "the command ended before: {text}");
 }
 
 #[test]
@@ -168,6 +172,12 @@ fn clone_is_refused_while_its_original_runs_and_then_supersedes_it() {
         fs::remove_file(&key).unwrap();
         run(&clone, "adopt", storage, &["--force", "--dry-run"]).success();
         assert!(!key.exists() && !clone.config.exists());
+        let mut adopt = clone.command(&["node", "adopt", "--force", "--yes", "--config"]);
+        kill_at(
+            &clone,
+            adopt.arg(&clone.config).arg(storage),
+            "Starting venus",
+        );
         for _ in 0..2 {
             run(&clone, "adopt", storage, &["--force"]).success();
         }
@@ -203,5 +213,20 @@ fn storage_without_a_saved_config_starts_in_another_lan() {
         wait_for_ready_nodes(&master, &PAIR);
         nodes[1].shut_down();
         master.run(&["stop"]).success();
+    });
+}
+
+#[test]
+fn node_moves_off_a_disk_that_has_become_read_only() {
+    isolated(|| {
+        let lab = Lab::new(PROGRAM).with_disks();
+        let mut node = lab.nodes_with(&["mars"], crate::with_k3s).remove(0);
+        start_ready(&mut node);
+        in_each_place(&node, "echo data >file; sync -f .");
+        Disk::at(&node.spec.storage).unwrap().fail();
+        let new = new_disk(&lab, &node, "8G");
+        run(&node, "move-storage", &new, &[]).assert(0, &["W-MOVE-MARK"]);
+        assert_eq!(in_each_place(&node, "cat file").matches("data").count(), 3);
+        node.run(&["stop"]).success();
     });
 }
