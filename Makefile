@@ -102,7 +102,8 @@ test-released: toolchain ## Test an earlier release and this build in one mesh: 
 	@[ "$$(id -u)" = 0 ] || { echo "it builds network namespaces and needs root; try: sudo -E make test-released" >&2; exit 1; }
 	$(CARGO) build --workspace --bins --test mixed --locked
 	HEPTO_RELEASED="$$(realpath "$(HEPTO_RELEASED)")" $(CARGO) test --workspace --locked --test mixed -- --test-threads=1 --nocapture \
-		$$("$$(realpath "$(HEPTO_RELEASED)")" volume --help >/dev/null 2>&1 || echo --skip volumes::)
+		$$("$$(realpath "$(HEPTO_RELEASED)")" volume --help >/dev/null 2>&1 || echo --skip volumes::) \
+		$$("$$(realpath "$(HEPTO_RELEASED)")" admin --help >/dev/null 2>&1 || echo --skip remote::)
 
 build: build-node ## The debug build of all binaries
 	$(CARGO) build --workspace --locked --bins --examples

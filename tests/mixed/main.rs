@@ -16,6 +16,7 @@ mod k3s_node;
 mod master_snapshots;
 mod membership;
 mod recorder;
+mod remote;
 mod restored_master;
 mod speed;
 mod volumes;
