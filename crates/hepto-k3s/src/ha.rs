@@ -5,7 +5,7 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::ha::{Datastore, LocalMember};
@@ -35,6 +35,8 @@ const SERVER_DIR: &str = "server";
 const KUBECONFIG: &str = "k3s.yaml";
 /// Marker file: this master has left etcd. Removed once its data is moved aside.
 const LEFT_MARKER: &str = "left-masters";
+/// Long enough for a removed master to receive a new list of masters, and to reload.
+const REJOIN_DELAY: Duration = Duration::from_secs(20);
 
 /// Returns the effective role. A master that is configured as an agent stays a server until it has
 /// left etcd.
@@ -119,6 +121,16 @@ pub(crate) fn refuse_removed(directory: &Path) -> Result<(), Error> {
         &data(directory, ETCD_DIR),
         reason,
     ))
+}
+
+/// Refuses to rejoin just after a removal from etcd. A master that was demoted while it was offline
+/// would get the current Secrets, and count towards the quorum again.
+pub(crate) fn delay_rejoin(directory: &Path) -> Result<(), Error> {
+    let removed_at = fs::metadata(data(directory, TOMBSTONE)).and_then(|file| file.modified());
+    match removed_at.map(|time| time.elapsed()) {
+        Ok(Ok(age)) if age < REJOIN_DELAY => refuse_removed(directory),
+        _ => Ok(()),
+    }
 }
 
 /// Derives the membership from the node directory, `<storage>/<node>`.

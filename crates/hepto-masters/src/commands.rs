@@ -163,6 +163,9 @@ async fn propose(
     proposal: Proposal,
     identities: &BTreeMap<NodeName, String>,
 ) -> Result<(), Diagnostic> {
+    if local.report().version >= proposal.version {
+        return Ok(());
+    }
     let client = api(local)?;
     // A linearizable read needs the quorum. Readiness follows its loss only after a delay.
     let path = format!("/api/v1/nodes/{}", local.name);

@@ -110,6 +110,9 @@ impl Supervisor {
         History::update(&self.settings.directory, |history| {
             history.last_started = last_started
         })?;
+        if matches!(lifecycle.join(), Join::Via(_)) {
+            ha::delay_rejoin(&self.settings.directory)?;
+        }
         match self.role == self.settings.arguments.role {
             true => self.write_start_files(self.kubernetes, lifecycle.join()),
             // A leaving master keeps the settings with which it was started.

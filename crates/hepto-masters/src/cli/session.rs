@@ -57,7 +57,17 @@ pub(super) fn call<T: DeserializeOwned>(
     run: &RunDirectory,
     command: &Command,
 ) -> anyhow::Result<T> {
-    node_selection::connect(run)?.call_service(SERVICE_NAME, command, COMMAND_TIMEOUT)
+    retry_once(|| {
+        node_selection::connect(run)?.call_service(SERVICE_NAME, command, COMMAND_TIMEOUT)
+    })
+}
+
+/// Repeats a failed request, because a reload closes the connection.
+fn retry_once<T>(request: impl Fn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    request().or_else(|_| {
+        sleep(POLL_INTERVAL);
+        request()
+    })
 }
 
 /// Prints a plan. Returns `false` for a dry run, and fails if the user declines.
@@ -100,11 +110,7 @@ impl Session {
 
     /// Queries all nodes.
     pub fn survey(&self) -> anyhow::Result<Survey> {
-        // A reload closes the connection.
-        call(&self.run, &Command::Survey).or_else(|_| {
-            sleep(POLL_INTERVAL);
-            call(&self.run, &Command::Survey)
-        })
+        call(&self.run, &Command::Survey)
     }
 
     /// Prints a plan. Returns `false` for a dry run, and fails if the user declines.
@@ -127,8 +133,9 @@ impl Session {
             .context("the node did not report its own state")?;
         if start.migrates(masters) && own.takes_snapshots {
             eprintln!("taking a snapshot");
-            let snapshot = node_selection::connect(&self.run)?
-                .master_snapshot(self.remaining().max(POLL_INTERVAL))?;
+            let timeout = self.remaining().max(POLL_INTERVAL);
+            let snapshot =
+                retry_once(|| node_selection::connect(&self.run)?.master_snapshot(timeout))?;
             eprintln!("the snapshot is {}", snapshot.name);
         }
         for node in start.candidates(masters) {
