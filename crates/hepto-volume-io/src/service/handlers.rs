@@ -105,6 +105,10 @@ fn sync(shared: &Shared, _: &mut Call, request: SyncRequest) -> Result<SyncRespo
         return Err(Reason::Failed.with(problem.message()));
     }
     let mut response = state.node.respond(known, accepts_delta, now());
+    if known != Some(response.digest) {
+        // This node's own status must not be older than what a master knows.
+        shared.publish_report(&state);
+    }
     // The cluster time must not confirm itself.
     response.time = Some(clock::local().wall);
     Ok(response)

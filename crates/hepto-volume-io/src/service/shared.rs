@@ -39,7 +39,7 @@ pub struct Shared {
 /// A copy for the handle, since the state is locked during writes to the disk.
 #[derive(Default)]
 pub struct View {
-    /// From the last pass of the main loop.
+    /// From the last pass of the main loop, or response to a master.
     pub report: Report,
     pub problems: Vec<Diagnostic>,
 }
