@@ -150,7 +150,7 @@ fn rebuild(mut cluster: Cluster, name: &str, options: &[&str]) {
     fs::create_dir(copies).expect("a directory");
     cluster.deploy(&json!({ "hepto-node/failover": "automatic" }), &["data"]);
     cluster.wait_for_backups(DATA, &["mars", "pluto"]);
-    pull(cluster.node(name), copies).assert(1, &["E-PULL-INCOMPLETE", "snapshot now"]);
+    pull(cluster.node(name), copies).assert(0, &["W-PULL-NO-SNAPSHOT", "snapshot now"]);
     let snapshot = create_master_snapshot(cluster.node(name));
 
     // The master snapshot lacks this application.
