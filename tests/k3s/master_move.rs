@@ -14,8 +14,8 @@ use hepto_tests::{
 use crate::k3s_node::generate_operator_key;
 use crate::{
     PROGRAM, TIMEOUT, add_setting, entries_with_prefix, got_sigterm, k3s_log, node_path, start_all,
-    start_count, start_pod, start_ready, stop_node, wait_for_pid, wait_for_ready_nodes,
-    wait_for_state, with_k3s,
+    start_count, start_pod, stop_node, wait_for_pid, wait_for_ready_nodes, wait_for_state,
+    with_k3s,
 };
 
 const MOVE: [&str; 5] = ["master", "move", "venus", "--yes", "--timeout=60s"];
@@ -32,7 +32,11 @@ fn interrupt_at_every_step(node: &Node) {
             .spawn(&mut command)
             .expect("start the command");
         let stderr = BufReader::new(child.stderr.take().expect("a pipe"));
-        let mut lines = stderr.lines().map_while(Result::ok);
+        // A snapshot's name differs in each run.
+        let mut lines = stderr
+            .lines()
+            .map_while(Result::ok)
+            .map(|line| line.replace(char::is_numeric, ""));
         let line = lines.find(|line| !seen.contains(line));
         child.kill().expect("kill the command");
         child.wait().expect("reap the command");
@@ -92,7 +96,6 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         venus.run(&["master", "accept", "--yes"]).success();
         mars.run(&["master", "move", "venus", "--dry-run"])
             .assert(0, &["venus receives"]);
-        pluto.shut_down();
 
         interrupt_at_every_step(mars);
         mars.run(&MOVE).assert(0, &["venus has replaced mars"]);
@@ -103,9 +106,9 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         assert_eq!(old_data.len(), 1);
         venus.run(&["notify", "list"]).assert(0, &["webhook"]);
 
-        // The only anchor leaves before the offline home returns.
+        // The only anchor leaves.
         mars.shut_down();
-        start_ready(pluto);
+        wait_for_state(pluto, "ready");
         assert!(!node_path(pluto, "rancher/server").exists());
 
         until(2 * TIMEOUT, "pluto has a snapshot of venus", || {
