@@ -37,6 +37,8 @@ use crate::{Address, Fallbacks, LocalNodes, Machine, Options, Plan, Uplink, pref
 
 /// Linux trusts an ARP entry for up to 45 s, and each check of a cached address takes 9 s.
 const ARP_CHECKS: usize = 6;
+/// With `stop` in this file, the node uncordons itself once it is ready (`hepto_kube::drain`).
+const DRAIN_MARKER: &str = "drained";
 
 /// Arguments of `node adopt`.
 #[derive(Debug, Args)]
@@ -445,6 +447,11 @@ impl Adoption {
         if let Some(bulk) = config.bulk_directory().filter(|bulk| bulk.is_dir()) {
             disk::record_bulk_directory(directory, Some(&bulk))
                 .map_err(|error| error.diagnostic())?;
+        }
+        // The original's last stop has cordoned the Node, which an earlier copy does not record.
+        let drained = directory.join(DRAIN_MARKER);
+        if config.k3s.is_some() && !drained.exists() {
+            write_file(&drained, || atomic_file::write(&drained, 0o644, b"stop\n"))?;
         }
         let marker = directory.join(state::MOVED_MARKER);
         write_file(&marker, || {
