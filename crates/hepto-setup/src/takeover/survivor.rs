@@ -195,9 +195,7 @@ impl Survivor {
             overlay.display().to_string().into(),
         );
         cluster.insert("agent_key_file".into(), agent.display().to_string().into());
-        if !token.anchors.is_empty() {
-            cluster.insert("anchors".into(), token.anchors.clone().into());
-        }
+        cluster.insert("anchors".into(), token.anchors.clone().into());
         let args = master_state::configured_args(&self.table);
         if !args.is_empty() {
             set(

@@ -117,7 +117,7 @@ fn stolen_master_loses_all_access_despite_kills() {
         };
         assert_eq!(file(&cluster), "later");
         cluster.delete(&format!("{SECRETS}/database"));
-        cluster.run("restore shop --snapshot before-theft");
+        cluster.run("restore shop --snapshot before-theft --yes");
         assert_eq!(file(&cluster), "shop/data");
         cluster.get(&format!("{SECRETS}/database")).unwrap();
         cluster.run_with_retries("backup blog");
@@ -138,10 +138,8 @@ fn stolen_master_loses_all_access_despite_kills() {
                 .iter()
                 .all(|peer| peer["session"] == false)
         });
-        assert_contains(
-            cluster.node("pluto").run(&["node", "list"]).success(),
-            &["locked"],
-        );
+        let list = cluster.node("pluto").run(&["node", "list", "--json"]);
+        assert_contains(list.success(), &["\"closed\": true"]);
         stolen.shut_down();
         for node in cluster.nodes.iter().rev() {
             assert_lacks(
