@@ -60,7 +60,7 @@ fn take_over(lab: &Lab, agent: &Node, key: &Path) {
         &format!("ip route replace default via 192.168.77.254 dev {LAN}"),
     );
     let master = Machine::new(lab, "next", agent.home().clone()).node("venus");
-    let mut command = master.command(&["master", "takeover", "--yes", "--force", "--identity"]);
+    let mut command = master.command(&["master", "takeover", "--yes", "--identity"]);
     command.arg(key).arg("--storage").arg(&master.spec.storage);
     command
         .arg("--out")
@@ -106,8 +106,6 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         assert_eq!(old_data.len(), 1);
         venus.run(&["notify", "list"]).assert(0, &["webhook"]);
 
-        // The only anchor leaves.
-        mars.shut_down();
         wait_for_state(pluto, "ready");
         assert!(!node_path(pluto, "rancher/server").exists());
 
@@ -117,6 +115,7 @@ fn interrupted_move_continues_and_the_new_master_can_be_taken_over() {
         venus.shut_down();
         take_over(&lab, pluto, &key);
         pluto.shut_down();
+        mars.shut_down();
     });
 }
 
