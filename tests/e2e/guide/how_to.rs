@@ -93,9 +93,19 @@ fn add_node_and_replace_router_guides_work() {
         }
         wait_until_reachable(&[&grumpy, &sleepy], 2);
 
-        // The administrator's steps come first. Pausing, draining and renaming need a node with k3s
-        // and are covered in tests/k3s.
-        let [install, show_page, page, limits, _pause, _rename, _invite] = blocks(ADD_A_NODE);
+        // The administrator's steps come first. Pausing, moving, draining and renaming need a node
+        // with k3s and are covered in tests/k3s.
+        let [
+            install,
+            show_page,
+            page,
+            limits,
+            _pause,
+            _move_storage,
+            _adopt,
+            _rename,
+            _invite,
+        ] = blocks(ADD_A_NODE);
         let derive = setup.keys.lines().last().expect("derive-agent");
         grumpy.run(&format!(
             "mv /etc/hepto/acides.agent.key /srv/before; {derive}; cmp /etc/hepto/acides.agent.key /srv/before"
