@@ -3,10 +3,10 @@
 
 use std::task::{Context, Poll, Waker};
 
-use hepto_admin::command::{frame, policy};
-use hepto_admin::list::{Grant, List, Scope, token_digest};
-use hepto_admin::requests::Exchange;
-use hepto_admin::{Authority, profile, proxy};
+use hepto_access::command::{frame, policy};
+use hepto_access::list::{Grant, List, Scope, token_digest};
+use hepto_access::requests::Exchange;
+use hepto_access::{Authority, profile, proxy};
 use hepto_fuzz as _;
 use libfuzzer_sys::fuzz_target;
 

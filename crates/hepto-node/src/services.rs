@@ -1,6 +1,6 @@
 //! The services of a running node. To add one, implement `hepto_service::Service` and list it here.
 
-use hepto_admin::Administrators;
+use hepto_access::Administrators;
 use hepto_daemon::eviction_thresholds;
 use hepto_daemon::services::{ConfigSaver, Ddns, Ingress, LanMonitor, Logs, RateLimits, Services};
 use hepto_diagnostic::Diagnostic;

@@ -13,7 +13,7 @@ use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_volume::clock;
 use hepto_volume::command::batch::{Action, Request, State};
-use hepto_volume_admin::{Admin, Batch};
+use hepto_volume_operations::{Admin, Batch};
 
 pub use self::report::NodeReport;
 use crate::args::{BatchArgs, OperationArgs};

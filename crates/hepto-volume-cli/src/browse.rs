@@ -8,13 +8,13 @@ use std::process::ExitCode;
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, PathBufValueParser, TypedValueParser};
-use hepto_admin::cli::remote::Remote;
+use hepto_access::cli::remote::Remote;
 use hepto_base::atomic_file;
 use hepto_control::node_selection::Target;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_status::format::{bytes, rfc3339};
 use hepto_volume::history::{Selector, select};
-use hepto_volume_admin::browse::{Backup, Node, NodeKind, printable};
+use hepto_volume_operations::browse::{Backup, Node, NodeKind, printable};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -163,7 +163,7 @@ pub fn files(args: &FilesArgs) -> anyhow::Result<ExitCode> {
 
 /// Runs `volume export`, on this master or through `remote`, and writes the archive here.
 pub fn export(args: &ExportArgs, remote: Option<&Remote>) -> anyhow::Result<ExitCode> {
-    let is_file = |path: &&Path| *path != "-" && hepto_admin::command::caller().is_none();
+    let is_file = |path: &&Path| *path != "-" && hepto_access::command::caller().is_none();
     let summary = match args.output.as_deref().filter(is_file) {
         Some(path) => export_to_file(args, remote, path)?,
         None if io::stdout().is_terminal() => {

@@ -9,7 +9,7 @@ use hepto_status::format::{bytes, rfc3339};
 use hepto_volume::clock;
 use hepto_volume::model::{Lifecycle, Snapshot, SnapshotKind};
 use hepto_volume::requests::Erasure;
-use hepto_volume_admin::erasure::{ErasurePlan, Target};
+use hepto_volume_operations::erasure::{ErasurePlan, Target};
 use schemars::JsonSchema;
 use serde::Serialize;
 

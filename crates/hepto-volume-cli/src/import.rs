@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use hepto_admin::cli::remote;
+use hepto_access::cli::remote;
 use hepto_base::plain_text;
 use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_restic::Id;

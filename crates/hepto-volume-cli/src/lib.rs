@@ -1,6 +1,6 @@
 //! `hepto-node volume`.
 //!
-//! A command resolves its names, has `hepto_volume_admin` check the operation, prompts, and records
+//! A command resolves its names, has `hepto_volume_operations` check the operation, prompts, and records
 //! the operation. The leading master carries it out, so it continues without the command.
 
 mod args;

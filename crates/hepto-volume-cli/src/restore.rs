@@ -10,7 +10,7 @@ use hepto_volume::command::{Command, Plan};
 use hepto_volume::history as backups;
 use hepto_volume::history::{Selection, Selector};
 use hepto_volume::model::RestorePoint;
-use hepto_volume_admin::{BackupRequest, Choice, History, ObjectMode};
+use hepto_volume_operations::{BackupRequest, Choice, History, ObjectMode};
 use hepto_volume_objects::{Filter, Preview};
 
 use crate::args::{OperationArgs, RestoreArgs};

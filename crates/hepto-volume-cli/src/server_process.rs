@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 
-use hepto_admin::cli::remote;
+use hepto_access::cli::remote;
 use hepto_base::helper_process::{self, SELF_EXE};
 use hepto_control::node_selection::Target;
 

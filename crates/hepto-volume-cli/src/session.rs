@@ -15,7 +15,7 @@ use hepto_volume::clock;
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::keys::Keys;
 use hepto_volume::model::Operation;
-use hepto_volume_admin::{Admin, History, State, Ticket};
+use hepto_volume_operations::{Admin, History, State, Ticket};
 use tokio::runtime::Runtime;
 
 use crate::progress::Progress;

@@ -5,7 +5,7 @@ use std::path::Path;
 use hepto_base::shell;
 use hepto_control::node_selection::{self, Target};
 use hepto_volume::history::{Selector, rfc3339};
-use hepto_volume_admin::CommandLine;
+use hepto_volume_operations::CommandLine;
 
 use crate::args::{OperationArgs, RestoreArgs};
 
@@ -26,7 +26,7 @@ pub fn target(target: &Target) -> String {
         config: None,
         node: None,
     };
-    if hepto_admin::command::caller().is_some() || node_selection::resolve_master(&default).is_ok()
+    if hepto_access::command::caller().is_some() || node_selection::resolve_master(&default).is_ok()
     {
         return String::new();
     }

@@ -8,7 +8,7 @@ use hepto_control::node_selection::{self, Target};
 use hepto_diagnostic::{Code, Diagnostic, Exit};
 use hepto_sandbox::disk::path_via_init;
 use hepto_status::format::rfc3339;
-use hepto_volume_admin::Takeover;
+use hepto_volume_operations::Takeover;
 
 use crate::progress::Progress;
 use crate::session::{LocalNode, Session};

@@ -9,7 +9,7 @@ use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::history::Point;
 use hepto_volume::model::{OperationKind, SnapshotKind, TaskId};
-use hepto_volume_admin::{CommandLine, History};
+use hepto_volume_operations::{CommandLine, History};
 use hepto_volume_objects::{CreatedObject, Preview};
 
 use crate::args::RestoreArgs;
@@ -93,7 +93,7 @@ impl Submitted<'_> {
         if has_created {
             self.add_deletions(undo);
         }
-        if hepto_admin::command::caller().is_some() && !undo.commands.is_empty() {
+        if hepto_access::command::caller().is_some() && !undo.commands.is_empty() {
             undo.notes.push("To undo it from this computer, set HEPTO_REMOTE and KUBECONFIG to your kubeconfig.".into());
         }
         Ok(())
@@ -241,7 +241,7 @@ impl Submitted<'_> {
                 object.resource
             ));
         }
-        let kubectl = match hepto_admin::command::caller() {
+        let kubectl = match hepto_access::command::caller() {
             Some(_) => "kubectl".to_owned(),
             None => format!(
                 "hepto-node kubectl{}",

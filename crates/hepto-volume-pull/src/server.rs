@@ -18,7 +18,7 @@ use hepto_volume::repository::client::Remote;
 use hepto_volume::repository::message::Open;
 use hepto_volume::requests::HistoryRequest;
 use hepto_volume::{client, clock};
-use hepto_volume_admin::{Admin, all_nodes};
+use hepto_volume_operations::{Admin, all_nodes};
 use hepto_volume_objects::remote::{ListExports, ReadExport, receive_file};
 use serde_json::{json, to_vec};
 use tokio::runtime::Runtime;

@@ -9,7 +9,7 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Ready;
 use hepto_kube::storage::Storage;
 use hepto_volume::object::Object;
-use hepto_volume_admin::api_error;
+use hepto_volume_operations::api_error;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -11,7 +11,7 @@ use hepto_volume::leader::Leader;
 use hepto_volume::model::rehearsal::{copy_name, is_copy};
 use hepto_volume::object::Object;
 use hepto_volume::system::random;
-use hepto_volume_admin::api_error;
+use hepto_volume_operations::api_error;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

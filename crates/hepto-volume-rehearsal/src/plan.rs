@@ -11,7 +11,7 @@ use hepto_volume::core::view::View;
 use hepto_volume::history::Selector;
 use hepto_volume::model::rehearsal::copy_name;
 use hepto_volume::model::{RestorePoint, RestorePoints};
-use hepto_volume_admin::{Admin, api_error};
+use hepto_volume_operations::{Admin, api_error};
 use serde_json::Value;
 
 use crate::isolation::Environment;

@@ -9,7 +9,7 @@ use hepto_volume::clock;
 use hepto_volume::core::readiness::{Shortfall, shortfalls};
 use hepto_volume::model::rehearsal::{LAST_REHEARSAL, LastRehearsal};
 use hepto_volume::object::Object;
-use hepto_volume_admin::{State, Ticket, api_error};
+use hepto_volume_operations::{State, Ticket, api_error};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@ use super::kubeconfig;
 #[derive(Debug, Subcommand)]
 pub enum AdminCommand {
     #[command(flatten)]
-    Personal(hepto_admin::cli::AdminCommand),
+    Personal(hepto_access::cli::AdminCommand),
     /// Print an admin kubeconfig for another computer, such as your laptop (on a master)
     Kubeconfig(kubeconfig::KubeconfigArgs),
 }
@@ -18,7 +18,7 @@ pub enum AdminCommand {
 /// Runs the subcommand.
 pub fn run(command: AdminCommand) -> anyhow::Result<ExitCode> {
     match command {
-        AdminCommand::Personal(command) => hepto_admin::cli::run(command),
+        AdminCommand::Personal(command) => hepto_access::cli::run(command),
         AdminCommand::Kubeconfig(args) => kubeconfig::run(&args),
     }
 }

@@ -35,11 +35,11 @@ use std::process::ExitCode;
 use std::{env, io};
 
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use hepto_admin::cli::{AdminCommand, remote};
+use hepto_access::cli::{AdminCommand, remote};
 use hepto_control::node_selection::Target;
 use hepto_control::wait;
 use hepto_daemon::cli::{reload, reload_guard, run, stop};
-use hepto_diagnose::cli::{diagnose, logs};
+use hepto_troubleshoot::cli::{diagnose, logs};
 use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_membership::cli::{invite, keys};
 use hepto_setup::cli::{create, join};
@@ -191,7 +191,7 @@ pub fn main() -> ExitCode {
         (
             Ok(Some(remote)),
             Command::Admin(admin::AdminCommand::Personal(AdminCommand::Add(args))),
-        ) => hepto_admin::cli::add(&args, Some(&remote)),
+        ) => hepto_access::cli::add(&args, Some(&remote)),
         (Ok(Some(remote)), Command::Volume(volume::VolumeCommand::Export(args))) => {
             volume::export(&args, Some(&remote))
         }

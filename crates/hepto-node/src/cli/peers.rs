@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use hepto_control::terminal::ReportArgs;
-use hepto_diagnose::cli::{mtu, ping};
+use hepto_troubleshoot::cli::{mtu, ping};
 
 use super::status;
 

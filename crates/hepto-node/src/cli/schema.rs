@@ -38,7 +38,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use hepto_diagnose::cli::ping::PingReport;
+    use hepto_troubleshoot::cli::ping::PingReport;
     use hepto_volume_cli::{
         ErasureReport, FileEntry, HistoryEntry, OperationReport, RehearsalReport, RetentionReport,
     };
@@ -67,7 +67,7 @@ mod tests {
             ("config-show", output::<hepto_config::EffectiveConfig>()),
             ("ingress-status", output::<IngressReport>()),
             ("notify-list", output::<hepto_notify::NotifyReport>()),
-            ("mtu", output::<hepto_diagnose::path_mtu::PathMtuSurvey>()),
+            ("mtu", output::<hepto_troubleshoot::path_mtu::PathMtuSurvey>()),
             ("node-list", output::<hepto_status::NodeList>()),
             ("peers", output::<Vec<hepto_status::PeerStatus>>()),
             ("ping", output::<PingReport>()),

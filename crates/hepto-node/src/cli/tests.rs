@@ -6,7 +6,7 @@ use std::ffi::OsString;
 
 use clap::ValueHint;
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches};
-use hepto_admin::command::policy;
+use hepto_access::command::policy;
 use hepto_tests::{read_list, releases};
 
 use super::{Cli, compat, parse_arguments};

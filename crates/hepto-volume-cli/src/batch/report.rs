@@ -7,7 +7,7 @@ use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_status::format::rfc3339;
 use hepto_volume::command::batch::{Action, Item, State};
-use hepto_volume_admin::Batch;
+use hepto_volume_operations::Batch;
 use schemars::JsonSchema;
 use serde::Serialize;
 

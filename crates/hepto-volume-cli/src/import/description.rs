@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use hepto_status::format::bytes;
 use hepto_volume::import::Import;
-use hepto_volume_admin::import::{ImportPlan, Mode};
+use hepto_volume_operations::import::{ImportPlan, Mode};
 use hepto_volume_import::{Owner, Source};
 
 use crate::confirm;

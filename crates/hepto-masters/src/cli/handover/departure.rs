@@ -26,7 +26,7 @@ impl Departure {
         let anchors = client.status()?.mesh.anchors;
         // Only the former master knows which of the responding anchors is itself.
         let other = (config.node.name == *old).then_some(true);
-        let list = hepto_admin::stored_list(&config.node_directory());
+        let list = hepto_access::stored_list(&config.node_directory());
         let dependent = list
             .grants()
             .filter(|grant| grant.gateways.iter().all(|node| node == old));
