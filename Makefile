@@ -210,7 +210,7 @@ page: toolchain ## Check the status page in a browser, and regenerate docs/page.
 	@scripts/browser.py target/pages docs/page.png
 
 # BENCH=tcp4,small PEERS=hepto,wireguard-go ROUNDS=3 DURATION=3 select a subset; see bench/README.md.
-bench: ## Benchmark against other WireGuard implementations; results in docs/benchmarks (root)
+bench: ## Benchmark against other WireGuard implementations; results in docs/development/benchmarks (root)
 	@scripts/toolchain.sh iperf3:iperf3 ss:iproute2 ethtool:ethtool >/dev/null
 	@python3 bench/run.py
 	@[ -n "$${BENCH:-}$${PEERS:-}$${BASELINE:-}" ] || $(MAKE) --no-print-directory bench-bufferbloat

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
-PAGE = ROOT / "docs/benchmarks/processors.md"
+PAGE = ROOT / "docs/development/benchmarks/processors.md"
 
 
 class Processor(NamedTuple):

@@ -28,9 +28,9 @@
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... HEPTO_CHARTS=... scripts/cluster.sh soak
 #                                   Gitea under random faults; see tests/cluster/soak/README.md
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh disks
-#                                   the benchmark on rotating disks; see docs/benchmarks/disks.md
+#                                   the benchmark on rotating disks; see docs/development/benchmarks/disks.md
 #   HEPTO_K3S=... HEPTO_K3S_IMAGES=... scripts/cluster.sh applications
-#                                   the benchmark of a lost home; see docs/benchmarks/applications.md
+#                                   the benchmark of a lost home; see docs/development/benchmarks/applications.md
 #   HEPTO_K3S=... scripts/cluster.sh images
 #                                   the images of the tests' own pods alone, in target/cluster/images.tar
 set -euo pipefail

@@ -152,7 +152,7 @@ pack() {
     elif [ -z "${PROGRAM:-}" ] && [ "$built_for" != "$target" ]; then
         # glibc looks names up through libraries of the machine, which have to be the same glibc's.
         warning="this is no release build: made by this distribution's own Rust, it is for machines of the same distribution. \
-Releases come from rustup's toolchain (docs/decisions/003-toolchain.md)"
+Releases come from rustup's toolchain (docs/development/decisions/003-toolchain.md)"
         say "$warning"
         target=$built_for
     fi

@@ -167,7 +167,7 @@ run_uninstall() {
     for path in "$binary" "${completions[@]}"; do rm -f "$destdir$path"; done
     remove_man_pages
     log "removed hepto-node from $destdir$prefix; configs, keys and data are kept"
-    # With running nodes, a daemon-reload would discard their stop timeout (docs/decisions/014-packages.md).
+    # With running nodes, a daemon-reload would discard their stop timeout (docs/development/decisions/014-packages.md).
     if uses_systemd && [ -z "$(running_nodes)" ]; then systemctl daemon-reload; fi
 }
 

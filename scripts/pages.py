@@ -12,8 +12,8 @@ import sys
 
 CARRIED = [
     "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "docs/README.md", "docs/demo.svg", "docs/page.png",
-    "docs/README.fr.md", "docs/concepts.md", "docs/concepts.fr.md",
-    "docs/decisions", "docs/guide", "docs/reference", "dist/grafana", "dist/prometheus", "examples",
+    "docs/fr/README.md", "docs/concepts.md", "docs/fr/concepts.md",
+    "docs/development/decisions", "docs/guide", "docs/reference", "dist/grafana", "dist/prometheus", "examples",
 ]
 # A link's text may hold brackets of its own, as in [`[limits]`](configuration.md).
 LINK = re.compile(r"!?\[((?:[^\[\]]|\[[^\[\]]*\])*)\]\(([^)\s]+)\)")

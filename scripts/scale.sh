@@ -1,10 +1,10 @@
 #!/bin/bash
-# What ten times the usual costs a node (tests/scale): measures the released program, and writes docs/benchmarks/scale.md. Root.
+# What ten times the usual costs a node (tests/scale): measures the released program, and writes docs/development/benchmarks/scale.md. Root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 [ "$(id -u)" = 0 ] || { echo "scale: it builds network namespaces and needs root; try: sudo -E make scale" >&2; exit 1; }
 scripts/toolchain.sh wg:wireguard-tools >/dev/null
-page=docs/benchmarks/scale.md
+page=docs/development/benchmarks/scale.md
 table=$(mktemp)
 trap 'rm -f "$table"' EXIT
 

@@ -2,7 +2,7 @@
 //!
 //! Snapshots are encrypted to a key that only the operator holds, and `age` and `rage` can decrypt
 //! them. Keys use the same encoding as those tools. The primitives come from crates that the mesh
-//! already uses; `docs/decisions` explains why the `age` crate is not used. The payload is split
+//! already uses; `docs/development/decisions` explains why the `age` crate is not used. The payload is split
 //! into 64 KiB chunks, each authenticated with its index and a last-chunk flag, so no modified data
 //! is returned and truncation is detected.
 //!

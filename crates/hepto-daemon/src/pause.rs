@@ -2,7 +2,7 @@
 //! keeps running, until the host's owner resumes the node.
 //!
 //! Nothing is frozen: a frozen pod would wake up after the cluster has rescheduled its work, and
-//! continue to write (see `docs/decisions/008-pause.md`). The marker is in the node's storage, so a
+//! continue to write (see `docs/development/decisions/008-pause.md`). The marker is in the node's storage, so a
 //! pause survives restarts of the supervisor and of the machine.
 
 use std::fs;

@@ -1,5 +1,5 @@
 //! The host's side of a NAT uplink: nftables rules, exceptions in other firewalls, IP forwarding,
-//! port reservations and conntrack entries. See docs/decisions/026-nat-uplink.md.
+//! port reservations and conntrack entries. See docs/development/decisions/026-nat-uplink.md.
 //!
 //! The veth pair is planned in `plan/nat.rs`. Everything here blocks and runs in the host's
 //! namespace, under a lock that all nodes of the host share.

@@ -3,7 +3,7 @@
 //! It holds what pods can fill: images, containers, volumes and logs. So pods run out of space in
 //! this file system and not on the host's disk, and kubelet, which monitors it, frees space in time
 //! by removing images and evicting pods. What the node itself needs stays outside: its identity,
-//! k3s with its datastore, and snapshots. For the rationale, see docs/decisions/024-disk.md.
+//! k3s with its datastore, and snapshots. For the rationale, see docs/development/decisions/024-disk.md.
 //!
 //! [`prepare`] creates the image before a sandbox starts, and moves existing data into or out of
 //! it. The node's init mounts it. [`enforce_limit`] maintains it while the node runs.

@@ -1,1 +1,1 @@
-"""The benchmark of `make bench-applications`; see docs/benchmarks/applications.md."""
+"""The benchmark of `make bench-applications`; see docs/development/benchmarks/applications.md."""

@@ -1,1 +1,1 @@
-"""The benchmark of `make bench-disks`; see docs/benchmarks/disks.md."""
+"""The benchmark of `make bench-disks`; see docs/development/benchmarks/disks.md."""

@@ -7,7 +7,7 @@ use super::k3s_mirror;
 use super::page::blocks;
 
 const README: &str = include_str!("../../../README.md");
-const FRENCH_README: &str = include_str!("../../../docs/README.fr.md");
+const FRENCH_README: &str = include_str!("../../../docs/fr/README.md");
 
 fn wait_for_k3s(host: &Host) {
     within(2 * TIMEOUT, "k3s is ready", || {

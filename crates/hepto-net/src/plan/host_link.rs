@@ -1,6 +1,6 @@
 //! Plans the host link, a veth pair between host and node. An ipvlan or macvlan isolates the two;
 //! over this link each reaches the other's LAN addresses and nothing else. See
-//! docs/decisions/016-host-link.md.
+//! docs/development/decisions/016-host-link.md.
 
 use std::net::IpAddr;
 

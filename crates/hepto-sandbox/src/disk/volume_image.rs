@@ -1,5 +1,5 @@
 //! A sparse XFS image that gives volumes reflinks on a disk without them. It is in the directory
-//! that would otherwise hold the volumes. See docs/decisions/048-volume-image.md.
+//! that would otherwise hold the volumes. See docs/development/decisions/048-volume-image.md.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -8,7 +8,7 @@ use super::{Part, holds_quorum};
 use crate::cloudnative_pg::{OPERATOR_LABEL, OPERATOR_NAME};
 use crate::core::checks::{Group, Pods};
 
-/// About the time in docs/benchmarks/cluster.md.
+/// About the time in docs/development/benchmarks/cluster.md.
 const TAKEOVER_TIME: Duration = Duration::from_secs(100);
 
 /// Returns a part for each of the volumes that an instance in another home has too.

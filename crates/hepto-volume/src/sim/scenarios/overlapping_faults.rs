@@ -1,4 +1,4 @@
-//! Automatic failovers during which the masters lose their quorum. See docs/benchmarks/soak.md.
+//! Automatic failovers during which the masters lose their quorum. See docs/development/benchmarks/soak.md.
 
 use hepto_diagnostic::Code;
 
