@@ -5,7 +5,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 # Peers, their builds, and results of a part.
 CACHE = ROOT / "target" / "bench"
-DOCS = ROOT / "docs" / "benchmarks"
+DOCS = ROOT / "docs" / "development" / "benchmarks"
 
 
 class Refused(Exception):
