@@ -4,26 +4,26 @@ use std::time::Instant;
 
 use crate::Timestamp;
 
-/// Seconds that never go back, also across restarts.
+/// A time that never goes back, also across restarts.
 #[derive(Debug, Clone, Copy)]
 pub struct PersistentClock {
     /// The value at `started`.
-    origin: u64,
+    origin: Timestamp,
     started: Instant,
 }
 
 impl PersistentClock {
     /// Continues from the system time, or from the last stored value if that is later: a machine
     /// without a real-time clock boots with a time in the past.
-    pub fn resume(saved_at: u64) -> PersistentClock {
+    pub fn resume(saved_at: Timestamp) -> PersistentClock {
         PersistentClock {
-            origin: Timestamp::now().0.max(saved_at),
+            origin: Timestamp::now().max(saved_at),
             started: Instant::now(),
         }
     }
 
     /// Returns the current value.
-    pub fn now(&self) -> u64 {
-        self.origin.saturating_add(self.started.elapsed().as_secs())
+    pub fn now(&self) -> Timestamp {
+        self.origin + self.started.elapsed()
     }
 }

@@ -1,18 +1,21 @@
 //! Wall-clock time with a resolution of one second, formatted as in file names: `20261124T170020Z`.
 
 use std::fmt;
+use std::ops::{Add, AddAssign, Sub};
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Seconds since the Unix epoch.
 #[derive(
     Debug,
+    Default,
     Clone,
     Copy,
     PartialEq,
     Eq,
     PartialOrd,
     Ord,
+    Hash,
     serde::Serialize,
     serde::Deserialize,
     schemars::JsonSchema,
@@ -20,6 +23,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
+    /// The earliest time, and the default.
+    pub const EPOCH: Timestamp = Timestamp(0);
+    /// The latest time.
+    pub const MAX: Timestamp = Timestamp(u64::MAX);
+
     /// The current time, or the epoch if the clock is earlier than that.
     pub fn now() -> Timestamp {
         SystemTime::now().into()
@@ -28,6 +36,35 @@ impl Timestamp {
     /// Seconds from `self` to `later`, saturating at 0.
     pub fn until(self, later: Timestamp) -> u64 {
         later.0.saturating_sub(self.0)
+    }
+
+    /// The time from `earlier` to `self`, or zero if `earlier` is later.
+    pub const fn duration_since(self, earlier: Timestamp) -> Duration {
+        Duration::from_secs(self.0.saturating_sub(earlier.0))
+    }
+}
+
+impl Add<Duration> for Timestamp {
+    type Output = Timestamp;
+
+    /// Adds whole seconds, saturating at [`Timestamp::MAX`].
+    fn add(self, duration: Duration) -> Timestamp {
+        Timestamp(self.0.saturating_add(duration.as_secs()))
+    }
+}
+
+impl AddAssign<Duration> for Timestamp {
+    fn add_assign(&mut self, duration: Duration) {
+        *self = *self + duration;
+    }
+}
+
+impl Sub<Duration> for Timestamp {
+    type Output = Timestamp;
+
+    /// Subtracts whole seconds, saturating at [`Timestamp::EPOCH`].
+    fn sub(self, duration: Duration) -> Timestamp {
+        Timestamp(self.0.saturating_sub(duration.as_secs()))
     }
 }
 
@@ -62,13 +99,27 @@ impl FromStr for Timestamp {
         let since = time.duration_since(UNIX_EPOCH).map_err(drop)?;
         // Accept only the canonical form.
         let stamp = Timestamp(since.as_secs());
-        (stamp.to_string() == text).then_some(stamp).ok_or(())
+        if stamp.to_string() != text {
+            return Err(());
+        }
+        Ok(stamp)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn arithmetic_truncates_and_saturates() {
+        let duration = Duration::from_millis(2900);
+        assert_eq!(Timestamp(5) + duration, Timestamp(7));
+        assert_eq!(Timestamp(5) - duration, Timestamp(3));
+        assert_eq!(Timestamp::MAX + duration, Timestamp::MAX);
+        assert_eq!(Timestamp(1) - duration, Timestamp::EPOCH);
+        assert_eq!(Timestamp(7).duration_since(Timestamp(5)).as_secs(), 2);
+        assert_eq!(Timestamp(5).duration_since(Timestamp(7)), Duration::ZERO);
+    }
 
     #[test]
     fn formats_and_parses_known_dates() {
