@@ -171,6 +171,7 @@ doc: toolchain ## Build the API documentation, with warnings denied
 lint-format: toolchain
 	$(CARGO) fmt --all --check
 	@scripts/floors.py
+	@scripts/lint/idioms.py
 
 messages: toolchain ## Regenerate docs/reference/messages.md from the message catalog
 	HEPTO_WRITE_MESSAGES=1 $(CARGO) test --workspace --locked --test catalog
