@@ -42,6 +42,11 @@ impl Timestamp {
     pub const fn duration_since(self, earlier: Timestamp) -> Duration {
         Duration::from_secs(self.0.saturating_sub(earlier.0))
     }
+
+    /// The time between `self` and `other`, whichever is earlier.
+    pub const fn abs_diff(self, other: Timestamp) -> Duration {
+        Duration::from_secs(self.0.abs_diff(other.0))
+    }
 }
 
 impl Add<Duration> for Timestamp {
