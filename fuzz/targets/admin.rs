@@ -1,4 +1,4 @@
-//! The decoders of `hepto-admin`: the list, command frames, proxied requests and profiles.
+//! The decoders of `hepto-access`: the list, command frames, proxied requests and profiles.
 #![no_main]
 
 use std::task::{Context, Poll, Waker};

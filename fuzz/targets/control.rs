@@ -1,7 +1,7 @@
 //! Requests that CLI commands send to a running node.
 #![no_main]
 
-use hepto_control::parse_request;
+use hepto_daemon::control_socket::parse_request;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|data: &[u8]| {

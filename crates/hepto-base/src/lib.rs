@@ -6,7 +6,6 @@ mod backoff;
 mod byte_reader;
 pub mod deletion;
 pub mod helper_process;
-pub mod host_name;
 pub mod mountinfo;
 pub mod name;
 pub mod parallel;

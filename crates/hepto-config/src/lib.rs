@@ -22,6 +22,7 @@ pub mod master_state;
 mod masters;
 mod mention;
 mod network;
+mod node_info;
 mod owner_settings;
 pub mod paths;
 pub mod secret_file;
@@ -64,6 +65,7 @@ pub use load::{
 pub use masters::Masters;
 pub use mention::Mention;
 pub use network::{Bursts, FirewallMode, Gateway, LanAccess, Mode, Network, OpenPort, Protocol};
+pub use node_info::NodeInfo;
 pub use owner_settings::renew;
 pub use shared_settings::{SETTINGS, SharedSettings};
 pub use show::EffectiveConfig;

@@ -8,6 +8,9 @@ pub const CLUSTER_FILE: &str = "cluster";
 /// The default of `backup.directory`, relative to the node directory.
 pub const BACKUP_DIRECTORY: &str = "backups";
 
+/// The volume service's durable state, relative to the node directory. Its files contain passwords.
+pub const VOLUME_STATE_DIRECTORY: &str = "volumes";
+
 /// Parent of the run directories of all nodes on this host.
 pub const RUN_ROOT: &str = "/run/hepto";
 

@@ -1,5 +1,6 @@
 //! A command's side of the control socket.
 
+use std::fmt::Debug;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
 use std::os::unix::net::UnixStream as BlockingStream;
 use std::path::Path;
@@ -7,17 +8,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use hepto_base::process::Process;
-use hepto_cluster_status::ClusterStatus;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
-use hepto_master_snapshot::MasterSnapshot;
-use hepto_status::{PeerStatus, Status};
 use rustix::net::sockopt::socket_peercred;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::lifecycle::{LifecycleRequest, LifecycleResponse};
 use crate::protocol::{
-    Request, RequestEnvelope, Response, ResponseEnvelope, SOCKET, ServiceMessage, UNKNOWN_REQUEST,
-    VERSION,
+    Rejection, Request, SOCKET, ServiceMessage, UNKNOWN_REQUEST, decode_response, encode_request,
 };
 
 /// Default read timeout of a [`Client`].
@@ -26,11 +24,32 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a busy node respond to the last poll of a wait.
 const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
+const CLOSED: &str = "the node closed its control socket";
 const UNPARSABLE: &str = "cannot parse the node's response: is it running another version?";
 
 /// The error for a request that the running node is too old to support.
 pub fn unsupported_request() -> Diagnostic {
     diagnostic!(E_CONTROL_OLD)
+}
+
+/// The error for a response that does not match the request.
+pub fn unexpected_response(response: impl Debug) -> anyhow::Error {
+    anyhow::anyhow!("unexpected response from the node: {response:?}")
+}
+
+/// Parses a response, and turns a rejection into an error.
+fn parse_response<R: DeserializeOwned>(line: &str) -> anyhow::Result<R> {
+    let Ok(rejection) = decode_response::<Rejection>(line) else {
+        return decode_response(line).context(UNPARSABLE);
+    };
+    Err(match rejection {
+        Rejection::Error(error) if error.contains(UNKNOWN_REQUEST) => unsupported_request().into(),
+        Rejection::Error(error) => anyhow::anyhow!("the node rejected the request: {error}"),
+        Rejection::Refused(reason) => anyhow::anyhow!(reason),
+        Rejection::Stopping => diagnostic!(E_NOT_RUNNING::stopping)
+            .with_exit(Exit::NotReady)
+            .into(),
+    })
 }
 
 /// Blocking client for the control socket.
@@ -63,35 +82,31 @@ impl Client {
     /// # Errors
     /// If the node disconnects, rejects the request or does not respond within ten seconds.
     /// `E-NOT-RUNNING` (exit code 3) if it is stopping.
-    pub fn request(&mut self, request: Request) -> anyhow::Result<Response> {
-        let response = self.exchange(request)?;
-        response.context("the node closed its control socket")
+    pub fn request<R: Request>(&mut self, request: R) -> anyhow::Result<R::Response> {
+        let line = self.exchange(&request)?.context(CLOSED)?;
+        parse_response(&line)
     }
 
     /// Sends a request and waits up to `timeout` for the response.
     ///
     /// # Errors
     /// See [`Client::request`].
-    pub fn request_with_timeout(
+    pub fn request_with_timeout<R: Request>(
         &mut self,
-        request: Request,
+        request: R,
         timeout: Duration,
-    ) -> anyhow::Result<Response> {
+    ) -> anyhow::Result<R::Response> {
         self.stream.get_mut().set_read_timeout(Some(timeout))?;
         self.request(request)
     }
 
-    /// Sends a request. Returns `None` if the connection closes without a response.
-    fn exchange(&mut self, request: Request) -> anyhow::Result<Option<Response>> {
-        let is_stop = request == Request::Stop;
-        let is_for_service = matches!(request, Request::Service(_));
-        let mut text = serde_json::to_vec(&RequestEnvelope {
-            version: VERSION,
-            request,
-        })?;
-        text.push(b'\n');
-        let sent = self.stream.get_mut().write_all(&text);
-        sent.context("the node closed its control socket")?;
+    /// Sends a request. Returns the response's line, or `None` if the connection closes without one.
+    fn exchange(&mut self, request: &impl Request) -> anyhow::Result<Option<String>> {
+        let text = encode_request(request)?;
+        self.stream
+            .get_mut()
+            .write_all(text.as_bytes())
+            .context(CLOSED)?;
         let mut line = String::new();
         match self.stream.read_line(&mut line) {
             Ok(0) => return Ok(None),
@@ -99,24 +114,7 @@ impl Client {
             Err(error) if error.kind() == ErrorKind::ConnectionReset => return Ok(None),
             other => other.context("the node does not respond on its control socket")?,
         };
-        let response = match serde_json::from_str(&line) {
-            Ok(ResponseEnvelope { response, .. }) => Ok(response),
-            Err(_) if is_for_service => serde_json::from_str(&line)
-                .map(|ResponseEnvelope { response, .. }| Response::Service(response)),
-            Err(error) => Err(error),
-        };
-        match response.context(UNPARSABLE)? {
-            Response::Error(error) if error.contains(UNKNOWN_REQUEST) => {
-                Err(unsupported_request().into())
-            }
-            Response::Error(error) => anyhow::bail!("the node rejected the request: {error}"),
-            // The reason already includes its code.
-            Response::Refused(reason) => anyhow::bail!(reason),
-            Response::Stopping if !is_stop => Err(diagnostic!(E_NOT_RUNNING::stopping)
-                .with_exit(Exit::NotReady)
-                .into()),
-            response => Ok(Some(response)),
-        }
+        Ok(Some(line))
     }
 
     /// Sends a command to the service with this name, and waits up to `timeout` for its response.
@@ -133,34 +131,8 @@ impl Client {
             name: name.into(),
             body: serde_json::to_value(command)?,
         };
-        match self.request_with_timeout(Request::Service(message), timeout)? {
-            Response::Service(message) => serde_json::from_value(message.body).context(UNPARSABLE),
-            response => Err(response.unexpected()),
-        }
-    }
-
-    /// Requests the status report.
-    pub fn status(&mut self) -> anyhow::Result<Status> {
-        match self.request(Request::Status)? {
-            Response::Status(status) => Ok(*status),
-            response => Err(response.unexpected()),
-        }
-    }
-
-    /// Requests the status of the whole cluster.
-    pub fn cluster_status(&mut self) -> anyhow::Result<ClusterStatus> {
-        match self.request(Request::ClusterStatus)? {
-            Response::ClusterStatus(status) => Ok(*status),
-            response => Err(response.unexpected()),
-        }
-    }
-
-    /// Requests the list of peers.
-    pub fn peers(&mut self) -> anyhow::Result<Vec<PeerStatus>> {
-        match self.request(Request::Peers)? {
-            Response::Peers(peers) => Ok(peers),
-            response => Err(response.unexpected()),
-        }
+        let response = self.request_with_timeout(message, timeout)?;
+        serde_json::from_value(response.body).context(UNPARSABLE)
     }
 
     /// Opens the process that listens on the socket.
@@ -177,21 +149,24 @@ impl Client {
     /// If the node refuses, or does not respond within `timeout`.
     pub fn reload(mut self, timeout: Duration) -> anyhow::Result<()> {
         self.stream.get_mut().set_read_timeout(Some(timeout))?;
-        match self.exchange(Request::Reload)? {
-            Some(response) => Err(response.unexpected()),
-            None => Ok(()),
-        }
+        let Some(line) = self.exchange(&LifecycleRequest::Reload)? else {
+            return Ok(());
+        };
+        let response: LifecycleResponse = parse_response(&line)?;
+        Err(unexpected_response(response))
     }
 
-    /// Requests a snapshot and waits for it.
+    /// Requests that the node stops. Succeeds if it is already stopping.
     ///
     /// # Errors
-    /// If the node refuses, disconnects or does not respond within `timeout`.
-    pub fn master_snapshot(mut self, timeout: Duration) -> anyhow::Result<MasterSnapshot> {
-        match self.request_with_timeout(Request::MasterSnapshot, timeout)? {
-            Response::MasterSnapshot(snapshot) => Ok(snapshot),
-            response => Err(response.unexpected()),
+    /// If the node disconnects or does not respond.
+    pub fn stop(&mut self) -> anyhow::Result<()> {
+        let line = self.exchange(&LifecycleRequest::Stop)?.context(CLOSED)?;
+        if let Ok(Rejection::Stopping) = decode_response(&line) {
+            return Ok(());
         }
+        let response: LifecycleResponse = parse_response(&line)?;
+        Err(unexpected_response(response))
     }
 
     /// Waits up to `timeout` for the node's process to exit. Returns whether it has.

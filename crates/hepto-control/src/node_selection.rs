@@ -1,20 +1,16 @@
 //! Finds the run directory of the node that a command targets, by name or by config file.
 
 use std::io::ErrorKind;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
 use clap::Args;
-use hepto_base::name::NodeName;
 use hepto_config::Config;
 use hepto_config::master_state::effective_masters;
 use hepto_config::paths::{RUN_ROOT, RunDirectory};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_net::{Netns, namespace, stable_address};
-use hepto_status::Status;
-use hepto_status::format::join;
 
 use crate::Client;
 use crate::state::{RunRecord, config_copy};
@@ -42,11 +38,6 @@ const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// other than root.
 pub fn connect(run: &RunDirectory) -> Result<Client, Diagnostic> {
     connect_within(run, STARTUP_TIMEOUT)
-}
-
-/// Connects to the node and requests its status.
-pub fn status(run: &RunDirectory) -> anyhow::Result<Status> {
-    connect(run)?.status()
 }
 
 /// Like [`connect`], with a custom timeout.
@@ -147,24 +138,14 @@ pub fn running_config(run: &RunDirectory) -> anyhow::Result<(Config, toml::Table
     let path = RunRecord::read(&run.path).map_or_else(|| copy.clone(), |record| record.config);
     let table = hepto_config::read_table(&copy)?;
     let (config, _) = hepto_config::read_from_copy(&path, &copy).map_err(|report| {
-        anyhow::anyhow!(join(
-            report
-                .diagnostics
-                .iter()
-                .map(|error| error.diagnostic.message())
-        ))
+        let messages: Vec<String> = report
+            .diagnostics
+            .iter()
+            .map(|error| error.diagnostic.message())
+            .collect();
+        anyhow::anyhow!(messages.join(", "))
     })?;
     Ok((config, table))
-}
-
-/// Returns the overlay addresses of all members, starting with the node's own.
-pub fn members(run: &RunDirectory) -> anyhow::Result<Vec<(NodeName, Vec<IpAddr>)>> {
-    let mut client = connect(run)?;
-    let mut members = vec![(run.node.parse()?, client.status()?.mesh.addresses)];
-    for peer in client.peers()? {
-        members.push((peer.name.parse()?, peer.addresses));
-    }
-    Ok(members)
 }
 
 /// Returns a handle for entering the node's network namespace.
@@ -240,7 +221,10 @@ fn find_by_name(root: &Path, wanted: Option<&str>) -> Result<RunDirectory, Diagn
         .cloned()
         .collect();
     found.sort_by(|one, other| one.path.cmp(&other.path));
-    let names = |nodes: &[RunDirectory]| join(nodes.iter().map(RunDirectory::name));
+    let names = |nodes: &[RunDirectory]| {
+        let names: Vec<String> = nodes.iter().map(RunDirectory::name).collect();
+        names.join(", ")
+    };
     match (found.len(), wanted) {
         (1, _) => Ok(found.remove(0)),
         (0, None) => Err(diagnostic!(E_TARGET_NONE::no_nodes).with_exit(Exit::NotReady)),

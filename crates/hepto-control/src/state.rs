@@ -112,7 +112,7 @@ pub struct State {
 
 impl State {
     /// Locks the node's storage and creates its run directory. `inherited` is the descriptor of the
-    /// lock that was held before a reload.
+    /// lock that was held before a reload. `prepare` runs once the storage is locked and verified.
     ///
     /// # Errors
     /// - `E-RUN-TWICE` (exit code 75) while another process holds the lock.
@@ -122,7 +122,11 @@ impl State {
     /// - `E-STORAGE-MOVED` if the storage is an old copy.
     /// - `E-STORAGE-ABSENT` if the storage with the node's identity is missing.
     /// - `E-STORAGE` or `E-RUN-DIR` if a directory cannot be created.
-    pub fn acquire(config: &Config, inherited: Option<i32>) -> Result<State, Diagnostic> {
+    pub fn acquire(
+        config: &Config,
+        inherited: Option<i32>,
+        prepare: impl FnOnce(&Config) -> Result<(), Diagnostic>,
+    ) -> Result<State, Diagnostic> {
         owner::check_storage_present(config)?;
         let directory = create_node_directory(config)?;
         let lock = match inherited {
@@ -132,9 +136,7 @@ impl State {
         check_not_moved(&directory)?;
         relocation::check(config)?;
         owner::check_not_copied(&directory, config)?;
-        if config.k3s.is_some() && !config.is_master() && !has_started_k3s(&directory) {
-            inherit_volumes(config)?;
-        }
+        prepare(config)?;
         let run_directory = config.run_directory();
         let created =
             create_directory(&run_directory).and_then(|()| write_record(&run_directory, config));
@@ -267,21 +269,6 @@ pub fn mark_moved(config: &Config) -> std::io::Result<()> {
 /// Whether k3s has run in this node directory. A snapshot does not have the path that shows it.
 pub fn has_started_k3s(directory: &Path) -> bool {
     directory.join("rancher/agent/client-kubelet.crt").exists()
-}
-
-/// Gives a new agent the volumes of a replaced master of its cluster in the same storage.
-fn inherit_volumes(config: &Config) -> Result<(), Diagnostic> {
-    for master in config.cluster.masters.iter() {
-        let old = config.node.storage.join(master.as_str());
-        let cluster = fs::read_to_string(old.join("cluster")).unwrap_or_default();
-        if old.join(MOVED_MARKER).exists()
-            && cluster.trim() == config.cluster.name.as_str()
-            && let Err(error) = hepto_volume_io::inherit_volumes(&old, &config.node_directory())
-        {
-            return Err(diagnostic!(E_TAKEOVER_VOLUMES, path = old.display(), error));
-        }
-    }
-    Ok(())
 }
 
 /// Fails if the node has moved to another machine.

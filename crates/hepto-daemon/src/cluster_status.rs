@@ -15,8 +15,7 @@ use hepto_base::sync::lock;
 use hepto_base::{StateFile, Timestamp};
 use hepto_cluster_status::{ClusterStatus, Exchange, Scan, ScanState, Store};
 use hepto_config::Config;
-use hepto_control::PendingRequest;
-use hepto_control::{Request, RequestSender, Response};
+use hepto_control::Rejection;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_kube::Kube;
 use hepto_kube::storage::Storage;
@@ -25,11 +24,13 @@ use hepto_rpc::access;
 use hepto_rpc::{Members, Reason};
 use hepto_service::Context;
 use hepto_status::Status;
+use hepto_status::requests::{StatusRequest, StatusResponse};
 use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use self::collections::Collections;
+use crate::control_socket::{PendingRequest, Request, RequestSender, Response};
 
 /// How often a node checks whether its summary has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
@@ -103,13 +104,13 @@ impl Service {
                 return Err(Reason::Invalid.with("the summary is malformed or too large"));
             }
             let summary = store.response_for(&call.peer);
-            Ok(summary.filter(|_| request.wants_summary))
+            Ok(if request.wants_summary { summary } else { None })
         });
         service.runtime.spawn(service.clone().run());
         service
     }
 
-    /// Takes the node's state from the event loop, in response to [`Request::Summarize`].
+    /// Takes the node's state from the event loop, in response to [`StatusRequest::Summarize`].
     pub fn observe(&self, config: &Config, status: &Status, mesh: &Report, kube: Option<&Kube>) {
         let mut kubernetes = lock(&self.kubernetes);
         let mut store = lock(&self.store);
@@ -155,9 +156,10 @@ impl Service {
     pub fn respond(self: Arc<Self>, pending: PendingRequest) {
         self.runtime.clone().spawn(async move {
             let status = self.query().await.map(Box::new);
-            pending.respond(Ok(
-                status.map_or(Response::Stopping, Response::ClusterStatus)
-            ));
+            pending.respond(Ok(status
+                .map_or(Response::Rejected(Rejection::Stopping), |status| {
+                    Response::Status(StatusResponse::ClusterStatus(status))
+                })));
         });
     }
 
@@ -208,8 +210,12 @@ impl Service {
 
     /// Has the event loop call [`Service::observe`].
     async fn refresh(&self) -> Option<Box<Status>> {
-        match self.node.request(Request::Summarize).await? {
-            Response::Status(status) => Some(status),
+        match self
+            .node
+            .request(Request::Status(StatusRequest::Summarize))
+            .await?
+        {
+            Response::Status(StatusResponse::Status(status)) => Some(status),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use hepto_mesh::core::Anchor;
 use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 
-use hepto_base::host_name::absolute;
+use hepto_http::host_name::absolute;
 
 /// Each anchor with its addresses. The list is empty if the name does not resolve.
 pub type Resolved = Vec<(Anchor, Vec<SocketAddr>)>;

@@ -19,7 +19,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Instant;
 
-use hepto_control::{PendingRequest, Request, RequestSender, Response};
+use hepto_control::{LifecycleRequest, Rejection};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::server_settings::SettingsDigest;
 use hepto_mesh::core::Update;
@@ -36,6 +36,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::pauses::Pauses;
 use self::periodic_jobs::{Job, Schedule};
+use crate::control_socket::{PendingRequest, Request, RequestSender, Response};
 use crate::core::{Action, Core};
 use crate::dns_lookups::{Resolved, Resolver};
 use crate::egress::EgressProbe;
@@ -251,8 +252,12 @@ impl<'a> EventLoop<'a> {
                 Event::CheckFinished => {}
                 Event::Resolved(anchors) => self.parts.mesh.update(Update::Anchors(anchors)),
                 Event::Workload(step) => self.on_workload(step).await?,
-                Event::Request(pending) if pending.request == Request::Stop => {
-                    let _ = pending.responder.send(Response::Stopping);
+                Event::Request(pending)
+                    if pending.request == Request::Lifecycle(LifecycleRequest::Stop) =>
+                {
+                    let _ = pending
+                        .responder
+                        .send(Response::Rejected(Rejection::Stopping));
                     self.process.manager.stopping("hepto-node stop");
                     return Ok(());
                 }
@@ -326,7 +331,7 @@ impl<'a> EventLoop<'a> {
             Some(anchors) = self.resolver.next() => Event::Resolved(anchors),
             step = workload.step() => Event::Workload(step),
             Some(pending) = control.recv() => match pending.request {
-                Request::Reload => Event::Reload(Some(pending.responder)),
+                Request::Lifecycle(LifecycleRequest::Reload) => Event::Reload(Some(pending.responder)),
                 _ => Event::Request(pending),
             },
             Some(report) = self.reports.1.recv() => Event::Report(report),

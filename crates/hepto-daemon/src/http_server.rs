@@ -16,17 +16,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use hepto_base::sync::lock;
-use hepto_control::{Request, RequestSender, Response, bind_private};
 use hepto_diagnostic::{Diagnostic, diagnostic, log};
 use hepto_http::server::{self, Limits, Method, StatusCode, response};
 use hepto_status::metrics;
 use hepto_status::page::{self, Language};
+use hepto_status::requests::{StatusRequest, StatusResponse};
 use hepto_status::{PeerStatus, Status};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use self::dns_rebinding::{has_literal_host, header, is_from_browser};
+use crate::control_socket::{Request, RequestSender, Response, bind_private};
 
 /// The socket's name in the run directory.
 pub const SOCKET: &str = "metrics.sock";
@@ -193,18 +194,27 @@ async fn render(path: &str, language: Language, node: &RequestSender) -> Option<
         let (status, peers) = query_node(node).await?;
         return Some(page::html(&status, &peers, language));
     }
-    match node.request(Request::ClusterStatus).await? {
-        Response::ClusterStatus(status) => Some(page::cluster::html(&status, language)),
+    match node
+        .request(Request::Status(StatusRequest::ClusterStatus))
+        .await?
+    {
+        Response::Status(StatusResponse::ClusterStatus(status)) => {
+            Some(page::cluster::html(&status, language))
+        }
         _ => None,
     }
 }
 
 /// Fetches the node's status and peers. Returns `None` if the node is shutting down.
 async fn query_node(node: &RequestSender) -> Option<(Box<Status>, Vec<PeerStatus>)> {
-    let Response::Status(status) = node.request(Request::Status).await? else {
+    let Response::Status(StatusResponse::Status(status)) =
+        node.request(Request::Status(StatusRequest::Status)).await?
+    else {
         return None;
     };
-    let Response::Peers(peers) = node.request(Request::Peers).await? else {
+    let Response::Status(StatusResponse::Peers(peers)) =
+        node.request(Request::Status(StatusRequest::Peers)).await?
+    else {
         return None;
     };
     Some((status, peers))

@@ -6,6 +6,7 @@
 
 pub mod cli;
 mod cluster_status;
+pub mod control_socket;
 mod core;
 mod dns_lookups;
 pub mod egress;
@@ -30,7 +31,6 @@ mod pod_cidr;
 pub mod port_mapping;
 mod reload;
 mod reload_guard;
-pub mod replaced_key_check;
 pub mod resolvers;
 mod server_settings;
 mod service_manager;

@@ -6,12 +6,12 @@ pub(super) mod relay_routes;
 
 use std::path::Path;
 
-use hepto_control::Response;
 use hepto_control::state::{self, State, probation};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, log, text};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
+use crate::control_socket::Response;
 use crate::reload_guard::{Guard, GuardOptions};
 use crate::service_manager::{self, ServiceManager};
 use crate::successor::Successor;
@@ -54,7 +54,7 @@ impl Reload {
                 Some(responder) => {
                     let busy = diagnostic!(E_RELOAD_BUSY);
                     // The client may have disconnected, here and below.
-                    let _ = responder.send(Response::Refused(busy.to_string()));
+                    let _ = responder.send(Response::refused(busy));
                 }
                 None => self.repeat = true,
             }
@@ -116,7 +116,7 @@ impl Reload {
         refusal.clone().with_message(message).log();
         manager.ready();
         if let Some(responder) = self.responder.take() {
-            let _ = responder.send(Response::Refused(refusal.to_string()));
+            let _ = responder.send(Response::refused(refusal));
         }
         if std::mem::take(&mut self.repeat) {
             self.start(state.run_directory(), manager, None);

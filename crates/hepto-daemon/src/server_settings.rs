@@ -19,13 +19,13 @@ use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_k3s::lifecycle::Cluster;
 use hepto_k3s::server_settings::{ServerSettings, SettingsDigest};
 use hepto_mesh::record::Datastore;
-use hepto_status::Role;
+use hepto_status::{Role, StatusClient};
 
 use crate::core::OtherMaster;
 
 /// The digest of this node's settings; `None` unless it is a master with k3s.
 pub fn digest(config: &Config) -> Option<SettingsDigest> {
-    let k3s = config.k3s.as_ref().filter(|_| config.is_master())?;
+    if !config.is_master() { return None; } let k3s = config.k3s.as_ref()?;
     let mut networks = [&config.cluster.pod_cidrs, &config.cluster.service_cidrs].map(Vec::clone);
     if !hepto_net::has_ipv6() {
         for list in &mut networks {
@@ -116,7 +116,7 @@ impl Comparison<'_> {
 /// # Errors
 /// `E-K3S-SERVER-SETTINGS`.
 pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), Diagnostic> {
-    let Some(own) = digest(config).filter(|_| config.cluster.masters.is_ha()) else {
+    if !config.cluster.masters.is_ha() { return Ok(()); } let Some(own) = digest(config) else {
         return Ok(());
     };
     // If the node does not respond, the same comparison still keeps k3s from starting.
@@ -124,7 +124,7 @@ pub fn check_before_reload(config: &Config, run_directory: &Path) -> Result<(), 
     let Ok(Ok(status)) = response else {
         return Ok(());
     };
-    let Some(k3s) = status.k3s.filter(|_| status.role == Role::Agent) else {
+    if status.role != Role::Agent { return Ok(()); } let Some(k3s) = status.k3s else {
         return Ok(());
     };
     let is_master = |name: &str| config.cluster.masters.iter().any(|it| it.as_str() == name);

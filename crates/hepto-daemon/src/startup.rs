@@ -8,7 +8,6 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 use hepto_config::{Config, FirewallMode};
-use hepto_control::PendingRequest;
 use hepto_control::state::{self, State, probation};
 use hepto_diagnostic::{Code, Diagnostic, diagnostic, log};
 use hepto_mesh_io::driver::{self, Inbox, InboxReceiver, Mesh};
@@ -19,6 +18,7 @@ use hepto_tunnel::{Datagram, Socket, Tun, Tunnel};
 use tokio::sync::mpsc;
 
 use crate::cluster_status;
+use crate::control_socket::PendingRequest;
 use crate::event_loop::{EventLoop, Parts};
 use crate::failure::{exit_without_teardown, log_leftovers};
 use crate::host::Host;
@@ -190,7 +190,7 @@ impl Components {
         let mesh = self
             .mesh
             .insert(start_mesh(setup, network, tunnel, receiver)?);
-        let (control_sender, control) = hepto_control::serve(directory)?;
+        let (control_sender, control) = crate::control_socket::serve(directory)?;
         let entry = network.netns();
         let port = PortMapping::start(config, &setup.identity, directory, entry.clone());
         let requests = &*self.requests.insert(start_requests(config, entry.clone())?);
@@ -239,7 +239,7 @@ impl Components {
     async fn tear_down(self) -> Vec<String> {
         let mut failures = Vec::new();
         if let Some(control) = self.control {
-            tokio::spawn(hepto_control::reject_requests(control));
+            tokio::spawn(crate::control_socket::reject_requests(control));
         }
         if let Some(requests) = self.requests {
             requests.stop();

@@ -18,13 +18,14 @@ use hepto_config::Config;
 use hepto_control::state::compat::running_settings;
 use hepto_control::state::{Change, State, changes, immutable};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_membership::replaced_key_check;
 use hepto_sandbox as sandbox;
 use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::process::Command;
 use tokio::time::timeout;
 
 use crate::service_manager::handled_signals;
-use crate::{new_masters, replaced_key_check, server_settings};
+use crate::{new_masters, server_settings};
 
 /// Timeout for the successor's config check. A loaded machine reads a binary slowly.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -12,7 +12,6 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use hepto_control::bind_private;
 use hepto_diagnostic::{diagnostic, log};
 use hepto_sandbox::wg_folder::{self, Hold};
 use hepto_tunnel::Observer;
@@ -21,6 +20,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufR
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+
+use crate::control_socket::bind_private;
 
 /// wg(8) uses the file name without its extension as the interface name.
 const SOCKET: &str = "hepto0.sock";

@@ -30,6 +30,7 @@ use hepto_k3s::upgrade::PersistedState;
 use hepto_k3s::{Lifecycle, State, Supervisor, cluster_reset, ha, unpacking};
 use hepto_kube::drain::{self, Initiator};
 use hepto_kube::{Enter, Kube, MeshView};
+use hepto_membership::replaced_key_check;
 use hepto_mesh::key_derivation::OverlayKey;
 use hepto_mesh::record::Datastore;
 use hepto_net::Netns;
@@ -41,7 +42,7 @@ use tokio::sync::watch;
 use self::disk_preparation::Disk;
 use self::settings::{k3s_secret, k3s_settings, role, sandbox_settings};
 use crate::failure::log_leftovers;
-use crate::{new_masters, pause, replaced_key_check};
+use crate::{new_masters, pause};
 
 pub use self::driver::Step;
 pub use self::settings::acquire_request;

@@ -5,8 +5,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, SystemTime};
 
-use hepto_base::host_name::absolute;
 use hepto_http::client::{self, Resolver, parse_retry_after};
+use hepto_http::host_name::absolute;
 use ureq::tls::RootCerts;
 
 use crate::address::Update;
@@ -91,8 +91,7 @@ impl<'a> Client<'a> {
             let servers = self.servers.iter().filter(move |it| it.is_ipv4() == ipv4);
             servers.take(MAX_ADDRESSES_PER_FAMILY).copied()
         };
-        let ipv6 = family(false).filter(|_| !request.needs_ipv4);
-        let resolver = Resolver::Fixed(ipv6.chain(family(true)).collect());
+        let mut servers = Vec::new(); if !request.needs_ipv4 { servers.extend(family(false)); } servers.extend(family(true)); let resolver = Resolver::Fixed(servers);
         let agent = client::agent(config.build(), resolver);
         let mut builder = ureq::http::Request::builder().uri(request.url.as_str());
         if let Some(authorization) = &request.authorization {
@@ -162,6 +161,7 @@ mod tests {
     use std::sync::Arc;
     use std::thread;
 
+use hepto_base::Seconds;
     use rustls::pki_types::PrivatePkcs8KeyDer;
     use rustls::{ServerConfig, ServerConnection, StreamOwned};
     use ureq::tls::Certificate;
@@ -223,7 +223,7 @@ mod tests {
             Ok(Receipt::Address([192, 0, 2, 1].into()))
         );
         let limited = serve("HTTP/1.1 429 X\r\nRetry-After: 77\r\nContent-Length: 0\r\n\r\n");
-        assert_eq!(update(limited, LONG), Err(Failure::RateLimited(Some(77))));
+        assert_eq!(update(limited, LONG), Err(Failure::RateLimited(Some(Seconds(77)))));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! server. Only kube-rs and UPnP, which must tolerate routers' mistakes, have their own clients.
 
 pub mod client;
+pub mod host_name;
 pub mod local;
 mod resolver;
 pub mod server;

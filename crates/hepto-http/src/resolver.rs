@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 use std::net::SocketAddr;
 
-use hepto_base::host_name::absolute;
 use ureq::Agent;
 use ureq::config::Config;
 use ureq::http::Uri;
 // `ureq::unversioned` is exempt from semver: a ureq update may require changes here.
 use ureq::unversioned::resolver::{self, DefaultResolver, ResolvedSocketAddrs};
 use ureq::unversioned::transport::{DefaultConnector, NextTimeout};
+
+use crate::host_name::absolute;
 
 /// The source of a server's addresses.
 #[derive(Debug)]

@@ -11,6 +11,7 @@
 //! Start reading at [`MasterSnapshots`], then `producer.rs`.
 
 pub mod archive;
+pub mod control;
 mod create;
 pub mod fetch;
 mod interim;
@@ -29,7 +30,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_base::sync::{Wakeup, lock};
 use hepto_config::Config;
@@ -151,13 +152,13 @@ impl MasterSnapshots {
             operator_key: operator_key_path(&config.path, &config.cluster.name),
             master: config.is_master(),
             wanted,
-            every: settings.every.filter(|_| config.is_master()),
+            every: if config.is_master() { settings.every } else { None },
         })
     }
 
     fn reports(&self) -> impl Iterator<Item = Report> {
-        let own = (self.producer.iter()).map(|worker| worker.shared.lock().report.clone());
-        own.chain((self.receiver.iter()).map(|receiver| lock(&receiver.report).clone()))
+        let own = self.producer.iter().map(|worker| worker.shared.lock().report.clone());
+        own.chain(self.receiver.iter().map(|receiver| lock(&receiver.report).clone()))
     }
 
     /// Returns the warning for a cluster with volumes, if this master is not going to have a snapshot.
@@ -205,19 +206,19 @@ impl MasterSnapshots {
         let last = report.stored.last();
         Some(MasterSnapshotStatus {
             last: last.map(|last| last.name.clone()),
-            age_s: last.map(|last| last.made.until(Timestamp::now())),
+            age_s: last.map(|last| Timestamp::now().duration_since(last.made).into()),
             size: last.map(|last| last.size),
             kept: report.stored.len(),
             bytes: report.stored.iter().map(|kept| kept.size).sum(),
             wanted: self.wanted,
-            every_s: self.every.map(|every| every.as_secs()),
+            every_s: self.every.map(Seconds::from),
             on: report.holders.iter().map(ToString::to_string).collect(),
             next_in_s: report
                 .next
-                .map(|next| next.saturating_duration_since(Instant::now()).as_secs()),
+                .map(|next| next.saturating_duration_since(Instant::now()).into()),
             interim: report.interim.map(|snapshot| InterimSnapshot {
                 name: snapshot.name,
-                age_s: snapshot.made.until(Timestamp::now()),
+                age_s: Timestamp::now().duration_since(snapshot.made).into(),
                 on: report.interim_holders,
             }),
             doing: report.activity,
@@ -277,7 +278,7 @@ impl hepto_service::Service for MasterSnapshots {
             && report
                 .holder_lost
                 .is_none_or(|at| at.elapsed() >= REPLICATION_GRACE_PERIOD)
-            && last.made.until(Timestamp::now()) >= REPLICATION_GRACE_PERIOD.as_secs()
+            && Timestamp::now().duration_since(last.made) >= REPLICATION_GRACE_PERIOD
         {
             let count = report.holders.len();
             let errors: Vec<String> = report
@@ -285,15 +286,12 @@ impl hepto_service::Service for MasterSnapshots {
                 .iter()
                 .map(|(name, error)| format!("{name} {error}"))
                 .collect();
-            problems.push(match errors.is_empty() {
-                true => diagnostic!(W_SNAPSHOT_COPIES::too_few, count, wanted),
-                false => diagnostic!(
+            problems.push(if errors.is_empty() { diagnostic!(W_SNAPSHOT_COPIES::too_few, count, wanted) } else { diagnostic!(
                     W_SNAPSHOT_COPIES::push_failed,
                     count,
                     wanted,
                     errors = errors.join("; ")
-                ),
-            });
+                ) });
         }
         problems
     }
@@ -352,7 +350,7 @@ fn wanted_copies(is_master: bool, may_copy: bool, agents: usize) -> usize {
 fn start_receiver(config: &Config, requests: &Service) -> Option<Arc<Receiver>> {
     let keep = config.snapshot.keep;
     let space = config.snapshot.space;
-    let is_only_master = (config.cluster.masters.iter()).all(|master| *master == config.node.name);
+    let is_only_master = config.cluster.masters.iter().all(|master| *master == config.node.name);
     if !requests.may_serve(access::MASTER_SNAPSHOT) || keep == 0 || space == 0 || is_only_master {
         return None;
     }

@@ -4,3 +4,5 @@
 pub mod cli;
 pub mod join_token;
 pub mod operator;
+pub mod replaced_key_check;
+pub mod requests;

@@ -17,12 +17,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hepto_config::paths::RunDirectory;
 use hepto_control::state::RunRecord;
-use hepto_control::{Client, MembershipState, Request, Response};
+use hepto_control::{Client, unexpected_response};
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, text};
 use hepto_mesh::identity::{Identity, digest, format_fingerprint, parse_fingerprint};
 use hepto_mesh::revoke_accept_lock::{DecisionError, Facts};
 use hepto_mesh::statement::{Content, Statement};
 use hepto_status::MemberState;
+
+use crate::requests::{MembershipRequest, MembershipResponse, MembershipState};
 
 /// A placeholder fingerprint which means that any master may sign.
 pub const ANY_MASTER: [u8; 20] = [0; 20];
@@ -57,9 +59,9 @@ impl Signer {
 /// # Errors
 /// Fails if the control request fails.
 pub fn query_membership(client: &mut Client) -> anyhow::Result<MembershipState> {
-    match client.request(Request::Nodes)? {
-        Response::Nodes(membership) => Ok(*membership),
-        response => Err(response.unexpected()),
+    match client.request(MembershipRequest::Nodes)? {
+        MembershipResponse::Nodes(membership) => Ok(*membership),
+        response => Err(unexpected_response(response)),
     }
 }
 
@@ -185,16 +187,16 @@ pub fn sign_and_submit(
 /// written.
 pub fn submit(client: &mut Client, statements: &[Vec<u8>]) -> anyhow::Result<()> {
     let texts = statements.iter().map(|raw| STANDARD.encode(raw));
-    match client.request(Request::Statements(texts.collect()))? {
-        Response::NotStored { what: error, fix } => {
+    match client.request(MembershipRequest::Statements(texts.collect()))? {
+        MembershipResponse::NotStored { what: error, fix } => {
             Err(diagnostic!(E_OPERATOR_STORE, error, fix).into())
         }
-        Response::Stored(applied) if applied == statements.len() => Ok(()),
-        Response::Stored(applied) => {
+        MembershipResponse::Stored(applied) if applied == statements.len() => Ok(()),
+        MembershipResponse::Stored(applied) => {
             let total = statements.len();
             Err(diagnostic!(E_OPERATOR_REFUSED, count = applied, total).into())
         }
-        response => Err(response.unexpected()),
+        response => Err(unexpected_response(response)),
     }
 }
 

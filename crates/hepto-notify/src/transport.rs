@@ -12,7 +12,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use hepto_base::host_name::absolute;
+use hepto_http::host_name::absolute;
 
 use crate::core::{Failure, Receipt};
 use crate::endpoint::{Endpoint, Protocol};

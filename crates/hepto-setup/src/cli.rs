@@ -13,3 +13,4 @@ mod storage_steps;
 pub mod takeover;
 pub mod trust;
 pub mod uninstall;
+pub mod wait;

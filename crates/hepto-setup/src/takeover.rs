@@ -10,6 +10,7 @@ pub mod agent;
 mod config_keys;
 pub mod objects;
 pub mod old_address;
+pub mod placeholders;
 pub mod resources;
 pub mod settings;
 pub mod snapshot;

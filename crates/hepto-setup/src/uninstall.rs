@@ -4,7 +4,6 @@
 //! Only what the plan lists is removed, and never files of another node, the operator or the
 //! system.
 
-mod node_info;
 mod tree;
 
 use std::fs;
@@ -12,14 +11,13 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use derive_more::Display;
+use hepto_config::NodeInfo;
 use hepto_config::paths::CLUSTER_FILE;
 use hepto_control::state;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_sandbox::disk;
 
 use crate::systemd::{self, systemctl};
-
-pub use node_info::NodeInfo;
 
 /// The reason for keeping a path at the user's request.
 const KEEP_DATA: &str = "--keep-data names it";

@@ -50,7 +50,9 @@ pub use uplink::{
     FirewallState, HostLinkStatus, LinkState, NatStatus, NetworkStatus, UplinkStatus,
 };
 pub use volumes::{
-    ApplicationStatus, FailoverMode, StoreStatus, VolumeState, VolumeStatus, VolumesStatus,
+    ApplicationPart, ApplicationStatus, BackupProgress, BackupStatus, FailoverMode, NodeLocalData,
+    OperationStatus, RecoveryTarget, RehearsalStatus, StandbyStatus, StoreStatus, VolumeState,
+    VolumeStatus, VolumesStatus,
 };
 
 /// The output of `hepto-node status --json`.

@@ -11,11 +11,11 @@ mod redact;
 
 use std::fmt::Write as _;
 
+use hepto_config::NodeInfo;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::RunRecord;
 use hepto_diagnostic::Diagnostic;
-use hepto_setup::uninstall::NodeInfo;
 
 use self::redact::{SecretLocations, Secrets};
 

@@ -35,6 +35,7 @@ use hepto_volume::command::batch::Action;
 use hepto_volume::command::{Command, Plan};
 use hepto_volume::model::OperationKind;
 use hepto_volume_objects::Preview;
+use hepto_volume_status::published_status;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -133,7 +134,7 @@ fn list(args: &ListArgs) -> anyhow::Result<ExitCode> {
             .and_then(|session| Ok(session.run(session.admin.list_applications())?))
         {
             Ok(current) => {
-                status = VolumesStatus::new(&current, status.store, hepto_volume::clock::now());
+                status = published_status(&current, status.store, hepto_volume::clock::now());
             }
             Err(error) => eprintln!("warning: this list may be outdated or incomplete: {error:#}"),
         }

@@ -16,6 +16,7 @@ use hepto_volume::command::{Command, Plan};
 use hepto_volume::keys::Keys;
 use hepto_volume::model::Operation;
 use hepto_volume_operations::{Admin, History, State, Ticket};
+use hepto_volume_status::published_status;
 use tokio::runtime::Runtime;
 
 use crate::progress::Progress;
@@ -44,7 +45,7 @@ impl LocalNode {
 
     /// Like [`LocalNode::find`], for a node that is already selected.
     pub fn query(run: RunDirectory) -> anyhow::Result<LocalNode> {
-        let mut status = node_selection::status(&run)?;
+        let mut status = hepto_status::query_status(&run)?;
         let volumes = status.volumes.take().ok_or_else(|| no_service(&run))?;
         Ok(LocalNode {
             run,
@@ -104,7 +105,7 @@ impl Session {
         }
         let api = RunRecord::read(&run.path).and_then(|it| api_target::last_started(&it.directory));
         let api = api.ok_or_else(|| no_service(run))?;
-        let members = node_selection::members(run)?;
+        let members = hepto_status::query_members(run)?;
         let key = cluster_key(run);
         enter(run)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -123,7 +124,7 @@ impl Session {
 
     /// Makes the members reachable that the node has found since the session was opened.
     pub fn update_members(&self, node: &LocalNode) -> anyhow::Result<()> {
-        self.routes.set(&node_selection::members(&node.run)?);
+        self.routes.set(&hepto_status::query_members(&node.run)?);
         Ok(())
     }
 
@@ -135,7 +136,7 @@ impl Session {
     /// Queries the current state of all volumes.
     pub fn volumes(&self) -> Result<VolumesStatus, Diagnostic> {
         let status = self.run(self.admin.list())?;
-        Ok(VolumesStatus::new(&status, None, clock::now()))
+        Ok(published_status(&status, None, clock::now()))
     }
 
     /// Returns the snapshots of the volume that `argument` names. Unless that is its ID, they include

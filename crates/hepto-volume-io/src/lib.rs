@@ -11,6 +11,5 @@ mod worker;
 
 pub use self::service::{
     VolumeOffer, Volumes, drop_errors_of_failed_disk, enforce_fences, expire_keys, inherit_volumes,
-    state_directory,
 };
 pub use self::worker::worker_main;

@@ -64,7 +64,6 @@ use self::shared::Shared;
 pub use self::inheritance::inherit_volumes;
 pub use self::key_change::expire_keys;
 pub use self::offer::VolumeOffer;
-pub use self::state_file::state_directory;
 pub use self::volume_disks::drop_errors_of_failed_disk;
 
 /// The time that a stopping node waits for its workers to be killed.

@@ -6,7 +6,7 @@
 //! operation to the record, and the controller runs its steps.
 //!
 //! This crate has what prevents two writers: the protocol's data, every decision, and the fences.
-//! `hepto-volume-io` runs them in a node, and `hepto-volume-admin` in a command. Kubernetes objects,
+//! `hepto-volume-io` runs them in a node, and `hepto-volume-operations` in a command. Kubernetes objects,
 //! images, rehearsals and pulled copies are in further `hepto-volume-*` crates above this one.
 //!
 //! Start reading in `model/assignment.rs`, then in `core/`, which makes every decision without I/O.

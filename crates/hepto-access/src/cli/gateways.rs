@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use crate::profile::Gateway;
 use anyhow::{Context, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use hepto_control::node_selection;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_mesh::identity::Identity;
 use hepto_portmap::is_public;
@@ -36,7 +35,7 @@ impl Reach {
 pub fn select(session: &Session, mut named: Vec<(String, String)>) -> anyhow::Result<Vec<Gateway>> {
     let is_automatic = named.is_empty();
     if is_automatic {
-        for anchor in node_selection::status(&session.run)?.mesh.anchors {
+        for anchor in hepto_status::query_status(&session.run)?.mesh.anchors {
             let own = anchor.answers.is_none().then(|| session.run.node.clone());
             let node = own.or_else(|| member_at(session, &anchor.anchor));
             named.push((node.unwrap_or_default(), anchor.anchor));

@@ -10,8 +10,8 @@ use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_diagnostic::diagnostic;
 use hepto_rpc::Members;
-use hepto_status::PeerStatus;
 use hepto_status::format::join;
+use hepto_status::{PeerStatus, StatusClient};
 
 use crate::authority::of_master;
 
@@ -40,7 +40,7 @@ impl Session {
     pub fn open_local(target: &Target) -> anyhow::Result<Session> {
         let run = node_selection::resolve_master(target)?;
         let members = Members::default();
-        members.set(&node_selection::members(&run)?);
+        members.set(&hepto_status::query_members(&run)?);
         let (config, _) = node_selection::running_config(&run)?;
         let mut session = Session {
             authority: of_master(&config)

@@ -10,11 +10,12 @@ use anyhow::Context;
 use clap::Args;
 use hepto_base::process::Process;
 use hepto_base::units::parse_duration;
+use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{MASTERS_KEY, RunRecord};
-use hepto_control::{Client, Request, Response};
 use hepto_diagnostic::{Code, Diagnostic, Severity, Text, diagnostic, text};
-use hepto_status::LinkState;
+use hepto_membership::operator::query_membership;
+use hepto_status::{LinkState, StatusClient};
 
 use crate::new_masters;
 
@@ -69,7 +70,7 @@ pub fn run(args: ReloadArgs) -> anyhow::Result<ExitCode> {
         // The kernel may close the old listener after this connection. A request that it still
         // accepts fails once it is closed, so the user's next command cannot meet it.
         if let Ok(mut client) = Client::connect(&run_directory.path) {
-            let _ = client.request(Request::Peers);
+            let _ = client.peers();
         }
         eprintln!("{} is reloading", run_directory.name());
     }
@@ -126,7 +127,7 @@ impl NodeState {
         client.limit_timeout(remaining)?;
         let mut state = NodeState::query(&mut client)?;
         // After a rollback to a release without revocations, this request fails.
-        if let Ok(Response::Nodes(membership)) = client.request(Request::Nodes) {
+        if let Ok(membership) = query_membership(&mut client) {
             let revoked = membership.list.revoked.into_iter();
             state.revoked = revoked.map(|node| node.name).collect();
         }

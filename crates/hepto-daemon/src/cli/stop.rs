@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hepto_config::paths::RunDirectory;
-use hepto_control::Request;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{self, RunRecord};
-use hepto_control::volumes::{self, Outage};
 use hepto_diagnostic::{Exit, diagnostic};
 use hepto_sandbox as sandbox;
+use hepto_status::volume_warnings::{self, Outage};
 
 /// Longer than any drain may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -21,7 +20,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub fn run(target: Target) -> anyhow::Result<ExitCode> {
     let run_directory = node_selection::resolve(&target)?;
     if let Some(record) = RunRecord::read(&run_directory.path) {
-        let warning = volumes::outage_warning(&run_directory, &record.directory, Outage::Stop);
+        let warning =
+            volume_warnings::outage_warning(&run_directory, &record.directory, Outage::Stop);
         eprint!("{warning}");
     }
     stop(&run_directory)?;
@@ -39,7 +39,7 @@ pub fn run(target: Target) -> anyhow::Result<ExitCode> {
 pub fn stop(run_directory: &RunDirectory) -> anyhow::Result<()> {
     match node_selection::connect(run_directory) {
         Ok(mut client) => {
-            client.request(Request::Stop)?;
+            client.stop()?;
             eprintln!("{} is stopping", run_directory.name());
             if !client.wait_for_exit(STOP_TIMEOUT) {
                 return Err(diagnostic!(E_STOP_SLOW, seconds = STOP_TIMEOUT.as_secs()).into());

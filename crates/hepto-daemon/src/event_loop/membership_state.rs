@@ -1,7 +1,7 @@
 //! Builds the membership state that an operator's command requests before it signs a statement.
 
 use hepto_base::Timestamp;
-use hepto_control::MembershipState;
+use hepto_membership::requests::MembershipState;
 use hepto_mesh::core::Report;
 use hepto_mesh::identity::format_fingerprint;
 use hepto_status::NodeList;

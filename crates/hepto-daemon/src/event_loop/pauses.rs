@@ -1,10 +1,11 @@
 //! Handles pause requests.
 
 use hepto_config::Config;
-use hepto_control::Response;
+use hepto_control::LifecycleResponse;
 use hepto_diagnostic::diagnostic;
 use tokio::sync::oneshot;
 
+use crate::control_socket::Response;
 use crate::failure::log_leftovers;
 use crate::workload::Workload;
 
@@ -29,8 +30,8 @@ impl Pauses {
                 self.waiting.push(responder);
             }
             // The client may have disconnected, here and below.
-            Ok(false) => drop(responder.send(Response::Paused)),
-            Err(error) => drop(responder.send(Response::Refused(error.to_string()))),
+            Ok(false) => drop(responder.send(Response::Lifecycle(LifecycleResponse::Paused))),
+            Err(error) => drop(responder.send(Response::refused(error))),
         }
     }
 
@@ -39,8 +40,8 @@ impl Pauses {
         log_leftovers(failures);
         for responder in self.waiting.drain(..) {
             let response = match failures.first() {
-                None => Response::Paused,
-                Some(error) => Response::Refused(diagnostic!(E_PAUSE_LEFTOVERS, error).to_string()),
+                None => Response::Lifecycle(LifecycleResponse::Paused),
+                Some(error) => Response::refused(diagnostic!(E_PAUSE_LEFTOVERS, error)),
             };
             let _ = responder.send(response);
         }

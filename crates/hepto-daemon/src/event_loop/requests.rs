@@ -2,40 +2,49 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_control::{PendingRequest, Request, Response};
+use hepto_control::{LifecycleRequest, LifecycleResponse, Rejection};
 use hepto_master_snapshot::MasterSnapshots;
+use hepto_master_snapshot::control::SnapshotRequest;
+use hepto_membership::requests::{MembershipRequest, MembershipResponse};
 use hepto_mesh_io::driver::{Command, Report};
 use hepto_status::Status;
+use hepto_status::requests::{StatusRequest, StatusResponse};
 use tokio::sync::oneshot;
 
 use super::EventLoop;
+use crate::control_socket::{PendingRequest, Request, Response};
 
 impl EventLoop<'_> {
     pub(super) fn on_request(&mut self, pending: PendingRequest) {
         let config = self.setup.config;
         let workload = &mut self.parts.workload;
         match pending.request {
-            Request::Pause => {
+            Request::Lifecycle(LifecycleRequest::Pause) => {
                 self.pauses.pause(workload, config, pending.responder);
                 self.parts.cluster_status.clone().announce();
             }
-            Request::Resume => {
+            Request::Lifecycle(LifecycleRequest::Resume) => {
                 let result = workload.resume(config);
                 if result.is_ok() {
                     tracing::info!("resumed: k3s starts as soon as possible");
                 }
-                pending.respond(result.map(|()| Response::Resumed));
+                pending.respond(result.map(|()| Response::Lifecycle(LifecycleResponse::Resumed)));
             }
-            Request::MasterSnapshot => match self.services.get::<MasterSnapshots>() {
-                Some(snapshots) => snapshots.request(pending.responder),
-                None => pending.respond(Ok(Response::unknown_service("snapshot"))),
-            },
-            Request::ClusterStatus => self.parts.cluster_status.clone().respond(pending),
-            Request::Recover => {
+            Request::Snapshot(SnapshotRequest::Snapshot) => {
+                match self.services.get::<MasterSnapshots>() {
+                    Some(snapshots) => snapshots.request(pending.responder),
+                    None => pending.respond(Ok(Response::unknown_service("snapshot"))),
+                }
+            }
+            Request::Status(StatusRequest::ClusterStatus) => {
+                self.parts.cluster_status.clone().respond(pending)
+            }
+            Request::Lifecycle(LifecycleRequest::Recover) => {
                 let result = workload.recover(config, &self.core.other_masters());
-                pending.respond(result.map(|()| Response::Recovering));
+                pending
+                    .respond(result.map(|()| Response::Lifecycle(LifecycleResponse::Recovering)));
             }
-            Request::Statements(statements) => {
+            Request::Membership(MembershipRequest::Statements(statements)) => {
                 self.submit_statements(&statements, pending.responder)
             }
             _ => self.request_mesh_report(pending),
@@ -60,14 +69,22 @@ impl EventLoop<'_> {
             Request::Service(ref command) => {
                 return self.run_service_command(command.clone(), pending, report);
             }
-            Request::Peers => Response::Peers(self.peer_statuses(report)),
-            Request::Nodes => Response::Nodes(Box::new(self.membership_state(&report.core))),
-            Request::Summarize => Response::Status(Box::new(self.summarize(report))),
+            Request::Status(StatusRequest::Peers) => {
+                Response::Status(StatusResponse::Peers(self.peer_statuses(report)))
+            }
+            Request::Membership(MembershipRequest::Nodes) => Response::Membership(
+                MembershipResponse::Nodes(Box::new(self.membership_state(&report.core))),
+            ),
+            Request::Status(StatusRequest::Summarize) => {
+                Response::Status(StatusResponse::Status(Box::new(self.summarize(report))))
+            }
             // Only `Status` remains: other requests are handled without a mesh report.
             _ => {
                 // Counters that the kernel does not provide are omitted.
                 let shaped = self.parts.network.shaper_stats().await.unwrap_or_default();
-                Response::Status(Box::new(self.status(report, &shaped)))
+                Response::Status(StatusResponse::Status(Box::new(
+                    self.status(report, &shaped),
+                )))
             }
         };
         pending.respond(Ok(response));
@@ -87,7 +104,9 @@ impl EventLoop<'_> {
     fn submit_statements(&self, statements: &[String], responder: oneshot::Sender<Response>) {
         let statements = statements.iter().map(|text| STANDARD.decode(text));
         let Ok(statements) = statements.collect() else {
-            let _ = responder.send(Response::Error("a statement is not base64".into()));
+            let _ = responder.send(Response::Rejected(Rejection::Error(
+                "a statement is not base64".into(),
+            )));
             return;
         };
         let (sender, receiver) = oneshot::channel();
@@ -97,11 +116,11 @@ impl EventLoop<'_> {
         tokio::spawn(async move {
             if let Ok(outcome) = receiver.await {
                 let _ = responder.send(match outcome {
-                    Ok(count) => Response::Stored(count),
-                    Err(disk) => Response::NotStored {
+                    Ok(count) => Response::Membership(MembershipResponse::Stored(count)),
+                    Err(disk) => Response::Membership(MembershipResponse::NotStored {
                         what: disk.message(),
                         fix: disk.fix_or_default(),
-                    },
+                    }),
                 });
             }
         });

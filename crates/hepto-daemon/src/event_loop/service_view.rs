@@ -1,7 +1,7 @@
 //! Calls the services with the current state of the other components.
 
 use hepto_config::Config;
-use hepto_control::{PendingRequest, Response, ServiceMessage};
+use hepto_control::{Rejection, ServiceMessage};
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_master_snapshot::MasterSnapshots;
 use hepto_mesh_io::driver::Report;
@@ -9,6 +9,7 @@ use hepto_service::{Outcome, Peer, Responder, View};
 use hepto_volume_io::Volumes;
 
 use super::{EventLoop, Parts};
+use crate::control_socket::{PendingRequest, Response};
 use crate::core::Core;
 
 impl EventLoop<'_> {
@@ -56,7 +57,7 @@ impl EventLoop<'_> {
                 Outcome::Done(body) => Ok(Response::Service(ServiceMessage { name, body })),
                 Outcome::Failed(error) => Err(error),
                 Outcome::Unsupported => Ok(Response::unknown_service(&name)),
-                Outcome::Malformed(reason) => Ok(Response::Error(reason)),
+                Outcome::Malformed(reason) => Ok(Response::Rejected(Rejection::Error(reason))),
             });
         });
     }

@@ -16,6 +16,7 @@ use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection;
 use hepto_diagnostic::diagnostic;
 use hepto_notify::NotifyReport;
+use hepto_status::StatusClient;
 
 use self::departure::Departure;
 use self::steps::Handover;

@@ -15,6 +15,7 @@ use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::{has_terminal, print};
 use hepto_diagnostic::{Exit, diagnostic};
+use hepto_master_snapshot::control::request_snapshot;
 use serde::de::DeserializeOwned;
 
 use crate::commands::{Command, Proposal, SERVICE_NAME};
@@ -135,7 +136,7 @@ impl Session {
             eprintln!("taking a snapshot");
             let timeout = self.remaining().max(POLL_INTERVAL);
             let snapshot =
-                retry_once(|| node_selection::connect(&self.run)?.master_snapshot(timeout))?;
+                retry_once(|| request_snapshot(node_selection::connect(&self.run)?, timeout))?;
             eprintln!("the snapshot is {}", snapshot.name);
         }
         for node in start.candidates(masters) {

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use hepto_control::Client;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::{confirmed, print};
-use hepto_control::{Client, MembershipState};
 use hepto_diagnostic::{Code, Diagnostic, Exit, diagnostic};
 use hepto_mesh::statement::Content;
 
 use crate::operator::{self, ANY_MASTER, Signer, enforcement};
+use crate::requests::MembershipState;
 
 /// Arguments shared by all membership commands.
 #[derive(Debug, Args)]

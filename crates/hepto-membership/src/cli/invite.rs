@@ -14,21 +14,21 @@ use hepto_base::{Timestamp, table};
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::{self, SystemRandom};
 use hepto_config::{ClusterSecret, Config};
-use hepto_control::MembershipState;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::print;
-use hepto_daemon::replaced_key_check;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_mesh::invitation::Secret;
 use hepto_mesh::key_derivation::{AgentKey, ClusterKey};
 use hepto_mesh::revoke_accept_lock;
 use hepto_mesh::sealed_keys::Keys;
+use hepto_status::StatusClient;
 use hepto_status::format::duration;
 
 use super::decision::{print_signing_request, report_enforcement};
 use super::keys;
 use crate::join_token::{Format, InheritedSettings, JoinToken};
-use crate::operator;
+use crate::requests::MembershipState;
+use crate::{operator, replaced_key_check};
 
 /// 2025-01-01, which is before the first release. An earlier time means that the clock is not set.
 const EARLIEST_PLAUSIBLE_TIME: u64 = 1_735_689_600;

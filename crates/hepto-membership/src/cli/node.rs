@@ -6,17 +6,17 @@ use clap::{Args, Subcommand};
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::print_report;
-use hepto_control::{MembershipState, volumes};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic, text};
 use hepto_mesh::identity::fingerprint;
 use hepto_mesh::revoke_accept_lock;
-use hepto_status::{ListedNode, MemberState};
+use hepto_status::{ListedNode, MemberState, volume_warnings};
 
 use super::decision::{Decision, DecisionArgs, report_enforcement, run_decision};
 use super::keys;
 use super::sign::{argument_or_stdin, confirm_and_sign};
 use crate::operator::offline_signing::{SignedStatements, SigningRequest};
 use crate::operator::{self, ANY_MASTER};
+use crate::requests::MembershipState;
 
 /// Subcommands of `node`.
 #[derive(Debug, Subcommand)]
@@ -90,7 +90,7 @@ pub fn run(command: NodeCommand) -> anyhow::Result<ExitCode> {
 
 /// Puts the warning about the node's volumes before the other consequences.
 fn with_volume_warning(mut decision: Decision, args: &NodeArgs) -> Decision {
-    let warning = volumes::removal_warning(&args.order.target, args.name.as_str());
+    let warning = volume_warnings::removal_warning(&args.order.target, args.name.as_str());
     decision.consequences.insert_str(0, &warning);
     decision
 }

@@ -8,12 +8,12 @@ use clap::Args;
 use hepto_base::name::NodeName;
 use hepto_base::units::parse_duration;
 use hepto_config::secret_file::SystemRandom;
-use hepto_control::MembershipState;
 use hepto_diagnostic::Diagnostic;
 use hepto_mesh::rotation;
 use hepto_status::format::duration;
 
 use super::decision::{Decision, DecisionArgs, run_decision};
+use crate::requests::MembershipState;
 
 /// Arguments of `keys rotate`.
 #[derive(Debug, Args)]

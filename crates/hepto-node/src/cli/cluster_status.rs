@@ -6,6 +6,7 @@ use clap::Args;
 use hepto_control::Client;
 use hepto_control::node_selection::request_with_retry;
 use hepto_control::terminal::{ReportArgs, print_report};
+use hepto_status::StatusClient;
 
 /// Arguments of `cluster status`.
 #[derive(Debug, Args)]

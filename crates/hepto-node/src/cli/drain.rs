@@ -10,13 +10,13 @@ use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::RunRecord;
 use hepto_control::terminal::accepts_outage;
-use hepto_control::volumes::{self, Outage};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s as k3s;
 use hepto_k3s::api_target;
 use hepto_kube::blocking;
 use hepto_kube::drain::{Drained, Uncordoned};
 use hepto_sandbox as sandbox;
+use hepto_status::volume_warnings::{self, Outage};
 use hepto_status::{FirewallState, Role};
 use hepto_volume_cli::NodeMove;
 
@@ -49,7 +49,7 @@ pub fn drain(args: DrainArgs) -> anyhow::Result<ExitCode> {
     } else {
         Outage::Drain
     };
-    let mut warning = volumes::outage_warning(&run, &node.directory, outage);
+    let mut warning = volume_warnings::outage_warning(&run, &node.directory, outage);
     enter(&run)?;
     let node_move = args
         .move_volumes
@@ -133,7 +133,7 @@ fn enter(run: &RunDirectory) -> Result<(), Diagnostic> {
 /// Finds the node and its API server.
 fn find(target: &Target) -> anyhow::Result<(RunDirectory, hepto_kube::Target)> {
     let run = node_selection::resolve(target)?;
-    let status = node_selection::status(&run)?;
+    let status = hepto_status::query_status(&run)?;
     if status.k3s.is_none() {
         bail!(diagnostic!(E_DRAIN_ABSENT::no_k3s, node = run.name()).with_exit(Exit::NotReady));
     }

@@ -42,7 +42,7 @@ pub fn run(args: ExecArgs) -> anyhow::Result<ExitCode> {
 
 /// Returns whether the node is running with k3s disabled. It then has only a network namespace.
 fn is_mesh_only(node: &RunDirectory) -> bool {
-    node_selection::status(node).is_ok_and(|status| status.k3s.is_none())
+    hepto_status::query_status(node).is_ok_and(|status| status.k3s.is_none())
 }
 
 /// Replaces this process with the command, in the node's network namespace.

@@ -138,7 +138,7 @@ fn on_master<T: Send>(
     requests: impl AsyncFnOnce(Admin) -> Result<T, Diagnostic> + Send,
 ) -> anyhow::Result<T> {
     let run = node_selection::resolve_master(target)?;
-    let status = node_selection::status(&run)?;
+    let status = hepto_status::query_status(&run)?;
     let node = run.name();
     if status.role != Role::Master {
         return Err(diagnostic!(E_INGRESS_COMMAND::agent, node).into());

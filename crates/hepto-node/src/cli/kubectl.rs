@@ -12,7 +12,7 @@ use hepto_control::node_selection::{self, Target};
 use hepto_control::state::RunRecord;
 use hepto_diagnostic::{Code, Diagnostic, diagnostic};
 use hepto_sandbox as sandbox;
-use hepto_status::{K3sStatus, Role, Status};
+use hepto_status::{K3sStatus, Role, Status, StatusClient};
 
 use super::exec;
 

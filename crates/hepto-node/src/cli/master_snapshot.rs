@@ -13,6 +13,7 @@ use hepto_control::state::{self, RunRecord};
 use hepto_control::terminal::{ReportArgs, create_private_file, print, print_report};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_k3s::ha;
+use hepto_master_snapshot::control::request_snapshot;
 use hepto_master_snapshot::{Job, MasterSnapshot, MasterSnapshotStore};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -50,7 +51,7 @@ pub fn run(command: MasterSnapshotCommand) -> anyhow::Result<ExitCode> {
 fn now(args: NowArgs) -> anyhow::Result<ExitCode> {
     let path = match connect_if_running(&args.target)? {
         Some((client, directory)) => {
-            let snapshot = client.master_snapshot(CREATE_TIMEOUT)?;
+            let snapshot = request_snapshot(client, CREATE_TIMEOUT)?;
             MasterSnapshotStore::for_node(&directory).path(&snapshot.name)
         }
         None => create_on_stopped_node(&args.target)?,

@@ -37,12 +37,11 @@ use std::{env, io};
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use hepto_access::cli::{AdminCommand, remote};
 use hepto_control::node_selection::Target;
-use hepto_control::wait;
 use hepto_daemon::cli::{reload, reload_guard, run, stop};
-use hepto_troubleshoot::cli::{diagnose, logs};
 use hepto_diagnostic::{Diagnostic, Exit};
 use hepto_membership::cli::{invite, keys};
-use hepto_setup::cli::{create, join};
+use hepto_setup::cli::{create, join, wait};
+use hepto_troubleshoot::cli::{diagnose, logs};
 use hepto_volume_cli as volume;
 
 /// Run a node of a home-hosted Kubernetes cluster: network namespace, WireGuard mesh, supervised

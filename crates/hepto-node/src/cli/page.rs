@@ -34,7 +34,7 @@ pub struct PageArgs {
 /// Prints the page's URL. If the node does not serve the page over TCP, proxies it until Ctrl-C.
 pub fn run(args: PageArgs) -> anyhow::Result<ExitCode> {
     let run_directory = node_selection::resolve(&args.target)?;
-    let status = node_selection::status(&run_directory)?;
+    let status = hepto_status::query_status(&run_directory)?;
     if let Some(address) = status.page.filter(|_| !args.share) {
         print(format!("http://{}/\n", local_address(address)).as_bytes())?;
         return Ok(ExitCode::SUCCESS);

@@ -7,9 +7,9 @@ use clap::Args;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::RunRecord;
 use hepto_control::terminal::accepts_outage;
-use hepto_control::volumes::{self, Outage};
-use hepto_control::{Request, Response};
+use hepto_control::{LifecycleRequest, LifecycleResponse, unexpected_response};
 use hepto_diagnostic::Exit;
+use hepto_status::volume_warnings::{self, Outage};
 
 /// Longer than any drain and the shutdown that follows it.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(300);
@@ -29,18 +29,18 @@ pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
     let node = node_selection::resolve(&args.target)?;
     let mut client = node_selection::connect(&node)?;
     if let Some(record) = RunRecord::read(&node.path) {
-        let warning = volumes::outage_warning(&node, &record.directory, Outage::Pause);
+        let warning = volume_warnings::outage_warning(&node, &record.directory, Outage::Pause);
         if !accepts_outage(&warning, &node.name(), args.yes)? {
             return Ok(Exit::Failed.into());
         }
     }
     eprintln!("{}: k3s and its pods are stopping", node.name());
-    match client.request_with_timeout(Request::Pause, PAUSE_TIMEOUT)? {
-        Response::Paused => eprintln!(
+    match client.request_with_timeout(LifecycleRequest::Pause, PAUSE_TIMEOUT)? {
+        LifecycleResponse::Paused => eprintln!(
             "{} is paused, and stays so after a restart; the mesh stays up. To resume: hepto-node resume",
             node.name()
         ),
-        response => return Err(response.unexpected()),
+        response => return Err(unexpected_response(response)),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -48,12 +48,12 @@ pub fn pause(args: PauseArgs) -> anyhow::Result<ExitCode> {
 /// Lets k3s start again.
 pub fn resume(target: Target) -> anyhow::Result<ExitCode> {
     let node = node_selection::resolve(&target)?;
-    match node_selection::connect(&node)?.request(Request::Resume)? {
-        Response::Resumed => eprintln!(
+    match node_selection::connect(&node)?.request(LifecycleRequest::Resume)? {
+        LifecycleResponse::Resumed => eprintln!(
             "{} is resuming; hepto-node wait reports when it is ready",
             node.name()
         ),
-        response => return Err(response.unexpected()),
+        response => return Err(unexpected_response(response)),
     }
     Ok(ExitCode::SUCCESS)
 }

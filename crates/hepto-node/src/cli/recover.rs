@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::confirmed;
-use hepto_control::{Request, Response};
+use hepto_control::{LifecycleRequest, LifecycleResponse, unexpected_response};
 use hepto_diagnostic::{Exit, diagnostic};
 
 /// Arguments of `recover`.
@@ -34,11 +34,11 @@ pub fn run(args: RecoverArgs) -> anyhow::Result<ExitCode> {
         eprintln!("nothing was changed");
         return Ok(Exit::Failed.into());
     }
-    match client.request(Request::Recover)? {
-        Response::Recovering => {
+    match client.request(LifecycleRequest::Recover)? {
+        LifecycleResponse::Recovering => {
             eprintln!("it takes a minute; hepto-node wait reports when it is ready");
             Ok(ExitCode::SUCCESS)
         }
-        response => Err(response.unexpected()),
+        response => Err(unexpected_response(response)),
     }
 }

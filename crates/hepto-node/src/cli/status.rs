@@ -11,7 +11,7 @@ use hepto_control::node_selection::{self, Target, request_with_retry};
 use hepto_control::terminal::{ReportArgs, print, print_report};
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text};
 use hepto_setup::start_errors::start_errors;
-use hepto_status::{LimitsStatus, Status, peers_text};
+use hepto_status::{LimitsStatus, Status, StatusClient, peers_text};
 
 /// Refresh interval of `status --watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);

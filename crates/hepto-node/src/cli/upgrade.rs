@@ -12,6 +12,7 @@ use hepto_control::terminal::{confirmed, print};
 use hepto_diagnostic::{Exit, diagnostic};
 use hepto_k3s::api_target;
 use hepto_kube::storage::Storage;
+use hepto_master_snapshot::control::request_snapshot;
 use hepto_rollout::{Cluster, Phase, Rollout, Timers, Version, plan};
 
 const API_DOWN: &str = "waiting for this master's API server";
@@ -47,7 +48,7 @@ pub struct UpgradeArgs {
 pub fn run(args: &UpgradeArgs) -> anyhow::Result<ExitCode> {
     let run = node_selection::resolve_master(&args.target)?;
     let members = hepto_rpc::Members::default();
-    members.set(&node_selection::members(&run)?);
+    members.set(&hepto_status::query_members(&run)?);
     let record = RunRecord::read(&run.path);
     let api = record.and_then(|record| api_target::last_started(&record.directory));
     let api = api.filter(|api| api.role == hepto_kube::Role::Master);
@@ -101,7 +102,7 @@ async fn prepare(
     let is_confirmed = args.yes || confirmed("yes", "Type yes to start: ", no_terminal)?;
     anyhow::ensure!(is_confirmed, "nothing was changed");
     // It precedes the rollout, so restoring it does not repeat the upgrade.
-    let snapshot = node_selection::connect(run)?.master_snapshot(MASTER_TIMEOUT)?;
+    let snapshot = request_snapshot(node_selection::connect(run)?, MASTER_TIMEOUT)?;
     eprintln!("created the snapshot {}", snapshot.name);
     let min_ready = args.min_ready;
     let timeout = args.health_timeout;

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hepto_base::host_name::absolute;
+use hepto_http::host_name::absolute;
 use lettre::address::{Address, Envelope};
 use lettre::transport::smtp::Error;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
@@ -74,9 +74,7 @@ fn transfer(
             continue;
         };
         // Every member can read the problem, so it has neither the address nor the server's text.
-        match error.status().filter(|_| rejections.len() + 1 < count) {
-            Some(code) => rejections.push(format!("recipient {number} of {count} (SMTP {code})")),
-            None => return Err(error),
+        match error.status() { Some(code) if rejections.len() + 1 < count =>rejections.push(format!("recipient {number} of {count} (SMTP {code})")), _ => return Err(error),
         }
     }
     connection.command(commands::Data)?;

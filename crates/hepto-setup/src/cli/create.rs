@@ -10,7 +10,6 @@ use hepto_age::Recipient;
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_config::secret_file::SystemRandom;
 use hepto_control::terminal::{expect_root, print};
-use hepto_control::wait::Goal;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_membership::cli::keys;
 use hepto_membership::join_token::InheritedSettings;
@@ -18,6 +17,7 @@ use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use rustix::system::uname;
 
 use super::new_node::{NewNode, Request, SetupArgs};
+use crate::cli::wait::Goal;
 
 /// Time for k3s to become ready, including its download.
 const K3S_TIMEOUT: Duration = Duration::from_secs(15 * 60);

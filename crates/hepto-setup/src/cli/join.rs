@@ -11,13 +11,13 @@ use std::time::Duration;
 use clap::Args;
 use hepto_control::Client;
 use hepto_control::terminal::{expect_root, print};
-use hepto_control::wait::Goal;
 use hepto_daemon::cli::reload::{self, ReloadArgs};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_membership::join_token::{JoinToken, TokenError};
-use hepto_status::Status;
+use hepto_status::{Status, StatusClient};
 
 use super::new_node::{NewNode, Request, SetupArgs};
+use crate::cli::wait::Goal;
 
 /// Time for the started node to reach another one.
 const MESH_TIMEOUT: Duration = Duration::from_secs(180);

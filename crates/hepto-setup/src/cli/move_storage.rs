@@ -221,7 +221,7 @@ impl Move {
         let _keeps_disk_mounted = self.staging.open(&self.config.path).map_err(failed)?;
         relocation::record_copy(&self.source, self.staging.path());
         // The first pass reads everything, so the node should not wait for it.
-        if self.staging.has_stopped_node() && node_selection::status(&self.run).is_err() {
+        if self.staging.has_stopped_node() && hepto_status::query_status(&self.run).is_err() {
             steps::stop(&self.config.path, &self.run)?;
         }
         self.undo_stop();

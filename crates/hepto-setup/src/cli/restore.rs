@@ -13,7 +13,7 @@ use hepto_control::terminal::expect_root;
 use hepto_control::{Client, node_selection};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_master_snapshot::restore::{self, Existing};
-use hepto_status::Gossip;
+use hepto_status::{Gossip, StatusClient};
 
 /// Arguments of `restore`.
 #[derive(Debug, Args)]

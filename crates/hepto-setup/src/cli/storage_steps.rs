@@ -17,13 +17,13 @@ use hepto_control::config_file::print_diagnostics;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::relocation;
 use hepto_control::terminal::{has_terminal, print};
-use hepto_control::wait::Goal;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use toml::{Table, Value};
 
 use super::new_node::wait_for;
 use crate::apply_changes;
 use crate::background::start_in_background;
+use crate::cli::wait::Goal;
 use crate::preflight::{Level, check_storage};
 use crate::systemd::{self, systemctl};
 

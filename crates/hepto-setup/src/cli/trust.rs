@@ -13,6 +13,7 @@ use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_membership::join_token::base62;
 use hepto_mesh::identity::fingerprint;
 use hepto_mesh::trust_token::{TokenError, TrustToken};
+use hepto_status::StatusClient;
 
 use super::opt_in;
 use super::storage_steps::{self, Confirmation};

@@ -4,15 +4,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use hepto_config::NodeInfo;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::state::{MOVED_MARKER, RunRecord};
 use hepto_control::terminal::{confirmed, expect_root, print};
-use hepto_control::volumes::{self, Outage};
 use hepto_daemon::cli::stop;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+use hepto_status::volume_warnings::{self, Outage};
 
-use crate::uninstall::{NodeInfo, Options, Plan, plan};
+use crate::uninstall::{Options, Plan, plan};
 
 /// Arguments of `uninstall`.
 #[derive(Debug, Args)]
@@ -53,10 +54,10 @@ pub fn run(args: UninstallArgs) -> anyhow::Result<ExitCode> {
         masters => multi_master_warning(&info.node, masters),
     };
     let volumes = match args.purge {
-        true => volumes::purge_warning(&node, &info.directory, &info.backups, |path| {
+        true => volume_warnings::purge_warning(&node, &info.directory, &info.backups, |path| {
             plan.removes(path)
         }),
-        false => volumes::outage_warning(&node, &info.directory, Outage::Stop),
+        false => volume_warnings::outage_warning(&node, &info.directory, Outage::Stop),
     };
     print((render_plan(&node, &plan) + &master_warning + &volumes).as_bytes())?;
     if args.dry_run {

@@ -6,13 +6,13 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use hepto_base::host_name::absolute;
 use hepto_base::parallel;
 use hepto_config::Config;
 use hepto_daemon::egress::probe_addresses;
 use hepto_daemon::path_probe::{DialBack, HelloResult, PathMtu, PathProber};
 use hepto_daemon::settings;
 use hepto_diagnostic::{Text, diagnostic, text};
+use hepto_http::host_name::absolute;
 use hepto_mesh::core::Anchor;
 use hepto_mesh::key_derivation::DerivedKeys;
 use hepto_net::Netns;

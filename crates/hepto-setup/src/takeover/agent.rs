@@ -14,6 +14,7 @@ use hepto_mesh::core::KnownMaster;
 use hepto_mesh::key_derivation::ClusterKey;
 use hepto_net::Netns;
 use hepto_rpc::Members;
+use hepto_status::StatusClient;
 use hepto_status::format::join;
 use zeroize::Zeroizing;
 
@@ -33,7 +34,7 @@ impl Agent {
     /// Connects to the node.
     pub fn open(run: RunDirectory) -> anyhow::Result<Agent> {
         let members = Members::default();
-        members.set(&node_selection::members(&run)?);
+        members.set(&hepto_status::query_members(&run)?);
         let (config, mut table) = node_selection::running_config(&run)?;
         hepto_config::master_state::apply_to_table(&mut table);
         let network = node_selection::network_entry(&run)?;

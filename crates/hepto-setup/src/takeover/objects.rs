@@ -20,7 +20,7 @@ const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
 /// Waits for the API server. Returns a row for each Secret: its name, its keys, and what to do.
 pub fn renew(config: &Config, run: &RunDirectory) -> anyhow::Result<Vec<[String; 3]>> {
     let attempt = || -> anyhow::Result<_> {
-        let is_ready = node_selection::status(run)?
+        let is_ready = hepto_status::query_status(run)?
             .k3s
             .is_some_and(|k3s| k3s.ready);
         anyhow::ensure!(is_ready, "k3s is not ready");

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use hepto_base::units::{format_bit_rate, format_size};
 use hepto_config::Limits;
-use hepto_control::node_selection;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_status::format::bytes;
 use toml::{Table, Value};
@@ -55,7 +54,10 @@ pub fn share_limits(agent: &Agent) -> anyhow::Result<[Table; 2]> {
     let path = agent.config.path.display();
     let too_low = |key| diagnostic!(E_TAKEOVER_RESOURCES::limit, key, node, path);
     let [master, rest] = agent.config.limits.share_with_master().map_err(too_low)?;
-    let used = node_selection::status(&agent.run)?.limits.disk_bytes.used;
+    let used = hepto_status::query_status(&agent.run)?
+        .limits
+        .disk_bytes
+        .used;
     // Any fuller, and the kubelet would soon evict the agent's pods.
     if rest.disk.is_some_and(|limit| used > Some(limit / 10 * 9)) {
         return Err(too_low("disk").into());

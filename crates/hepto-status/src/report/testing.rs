@@ -5,8 +5,6 @@ use std::time::Duration;
 use hepto_base::Timestamp;
 use hepto_diagnostic::diagnostic;
 use hepto_mesh::core::Conflict;
-use hepto_volume::model::rehearsal::LastRehearsal;
-use hepto_volume::status::{Part, Recovery};
 
 use super::format::rfc3339;
 use super::node_list::*;
@@ -314,43 +312,48 @@ pub fn volume(name: &str, state: VolumeState, ages: &[Option<u64>]) -> VolumeSta
 }
 
 fn applications() -> Vec<ApplicationStatus> {
-    let new = |name: &str, targets, warnings, rehearsal| {
-        let primary = "grumpy".into();
-        let volumes = vec![format!("{name}/data")];
-        let parts = vec![Part {
-            primary,
-            volumes,
-            targets,
-            is_replicated: false,
-            needs_force: false,
-            needs_command: false,
-        }];
-        let recovery = Recovery {
-            application: name.into(),
-            parts,
-            warnings,
-            problems: Vec::new(),
-            rehearsal,
-        };
-        ApplicationStatus::new(&recovery, Timestamp(1_800_000_000))
+    let part = |volume: &str, targets, obstacle| ApplicationPart {
+        primary: "grumpy".into(),
+        volumes: vec![volume.into()],
+        targets,
+        obstacle,
+        replicated: false,
+        needs_force: false,
+        needs_command: false,
     };
     let targets = [("happy", 290), ("bashful", 9_000), ("doc", 9_000)];
-    let targets = targets.map(|(node, time)| (node.into(), Duration::from_secs(time)));
-    let rehearsal = LastRehearsal {
-        time: Timestamp(1_799_700_000),
-        node: "happy".into(),
-        passed: true,
-        checked: true,
-        seconds: 250,
-    };
+    let targets = targets.map(|(node, seconds)| RecoveryTarget {
+        node: node.into(),
+        estimate_s: seconds,
+    });
     let excluded = diagnostic!(
         W_VOLUME_RECOVERY::excluded,
         volume = "blog/cache",
         node = "grumpy"
     );
     let no_backup = diagnostic!(W_VOLUME_NO_BACKUP, volume = "wiki/data", node = "grumpy");
-    vec![
-        new("blog", Ok(targets.into()), vec![excluded], Some(rehearsal)),
-        new("wiki", Err(no_backup), Vec::new(), None),
-    ]
+    let blog = ApplicationStatus {
+        namespace: "blog".into(),
+        recoverable: true,
+        estimate_s: Some(290),
+        parts: vec![part("blog/data", targets.to_vec(), None)],
+        warnings: vec![excluded],
+        rehearsal: Some(RehearsalStatus {
+            time: rfc3339(1_799_700_000),
+            age_s: 300_000,
+            node: "happy".into(),
+            duration_s: 250,
+            passed: true,
+            checked: true,
+        }),
+    };
+    let wiki = ApplicationStatus {
+        namespace: "wiki".into(),
+        recoverable: false,
+        estimate_s: None,
+        parts: vec![part("wiki/data", Vec::new(), Some(no_backup))],
+        warnings: Vec::new(),
+        rehearsal: None,
+    };
+    vec![blog, wiki]
 }

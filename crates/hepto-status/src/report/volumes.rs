@@ -1,12 +1,13 @@
 //! The volume section of the status report, which is also the output of `volume list`.
 
 mod application;
-mod convert;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use self::application::{ApplicationStatus, NodeLocalData};
+pub use self::application::{
+    ApplicationPart, ApplicationStatus, NodeLocalData, RecoveryTarget, RehearsalStatus,
+};
 use super::format::{bytes, duration};
 
 /// `status` lists at most this many volumes, so that it fits on one screen.

@@ -89,7 +89,7 @@ fn select_local_node(target: &Target, node: &NodeName) -> Result<RunDirectory, D
 }
 
 fn route(run: &RunDirectory, node: &NodeName) -> anyhow::Result<Route> {
-    let entries = node_selection::members(run)?;
+    let entries = hepto_status::query_members(run)?;
     let members = Members::default();
     members.set(&entries);
     let route = members.route(node.as_str()).map_err(|_| {

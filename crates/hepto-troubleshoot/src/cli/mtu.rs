@@ -10,6 +10,7 @@ use hepto_control::node_selection::{self, Target};
 use hepto_control::state::RunRecord;
 use hepto_control::terminal::print_report;
 use hepto_diagnostic::{Exit, diagnostic};
+use hepto_status::StatusClient;
 
 use super::ping;
 use crate::path_mtu::{PathMeasurement, PathMtuSurvey, measure_all};

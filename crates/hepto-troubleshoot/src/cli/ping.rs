@@ -14,7 +14,7 @@ use hepto_control::terminal::{print, print_report};
 use hepto_diagnostic::{Diagnostic, Exit, Text, diagnostic, text};
 use hepto_net::Netns;
 use hepto_net::echo::{Echo, echo};
-use hepto_status::PeerStatus;
+use hepto_status::{PeerStatus, StatusClient};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -9,11 +9,10 @@ use std::time::{Duration, Instant};
 
 use hepto_base::Timestamp;
 use hepto_base::helper_process::{self, SELF_EXE};
-use hepto_config::EffectiveConfig;
 use hepto_config::paths::RunDirectory;
+use hepto_config::{EffectiveConfig, NodeInfo};
 use hepto_control::node_selection;
-use hepto_setup::uninstall::NodeInfo;
-use hepto_status::peers_text;
+use hepto_status::{StatusClient, peers_text};
 
 use super::Section;
 use super::log_source::{K3S_LOG, LOG_TAIL_LINES, journal_matches, tail};

@@ -7,12 +7,11 @@ use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use hepto_base::name::ClusterName;
 use hepto_base::secret_patterns::{self, HIDDEN, is_secret_name};
-use hepto_config::paths::RunDirectory;
-use hepto_config::text_file;
+use hepto_config::paths::{RunDirectory, VOLUME_STATE_DIRECTORY};
+use hepto_config::{NodeInfo, text_file};
 use hepto_control::state::{RunRecord, config_copy};
 use hepto_mesh::key_derivation::{ClusterKey, OverlayKey};
 use hepto_sandbox as sandbox;
-use hepto_setup::uninstall::NodeInfo;
 use serde_json::Value;
 use zeroize::Zeroizing;
 
@@ -80,7 +79,7 @@ impl Secrets {
             let dir = sandbox::host_path(&locations.directory, Path::new(sandbox_path));
             secrets.add_directory(&dir.expect("the sandbox binds this directory"), depth);
         }
-        secrets.add_volume_passwords(&hepto_volume_io::state_directory(&locations.directory));
+        secrets.add_volume_passwords(&locations.directory.join(VOLUME_STATE_DIRECTORY));
         secrets.add_derived_keys(locations);
         // Longest first: redacting a key inside a token must not leave the rest of the token
         // visible.
@@ -253,7 +252,7 @@ mod tests {
         let snapshot = "5e".repeat(32);
         let volume = serde_json::json!({ "password": password, "snapshot": snapshot });
         let state = serde_json::json!({ "volumes": vec![volume; 1000] });
-        let state_directory = hepto_volume_io::state_directory(dir.path());
+        let state_directory = dir.path().join(VOLUME_STATE_DIRECTORY);
         fs::create_dir(&state_directory).expect("a directory");
         fs::write(state_directory.join("state.json"), state.to_string()).expect("a file");
         let secrets = Secrets::of(&SecretLocations {

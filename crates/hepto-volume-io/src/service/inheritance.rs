@@ -1,9 +1,13 @@
 //! Passes the volumes of a replaced master to a new node on its machine. The master cannot upload
 //! its last writes itself, because its successor has its identity.
 
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
+use hepto_config::Config;
+use hepto_control::state::{MOVED_MARKER, has_started_k3s};
+use hepto_diagnostic::{Diagnostic, diagnostic};
 use hepto_sandbox::disk::BULK_RECORD;
 use hepto_volume::directory_identity::create_private_directory;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -14,9 +18,27 @@ use super::state_file::{self, Stored, state_directory};
 /// start fetches those on the bulk disk.
 const VOLUME_PATHS: [&str; 3] = ["rancher/storage", "disk.img", BULK_RECORD];
 
+/// Gives a new agent the volumes of a replaced master of its cluster in the same storage.
+pub fn inherit_volumes(config: &Config) -> Result<(), Diagnostic> {
+    if config.k3s.is_none() || config.is_master() || has_started_k3s(&config.node_directory()) {
+        return Ok(());
+    }
+    for master in config.cluster.masters.iter() {
+        let old = config.node.storage.join(master.as_str());
+        let cluster = fs::read_to_string(old.join("cluster")).unwrap_or_default();
+        if old.join(MOVED_MARKER).exists()
+            && cluster.trim() == config.cluster.name.as_str()
+            && let Err(error) = move_volumes(&old, &config.node_directory())
+        {
+            return Err(diagnostic!(E_TAKEOVER_VOLUMES, path = old.display(), error));
+        }
+    }
+    Ok(())
+}
+
 /// Moves the volumes between two node directories, if `from` has volume state. It never overwrites
 /// a volume, and can be repeated after a crash. Neither node may be running.
-pub fn inherit_volumes(from: &Path, to: &Path) -> io::Result<()> {
+fn move_volumes(from: &Path, to: &Path) -> io::Result<()> {
     let old = state_file::of(from);
     let Some(stored) = old.read().map_err(io::Error::other)? else {
         return Ok(());
@@ -46,7 +68,6 @@ pub fn inherit_volumes(from: &Path, to: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
 
     use super::*;
 
@@ -62,11 +83,11 @@ mod tests {
         let image = new.join("disk.img");
         fs::write(old.join("disk.img"), "old").unwrap();
         fs::write(&image, "new").unwrap();
-        assert!(inherit_volumes(&old, &new).is_err());
+        assert!(move_volumes(&old, &new).is_err());
         assert_eq!(fs::read(&image).unwrap(), b"new");
         fs::remove_file(&image).unwrap();
         for _ in 0..2 {
-            inherit_volumes(&old, &new).unwrap();
+            move_volumes(&old, &new).unwrap();
             assert_eq!(fs::read(&image).unwrap(), b"old");
             assert!(new.join(BULK_RECORD).exists());
             assert!(new.join("rancher/storage/a").is_dir());

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use hepto_base::{StateFile, Timestamp};
+use hepto_config::paths::VOLUME_STATE_DIRECTORY;
 use hepto_volume::core::node::Saved;
 use hepto_volume::model::{Snapshot, VolumeId};
 use serde::{Deserialize, Serialize};
@@ -43,7 +44,7 @@ pub fn boot_id() -> String {
 
 /// Returns the directory of the volume service's durable state. Its files contain passwords.
 pub fn state_directory(node_directory: &Path) -> PathBuf {
-    node_directory.join("volumes")
+    node_directory.join(VOLUME_STATE_DIRECTORY)
 }
 
 /// Returns the file. It has a reserve, so that a node with a full disk can still store a new epoch.

@@ -5,6 +5,7 @@ use hepto_cluster_status::{ClusterStatus, Summary};
 use hepto_config::Config;
 use hepto_config::paths::RunDirectory;
 use hepto_control::node_selection;
+use hepto_status::StatusClient;
 
 /// The state of the cluster after a move.
 #[derive(Default)]

@@ -11,6 +11,7 @@ use hepto_control::state::{MASTERS_KEY, RunRecord};
 use hepto_control::terminal::print_report;
 use hepto_daemon::new_masters;
 use hepto_diagnostic::Exit;
+use hepto_status::StatusClient;
 
 use super::print;
 

@@ -3,9 +3,9 @@
 
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use hepto_base::host_name::absolute;
 use hepto_config::{DEFAULT_PORT, anchor_text, literal_anchor};
 use hepto_diagnostic::{Diagnostic, Text, diagnostic, text};
+use hepto_http::host_name::absolute;
 use hepto_membership::join_token::{InheritedSettings, JoinToken};
 use hepto_mesh::invitation::ContactOutcome;
 use hepto_portmap::is_public;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use hepto_config::secret_file::quote;
 use hepto_control::node_selection::Target;
 use hepto_control::terminal::print;
-use hepto_control::wait::{Goal, wait};
 use hepto_diagnostic::{Exit, diagnostic};
 
 use super::NewNode;
+use crate::cli::wait::{Goal, wait};
 use crate::systemd::{self, systemctl};
 
 /// A state that lasts less than this is not reported.

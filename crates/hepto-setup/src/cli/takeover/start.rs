@@ -7,7 +7,6 @@ use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
 use hepto_control::node_selection::{self, Target};
 use hepto_control::terminal::print;
-use hepto_control::volumes::block_lost_directories;
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
 use hepto_status::format::{join, rfc3339};
 use hepto_volume_pull::Rebuild;
@@ -16,6 +15,7 @@ use super::pulled;
 use crate::Progress;
 use crate::background::start_in_background;
 use crate::systemd::{self, systemctl};
+use crate::takeover::placeholders::block_lost_directories;
 
 /// Starts the master unless it runs. Returns a warning if it will not start at boot.
 pub(super) fn start(config: &Config) -> anyhow::Result<Option<Diagnostic>> {
@@ -66,7 +66,7 @@ pub(super) fn start_and_recover(
 
     let progress = Progress::read(&config.path).and_then(|progress| progress.takeover);
     let progress = progress.unwrap_or_default();
-    let mesh = node_selection::status(&run)?.mesh;
+    let mesh = hepto_status::query_status(&run)?.mesh;
     if !progress.dropped_settings.is_empty() {
         warnings.push(diagnostic!(
             W_TAKEOVER_SETTINGS,

@@ -2,14 +2,11 @@
 
 use std::path::Path;
 
-use hepto_base::Timestamp;
 use hepto_diagnostic::Diagnostic;
-use hepto_volume::core::uncovered::Uncovered;
-use hepto_volume::status::{Part, Recovery};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::report::format::{duration, rfc3339};
+use crate::report::format::duration;
 
 /// A namespace whose claims are backed up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -64,15 +61,6 @@ pub struct NodeLocalData {
 }
 
 impl NodeLocalData {
-    pub(super) fn new(data: &Uncovered) -> Option<NodeLocalData> {
-        Some(NodeLocalData {
-            namespace: data.application.clone(),
-            name: data.name.clone(),
-            node: data.node.clone()?,
-            path: data.path.clone(),
-        })
-    }
-
     /// Whether it is inside the volume of this name, which is then a directory in `backup.include`.
     pub fn is_in(&self, volume: &str) -> bool {
         match (volume.split_once(':'), &self.path) {
@@ -111,28 +99,6 @@ pub struct RehearsalStatus {
 }
 
 impl ApplicationStatus {
-    pub(in crate::report) fn new(recovery: &Recovery, now: Timestamp) -> ApplicationStatus {
-        let parts = Vec::from_iter(recovery.parts.iter().map(ApplicationPart::new));
-        let estimate_s = parts.iter().try_fold(0, |max, part| {
-            Some(part.targets.first()?.estimate_s.max(max))
-        });
-        ApplicationStatus {
-            namespace: recovery.application.clone(),
-            recoverable: estimate_s.is_some(),
-            estimate_s,
-            parts,
-            warnings: recovery.warnings.clone(),
-            rehearsal: recovery.rehearsal.clone().map(|last| RehearsalStatus {
-                time: rfc3339(last.time.0),
-                age_s: last.time.until(now),
-                node: last.node,
-                duration_s: last.seconds,
-                passed: last.passed,
-                checked: last.checked,
-            }),
-        }
-    }
-
     /// `passed 3 d ago on happy, in 50 s`.
     pub fn rehearsal_text(&self) -> String {
         let Some(last) = &self.rehearsal else {
@@ -168,26 +134,6 @@ impl ApplicationStatus {
 }
 
 impl ApplicationPart {
-    fn new(part: &Part) -> ApplicationPart {
-        let targets = part
-            .targets
-            .iter()
-            .flatten()
-            .map(|(node, time)| RecoveryTarget {
-                node: node.clone(),
-                estimate_s: time.as_secs(),
-            });
-        ApplicationPart {
-            primary: part.primary.clone(),
-            volumes: part.volumes.clone(),
-            targets: targets.collect(),
-            obstacle: part.targets.clone().err(),
-            replicated: part.is_replicated,
-            needs_force: part.needs_force,
-            needs_command: part.needs_command,
-        }
-    }
-
     /// `on happy in about 2 min, or on dopey in about 3 h`.
     pub fn text(&self, max_targets: usize) -> String {
         if self.targets.is_empty() {

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
 use hepto_base::units::parse_duration;
+use hepto_control::node_selection::{self, Target};
 use hepto_diagnostic::{Code, Diagnostic, Exit, Text, diagnostic, text};
-use hepto_status::{AnchorStatus, MeshStatus, Role, Status};
-
-use crate::node_selection::{self, Target};
+use hepto_status::{AnchorStatus, MeshStatus, Role, Status, StatusClient};
 
 /// Time between two status requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

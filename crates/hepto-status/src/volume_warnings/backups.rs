@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 
 use hepto_diagnostic::{Code, Diagnostic};
 use hepto_kube::node_local_volumes::{Kind, Volumes};
-use hepto_status::format::duration;
-use hepto_status::{VolumeState, VolumeStatus, VolumesStatus};
+
+use crate::format::duration;
+use crate::{VolumeState, VolumeStatus, VolumesStatus};
 
 /// Removes the volumes that have a backup on another node from `volumes`, and returns them with their
 /// status. Adds those that only `status` knows, such as included directories, if `adds_unlisted`.
@@ -128,9 +129,9 @@ pub(super) fn describe_left_behind(node: &str, problems: &[Diagnostic]) -> Strin
 #[cfg(test)]
 mod tests {
     use hepto_kube::node_local_volumes::Volume;
-    use hepto_status::testing::sample_volumes;
 
     use super::*;
+    use crate::testing::sample_volumes;
 
     #[test]
     fn left_behind_paths_are_reported_for_their_node() {

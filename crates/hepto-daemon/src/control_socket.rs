@@ -3,16 +3,19 @@
 //! Only root can use it. Both its file mode and a check of the peer's credentials (`SO_PEERCRED`)
 //! enforce that.
 
+mod messages;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use hepto_control::{Rejection, SOCKET, encode_response};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader as AsyncBufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::protocol::{Request, Response, ResponseEnvelope, SOCKET, VERSION, parse_request};
+pub use self::messages::{Request, Response, parse_request};
 
 /// Large enough for statements about every node of a cluster of the maximum size.
 const MAX_REQUEST_BYTES: u64 = 1 << 22;
@@ -45,7 +48,7 @@ pub struct PendingRequest {
 impl PendingRequest {
     /// Sends the response, or the reason for a refusal.
     pub fn respond(self, result: Result<Response, Diagnostic>) {
-        let response = result.unwrap_or_else(|error| Response::Refused(error.to_string()));
+        let response = result.unwrap_or_else(Response::refused);
         // The client may have disconnected.
         let _ = self.responder.send(response);
     }
@@ -108,16 +111,12 @@ async fn handle_connection(stream: UnixStream, node: RequestSender) {
                 Some(response) => response,
                 None => return,
             },
-            Err(error) => Response::Error(error.to_string()),
+            Err(error) => Response::Rejected(Rejection::Error(error.to_string())),
         };
-        let Ok(mut text) = serde_json::to_vec(&ResponseEnvelope {
-            version: VERSION,
-            response,
-        }) else {
+        let Ok(text) = encode_response(&response) else {
             return;
         };
-        text.push(b'\n');
-        if writer.write_all(&text).await.is_err() {
+        if writer.write_all(text.as_bytes()).await.is_err() {
             return;
         }
     }
@@ -126,6 +125,6 @@ async fn handle_connection(stream: UnixStream, node: RequestSender) {
 /// Responds to every request with `Stopping` until the process exits.
 pub async fn reject_requests(mut requests: mpsc::Receiver<PendingRequest>) {
     while let Some(pending) = requests.recv().await {
-        pending.respond(Ok(Response::Stopping));
+        pending.respond(Ok(Response::Rejected(Rejection::Stopping)));
     }
 }

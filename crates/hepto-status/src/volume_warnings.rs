@@ -5,7 +5,6 @@
 //! never fails the command: the warning reports it.
 
 mod backups;
-mod placeholders;
 
 use std::fs;
 use std::path::Path;
@@ -13,19 +12,17 @@ use std::path::Path;
 use anyhow::{Context, anyhow};
 use hepto_config::paths::RunDirectory;
 use hepto_config::secret_file::quote;
+use hepto_control::Client;
+use hepto_control::node_selection::{self, Target};
+use hepto_control::state::RunRecord;
 use hepto_diagnostic::Diagnostic;
 use hepto_k3s::api_target;
 use hepto_kube::node_local_volumes::{self, Kind, Volume, Volumes};
 use hepto_kube::{Role, blocking};
 use hepto_net::{namespace, stable_address};
 use hepto_sandbox as sandbox;
-use hepto_status::VolumesStatus;
 
-use crate::Client;
-use crate::node_selection::{self, Target};
-use crate::state::RunRecord;
-
-pub use self::placeholders::block_lost_directories;
+use crate::{StatusClient, VolumesStatus};
 
 /// A command that takes this machine's node out of service and keeps its data.
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +91,7 @@ impl Backups {
     fn query(run: &RunDirectory) -> Option<Backups> {
         let status = Client::connect(&run.path).ok()?.status().ok()?;
         Some(Backups {
-            is_complete: status.role == hepto_status::Role::Master,
+            is_complete: status.role == crate::Role::Master,
             problems: status.problems,
             status: status.volumes.unwrap_or_default(),
         })

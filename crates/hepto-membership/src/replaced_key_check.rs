@@ -23,7 +23,7 @@ pub fn check(config: &Config) -> Result<(), Diagnostic> {
 }
 
 /// Like [`check`], with the code `E-RELOAD-KEY`.
-pub(super) fn check_before_reload(config: &Config) -> Result<(), Diagnostic> {
+pub fn check_before_reload(config: &Config) -> Result<(), Diagnostic> {
     match conflicting_token_file(config) {
         Some(path) => Err(diagnostic!(E_RELOAD_KEY, path = path.display())),
         None => Ok(()),

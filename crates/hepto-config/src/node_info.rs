@@ -1,13 +1,14 @@
-//! Reads the settings that an uninstall needs from a config file, without validating the rest. A
-//! missing key or binary must not prevent the removal.
+//! Reads a node's names and paths from a config file, without validating the rest. A missing key or
+//! binary must not prevent `uninstall` or `diagnose`.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use hepto_config::paths::{BACKUP_DIRECTORY, CLUSTER_FILE};
-use hepto_config::{DEFAULT_STORAGE, config_path, is_same_file, master_state, read_table};
 use hepto_diagnostic::{Diagnostic, Exit, diagnostic};
+
+use crate::paths::{BACKUP_DIRECTORY, CLUSTER_FILE};
+use crate::{DEFAULT_STORAGE, config_path, is_same_file, master_state, read_table};
 
 /// A node's names and paths, according to its config file.
 #[derive(Debug, Clone, PartialEq, Eq)]
