@@ -5,8 +5,9 @@ mod capture;
 use std::env;
 use std::error::Error;
 use std::path::Path;
-use std::time::UNIX_EPOCH;
 
+
+use hepto_base::Timestamp;
 use hepto_restic::{
     CatalogEntry, Id, Password, RestoreRequest, SnapshotKind, Store, check_restore, restore,
     update_copy,
@@ -36,7 +37,7 @@ fn password() -> Result<Password> {
     Ok(env::var("RESTIC_PASSWORD")?.parse()?)
 }
 
-fn commit(store: &Store, volume: &str, snapshot: Id, now: u64) -> Result<Value> {
+fn commit(store: &Store, volume: &str, snapshot: Id, now: Timestamp) -> Result<Value> {
     let entry = CatalogEntry {
         snapshot,
         time: now,
@@ -83,7 +84,7 @@ fn restore_newest(command: &str, store: &Store, volume: &str, target: &Path) -> 
 fn main() -> Result<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let now = UNIX_EPOCH.elapsed()?.as_secs();
+    let now = Timestamp::now();
     let result = match arguments[..] {
         ["watch", socket] => return capture::watch(socket),
         ["capture", store, ref directories @ ..] => json!(capture::run(store, directories)?),

@@ -135,7 +135,9 @@ impl Rbac {
                     && has_any(&rule["resources"], resources)
                     && has_any(&rule["verbs"], verbs)
             });
-            privileges.extend(is_granted.then_some(privilege));
+            if is_granted {
+                privileges.push(privilege);
+            }
         }
         privileges.dedup();
         if !privileges.is_empty() {
@@ -154,7 +156,11 @@ impl Rbac {
             return;
         }
         let role = &binding["roleRef"];
-        let role_namespace = namespace.filter(|_| role["kind"] == "Role");
+        let role_namespace = if role["kind"] == "Role" {
+            namespace
+        } else {
+            None
+        };
         let role_name = role["name"].as_str().unwrap_or_default();
         let key = (role_namespace.map(String::from), role_name.into());
         let name = binding["metadata"]["name"].as_str().unwrap_or_default();

@@ -57,8 +57,8 @@ pub use spool::read_spool;
 
 use crate::error::{Error, Result};
 use detection::ChangeDetection;
-use entry::Time;
 use failed_copy::{FailedCopy, MIN_COSTLY_BYTES, memory_bytes};
+use hepto_base::Timestamp;
 use manifest::Manifest;
 use progress::Progress;
 use staging::{Abort, Staging};
@@ -221,8 +221,8 @@ impl<'a> Group<'a> {
     /// Includes the periodic full scan. Also returns an instant at which the current entries matched their files.
     fn first_measure(&mut self) -> Result<(Backlog, SystemTime)> {
         let time = SystemTime::now();
-        let now = Time::from(time).0.cast_unsigned();
-        let interval = self.request.limits.full_scan_interval.as_secs();
+        let now = Timestamp::from(time);
+        let interval = self.request.limits.full_scan_interval;
         for volume in &mut self.volumes {
             volume.audit.is_due = now.abs_diff(volume.cache.scanned_at) >= interval;
         }

@@ -154,7 +154,10 @@ fn run(
     let path = request.path.unwrap_or(Path::new("/"));
     let cipher = Cipher::new(&unlock(request.storage, request.password)?);
     let (mut reader, chain) = resolve::open(request.storage, &cipher, request.snapshot, path)?;
-    let whole_tree = chain[0].subtree().filter(|_| chain.len() == 1);
+    let whole_tree = match &chain[..] {
+        [root] => root.subtree(),
+        _ => None,
+    };
     let existing = open_directory(target).ok();
     let start = baseline::tick();
     let stat = existing.as_ref().and_then(|root| fs::fstat(root).ok());
@@ -164,7 +167,11 @@ fn run(
     let trusted = baseline
         .filter(|baseline| is_update && stat.is_some_and(|stat| !baseline.needs_inspection(&stat)));
     let scope = baseline.zip(whole_tree).and_then(|(baseline, tree)| {
-        let inspected = existing.as_ref().filter(|_| trusted.is_none());
+        let inspected = if trusted.is_some() {
+            None
+        } else {
+            existing.as_ref()
+        };
         Scope::find(
             &mut reader,
             baseline,

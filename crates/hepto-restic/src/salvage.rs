@@ -72,8 +72,10 @@ pub fn salvage(
     let tree = salvage.rewrite(&decode_snapshot(&json)?, Path::new(""), 0)?;
     let paths = salvage.lost.iter();
     let lost = Vec::from_iter(paths.map(|it| it.strip_prefix(SNAPSHOT_ROOT).unwrap_or(it).into()));
-    let tree = tree.filter(|_| !lost.contains(&PathBuf::new()));
-    let tree = tree.ok_or_else(|| Error::Damaged("the volume's directory is lost".into()))?;
+    let tree = match tree {
+        Some(tree) if !lost.contains(&PathBuf::new()) => tree,
+        _ => return Err(Error::Damaged("the volume's directory is lost".into())),
+    };
     let mut file = parse(&json)?;
     file["tree"] = tree.to_hex().into();
     salvage.finish()?;
@@ -188,8 +190,10 @@ impl Salvage<'_> {
 
     /// Returns the tree without its unreadable entries, or `None` if it is unreadable itself.
     fn rewrite(&mut self, id: &Id, path: &Path, depth: usize) -> Result<Option<Id>> {
-        let location = self.trees.get(id).filter(|_| depth <= MAX_TREE_DEPTH);
-        let Some((pack, blob)) = location.copied() else {
+        if depth > MAX_TREE_DEPTH {
+            return Ok(None);
+        }
+        let Some((pack, blob)) = self.trees.get(id).copied() else {
             return Ok(None);
         };
         let stored = read_range(self.source, &pack, blob.offset, blob.length)?;

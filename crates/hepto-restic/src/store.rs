@@ -35,6 +35,7 @@ mod writer;
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::catalog::{CatalogEntry, SnapshotKind, TRIGGERED_SUFFIX, decode_catalog};
@@ -306,7 +307,7 @@ impl Store {
         &self,
         volume: &str,
         password: &Password,
-        now: u64,
+        now: Timestamp,
         progress: &mut dyn FnMut(StoreProgress),
     ) -> Result<CheckpointReport, StoreError> {
         self.with_unlocked(volume, password, |repository| {
@@ -321,7 +322,7 @@ impl Store {
         &self,
         volume: &str,
         password: &Password,
-        now: u64,
+        now: Timestamp,
         progress: &mut dyn FnMut(StoreProgress),
     ) -> Result<MaintenanceReport, StoreError> {
         self.run_maintenance(volume, password, Expiry::Retention, now, progress)
@@ -335,7 +336,7 @@ impl Store {
         volume: &str,
         password: &Password,
         snapshots: &[Id],
-        now: u64,
+        now: Timestamp,
     ) -> Result<MaintenanceReport, StoreError> {
         let report =
             self.run_maintenance(volume, password, Expiry::Erase(snapshots), now, &mut drop)?;
@@ -350,7 +351,7 @@ impl Store {
         volume: &str,
         password: &Password,
         expiry: Expiry<'_>,
-        now: u64,
+        now: Timestamp,
         progress: &mut dyn FnMut(StoreProgress),
     ) -> Result<MaintenanceReport> {
         self.with_unlocked(volume, password, |repository| {
@@ -367,7 +368,7 @@ impl Store {
     /// In a worker: verifies some files without the password. Returns how many are damaged or missing.
     ///
     /// Fails with [`StoreError::Busy`] during maintenance.
-    pub fn scrub(&self, volume: &str, now: u64) -> Result<u64, StoreError> {
+    pub fn scrub(&self, volume: &str, now: Timestamp) -> Result<u64, StoreError> {
         let layout = self.layout(volume)?;
         let _maintenance = layout.lock_reader()?;
         trash::roll_back(&layout)?;

@@ -380,7 +380,10 @@ async fn resolve(
 async fn store(leader: Leader<'_>, application: &str, images: Images) -> Result<bool, Error> {
     let view = leader.view();
     let is_useful = images.values().any(|image| image.resolved.is_some());
-    let Some(record) = view.records.get(application).filter(|_| is_useful) else {
+    if !is_useful {
+        return Ok(true);
+    }
+    let Some(record) = view.records.get(application) else {
         return Ok(true);
     };
     let version = view.version(application);

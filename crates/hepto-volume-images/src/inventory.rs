@@ -134,7 +134,7 @@ pub fn merge(old: &Images, mut current: Images, now: Timestamp) -> Images {
         let usage = match image.usage {
             _ if current.contains_key(name) => image.usage,
             Usage::Stateless | Usage::Stateful => Usage::Previous(now),
-            Usage::Previous(since) if since.until(now) > UNUSED_RETENTION => continue,
+            Usage::Previous(since) if now.duration_since(since) > UNUSED_RETENTION => continue,
             Usage::Pause | Usage::Helper if is_replaced => continue,
             unchanged => unchanged,
         };

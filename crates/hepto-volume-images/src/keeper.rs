@@ -145,7 +145,9 @@ impl Keeper {
                         .pin(&entry.digest, &[])
                         .map_err(Unavailable::from),
                     Action::Tag => {
-                        tagged.extend(entry.usage.is_required().then_some(entry));
+                        if entry.usage.is_required() {
+                            tagged.push(entry);
+                        }
                         containerd
                             .tag(&entry.digest, entry.tag, !entry.is_system())
                             .map_err(Unavailable::from)

@@ -109,7 +109,10 @@ pub fn entries<'a>(lists: &'a KeepImages, pause: Option<&'a String>) -> Vec<Entr
             entries.extend(image.resolved.iter().map(|resolved| Entry {
                 application,
                 name,
-                tag: pause.filter(|_| is_pause).unwrap_or(name),
+                tag: match pause {
+                    Some(pause) if is_pause => pause,
+                    _ => name,
+                },
                 usage: image.usage,
                 digest: resolved.digest.clone(),
                 is_foreign: resolved.architecture != architecture(),
@@ -144,9 +147,8 @@ pub fn plan<'a>(
     for mut entry in entries {
         let local = names.get(entry.tag).map(|target| target.digest.clone());
         let mut actions = Vec::new();
-        if let Some(own) = local
-            .clone()
-            .filter(|_| entry.is_system() || entry.is_foreign)
+        if (entry.is_system() || entry.is_foreign)
+            && let Some(own) = local.clone()
         {
             entry.digest = own;
         }
@@ -160,9 +162,14 @@ pub fn plan<'a>(
             actions.push(Action::Report(Unavailable::TagConflict));
         }
         if !has_room {
-            actions.extend((!is_tagged).then_some(Action::Report(Unavailable::NoSpace)));
+            if !is_tagged {
+                actions.push(Action::Report(Unavailable::NoSpace));
+            }
         } else if is_tagged || is_complete(&entry) {
-            actions.extend((pins.insert(pin) && !is_pinned).then_some(Action::Pin));
+            let is_new = pins.insert(pin);
+            if is_new && !is_pinned {
+                actions.push(Action::Pin);
+            }
             if entry.is_active && local.is_none() {
                 actions.push(Action::Tag);
                 let digest = entry.digest.clone();

@@ -171,7 +171,7 @@ fn previous_versions_are_limited_in_number_and_age() {
     // As when the primary is offline.
     let unresolved = Images::from([("app:5".into(), Image::new(Usage::Stateful))]);
     assert_eq!(merge(&list, unresolved.clone(), Timestamp(6)), list);
-    let later = merge(&list, unresolved, Timestamp(5 + UNUSED_RETENTION));
+    let later = merge(&list, unresolved, Timestamp(5) + UNUSED_RETENTION);
     assert!(later.keys().eq(["app:4", "app:5", "pause:1"]));
 }
 

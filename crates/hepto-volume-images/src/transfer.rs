@@ -112,9 +112,10 @@ impl Download<'_> {
     }
 
     fn require_room(&self, bytes: u64) -> Result<(), Unavailable> {
-        (self.has_room)(bytes)
-            .then_some(())
-            .ok_or(Unavailable::NoSpace)
+        if !(self.has_room)(bytes) {
+            return Err(Unavailable::NoSpace);
+        }
+        Ok(())
     }
 
     /// The primary may have imported one platform of an image of which the registry has more.

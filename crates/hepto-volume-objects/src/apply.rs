@@ -391,11 +391,10 @@ impl<'a> Restore<'a> {
     /// Gives a restored object its former owners, finalizers and field managers.
     async fn hand_back(&self, saved: &Value) -> Result<(), Error> {
         // The operator of a database adopts only claims without an owner, whenever it gets to them.
-        let Some(current) = self
-            .live
-            .find(saved)
-            .filter(|_| Instance::of_object(saved).is_none())
-        else {
+        if Instance::of_object(saved).is_some() {
+            return Ok(());
+        }
+        let Some(current) = self.live.find(saved) else {
             return Ok(());
         };
         let is_ours = |object: &Value| {

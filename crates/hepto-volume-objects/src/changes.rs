@@ -31,7 +31,8 @@ fn release(object: &Value) -> Option<&str> {
 /// is Helm's lock, and would block every later upgrade.
 pub fn pending_release(object: &Value) -> Option<&str> {
     let status = object.text("/metadata/labels/status");
-    release(object).filter(|_| status.starts_with("pending-") || status == "uninstalling")
+    let is_pending = status.starts_with("pending-") || status == "uninstalling";
+    if is_pending { release(object) } else { None }
 }
 
 pub fn is_equal(saved: &Value, current: &Value) -> bool {

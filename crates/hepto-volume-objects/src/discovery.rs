@@ -97,9 +97,9 @@ impl Resources {
         let is_stale = versions.iter().any(|it| it["freshness"] == "Stale");
         if is_stale && versions.iter().all(|it| it.items("/resources").is_empty()) {
             // The metrics APIs store nothing, and are often unavailable.
-            let may_store = !group.ends_with("metrics.k8s.io");
-            self.unavailable_groups
-                .extend(may_store.then(|| group.into()));
+            if !group.ends_with("metrics.k8s.io") {
+                self.unavailable_groups.push(group.into());
+            }
         }
         for version in versions {
             let api_version = format!("{group}/{}", version.text("/version"));

@@ -86,7 +86,7 @@ pub(super) fn next_id(
         _ => {}
     }
     // A deletion leaves no time behind, and an old time is from a write that changed nothing.
-    let is_recent = |time: &Timestamp| time.until(read_at) <= 2 * POLL_INTERVAL.as_secs();
+    let is_recent = |time: &Timestamp| read_at.duration_since(*time) <= 2 * POLL_INTERVAL;
     let changed_at = changed_at
         .filter(|time| current.is_none_or(|current| *time > current.since && is_recent(time)));
     let since = changed_at.unwrap_or(read_at);
@@ -108,7 +108,9 @@ async fn store(
     let mut export = Export::of(live);
     let volumes: BTreeSet<_> = holders.values().flatten().copied().collect();
     let mut previous = None;
-    if let Some(id) = current.filter(|_| !live.unreadable.is_empty()) {
+    if !live.unreadable.is_empty()
+        && let Some(id) = current
+    {
         let mut stored = StoredExport {
             id,
             nodes: nodes_with(&lists, id),
@@ -130,7 +132,7 @@ async fn store(
     drop(export);
     let changed_at = live
         .changed_at()
-        .map(|time| Timestamp(cluster.0.saturating_sub(time.until(local))));
+        .map(|time| cluster - local.duration_since(time));
     let id = next_id(
         current,
         remote.keys.export_digest(&json),

@@ -229,8 +229,8 @@ impl Reader<'_> {
             object.remove("", &["data", "binaryData"]);
         }
         let jobs = &mut self.live.omitted.finished_jobs;
-        if is_omitted_job(&object) {
-            jobs.extend((jobs.len() < MAX_FINISHED_JOBS).then(|| object.title()));
+        if is_omitted_job(&object) && jobs.len() < MAX_FINISHED_JOBS {
+            jobs.insert(object.title());
         }
         let edited = &mut self.live.omitted.edited_objects;
         if edited.len() < MAX_EDITED_OBJECTS && has_unsaved_edit(&object) {

@@ -105,11 +105,10 @@ impl Managers {
                 // It would lift the suspension, or has been suspended for that reason.
                 let matters =
                     |parent: &&Value| self.has_suspend_in_git(manager) || !is_active(parent);
-                let Some(parent) = self
-                    .direct(manager)
-                    .find(matters)
-                    .filter(|_| is_flux_manager(manager))
-                else {
+                if !is_flux_manager(manager) {
+                    break;
+                }
+                let Some(parent) = self.direct(manager).find(matters) else {
                     break;
                 };
                 found.insert(describe(parent));
@@ -284,7 +283,10 @@ fn addon(object: &Value) -> Option<Manager> {
     let is_addon =
         annotations["objectset.rio.cattle.io/owner-gvk"] == "k3s.cattle.io/v1, Kind=Addon";
     let owner = annotations["objectset.rio.cattle.io/owner-name"].as_str();
-    let name = format!("the k3s manifest {}", owner.filter(|_| is_addon)?);
+    if !is_addon {
+        return None;
+    }
+    let name = format!("the k3s manifest {}", owner?);
     let advice =
         format!("Revert {name} on every master too: k3s applies it again when it restarts.");
     Some(Manager {

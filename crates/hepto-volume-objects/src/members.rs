@@ -185,9 +185,11 @@ impl<'a> Graph<'a> {
     fn groups(&self, selected: &BTreeSet<String>, adds_workloads: bool) -> BTreeSet<String> {
         let vertices = selected.iter().filter_map(|title| self.0.get(title));
         let mut names = BTreeSet::from_iter(vertices.flat_map(Vertex::group_names));
-        for (title, vertex) in self.0.iter().filter(|_| !adds_workloads) {
-            if vertex.is_workload && vertex.owners.is_empty() && !selected.contains(title) {
-                names.retain(|name| vertex.group_names().all(|other| other != *name));
+        if !adds_workloads {
+            for (title, vertex) in &self.0 {
+                if vertex.is_workload && vertex.owners.is_empty() && !selected.contains(title) {
+                    names.retain(|name| vertex.group_names().all(|other| other != *name));
+                }
             }
         }
         self.select(|_, vertex| vertex.group_names().any(|name| names.contains(name)))

@@ -195,7 +195,9 @@ impl Restore<'_> {
         let pods = |workload: &Value| workload["spec"]["template"]["spec"].clone();
         for saved in self.export.objects.iter().filter(|it| it.is_workload()) {
             let current = self.live.find(saved).filter(|it| pods(it) != pods(saved));
-            if let Some(current) = current.filter(|_| preview.reverted.contains(&saved.title())) {
+            if preview.reverted.contains(&saved.title())
+                && let Some(current) = current
+            {
                 let object = saved.title();
                 if let Some(writer) = last_other_writer(current) {
                     return Err(diagnostic!(E_OBJECTS_MANAGED::overwritten, object, writer));

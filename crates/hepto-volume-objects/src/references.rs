@@ -50,7 +50,9 @@ fn collect(field: &str, value: &Value, targets: &mut BTreeSet<String>) {
         }
         Value::Object(fields) => {
             let kind = value["kind"].as_str().unwrap_or(kind);
-            if let Some(name) = value["name"].as_str().filter(|_| !kind.is_empty()) {
+            if !kind.is_empty()
+                && let Some(name) = value["name"].as_str()
+            {
                 targets.insert(format!("{kind}/{name}"));
             }
             for (field, value) in fields {

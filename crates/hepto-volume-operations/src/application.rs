@@ -82,10 +82,12 @@ impl Admin {
         let (existing, deleted): (Vec<_>, Vec<_>) =
             volumes.partition(|volume| view.exists(volume.id()));
         // Later objects are better than none, but only for an application that is gone.
-        let export = backup
-            .export
-            .as_ref()
-            .filter(|_| !backup.is_export_later || (!reverts && existing.is_empty()));
+        let uses_export = !backup.is_export_later || (!reverts && existing.is_empty());
+        let export = if uses_export {
+            backup.export.as_ref()
+        } else {
+            None
+        };
         if let Some(export) = export {
             databases::check_major_versions(&self.storage, view, export, &backup.points).await?;
         }
@@ -140,11 +142,11 @@ impl Admin {
             ));
         }
         let is_target_requested = to.is_some();
-        let to = match export.filter(|_| to.is_none() && existing.is_empty()) {
-            Some(export) => {
+        let to = match export {
+            Some(export) if to.is_none() && existing.is_empty() => {
                 fast_target::find(&self.storage, world, export, &deleted, &backup.points).await
             }
-            None => to,
+            _ => to,
         };
         let mut plan: Option<Plan> = None;
         for command in commands(world, backup, &existing, &deleted, to)? {
@@ -184,7 +186,9 @@ impl Admin {
             let neighbours = plan.others.extract_if(.., is_neighbour);
             preview.neighbours = neighbours.map(|other| other.name).collect();
         }
-        if let Some(export) = backup.stored.clone().filter(|_| preview.has_changes()) {
+        if preview.has_changes()
+            && let Some(export) = backup.stored.clone()
+        {
             check_masters(world)?;
             // A master of format 3 would also lift a suspension.
             if scope.is_some() || !preview.managers.is_empty() {
@@ -217,7 +221,10 @@ impl Admin {
         let claims =
             BTreeSet::from_iter(recreated.filter_map(|it| it.volume.claim().map(claim_title)));
         let saved = backup.export.as_ref().zip(backup.stored.as_ref());
-        let Some((export, stored)) = saved.filter(|_| !claims.is_empty()) else {
+        if claims.is_empty() {
+            return Ok(None);
+        }
+        let Some((export, stored)) = saved else {
             return Ok(None);
         };
         let live = Live::current(&self.storage, application).await?;
@@ -361,7 +368,11 @@ fn commands(
     };
     // Replicas of a database must not end up in one home.
     let primaries = BTreeSet::from_iter(existing.iter().map(|volume| &*volume.primary));
-    let common = primaries.first().copied().filter(|_| primaries.len() == 1);
+    let common = if primaries.len() == 1 {
+        primaries.first().copied()
+    } else {
+        None
+    };
     let mut nodes = BTreeMap::new();
     for assignment in deleted {
         let id = assignment.id();

@@ -6,6 +6,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic, text};
 use hepto_volume::history::{Point, Selector, rfc3339};
@@ -14,8 +15,8 @@ use hepto_volume::model::{Snapshot, SnapshotKind};
 use crate::claim_history::History;
 use crate::command_line::CommandLine;
 
-/// A requested backup is recent for this many seconds before the selected one.
-const RECENT_SECONDS: u64 = 14 * 24 * 3600;
+/// A requested backup is recent for this long before the selected one.
+const RECENT_PERIOD: Duration = Duration::from_hours(14 * 24);
 const MAX_REQUESTED: usize = 4;
 const MAX_MATCHES: usize = 16;
 
@@ -292,7 +293,7 @@ fn passed_over(history: &History, selected: &Snapshot) -> Vec<Snapshot> {
             && snapshot.is_requested()
             && snapshot.label != selected.label
             && snapshot.capture != selected.capture
-            && snapshot.time.until(selected.time) <= RECENT_SECONDS
+            && selected.time.duration_since(snapshot.time) <= RECENT_PERIOD
     });
     snapshots
 }

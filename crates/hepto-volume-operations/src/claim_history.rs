@@ -69,10 +69,8 @@ impl History {
                 return (self.name.clone(), self.snapshots.clone());
             }
             Selector::Newest => self.latest.as_ref(),
-            Selector::BeforeDeletion => {
-                let deleted = self.latest.as_ref().filter(|_| self.present.is_none());
-                self.predecessor.as_ref().or(deleted)
-            }
+            Selector::BeforeDeletion if self.present.is_some() => self.predecessor.as_ref(),
+            Selector::BeforeDeletion => self.predecessor.as_ref().or(self.latest.as_ref()),
         };
         let points = self.snapshots.iter().filter(|(_, snapshot)| {
             entry.is_some_and(|entry| self.precedes_end_of(entry, snapshot))
@@ -156,7 +154,7 @@ impl History {
         };
         let mut entries = self.predecessor.iter().chain(&self.entries);
         let is_open = self.has_predecessor() && self.database.is_none();
-        if let Some(entry) = entries.find(has_capture).filter(|_| is_open) {
+        if is_open && let Some(entry) = entries.find(has_capture) {
             self.predecessor = Some(entry.clone());
         }
     }
@@ -232,7 +230,9 @@ impl Admin {
         };
         let name = found.map_or(volume.into(), |assignment| assignment.volume.name());
         let mut history = self.history_of(world, &application, &name).await;
-        if let Some(id) = found.map(Assignment::id).filter(|_| name != volume) {
+        if name != volume
+            && let Some(id) = found.map(Assignment::id)
+        {
             let volumes = &history.volumes;
             history.snapshots.retain(|(_, it)| volumes[&it.id] == id);
             history.latest = Some(view.records[&application].volumes[&id].clone());
@@ -283,9 +283,10 @@ impl Admin {
         let nodes = all_nodes(world.view);
         let request = &HistoryRequest(assignment.id());
         let call = |node| async move {
-            let is_online = world.peers.is_reachable(node);
-            let response = is_online.then(|| client::call(&self.members, node, request))?;
-            response.await.ok()
+            if !world.peers.is_reachable(node) {
+                return None;
+            }
+            client::call(&self.members, node, request).await.ok()
         };
         let responses = join_all(nodes.iter().copied().map(call)).await;
         let mut lists = Vec::new();

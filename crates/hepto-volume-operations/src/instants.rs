@@ -41,7 +41,10 @@ fn store(history: &History, all: &[&History]) -> String {
 pub fn check(histories: &[&History], points: &[Option<Point>]) -> Result<(), Diagnostic> {
     let mut seen = BTreeMap::new();
     for (history, point) in histories.iter().zip(points) {
-        let Some((_, snapshot)) = point.as_ref().filter(|_| !history.name.contains(':')) else {
+        if history.name.contains(':') {
+            continue;
+        }
+        let Some((_, snapshot)) = point.as_ref() else {
             continue;
         };
         let entry = seen.entry(store(history, histories));

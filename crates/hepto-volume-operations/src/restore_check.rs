@@ -34,7 +34,10 @@ pub async fn run(
         // Only a restore into a new claim works without the primary, and it stops nothing.
         let is_usable = world.peers.is_reachable(node)
             && world.peers.disk_failure(node, &assignment.volume).is_none();
-        let Some(point) = point.filter(|_| is_usable) else {
+        if !is_usable {
+            continue;
+        }
+        let Some(point) = point else {
             continue;
         };
         let source = match point.source {

@@ -198,10 +198,9 @@ impl Search<'_> {
         for history in &self.histories {
             if !names.contains(&history.name) {
                 let is_listed = history.present.is_none() && self.request.filter.is_none();
-                let newest = history.newest(&Selector::Newest).filter(|_| is_listed);
-                backup
-                    .left_out
-                    .extend(newest.map(|it| (history.name.clone(), it)));
+                if is_listed && let Some(newest) = history.newest(&Selector::Newest) {
+                    backup.left_out.insert(history.name.clone(), newest);
+                }
             }
         }
         backup.warning = self.check_choice(&names, &backup.selection.points)?;

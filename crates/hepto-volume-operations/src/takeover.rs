@@ -355,7 +355,7 @@ impl Takeover {
 
 /// Plans to restore the newest backup, even a triggered one, on the node that has it.
 async fn plan_restore(admin: &Admin, application: &str) -> Result<Plan, Diagnostic> {
-    let newest = &Selector::At(Timestamp(u64::MAX));
+    let newest = &Selector::At(Timestamp::MAX);
     let backup = &admin.application_backup(application, newest).await?;
     let to = backup.points.values().next().map(|point| &*point.node);
     let prepared = admin.prepare_restore(application, backup, ObjectMode::Missing, to);

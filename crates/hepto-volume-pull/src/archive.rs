@@ -16,6 +16,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use hepto_base::name::ClusterName;
 use hepto_base::{Timestamp, atomic_file};
@@ -27,7 +28,7 @@ use crate::manifest;
 use crate::protocol::{Content, MASTER};
 
 pub(super) const FORMAT: &str = "pulled copies 1\n";
-pub(super) const DAY_SECONDS: u64 = 24 * 3600;
+pub(super) const DAY: Duration = Duration::from_hours(24);
 pub(super) const POOL: &str = ".pool";
 /// The free space that a pull leaves: this, or 2 % of a smaller disk.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
@@ -52,7 +53,7 @@ pub(super) fn failed(root: &Path, error: &io::Error) -> Diagnostic {
 /// Returns the copies that are neither from the last `days` days that have one, nor the first of
 /// their month. It ignores the current time, so a clock jump costs at most one day.
 pub(super) fn expired(times: &[Timestamp], days: usize) -> Vec<Timestamp> {
-    let by_day = times.chunk_by(|one, next| one.0 / DAY_SECONDS == next.0 / DAY_SECONDS);
+    let by_day = times.chunk_by(|one, next| one.0 / DAY.as_secs() == next.0 / DAY.as_secs());
     let older = &times[..by_day.rev().skip(days).map(<[_]>::len).sum()];
     let by_month = older.chunk_by(|one, next| one.to_string()[..6] == next.to_string()[..6]);
     by_month.flat_map(|month| &month[1..]).copied().collect()
@@ -67,7 +68,7 @@ impl Archive {
             TryLockError::Error(error) => failed(root, &error),
         })?;
         let last = times(root).map_err(|error| failed(root, &error))?.pop();
-        if let Some(last) = last.filter(|last| now.until(*last) > DAY_SECONDS) {
+        if let Some(last) = last.filter(|last| last.duration_since(now) > DAY) {
             let path = root.join(last.to_string());
             return Err(diagnostic!(E_PULL_DIRECTORY::clock, path = path.display()));
         }

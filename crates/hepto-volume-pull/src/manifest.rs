@@ -30,7 +30,9 @@ impl Entry {
     fn parse(line: &str) -> Option<Entry> {
         let mut fields = line.split(' ');
         let (part, path) = fields.next()?.split_once('/')?;
-        Content::of(path).filter(|_| !part.starts_with('.') && !part.is_empty())?;
+        if part.is_empty() || part.starts_with('.') || Content::of(path).is_none() {
+            return None;
+        }
         Some(Entry {
             part: part.into(),
             path: path.into(),

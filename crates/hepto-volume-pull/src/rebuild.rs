@@ -12,7 +12,7 @@ use hepto_volume::model::{Assignment, Lifecycle, Phase, TaskId, VolumeId};
 use hepto_volume::system::random;
 use zeroize::Zeroizing;
 
-use crate::archive::{DAY_SECONDS, FORMAT, failed};
+use crate::archive::{DAY, FORMAT, failed};
 use crate::directory::{names, recreate, times};
 use crate::protocol::{MASTER, METADATA};
 use crate::selection::{Candidate, Verified, backups, select};
@@ -86,7 +86,7 @@ impl Copies {
                 };
                 // A later pull may lack the newest backups. A date after the pull is false.
                 let newest = backups(&directory).pop();
-                let time = newest.map_or(pulled.0, |entry| entry.time.min(pulled.0));
+                let time = newest.map_or(*pulled, |entry| entry.time.min(*pulled));
                 candidates
                     .entry(id)
                     .or_default()
@@ -160,7 +160,7 @@ impl Rebuild {
             if fs::read(backups.join(IMPORTED_MARKER))? != selection {
                 return Err(io::Error::other("it has the backups of other copies"));
             }
-            return Ok(Timestamp::from(marker.modified()?).until(Timestamp::now()) < DAY_SECONDS);
+            return Ok(Timestamp::now().duration_since(Timestamp::from(marker.modified()?)) < DAY);
         }
         let draft = recreate(backups.with_extension("importing"))?;
         for volume in &self.volumes {

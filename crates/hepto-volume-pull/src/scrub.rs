@@ -6,7 +6,7 @@ use hepto_base::Timestamp;
 use hepto_restic::Id;
 use serde::{Deserialize, Serialize};
 
-use crate::archive::DAY_SECONDS;
+use crate::archive::DAY;
 
 /// One share is due for each day since the last verification.
 const SHARES: u64 = 31;
@@ -37,7 +37,7 @@ impl Scrub {
     pub(super) fn due(&self, now: Timestamp) -> Extent {
         match self
             .verified_at
-            .map(|time| (time.until(now) + DAY_SECONDS / 2) / DAY_SECONDS)
+            .map(|time| (now.duration_since(time) + DAY / 2).as_secs() / DAY.as_secs())
         {
             Some(days) if days < SHARES && !self.needs_full_read => Extent::Shares(days.max(1)),
             _ => Extent::All,
@@ -75,11 +75,11 @@ mod tests {
         // The last two have a clock that stands still, and one that runs backwards.
         for (days, pulls) in [(1, 31), (7, 5), (30, 2), (31, 1), (0, 31), (-1, 31)] {
             let mut unread: Vec<Id> = (0..=255u8).map(|byte| content_id(&[byte])).collect();
-            let mut now = Timestamp(100 * DAY_SECONDS);
+            let mut now = Timestamp(100 * DAY.as_secs());
             let mut scrub = Scrub::default();
             scrub.advance(Extent::All, BTreeSet::new(), now);
             for _ in 0..pulls {
-                now.0 = now.0.saturating_add_signed(days * DAY_SECONDS as i64);
+                now.0 = now.0.saturating_add_signed(days * DAY.as_secs() as i64);
                 let extent = scrub.due(now);
                 assert_eq!(extent == Extent::All, days == 31);
                 unread.retain(|id| !scrub.includes(extent, *id));

@@ -1,6 +1,7 @@
 //! Selects one volume's backup among the pulled copies.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 use hepto_base::{Timestamp, atomic_file, plain_text};
@@ -12,14 +13,13 @@ use hepto_volume::directory_identity::create_private_directory;
 use hepto_volume::keys::Keys;
 use hepto_volume::model::{Assignment, Lifecycle, VolumeId};
 
-use crate::archive::DAY_SECONDS;
 use crate::directory::files;
 use crate::protocol::CATALOG;
 use crate::salvage::Salvage;
 use crate::verification::{claimed_assignment, claimed_name};
 
 /// A complete backup is preferred to a newer one that lacks files, unless it is older by more than this.
-const MAX_ROLLBACK_SECONDS: u64 = 2 * DAY_SECONDS;
+const MAX_ROLLBACK: Duration = Duration::from_hours(2 * 24);
 /// Each attempt reads the whole repository.
 const MAX_SALVAGE_ATTEMPTS: usize = 3;
 const MAX_NAMED_PATHS: usize = 50;
@@ -119,9 +119,11 @@ pub(super) fn select(
     {
         let path = directory.display();
         let skipped = |error: &str| diagnostic!(W_PULL_SKIPPED::volume, name, path, error);
-        let time = backups(directory).pop().map_or(0, |entry| entry.time);
+        let time = backups(directory)
+            .pop()
+            .map_or(Timestamp::EPOCH, |entry| entry.time);
         let partial = selection.volume.as_ref();
-        if partial.is_some_and(|it| it.time.0 > time.saturating_add(MAX_ROLLBACK_SECONDS)) {
+        if partial.is_some_and(|it| it.time > time + MAX_ROLLBACK) {
             break;
         }
         let assignment = read_assignment(keys, id, directory);
@@ -196,7 +198,7 @@ fn read(
     let files = files(directory)?;
     let mut verified = Verified {
         assignment,
-        time: Timestamp(newest.time),
+        time: newest.time,
         directory: directory.into(),
         salvage: None,
         bytes: 0,
@@ -221,7 +223,7 @@ fn read(
     let attempts = if may_salvage { MAX_SALVAGE_ATTEMPTS } else { 0 };
     for entry in backups.iter().rev().take(attempts) {
         if let Ok(salvage) = Salvage::new(directory, password, entry.clone()) {
-            verified.time = Timestamp(entry.time);
+            verified.time = entry.time;
             verified.bytes += entry.data_size.unwrap_or(entry.size);
             verified.salvage = Some(salvage);
             return Ok(verified);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use hepto_base::name::{ClusterName, NodeName};
 use hepto_diagnostic::Diagnostic;
@@ -18,15 +19,15 @@ use hepto_volume::repository::client::Remote;
 use hepto_volume::repository::message::Open;
 use hepto_volume::requests::HistoryRequest;
 use hepto_volume::{client, clock};
-use hepto_volume_operations::{Admin, all_nodes};
 use hepto_volume_objects::remote::{ListExports, ReadExport, receive_file};
+use hepto_volume_operations::{Admin, all_nodes};
 use serde_json::{json, to_vec};
 use tokio::runtime::Runtime;
 
 use crate::protocol::{CATALOG, METADATA, Offer, PASSWORD, Part, Request, receive, send};
 
 /// A node whose newest backup is older than another node's by more than this is the second choice.
-const MAX_LAG_SECONDS: u64 = 3600;
+const MAX_LAG: Duration = Duration::from_hours(1);
 
 struct File {
     path: String,
@@ -249,7 +250,7 @@ fn sources(peers: &Peers, assignment: &Assignment) -> Vec<NodeName> {
         .filter(|(_, report)| !report.facts.is_damaged)
     {
         if let Some((own, best)) = report.newest().first().zip(peers.newest(id)) {
-            let is_behind = own.epoch < best.epoch || own.time.until(best.time) > MAX_LAG_SECONDS;
+            let is_behind = own.epoch < best.epoch || best.time.duration_since(own.time) > MAX_LAG;
             ranked.push((is_behind, !assignment.is_backup_node(node), node));
         }
     }
@@ -293,8 +294,8 @@ fn in_memory(path: &str, data: Vec<u8>) -> File {
 fn catalog_entry(id: Id, snapshot: &Snapshot) -> CatalogEntry {
     CatalogEntry {
         snapshot: id,
-        time: snapshot.time.0,
-        captured: snapshot.time.0,
+        time: snapshot.time,
+        captured: snapshot.time,
         epoch: snapshot.epoch,
         primary: snapshot.primary.clone(),
         capture_id: snapshot.capture.clone(),

@@ -25,9 +25,9 @@ use crate::archive::expired;
 use crate::directory::{files, names, times};
 use crate::protocol::{CATALOG, Content, METADATA, Request, receive, send};
 
-const DAY: u64 = 24 * 3600;
+const DAY: Duration = Duration::from_hours(24);
 /// 2026-01-01.
-const START: u64 = 1_767_225_600;
+const START: Timestamp = Timestamp(1_767_225_600);
 const KEY: &str = "cluster key";
 
 type Files = BTreeMap<String, Vec<u8>>;
@@ -37,7 +37,7 @@ struct Fixture {
     /// What each node has of each part.
     parts: BTreeMap<Option<VolumeId>, BTreeMap<&'static str, Files>>,
     cluster: &'static str,
-    now: u64,
+    now: Timestamp,
     keep_days: Option<usize>,
     /// The master disconnects after this many requests.
     max_requests: usize,
@@ -176,8 +176,7 @@ impl Fixture {
 
     fn open(&self) -> Archive {
         // A process that another test is starting may briefly hold the last pull's lock.
-        let open =
-            || Archive::open(&self.root(), Timestamp(self.now)).map_err(|error| error.to_string());
+        let open = || Archive::open(&self.root(), self.now).map_err(|error| error.to_string());
         hepto_tests::within(Duration::from_secs(60), "the lock is free", open).0
     }
 
@@ -327,7 +326,7 @@ fn months_of_garbage_neither_change_nor_expire_the_last_good_copy() {
 
 #[test]
 fn retention_frees_space_and_keeps_the_first_copy_of_each_month() {
-    let days = |days: &[u64]| Vec::from_iter(days.iter().map(|day| Timestamp(START + day * DAY)));
+    let days = |days: &[u32]| -> Vec<_> { days.iter().map(|&day| START + DAY * day).collect() };
     assert_eq!(
         expired(&days(&[0, 1, 30, 31, 32, 33, 33, 9999]), 2),
         days(&[1, 30, 32])
@@ -382,7 +381,7 @@ fn clock_that_was_set_back_never_reorders_the_copies() {
     let mut fixture = Fixture::new();
     let first = fixture.complete_pull();
     assert!(Archive::open(&fixture.root(), Timestamp(0)).is_err());
-    fixture.now = START - 3600;
+    fixture.now = START - Duration::from_hours(1);
     assert!(fixture.complete_pull() > first);
 }
 
@@ -460,7 +459,7 @@ fn import_creates_a_store_whose_assignment_supersedes_the_record() {
 fn claim_that_was_deleted_and_purged_is_reported_by_the_pull_and_the_rebuild() {
     let mut fixture = Fixture::new();
     let mut assignment = Assignment::new(fixtures::claim("data"), "venus");
-    assignment.lifecycle = Lifecycle::Deleted(Timestamp(START));
+    assignment.lifecycle = Lifecycle::Deleted(START);
     Keys::new(KEY.to_owned().into()).sign(&mut assignment);
     let metadata = to_vec(&hepto_volume::repository::metadata(&assignment)).unwrap();
     fixture.on("pluto").insert(METADATA.into(), metadata);

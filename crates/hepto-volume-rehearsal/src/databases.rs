@@ -62,7 +62,7 @@ pub fn check_used(
             .iter()
             .filter(|claim| restored.contains(claim.as_str()));
         let unused = claims.find(|claim| graph.users(&[claim_title(claim)].into()).is_empty());
-        if let Some(claim) = unused.filter(|_| !is_copied) {
+        if !is_copied && let Some(claim) = unused {
             return Err(diagnostic!(
                 E_REHEARSAL_REFUSED::operator,
                 claim,

@@ -92,8 +92,9 @@ impl Manifests {
         if let Some(pod) = pod_mut(&mut object) {
             self.restrict_pod(pod);
             let replicas = original["spec"]["replicas"].as_u64().unwrap_or(1) as usize;
-            self.expected
-                .extend((replicas > 0).then(|| (original.title(), replicas)));
+            if replicas > 0 {
+                self.expected.insert(original.title(), replicas);
+            }
         }
         Some(object)
     }

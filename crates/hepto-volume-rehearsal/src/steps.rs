@@ -210,9 +210,11 @@ impl Rehearsal<'_> {
             .list(&events)
             .await
             .unwrap_or_default();
-        match events.last().filter(|_| shortfall.pod.is_none()) {
-            Some(event) => event.text("/message").replace(char::is_control, " "),
-            None => shortfall.describe(),
+        match events.last() {
+            Some(event) if shortfall.pod.is_none() => {
+                event.text("/message").replace(char::is_control, " ")
+            }
+            _ => shortfall.describe(),
         }
     }
 
@@ -243,7 +245,7 @@ impl Rehearsal<'_> {
             node: self.node.clone(),
             passed: outcome.error.is_none(),
             checked: self.options.expect.is_some(),
-            seconds: outcome.total_time.as_secs(),
+            seconds: outcome.total_time.into(),
         });
         let patch =
             json!({ "metadata": { "annotations": { LAST_REHEARSAL: result.to_string() } } });

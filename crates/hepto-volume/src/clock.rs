@@ -23,8 +23,8 @@ const MAX_SAMPLE_AGE: Duration = Duration::from_secs(900);
 const MAX_AGREEMENT_AGE: Duration = Duration::from_secs(24 * 3600);
 /// A slower response is too imprecise a sample.
 const MAX_ROUND_TRIP: Duration = Duration::from_secs(10);
-/// A larger difference is reported, in seconds. A delayed poll cannot cause it.
-const REPORTED_ERROR: u64 = 300;
+/// A larger difference is reported. A delayed poll cannot cause it.
+const REPORTED_ERROR: Duration = Duration::from_secs(300);
 
 /// Readings of other clocks, each with this machine's boot time at that instant.
 #[derive(Debug, Default)]
@@ -40,11 +40,11 @@ struct Clock {
 fn advance(reading: Option<Now>, local: Now, max_age: Duration) -> Option<Timestamp> {
     let Now { boot, wall } = reading?;
     let age = local.boot.saturating_sub(boot);
-    (age <= max_age).then(|| Timestamp(wall.0.saturating_add(age.as_secs())))
+    (age <= max_age).then(|| wall + age)
 }
 
 fn agree(first: Timestamp, second: Timestamp) -> bool {
-    first.0.abs_diff(second.0) <= CLOCK_TOLERANCE
+    first.abs_diff(second) <= CLOCK_TOLERANCE
 }
 
 impl Clock {
@@ -102,14 +102,14 @@ impl Clock {
             .unwrap_or(local.wall);
         let own_error = i128::from(local.wall.0) - i128::from(now.0);
         let readings = catalog.iter().map(|entry| {
-            let lead = i128::from(entry.time) - i128::from(entry.captured);
+            let lead = i128::from(entry.time.0) - i128::from(entry.captured.0);
             if (lead - own_error).abs() < lead.abs().min(own_error.abs()) {
                 [entry.captured, entry.time]
             } else {
                 [entry.time, entry.captured]
             }
         });
-        let times = ordered_times(&readings.collect::<Vec<_>>(), now.0);
+        let times = ordered_times(&readings.collect::<Vec<_>>(), now);
         for (entry, time) in catalog.iter_mut().zip(times) {
             entry.time = time;
         }
@@ -119,9 +119,9 @@ impl Clock {
         let now = self.time(local);
         let mut times: BTreeMap<_, _> = self.node_times(local).collect();
         times.insert(name, local.wall);
-        times.retain(|_, time| time.0.abs_diff(now.0) > REPORTED_ERROR);
+        times.retain(|_, time| time.abs_diff(now) > REPORTED_ERROR);
         let problem = |(node, time): (&str, Timestamp)| {
-            let difference = Duration::from_secs(time.0.abs_diff(now.0));
+            let difference = time.abs_diff(now);
             diagnostic!(W_VOLUME_CLOCK, node, difference)
         };
         times.into_iter().map(problem).collect()
@@ -164,7 +164,7 @@ pub fn to_cluster_time(time: Timestamp, agreed: Option<Now>, local: Now) -> Time
         ..Clock::default()
     }
     .time(local);
-    Timestamp(now.0.saturating_sub(time.until(local.wall)))
+    now - local.wall.duration_since(time)
 }
 
 /// On a master: records a node's own time, from the response to a poll that was sent at `sent`.
@@ -260,12 +260,12 @@ mod tests {
         for wrong in WRONG {
             for (own, primary) in [(wrong, RIGHT), (RIGHT, wrong)] {
                 let mut catalog = hepto_restic::decode_catalog(line.to_string().as_bytes());
-                catalog[0].time = own;
-                catalog[0].captured = primary;
+                catalog[0].time = Timestamp(own);
+                catalog[0].captured = Timestamp(primary);
                 let mut node = Clock::default();
                 node.follow(polled(&[RIGHT]).master_time(at(0, RIGHT)), at(0, own));
                 node.correct(&mut catalog, at(9000, own + 9000));
-                assert_eq!(catalog[0].time, RIGHT, "{own} {primary}");
+                assert_eq!(catalog[0].time, Timestamp(RIGHT), "{own} {primary}");
             }
         }
     }

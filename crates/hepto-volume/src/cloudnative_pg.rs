@@ -53,8 +53,10 @@ impl<'a> Instance<'a> {
     pub fn of_object(object: &'a Value) -> Option<Instance<'a>> {
         let metadata = &object["metadata"];
         let status = metadata["annotations"][STATUS_ANNOTATION].as_str();
-        let instance = Instance::parse(&|name| metadata["labels"][name].as_str(), status);
-        instance.filter(|_| object.built_in_kind() == CLAIM)
+        if object.built_in_kind() != CLAIM {
+            return None;
+        }
+        Instance::parse(&|name| metadata["labels"][name].as_str(), status)
     }
 
     fn parse(

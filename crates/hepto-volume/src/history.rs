@@ -8,6 +8,7 @@
 mod tests;
 
 use std::cmp::Reverse;
+use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
@@ -15,10 +16,10 @@ use hepto_restic::{MAX_CLOCK_LEAD, ordered_times};
 
 use crate::model::{Snapshot, SnapshotKind};
 
-/// Captures on different nodes count as one backup if they are at most this many seconds apart.
-const SAME_BACKUP_SECONDS: u64 = 60;
+/// Captures on different nodes count as one backup if they are at most this far apart.
+const SAME_BACKUP_WINDOW: Duration = Duration::from_secs(60);
 /// The same for the safety backups of one restore, and the diverged ones of one failover.
-const SAME_OPERATION_SECONDS: u64 = 3600;
+const SAME_OPERATION_WINDOW: Duration = Duration::from_hours(1);
 
 /// A backup node, and a snapshot on it.
 pub type Point = (String, Snapshot);
@@ -97,13 +98,13 @@ pub fn merge(mut per_node: Vec<(String, Vec<Snapshot>)>, now: Timestamp) -> Vec<
 /// list is one node's snapshots of the volume in order of arrival.
 pub(crate) fn correct_times(mut lists: Vec<Vec<&mut Snapshot>>, now: Timestamp) {
     for list in &mut lists {
-        let readings: Vec<_> = list.iter().map(|snapshot| [snapshot.time.0; 2]).collect();
-        for (snapshot, time) in list.iter_mut().zip(ordered_times(&readings, now.0)) {
-            snapshot.time = Timestamp(time);
+        let readings: Vec<_> = list.iter().map(|snapshot| [snapshot.time; 2]).collect();
+        for (snapshot, time) in list.iter_mut().zip(ordered_times(&readings, now)) {
+            snapshot.time = time;
         }
     }
     // If every node is in the future, it is `now` that is wrong.
-    let is_future = |snapshot: &Snapshot| now.until(snapshot.time) > MAX_CLOCK_LEAD;
+    let is_future = |snapshot: &Snapshot| snapshot.time.duration_since(now) > MAX_CLOCK_LEAD;
     let credible = lists
         .iter()
         .filter(|list| list.last().is_some_and(|newest| !is_future(newest)));
@@ -112,7 +113,7 @@ pub(crate) fn correct_times(mut lists: Vec<Vec<&mut Snapshot>>, now: Timestamp) 
     };
     // A snapshot of unknown age must not win against one that is known to be recent.
     for list in lists {
-        let mut previous = Timestamp(oldest.0.saturating_sub(1));
+        let mut previous = oldest - Duration::from_secs(1);
         for snapshot in list {
             if is_future(snapshot) {
                 snapshot.time = previous;
@@ -171,7 +172,7 @@ pub fn select(
 /// Formats a time for a message.
 pub fn rfc3339(time: Timestamp) -> String {
     // Formatting fails after the year 9999.
-    let since_epoch = std::time::Duration::from_secs(time.0.min(253_402_300_799));
+    let since_epoch = Duration::from_secs(time.0.min(253_402_300_799));
     humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + since_epoch).to_string()
 }
 
@@ -188,8 +189,8 @@ fn oldest<'a>(histories: &[&'a [Point]]) -> Option<&'a Point> {
     each.min_by_key(|(_, snapshot)| snapshot.time)
 }
 
-fn distance(first: &Snapshot, second: &Snapshot) -> u64 {
-    first.time.0.abs_diff(second.time.0)
+fn distance(first: &Snapshot, second: &Snapshot) -> Duration {
+    first.time.abs_diff(second.time)
 }
 
 /// Returns the snapshot in `history` that was captured together with `other`.
@@ -314,12 +315,12 @@ fn closest<'a>(history: &'a [Point], anchor: &Snapshot) -> Option<&'a Point> {
                 SnapshotKind::Regular if snapshot.time < anchor.time => true,
                 SnapshotKind::Regular => {
                     (anchor.is_triggered() || !snapshot.is_triggered())
-                        && (existed || (is_elsewhere && distance <= SAME_BACKUP_SECONDS))
+                        && (existed || (is_elsewhere && distance <= SAME_BACKUP_WINDOW))
                 }
                 // On the same primary, it belongs to another restore.
-                SnapshotKind::Safety => is_elsewhere && distance <= SAME_OPERATION_SECONDS,
+                SnapshotKind::Safety => is_elsewhere && distance <= SAME_OPERATION_WINDOW,
                 // A former primary uploads its volumes one by one.
-                SnapshotKind::Diverged => !is_elsewhere && distance <= SAME_OPERATION_SECONDS,
+                SnapshotKind::Diverged => !is_elsewhere && distance <= SAME_OPERATION_WINDOW,
             }
     });
     candidates.min_by_key(|(_, snapshot)| (distance(snapshot, anchor), snapshot.time))
@@ -331,7 +332,7 @@ fn alternatives(history: &[Point], selected: &Point, selector: &Selector) -> Alt
         !regular(history).any(|(other_node, other)| {
             (other_node != &selected.0, other_node) < (node != &selected.0, node)
                 && (other.epoch, other.is_triggered()) == (snapshot.epoch, snapshot.is_triggered())
-                && distance(other, snapshot) <= SAME_BACKUP_SECONDS
+                && distance(other, snapshot) <= SAME_BACKUP_WINDOW
         })
     };
     let mut sides = history.splitn(2, |point| point == selected);

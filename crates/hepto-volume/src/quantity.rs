@@ -28,9 +28,11 @@ pub fn parse_quantity(text: &str) -> Option<u64> {
         .strip_suffix('i')
         .map_or((text, 1000.0), |it| (it, 1024.0));
     let (number, prefix) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let exponent = "KMGTPE"
-        .find(&prefix.to_uppercase())
-        .filter(|_| prefix != "m")?;
+    // Milli, not mega.
+    if prefix == "m" {
+        return None;
+    }
+    let exponent = "KMGTPE".find(&prefix.to_uppercase())?;
     Some((number.parse::<f64>().ok()? * f64::powi(base, exponent as i32 + 1)) as u64)
 }
 

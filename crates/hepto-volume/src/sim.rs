@@ -250,14 +250,11 @@ impl World {
             }
             return;
         }
-        self.after(there, move |world| {
-            match world
-                .serve(from, to, request)
-                .filter(|_| world.is_delivered(to, from))
-            {
-                Some(response) => world.after(back, |world| on_result(world, Ok(response))),
-                None => world.after(CALL_TIMEOUT - there, move |it| on_result(it, timeout())),
+        self.after(there, move |world| match world.serve(from, to, request) {
+            Some(response) if world.is_delivered(to, from) => {
+                world.after(back, |world| on_result(world, Ok(response)))
             }
+            _ => world.after(CALL_TIMEOUT - there, move |it| on_result(it, timeout())),
         });
     }
 }

@@ -112,7 +112,11 @@ impl Reconciler for ReplacedNodes {
     }
 
     fn input(state: &State) -> Self::Input {
-        let nodes = state.nodes.clone().filter(|_| state.is_operational());
+        let nodes = if state.is_operational() {
+            state.nodes.clone()
+        } else {
+            None
+        };
         Membership {
             identities: state.view.identities.clone(),
             removed: state.view.removed.clone(),

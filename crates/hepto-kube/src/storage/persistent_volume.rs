@@ -90,7 +90,10 @@ fn manifest(object: &PersistentVolume) -> Option<String> {
 pub fn retained_volume(manifest: &str) -> Option<String> {
     let volume: PersistentVolume = serde_json::from_str(manifest).ok()?;
     let policy = volume.spec?.persistent_volume_reclaim_policy?;
-    volume.metadata.name.filter(|_| policy == "Retain")
+    if policy != "Retain" {
+        return None;
+    }
+    volume.metadata.name
 }
 
 fn malformed(error: serde_json::Error) -> Error {

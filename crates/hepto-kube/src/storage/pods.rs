@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use hepto_base::Timestamp;
 use k8s_openapi::api::core::v1::{self as core, ContainerStatus, PodCondition};
 use kube::api::ObjectMeta;
 use kube::{Api, Client, ResourceExt};
@@ -68,8 +69,8 @@ pub struct Pod {
     pub readiness: Readiness,
     /// Why it is not Ready.
     pub reason: String,
-    /// When it was created or its Ready condition last changed, in seconds since the Unix epoch.
-    pub changed_at: u64,
+    /// When it was created or its Ready condition last changed.
+    pub changed_at: Timestamp,
 }
 
 /// Whether a pod is Ready. Sort order: best first.
@@ -221,7 +222,9 @@ pub fn parse(object: &core::Pod, owners: &Owners) -> Option<Pod> {
         has_started: has_run || phase == Some("Running"),
         readiness,
         reason: reason.chars().take(MAX_REASON_CHARS).collect(),
-        changed_at: changed_at.map_or(0, |time| time.0.as_second().try_into().unwrap_or(0)),
+        changed_at: changed_at.map_or(Timestamp::EPOCH, |time| {
+            Timestamp(time.0.as_second().try_into().unwrap_or(0))
+        }),
         name,
     })
 }

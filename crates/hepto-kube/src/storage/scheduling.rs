@@ -156,9 +156,10 @@ impl Scheduler {
                 .and_then(|uid| relocated.get(uid))
             {
                 node.as_str()
+            } else if object.metadata.deletion_timestamp.is_some() {
+                return None;
             } else {
-                let is_staying = object.metadata.deletion_timestamp.is_none();
-                spec.node_name.as_deref().filter(|_| is_staying)?
+                spec.node_name.as_deref()?
             };
             let node = self.nodes.iter().find(|node| node.name() == name)?;
             Some(Placed {

@@ -112,7 +112,11 @@ pub async fn list(client: Client) -> Result<Cluster, Error> {
 pub async fn watch(context: &Context, output: &Output) {
     let state = &context.state;
     let source = |state: &State| {
-        let endpoint = state.endpoint.filter(|_| state.nodes.is_some());
+        let endpoint = if state.nodes.is_some() {
+            state.endpoint
+        } else {
+            None
+        };
         (endpoint, state.k3s_stops)
     };
     loop {

@@ -12,7 +12,11 @@ use super::request::{LiveReason, Source};
 /// A smaller copy is cheap to repeat, and its failure is probably transient.
 pub(super) const MIN_COSTLY_BYTES: u64 = if cfg!(test) { 6 << 20 } else { 256 << 20 };
 /// The backoff after each consecutive failure.
-const BACKOFF_HOURS: [u64; 3] = [1, 6, 24];
+const BACKOFFS: [Duration; 3] = [
+    Duration::from_hours(1),
+    Duration::from_hours(6),
+    Duration::from_hours(24),
+];
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(super) struct FailedCopy {
@@ -40,9 +44,9 @@ impl FailedCopy {
 
     /// Whether a copy of `bytes` is expected to fail too.
     pub fn rules_out(&self, bytes: u64, memory_bytes: u64, now: SystemTime) -> bool {
-        let hours = BACKOFF_HOURS[self.earlier_failures.min(BACKOFF_HOURS.len() - 1)];
+        let backoff = BACKOFFS[self.earlier_failures.min(BACKOFFS.len() - 1)];
         let age = now.duration_since(self.time);
-        age.is_ok_and(|age| age < Duration::from_hours(hours))
+        age.is_ok_and(|age| age < backoff)
             && bytes > self.bytes / 2
             && memory_bytes.saturating_sub(self.memory_bytes) <= self.memory_bytes / 10
     }

@@ -9,6 +9,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
+use hepto_base::Timestamp;
+
 use super::codec::{read_array, read_entry, read_list, read_numbers, write_entry, write_numbers};
 use super::entry::{BlobId, Content, Directory, Entry};
 use super::excluded::Excluded;
@@ -34,8 +36,8 @@ pub(super) struct FileCache {
     pub parents: Parents,
     /// Each current entry matches its file, unless the watch reports it after this.
     pub cursor: Option<Cursor>,
-    /// The end of the last full scan, in seconds since the Unix epoch.
-    pub scanned_at: u64,
+    /// The end of the last full scan.
+    pub scanned_at: Timestamp,
     /// Identifies the capture that saved the cache.
     pub version: [u8; 32],
     pub excluded: Excluded,
@@ -79,7 +81,7 @@ impl FileCache {
         match magic.as_slice() {
             MAGIC | compat::MAGIC_2 => {
                 cache.version = read_array(input)?;
-                [cache.scanned_at, cache.slot, cache.compacted_bytes] = read_numbers(input)?;
+                [cache.scanned_at.0, cache.slot, cache.compacted_bytes] = read_numbers(input)?;
                 let [has_cursor, count] = read_numbers(input)?;
                 cache.cursor = (has_cursor == 1).then_some(Cursor(read_numbers(input)?));
                 cache.parents.records = read_list(count, || read_numbers(input))?;
@@ -152,7 +154,10 @@ impl FileCache {
         write_numbers(output, &[excluded.len() as u64]);
         output.extend_from_slice(&excluded);
         output.extend_from_slice(&self.version);
-        write_numbers(output, &[self.scanned_at, self.slot, self.compacted_bytes]);
+        write_numbers(
+            output,
+            &[self.scanned_at.0, self.slot, self.compacted_bytes],
+        );
         let has_cursor = self.cursor.is_some().into();
         write_numbers(output, &[has_cursor, parents.len() as u64]);
         write_numbers(output, &self.cursor.map_or([0; 4], |cursor| cursor.0));

@@ -68,7 +68,9 @@ impl Index {
         index.files.sort_unstable();
         let (version, former) = index.cache.version().unzip();
         let former = former.unwrap_or_default();
-        index.version = version.filter(|_| former.iter().all(|id| index.includes(id)));
+        if former.iter().all(|id| index.includes(id)) {
+            index.version = version;
+        }
         index.cache.retain(&[&former[..], &index.files].concat());
         Ok(index)
     }

@@ -132,7 +132,9 @@ impl Records {
                 let before = child.revision();
                 let path = path.join(child.file_name());
                 result = self.walk(child, &path, select, visit);
-                directory.record.take_if(|_| child.revision() != before);
+                if child.revision() != before {
+                    directory.record = None;
+                }
             }
         }
         result = result.and_then(|()| visit(directory, path));

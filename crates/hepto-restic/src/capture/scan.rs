@@ -5,21 +5,25 @@
 //! The walk runs as root in a directory that pods control. It therefore resolves one name at a time relative to an open directory, never
 //! follows a symbolic link, and opens a file for reading only after checking that it is a regular file.
 
+mod inode;
+mod listing;
+
 use std::collections::HashSet;
 use std::ffi::CStr;
 use std::fs::File;
-use std::iter::from_fn;
 use std::mem::{MaybeUninit, take};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
-use rustix::fs::{FileType, Mode, OFlags, RawDir, getxattr, listxattr, open, openat, readlinkat};
+use hepto_base::Timestamp;
+use rustix::fs::{FileType, Mode, OFlags, openat, readlinkat};
 use rustix::io::Errno;
 
+use self::inode::{MAX_XATTR_BYTES, open_for_reading, read_xattrs, reopen};
+use self::listing::{merge, sorted_names};
 use super::audit::Audit;
 use super::detection::ChangeDetection;
-use super::entry::{Content, Directory, Entry, FileData, Stat, Time, Xattr};
+use super::entry::{Content, Directory, Entry, FileData, Stat, Xattr};
 use super::excluded::{Excluded, Names};
 use super::file_cache::FileCache;
 use super::parents::Parents;
@@ -29,8 +33,6 @@ use crate::error::Error;
 use crate::exclusions::CACHE_TAG;
 use crate::watch::{Changes, Inodes};
 
-/// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX`.
-const MAX_XATTR_BYTES: usize = 64 << 10;
 /// Loading a smaller directory during the freeze takes about a millisecond.
 const MIN_LARGE_DIRECTORY_ENTRIES: usize = 2000;
 
@@ -84,7 +86,8 @@ pub(super) fn scan<V: Visitor>(
     audit.confirm(reported);
     let is_full = take(&mut audit.is_due) || reported.is_none();
     if is_full {
-        (cache.cursor, cache.parents) = Default::default();
+        cache.cursor = None;
+        cache.parents = Parents::default();
         cache.excluded.caches.clear();
     }
     let root = Stat::of(directory).map_err(Error::io("inspect", path))?;
@@ -110,13 +113,17 @@ pub(super) fn scan<V: Visitor>(
     };
     let result = scan.directory(directory, c".", &mut cache.root, 0);
     let is_watched = scan.parents.is_some();
-    cache.cursor.take_if(|_| !is_watched);
+    if !is_watched {
+        cache.cursor = None;
+    }
     if !result? {
         return Err(Error::DirectoryMissing(path.to_owned()).into());
     }
-    cache.cursor = changes.cursor.filter(|_| is_watched);
+    if is_watched {
+        cache.cursor = changes.cursor;
+    }
     if is_full {
-        cache.scanned_at = Time::from(SystemTime::now()).0.cast_unsigned();
+        cache.scanned_at = Timestamp::now();
     }
     Ok(())
 }
@@ -229,9 +236,7 @@ impl<V: Visitor> Scan<'_, V> {
 
     /// `handle` must refer to a regular file.
     fn open_file(&self, handle: &OwnedFd) -> Result<File, Error> {
-        open_for_reading(|flags| open(proc_path(handle), flags, Mode::empty()))
-            .map(File::from)
-            .map_err(Error::io("open", &self.path))
+        reopen(handle).map_err(Error::io("open", &self.path))
     }
 
     fn leaf(&mut self, parent: BorrowedFd<'_>, entry: &mut Entry) -> Result<bool, V::Error> {
@@ -380,55 +385,14 @@ impl<V: Visitor> Scan<'_, V> {
         if let Some(names) = self.excluded.remains(directory.as_fd(), &path) {
             return Ok(names);
         }
-        let mut names = self.names(directory)?;
+        let mut names = sorted_names(directory, &mut self.dirents)?;
         self.excluded.filter(directory.as_fd(), &path, &mut names);
         Ok(names)
     }
 
-    /// Returns them sorted.
-    fn names(&mut self, directory: &OwnedFd) -> rustix::io::Result<Names> {
-        let mut names = Vec::new();
-        let mut dirents = RawDir::new(directory, &mut self.dirents);
-        while let Some(dirent) = dirents.next() {
-            let dirent = dirent?;
-            if !matches!(dirent.file_name().to_bytes(), b"." | b"..")
-                && dirent.file_type() != FileType::Socket
-            {
-                names.push((dirent.file_name().to_owned(), dirent.ino()));
-            }
-        }
-        names.sort_unstable();
-        // A name that is deleted and created again during the listing may appear twice.
-        names.dedup_by(|next, previous| next.0 == previous.0);
-        Ok(names)
-    }
-
     fn xattrs(&mut self, handle: &OwnedFd) -> Result<Box<[Xattr]>, Error> {
-        // The f*xattr calls reject O_PATH descriptors. This path leads to the file itself, even if that is a symbolic link.
-        let path = proc_path(handle);
-        let buffer = self.xattr_buffer.as_mut_slice();
-        let failed = |error| Error::io("read the extended attributes of", &self.path)(error);
-        let names = match listxattr(&path, &mut *buffer) {
-            Ok(length) => buffer[..length].to_vec(),
-            Err(Errno::NOTSUP) => Vec::new(),
-            Err(error) => return Err(failed(error)),
-        };
-        let mut xattrs = Vec::new();
-        for name in names
-            .split(|byte| *byte == 0)
-            .filter(|name| !name.is_empty())
-        {
-            match getxattr(&path, name, &mut *buffer) {
-                Ok(length) => xattrs.push(Xattr {
-                    name: name.to_vec(),
-                    value: buffer[..length].to_vec(),
-                }),
-                Err(Errno::NODATA) => {}
-                Err(error) => return Err(failed(error)),
-            }
-        }
-        xattrs.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(xattrs.into())
+        read_xattrs(handle, &mut self.xattr_buffer)
+            .map_err(Error::io("read the extended attributes of", &self.path))
     }
 
     fn stat(&self, handle: &OwnedFd) -> Result<Stat, Error> {
@@ -448,55 +412,5 @@ impl<V: Visitor> Scan<'_, V> {
             }
             Err(error) => Err(Error::io(action, &self.path)(error).into()),
         }
-    }
-}
-
-/// Makes the children match the sorted `names`, in place, keeping what is known about the names that remain.
-///
-/// With `compare_inodes`, a name that has another inode becomes pending: there are no events for the contents of a directory that was moved here.
-fn merge(listed: &mut Directory, names: Names, compare_inodes: bool) {
-    let mut names = names.into_iter().peekable();
-    let mut added = Vec::new();
-    let children = &mut listed.children;
-    let mut is_modified = false;
-    children.retain_mut(|child| {
-        added.extend(from_fn(|| names.next_if(|(name, _)| *name < child.name)));
-        let found = names.next_if(|(name, _)| *name == child.name);
-        let inode = found.map(|(_, inode)| inode);
-        if inode.is_none_or(|inode| compare_inodes && inode != child.stat.inode) {
-            child.invalidate();
-            is_modified = true;
-        }
-        inode.is_some()
-    });
-    added.extend(names);
-    is_modified |= !added.is_empty();
-    let mut end = children.len();
-    children.reserve_exact(added.len());
-    children.resize_with(end + added.len(), Entry::default);
-    while let Some((name, _)) = added.pop() {
-        while end > 0 && children[end - 1].name > name {
-            children.swap(end - 1, end + added.len());
-            end -= 1;
-        }
-        children[end + added.len()].name = name;
-    }
-    if is_modified {
-        listed.mark_modified();
-    }
-}
-
-fn proc_path(handle: &OwnedFd) -> String {
-    format!("/proc/self/fd/{}", handle.as_raw_fd())
-}
-
-/// Leaves the access time alone if the caller is allowed to.
-fn open_for_reading(
-    open: impl Fn(OFlags) -> rustix::io::Result<OwnedFd>,
-) -> rustix::io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::CLOEXEC;
-    match open(flags | OFlags::NOATIME) {
-        Err(Errno::PERM) => open(flags),
-        result => result,
     }
 }

@@ -19,9 +19,10 @@ pub fn decode_pack_header(mut header: &[u8]) -> Result<Vec<Blob>> {
     let mut blobs = Vec::new();
     let mut offset = 0;
     while !header.is_empty() {
-        let blob = take_entry(&mut header, offset)
-            .filter(|_| blobs.len() < MAX_BLOBS)
-            .ok_or_else(|| Error::Damaged("invalid pack header".to_owned()))?;
+        let blob = match take_entry(&mut header, offset) {
+            Some(blob) if blobs.len() < MAX_BLOBS => blob,
+            _ => return Err(Error::Damaged("invalid pack header".to_owned())),
+        };
         blob.validate()?;
         offset += blob.length;
         blobs.push(blob);

@@ -39,7 +39,10 @@ pub fn mapped_inodes(cgroups: &[Cgroup]) -> Result<HashSet<u64>> {
 
 fn shared_writable_inode(line: &str) -> Option<u64> {
     let permissions = line.split(' ').nth(1)?;
-    shared_inode(line).filter(|_| permissions.contains('w'))
+    if !permissions.contains('w') {
+        return None;
+    }
+    shared_inode(line)
 }
 
 /// Parses a line of proc_pid_maps(5): address, permissions, offset, device, inode, path.

@@ -19,6 +19,10 @@ pub(super) fn file_type(stat: &Stat) -> FileType {
     FileType::from_raw_mode(stat.st_mode)
 }
 
+pub(super) fn allocated_bytes(stat: &Stat) -> u64 {
+    (stat.st_blocks as u64).saturating_mul(512)
+}
+
 /// The device and inode numbers. Each btrfs subvolume numbers its inodes separately.
 pub(super) type Inode = (u64, u64);
 
@@ -79,6 +83,34 @@ impl Entry<'_> {
 
     pub(super) fn open_directory(self) -> Result<OwnedFd> {
         self.open(OFlags::RDONLY | OFlags::DIRECTORY)
+    }
+
+    /// Visits the entries of this directory until one matches, and returns whether one did.
+    pub(super) fn any_child(
+        self,
+        is_match: &mut dyn FnMut(Entry<'_>) -> Result<bool>,
+    ) -> Result<bool> {
+        let directory = self.open_directory()?;
+        for name in names(directory.as_fd(), self.path)? {
+            let name = &name?;
+            let child = Entry {
+                directory: directory.as_fd(),
+                name,
+                path: &self.path.join(name),
+            };
+            if is_match(child)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub(super) fn for_each_child(
+        self,
+        visit: &mut dyn FnMut(Entry<'_>) -> Result<()>,
+    ) -> Result<()> {
+        self.any_child(&mut |child| visit(child).map(|()| false))?;
+        Ok(())
     }
 
     /// Opens the inode that `expected` describes, and no other.
@@ -182,16 +214,7 @@ impl Entry<'_> {
             deferred.push(name);
             return Ok(());
         }
-        let directory = self.open_directory()?;
-        for name in names(directory.as_fd(), self.path)? {
-            let name = name?;
-            Entry {
-                directory: directory.as_fd(),
-                name: &name,
-                path: &self.path.join(&name),
-            }
-            .remove_below(top, depth + 1, deferred)?;
-        }
+        self.for_each_child(&mut |child| child.remove_below(top, depth + 1, deferred))?;
         fs::unlinkat(self.directory, self.name, AtFlags::REMOVEDIR)
             .map_err(failed("delete", self.path))
     }

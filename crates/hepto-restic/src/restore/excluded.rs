@@ -4,7 +4,7 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use super::RestoreRequest;
-use super::entry::{Entry, file_type, names};
+use super::entry::{Entry, file_type};
 use super::error::Result;
 use crate::cipher::Cipher;
 use crate::exclusions::{Exclusions, is_cache_tag};
@@ -64,19 +64,9 @@ impl<'a> Excluded<'a> {
             Some(stat) if file_type(&stat).is_dir() && !entry.is_mount_point(&stat)? => {}
             _ => return Ok(false),
         }
-        let directory = entry.open_directory()?;
-        for name in names(directory.as_fd(), entry.path)? {
-            let name = &name?;
-            let child = Entry {
-                directory: directory.as_fd(),
-                name,
-                path: &entry.path.join(name),
-            };
-            if self.matches(child) || self.has_descendant(child, depth + 1)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        entry.any_child(&mut |child| {
+            Ok(self.matches(child) || self.has_descendant(child, depth + 1)?)
+        })
     }
 }
 

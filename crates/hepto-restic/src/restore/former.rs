@@ -7,7 +7,7 @@ use rustix::fs::{self, AtFlags, Mode, OFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::entry::{Entry, file_type, names};
+use super::entry::{Entry, file_type};
 use super::error::{RestoreError, Result, failed};
 use super::excluded::is_cache;
 use crate::error::Error;
@@ -177,14 +177,5 @@ fn for_each_child(
     if depth > MAX_TREE_DEPTH {
         return Err(Error::TooDeep(parent.path.to_owned()).into());
     }
-    let directory = parent.open_directory()?;
-    for name in names(directory.as_fd(), parent.path)? {
-        let name = &name?;
-        visit(Entry {
-            directory: directory.as_fd(),
-            name,
-            path: &parent.path.join(name),
-        })?;
-    }
-    Ok(())
+    parent.for_each_child(visit)
 }

@@ -3,18 +3,21 @@
 //! A locked entry (immutable, append-only, mounted or read-only) must already equal the snapshot's, and is then left
 //! alone. So it never fails a restore halfway, nor the rollback to a backup that was just taken.
 
+mod compare;
+mod removal;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FileType, OFlags, Stat};
+use rustix::fs::Stat;
 
-use super::attributes::{Attributes, mtime};
-use super::entry::{Entry, Inode, file_type, inode_of, is_device, names};
-use super::error::{Lock, RestoreError, Result, failed};
+use self::compare::Change;
+use super::attributes::Attributes;
+use super::entry::{Entry, Inode, file_type, inode_of, names};
+use super::error::{Lock, RestoreError, Result};
 use super::excluded::Excluded;
-use super::extent::{self, Extent, extents};
+use super::extent::{self, extents};
 use super::prefetched::Prefetched;
 use super::probe::Probe;
 use super::scope::Scope;
@@ -23,8 +26,6 @@ use crate::error::Error;
 use crate::exclusions::is_cache_tag;
 use crate::format::{LinkKey, MAX_TREE_DEPTH, Node, NodeKind, Reader, find_node};
 
-/// How much a check reads only to find out whether the restore would change nothing.
-const MAX_COMPARED_BYTES: u64 = 256 << 20;
 const BLOCK_BYTES: u64 = 4096;
 
 /// What a restore has to know in advance.
@@ -61,16 +62,6 @@ pub(super) enum Purpose<'a> {
     CatchUp(Option<Scope>),
 }
 
-/// What a restore does to an entry.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Change {
-    None,
-    /// It changes the inode.
-    Update,
-    /// It creates, deletes or replaces the name, which changes the directory.
-    Replace,
-}
-
 /// A lock, and the entry that has it.
 type Held<'a> = Option<(Lock, &'a Path)>;
 
@@ -83,10 +74,6 @@ fn refuse(held: Held<'_>) -> Result<()> {
 /// The flags of a directory do not apply to the inodes in it.
 fn inherited(held: Held<'_>) -> Held<'_> {
     held.filter(|(lock, _)| matches!(lock, Lock::Mount | Lock::ReadOnly))
-}
-
-fn allocated_bytes(stat: &Stat) -> u64 {
-    (stat.st_blocks as u64).saturating_mul(512)
 }
 
 /// The first name of a hard-linked file in the snapshot.
@@ -211,7 +198,11 @@ impl<'a, 'r> Planner<'a, 'r> {
 
     fn lock<'p>(&self, entry: Entry<'p>, stat: &Stat, parent: Held<'p>) -> Result<Held<'p>> {
         let is_mounted = self.mount_points.contains(entry.path) || entry.is_mount_point(stat)?;
-        let own = is_mounted.then_some(Lock::Mount).or_else(|| entry.flag());
+        let own = if is_mounted {
+            Some(Lock::Mount)
+        } else {
+            entry.flag()
+        };
         Ok(inherited(parent).or(own.map(|lock| (lock, entry.path))))
     }
 
@@ -272,44 +263,6 @@ impl<'a, 'r> Planner<'a, 'r> {
         {
             self.plan.may_change = true;
             refuse(held)?;
-        }
-        Ok(())
-    }
-
-    /// Plans to delete an entry that the snapshot lacks, except what is excluded in it.
-    fn surplus(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
-        // No snapshot has sockets.
-        let is_socket = |stat: Stat| file_type(&stat).is_socket();
-        if (parent.is_some() && entry.stat()?.is_some_and(is_socket))
-            || self.excluded.matches(entry)
-        {
-            return Ok(());
-        }
-        let result = match self.excluded.has_descendant(entry, depth) {
-            Ok(true) => self.surplus_children(entry, parent, depth),
-            Ok(false) => {
-                self.plan.surplus.insert(entry.path.to_owned(), None);
-                self.remove(entry, parent, depth)
-            }
-            Err(error) => Err(error),
-        };
-        self.tolerate_race(result)
-    }
-
-    fn surplus_children(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
-        let Some(stat) = entry.stat()? else {
-            return Ok(());
-        };
-        let held = self.lock(entry, &stat, parent)?;
-        let directory = entry.open_directory()?;
-        for name in names(directory.as_fd(), entry.path)? {
-            let name = &name?;
-            let child = Entry {
-                directory: directory.as_fd(),
-                name,
-                path: &entry.path.join(name),
-            };
-            self.surplus(child, held, depth + 1)?;
         }
         Ok(())
     }
@@ -378,16 +331,13 @@ impl<'a, 'r> Planner<'a, 'r> {
                 return self.create(entry.path, node, depth);
             }
         }
-        self.links.extend(link.map(|key| {
-            let lock = held.map(|(lock, path)| (lock, path.to_owned()));
-            (
-                key,
-                FirstLink {
-                    inode: Some(inode_of(&stat)),
-                    lock,
-                },
-            )
-        }));
+        if let Some(key) = link {
+            let first = FirstLink {
+                inode: Some(inode_of(&stat)),
+                lock: held.map(|(lock, path)| (lock, path.to_owned())),
+            };
+            self.links.insert(key, first);
+        }
         Ok(())
     }
 
@@ -398,73 +348,6 @@ impl<'a, 'r> Planner<'a, 'r> {
             return refuse(Some((Lock::Excluded, entry.path)));
         }
         self.plan.excluded.insert(entry.path.to_owned());
-        Ok(())
-    }
-
-    /// Unless `is_exact`, a file with the snapshot's size and time may count as unchanged without being read. Such a
-    /// file is not kept, so the restore compares it.
-    fn compare(
-        &mut self,
-        entry: Entry<'_>,
-        stat: &Stat,
-        node: &Node,
-        is_exact: bool,
-    ) -> Result<Change> {
-        let is_same_kind = match &node.kind {
-            NodeKind::File(_) => file_type(stat).is_file(),
-            NodeKind::Symlink(target) => entry.links_to(target),
-            NodeKind::Fifo => file_type(stat).is_fifo(),
-            NodeKind::Whiteout => file_type(stat) == FileType::CharacterDevice && !is_device(stat),
-            NodeKind::Other if is_device(stat) => return Ok(Change::None),
-            NodeKind::Other | NodeKind::Directory(_) => false,
-        };
-        if !is_same_kind || self.kept_inodes.contains(&inode_of(stat)) {
-            return Ok(Change::Replace);
-        }
-        let extents = extents(self.reader, node)?;
-        let is_linked = stat.st_nlink > 1;
-        let is_same_size =
-            !file_type(stat).is_file() || extent::size(&extents) == stat.st_size as u64;
-        if is_same_size && node.mtime.is_none_or(|time| time == mtime(stat)) {
-            self.compared_bytes = self.compared_bytes.saturating_add(allocated_bytes(stat));
-            self.plan.may_change |= self.compared_bytes > MAX_COMPARED_BYTES;
-            // Replacing an unchanged file would separate it from its other names.
-            let is_exact = is_exact || (is_linked && matches!(self.purpose, Purpose::Restore(_)));
-            if self.plan.may_change && !is_exact {
-                return Ok(Change::None);
-            }
-            let is_verified = matches!(self.purpose, Purpose::Restore(prefetched) if prefetched.has_verified(stat, node));
-            if is_equal(entry, stat, node, if is_verified { &[] } else { &extents })? {
-                // A check may find a million equal files, and has no use for their paths.
-                if !matches!(self.purpose, Purpose::Check(_)) {
-                    self.plan.kept.insert(entry.path.to_owned());
-                }
-                self.kept_inodes.extend(is_linked.then(|| inode_of(stat)));
-                return Ok(Change::None);
-            }
-        }
-        if is_linked || node.kind == NodeKind::Whiteout {
-            return Ok(Change::Replace);
-        }
-        if file_type(stat).is_file() {
-            self.update(entry, stat, &extents)?;
-        }
-        Ok(Change::Update)
-    }
-
-    fn update(&mut self, entry: Entry<'_>, stat: &Stat, extents: &[Extent]) -> Result<()> {
-        let allocated = allocated_bytes(stat);
-        let size = extent::size(extents);
-        self.plan
-            .added
-            .add(extent::disk_bytes(extents).saturating_sub(allocated), 0);
-        if size < stat.st_size as u64 {
-            self.plan.freed.add(allocated.saturating_sub(size), 0);
-            self.plan.surplus.insert(entry.path.to_owned(), Some(size));
-        }
-        if let Purpose::Check(probe) = &mut self.purpose {
-            probe.add(self.reader, entry.path, extents, Some(&open(entry, stat)?))?;
-        }
         Ok(())
     }
 
@@ -500,59 +383,4 @@ impl<'a, 'r> Planner<'a, 'r> {
         }
         Ok(())
     }
-
-    fn remove(&mut self, entry: Entry<'_>, parent: Held<'_>, depth: usize) -> Result<()> {
-        self.plan.may_change = true;
-        let Some(stat) = entry.stat()? else {
-            return Ok(());
-        };
-        refuse(self.lock(entry, &stat, parent)?.or(parent))?;
-        if !file_type(&stat).is_dir() {
-            if stat.st_nlink == 1 {
-                self.plan.freed.add(allocated_bytes(&stat), 1);
-            }
-            return Ok(());
-        }
-        if depth >= MAX_TREE_DEPTH {
-            return Err(Error::TooDeep(entry.path.to_owned()).into());
-        }
-        self.plan.freed.add(0, 1);
-        let directory = entry.open_directory()?;
-        for name in names(directory.as_fd(), entry.path)? {
-            let name = &name?;
-            let child = Entry {
-                directory: directory.as_fd(),
-                name,
-                path: &entry.path.join(name),
-            };
-            self.remove(child, None, depth + 1)?;
-        }
-        Ok(())
-    }
-}
-
-fn open(entry: Entry<'_>, stat: &Stat) -> Result<File> {
-    Ok(entry
-        .reopen(OFlags::RDONLY | OFlags::NONBLOCK, stat)?
-        .into())
-}
-
-/// The entry must have the node's type and size.
-fn is_equal(entry: Entry<'_>, stat: &Stat, node: &Node, extents: &[Extent]) -> Result<bool> {
-    if !Attributes::of(node).matches(entry.reopen(OFlags::PATH, stat)?.as_fd(), entry.path)? {
-        return Ok(false);
-    }
-    if !extents.is_empty() {
-        let file = open(entry, stat)?;
-        let mut buffer = Vec::new();
-        for extent in extents {
-            if !extent
-                .is_in(&file, &mut buffer)
-                .map_err(failed("read", entry.path))?
-            {
-                return Ok(false);
-            }
-        }
-    }
-    Ok(true)
 }

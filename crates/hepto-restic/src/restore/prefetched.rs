@@ -55,9 +55,11 @@ impl Prefetched {
     /// Opens and deletes the files, so that their space is free for a retry or a rollback.
     pub(super) fn take(directory: &Path) -> Self {
         let index = fs::read(directory.join(INDEX)).unwrap_or_default();
-        let chunks = File::open(directory.join(CHUNKS))
-            .ok()
-            .filter(|_| !index.is_empty());
+        let chunks = if index.is_empty() {
+            None
+        } else {
+            File::open(directory.join(CHUNKS)).ok()
+        };
         let _ = fs::remove_dir_all(directory);
         Self { index, chunks }
     }

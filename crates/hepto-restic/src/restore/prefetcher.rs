@@ -125,7 +125,8 @@ impl Prefetcher<'_> {
                 self.queue(extent)?;
             }
         }
-        if let Some((_, stat)) = existing.filter(|_| is_equal)
+        if is_equal
+            && let Some((_, stat)) = existing
             && (stat.st_size as u64, Some(mtime(&stat))) == (extent::size(&extents), node.mtime)
             && Some(stat.st_ctime as _) < self.settled_before
         {
@@ -145,9 +146,9 @@ impl Prefetcher<'_> {
     fn queue(&mut self, extent: &Extent) -> Result<()> {
         self.missing_bytes += extent.data_bytes();
         let (needed, available) = self.space()?;
-        if let Some((id, location)) = extent
-            .blob
-            .filter(|_| needed < available && self.records.len() < MAX_RECORDS)
+        if needed < available
+            && self.records.len() < MAX_RECORDS
+            && let Some((id, location)) = extent.blob
         {
             let pack = self.reader.packs[location.pack as usize].id;
             let offset = self.stored_bytes;

@@ -65,11 +65,10 @@ impl Search<'_, '_> {
         if directory.is_none() && old_tree == Some(tree) {
             return Some(());
         }
-        let nodes = self
-            .reader
-            .tree(&tree)
-            .ok()
-            .filter(|_| depth <= MAX_TREE_DEPTH)?;
+        if depth > MAX_TREE_DEPTH {
+            return None;
+        }
+        let nodes = self.reader.tree(&tree).ok()?;
         let changed = old_nodes(self.reader, tree, old_tree);
         for node in &nodes {
             let name = &*node.name;
@@ -84,8 +83,10 @@ impl Search<'_, '_> {
             if let Some(subtree) = node.subtree() {
                 let child = entry.map(Entry::open_directory).transpose();
                 // All entries of a missing directory are new.
-                let old_tree = old.and_then(Node::subtree).filter(|_| child.is_ok());
-                let child = child.ok().flatten();
+                let (child, old_tree) = match child {
+                    Ok(child) => (child, old.and_then(Node::subtree)),
+                    Err(_) => (None, None),
+                };
                 self.directory(
                     child.as_ref().map(AsFd::as_fd),
                     path,

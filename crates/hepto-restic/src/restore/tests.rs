@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 
 use super::{Lock, RestoreError, RestoreProgress, RestoreRequest, check_restore, restore};
-use crate::store::tests::{Fixture, START, VOLUME, listing, noise};
+use crate::store::tests::{Fixture, SECOND, START, VOLUME, listing, noise};
 
 /// On a disk, since tmpfs has no user attributes before Linux 6.6.
 fn on_disk() -> Fixture {

@@ -60,10 +60,10 @@ impl<'a> Walk<'a> {
         old_tree: Option<Id>,
         depth: usize,
     ) -> Result<()> {
-        let tree = node
-            .subtree()
-            .filter(|_| depth <= MAX_TREE_DEPTH)
-            .ok_or_else(|| Error::TooDeep(path.to_owned()))?;
+        let tree = match node.subtree() {
+            Some(tree) if depth <= MAX_TREE_DEPTH => tree,
+            _ => return Err(Error::TooDeep(path.to_owned()).into()),
+        };
         let nodes = self.content.reader.tree(&tree)?;
         let changed = scope::old_nodes(&mut self.content.reader, tree, old_tree);
         let old_nodes = changed.as_ref().unwrap_or(&nodes);

@@ -5,6 +5,7 @@
 
 use std::collections::HashSet;
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::disk::{self, Lock};
@@ -46,10 +47,10 @@ impl SnapshotKind {
 pub struct CatalogEntry {
     /// The name of the snapshot file.
     pub snapshot: Id,
-    /// The time of arrival according to the backup node, in seconds since the Unix epoch.
-    pub time: u64,
-    /// When the primary captured the data, by its own clock, in seconds since the Unix epoch.
-    pub captured: u64,
+    /// The time of arrival according to the backup node.
+    pub time: Timestamp,
+    /// When the primary captured the data, by its own clock.
+    pub captured: Timestamp,
     /// The primary's epoch.
     pub epoch: u64,
     /// The primary's name.

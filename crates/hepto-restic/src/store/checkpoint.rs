@@ -4,7 +4,9 @@
 //! takes days resumes where it stopped.
 
 use std::collections::HashSet;
+use std::time::Duration;
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::disk;
@@ -19,7 +21,7 @@ use crate::storage::{Directory, Storage};
 
 const FILE: &str = "checkpoint";
 /// A backup that has added nothing for this long is abandoned.
-const EXPIRY_SECONDS: u64 = 14 * 24 * 3600;
+const EXPIRY: Duration = Duration::from_hours(14 * 24);
 
 /// How much of a commit's or a maintenance's current step is done.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +63,7 @@ pub(super) fn inspect_pack(
 /// Empties the quarantine of packs and indexes. Returns the names of the new index files too.
 pub(super) fn run(
     repository: Unlocked<'_>,
-    now: u64,
+    now: Timestamp,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<(CheckpointReport, Vec<Id>)> {
     let result = writer::resume(repository).and_then(|()| accept_packs(repository, now, progress));
@@ -72,7 +74,7 @@ pub(super) fn run(
 
 fn accept_packs(
     repository: Unlocked<'_>,
-    now: u64,
+    now: Timestamp,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<(CheckpointReport, Vec<Id>)> {
     let Unlocked { layout, space, .. } = repository;
@@ -126,10 +128,10 @@ pub(super) fn complete(layout: &Layout) -> Result<()> {
 }
 
 /// Returns the packs that prune must keep.
-pub(super) fn protected_packs(layout: &Layout, now: u64) -> Result<HashSet<Id>> {
+pub(super) fn protected_packs(layout: &Layout, now: Timestamp) -> Result<HashSet<Id>> {
     if Health::load(layout)?
         .checkpointed
-        .is_none_or(|time| time.abs_diff(now) > EXPIRY_SECONDS)
+        .is_none_or(|time| time.abs_diff(now) > EXPIRY)
     {
         complete(layout)?;
     }

@@ -1,5 +1,8 @@
 //! What maintenance has found, and what it must do next.
 
+use std::time::Duration;
+
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::disk;
@@ -9,21 +12,21 @@ use crate::id::Id;
 use crate::repository::to_json;
 
 const FILE: &str = "health.json";
-const MAINTENANCE_INTERVAL_SECONDS: u64 = 24 * 3600;
+const MAINTENANCE_INTERVAL: Duration = Duration::from_hours(24);
 /// How many maintenances a snapshot outlasts after a restore has used it. Counting them needs no clock.
 const PINNED_MAINTENANCES: u8 = 3;
 const MAX_PINNED: usize = 8;
 /// After this many maintenances that have left unused data, the next one removes all of it.
 pub(super) const MAX_PARTIAL_PRUNES: u8 = 6;
 
-/// The state of a repository's maintenance. Times are seconds since the Unix epoch.
+/// The state of a repository's maintenance.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Health {
     /// When maintenance last finished. The first commit counts too, since it verifies everything.
-    pub maintained: Option<u64>,
+    pub maintained: Option<Timestamp>,
     /// When verification last found damaged or missing files.
-    pub damage_found: Option<u64>,
+    pub damage_found: Option<Timestamp>,
     /// Maintenance should not wait for its interval.
     pub requested: bool,
     /// There are signs of damage, so the next maintenance reads all data.
@@ -31,9 +34,9 @@ pub struct Health {
     /// The last pack that the rotating verification has read.
     pub cursor: Id,
     /// When an unfinished backup last added data.
-    pub checkpointed: Option<u64>,
+    pub checkpointed: Option<Timestamp>,
     /// When a scrub, which needs no password, last finished.
-    pub scrubbed: Option<u64>,
+    pub scrubbed: Option<Timestamp>,
     /// The damaged or missing files that it found. Maintenance resets this, and marks the damaged snapshots instead.
     pub damaged_files: u64,
     /// The repository has at least this many packs and index files, unless some are lost.
@@ -48,18 +51,18 @@ pub struct Health {
 
 impl Health {
     /// Whether maintenance should run now. A clock that jumped backwards does not postpone it.
-    pub fn maintenance_due(&self, now: u64) -> bool {
+    pub fn maintenance_due(&self, now: Timestamp) -> bool {
         self.requested
             || self.suspect
             || self
                 .maintained
-                .is_none_or(|time| time.abs_diff(now) >= MAINTENANCE_INTERVAL_SECONDS)
+                .is_none_or(|time| time.abs_diff(now) >= MAINTENANCE_INTERVAL)
     }
 
     /// Whether a scrub should run now, because no backup has supplied the password for maintenance.
-    pub fn scrub_due(&self, now: u64) -> bool {
-        let is_older = |time: Option<u64>, intervals: u64| {
-            time.is_none_or(|time| time.abs_diff(now) >= intervals * MAINTENANCE_INTERVAL_SECONDS)
+    pub fn scrub_due(&self, now: Timestamp) -> bool {
+        let is_older = |time: Option<Timestamp>, intervals: u32| {
+            time.is_none_or(|time| time.abs_diff(now) >= intervals * MAINTENANCE_INTERVAL)
         };
         is_older(self.maintained, 2) && is_older(self.scrubbed, 1)
     }

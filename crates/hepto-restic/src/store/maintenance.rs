@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use hepto_base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::checkpoint::{self, StoreProgress};
@@ -44,7 +45,7 @@ pub(super) enum Expiry<'a> {
 pub(super) fn run(
     repository: Unlocked<'_>,
     expiry: Expiry<'_>,
-    now: u64,
+    now: Timestamp,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
     let Unlocked { layout, space, .. } = repository;
@@ -65,7 +66,7 @@ pub(super) fn run(
 fn run_steps(
     repository: Unlocked<'_>,
     expiry: Expiry<'_>,
-    now: u64,
+    now: Timestamp,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<MaintenanceReport> {
     let Unlocked { layout, space, .. } = repository;

@@ -1,5 +1,7 @@
 //! How long a repository keeps its backups. Only masters set that.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::disk;
@@ -55,9 +57,10 @@ impl Retention {
         self.days >= other.days && self.months >= other.months
     }
 
-    /// Returns for how many seconds the repository of a deleted claim or a former backup node is kept.
-    pub fn period(&self) -> u64 {
-        u64::from(self.days).max(31 * u64::from(self.months)) * 24 * 3600
+    /// Returns how long the repository of a deleted claim or a former backup node is kept.
+    pub fn period(&self) -> Duration {
+        let days = u64::from(self.days).max(31 * u64::from(self.months));
+        Duration::from_hours(24 * days)
     }
 
     /// Returns how many more daily and monthly backups it keeps than the default.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use hepto_base::Timestamp;
 use hepto_base::deletion::{DataCopy, Deletion};
 use jiff::tz::Offset;
 
@@ -75,7 +76,7 @@ fn retain_by_time(
     planned.retain(|&i| !entries[i].capture_id.ends_with(TRIGGERED_SUFFIX));
     for series in [&regular, &intact, &planned] {
         keep.extend(series.iter().rev().take(NEWEST));
-        keep.extend(first_of_each(entries, series, |time| time / HOUR_SECONDS).take(HOURS));
+        keep.extend(first_of_each(entries, series, |time| time.0 / HOUR_SECONDS).take(HOURS));
         keep.extend(first_of_each(entries, series, day).take(days));
         if retention.months > 0 {
             // The current month is not over, so it does not count.
@@ -111,13 +112,13 @@ fn retain_by_time(
     keep
 }
 
-fn day(time: u64) -> u64 {
-    time / DAY_SECONDS
+fn day(time: Timestamp) -> u64 {
+    time.0 / DAY_SECONDS
 }
 
 /// Returns the first day of the calendar month, in UTC.
-fn month(time: u64) -> u64 {
-    let seconds = i64::try_from(time).unwrap_or(i64::MAX);
+fn month(time: Timestamp) -> u64 {
+    let seconds = i64::try_from(time.0).unwrap_or(i64::MAX);
     let timestamp = jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX);
     day(time) + 1 - u64::from(Offset::UTC.to_datetime(timestamp).day().unsigned_abs())
 }
@@ -126,7 +127,7 @@ fn month(time: u64) -> u64 {
 fn first_of_each(
     entries: &[CatalogEntry],
     series: &[usize],
-    period: fn(u64) -> u64,
+    period: fn(Timestamp) -> u64,
 ) -> impl Iterator<Item = usize> {
     series
         .chunk_by(move |&a, &b| period(entries[a].time) == period(entries[b].time))

@@ -5,6 +5,8 @@
 
 use std::io::ErrorKind;
 
+use hepto_base::Timestamp;
+
 use super::error::Result;
 use super::health::Health;
 use super::inspect::count_files;
@@ -15,7 +17,7 @@ use crate::id::{FileType, Id};
 use crate::storage::{Storage, content_id};
 
 /// Checks the key, index and snapshot files and some packs. Returns how many files are damaged or missing.
-pub(super) fn run(layout: &Layout, now: u64) -> Result<u64> {
+pub(super) fn run(layout: &Layout, now: Timestamp) -> Result<u64> {
     let health = Health::load(layout)?;
     let count = count_files(layout)?;
     let mut damaged = health.expected_files.saturating_sub(count);

@@ -353,7 +353,10 @@ fn usage(layout: &Layout) -> Result<u64> {
 fn recorded(layout: &Layout) -> Option<u64> {
     let text = fs::read_to_string(layout.path("usage")).ok()?;
     let (used, boot_id) = text.split_once(' ')?;
-    (boot_id.trim() == *BOOT_ID).then(|| used.parse().ok())?
+    if boot_id.trim() != *BOOT_ID {
+        return None;
+    }
+    used.parse().ok()
 }
 
 /// Overwrites in place and at a fixed width, which needs no free block on most file systems.

@@ -30,10 +30,11 @@ use crate::restore::{RestoreError, RestoreReport, RestoreRequest, restore};
 use crate::storage::{Directory, Storage, content_id};
 
 pub(crate) const VOLUME: &str = "v1";
-const HOUR: u64 = 3600;
-const DAY: u64 = 24 * HOUR;
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+const HOUR: Duration = Duration::from_hours(1);
+const DAY: Duration = Duration::from_hours(24);
 /// Midnight UTC.
-pub(crate) const START: u64 = 20_000 * DAY;
+pub(crate) const START: Timestamp = Timestamp(20_000 * DAY.as_secs());
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
@@ -85,7 +86,7 @@ pub(crate) fn noise(seed: u64, length: usize) -> Vec<u8> {
     data
 }
 
-pub(crate) fn entry(snapshot: Id, time: u64, kind: SnapshotKind) -> CatalogEntry {
+pub(crate) fn entry(snapshot: Id, time: Timestamp, kind: SnapshotKind) -> CatalogEntry {
     CatalogEntry {
         snapshot,
         time,
@@ -291,7 +292,7 @@ impl Fixture {
         self.upload_to(self.session()).unwrap().0
     }
 
-    pub(crate) fn commit(&self, snapshot: Id, time: u64) -> Result<CatalogEntry> {
+    pub(crate) fn commit(&self, snapshot: Id, time: Timestamp) -> Result<CatalogEntry> {
         self.store.commit(
             VOLUME,
             &self.password,
@@ -301,14 +302,14 @@ impl Fixture {
     }
 
     /// Returns the snapshot and what it must restore.
-    pub(crate) fn back_up(&self, time: u64) -> (Id, Listing) {
+    pub(crate) fn back_up(&self, time: Timestamp) -> (Id, Listing) {
         (
             self.commit(self.upload(), time).unwrap().snapshot,
             listing(&self.data),
         )
     }
 
-    fn maintain(&self, now: u64) -> Result<MaintenanceReport> {
+    fn maintain(&self, now: Timestamp) -> Result<MaintenanceReport> {
         self.store
             .maintain(VOLUME, &self.password, now, &mut |_| {})
     }

@@ -3,18 +3,22 @@
 //! The order of arrival is certain. A snapshot has two clock readings, the backup node's and the primary's. The
 //! readings that count are the longest series that never goes back in time.
 
+use std::time::Duration;
+
+use hepto_base::Timestamp;
+
 /// 2026-01-01. No repository is older.
-const EARLIEST: u64 = 1_767_225_600;
-/// Clocks that differ by at most this many seconds agree.
-pub const CLOCK_TOLERANCE: u64 = 30;
-/// A time that is further ahead, in seconds, is wrong. Below that, the current time may as well be.
-pub const MAX_CLOCK_LEAD: u64 = 24 * 3600;
+const EARLIEST: Timestamp = Timestamp(1_767_225_600);
+/// Clocks that differ by at most this much agree.
+pub const CLOCK_TOLERANCE: Duration = Duration::from_secs(30);
+/// A time that is further ahead is wrong. Below that, the current time may as well be.
+pub const MAX_CLOCK_LEAD: Duration = Duration::from_hours(24);
 
 /// Returns a time for each snapshot. The times never decrease.
 ///
 /// `readings` is in order of arrival, with the more trusted reading of each snapshot first. A snapshot without a usable
-/// reading is placed between its neighbours. All times are in seconds since the Unix epoch.
-pub fn ordered_times(readings: &[[u64; 2]], now: u64) -> Vec<u64> {
+/// reading is placed between its neighbours.
+pub fn ordered_times(readings: &[[Timestamp; 2]], now: Timestamp) -> Vec<Timestamp> {
     let usable = usable_readings(readings, Some(now));
     let known = |position: usize| Some((position as u64, usable[position]?));
     let estimate = |position: usize| {
@@ -23,10 +27,11 @@ pub fn ordered_times(readings: &[[u64; 2]], now: u64) -> Vec<u64> {
         let position = position as u64;
         match (before, after) {
             (Some((first, start)), Some((last, end))) => {
-                start + (end - start) / (last - first) * (position - first)
+                let step = end.duration_since(start).as_secs() / (last - first);
+                start + Duration::from_secs(step * (position - first))
             }
-            (Some((first, start)), None) => start.saturating_add(position - first),
-            (None, Some((last, end))) => end.saturating_sub(last - position),
+            (Some((first, start)), None) => start + Duration::from_secs(position - first),
+            (None, Some((last, end))) => end - Duration::from_secs(last - position),
             (None, None) => now,
         }
     };
@@ -36,25 +41,25 @@ pub fn ordered_times(readings: &[[u64; 2]], now: u64) -> Vec<u64> {
 /// The last reading of a series.
 struct Link {
     position: usize,
-    time: u64,
+    time: Timestamp,
     /// The series' numbers of readings, of plausible ones, and of more trusted ones.
     score: (usize, usize, usize),
     previous: Option<usize>,
 }
 
 /// Returns the reading of each snapshot that belongs to the best series. Without `now`, only the order counts.
-pub(super) fn usable_readings(readings: &[[u64; 2]], now: Option<u64>) -> Vec<Option<u64>> {
-    let is_plausible = |time: &u64| {
-        now.is_some_and(|now| (EARLIEST..=now.saturating_add(CLOCK_TOLERANCE)).contains(time))
-    };
+pub(super) fn usable_readings(
+    readings: &[[Timestamp; 2]],
+    now: Option<Timestamp>,
+) -> Vec<Option<Timestamp>> {
+    let is_plausible =
+        |time: &Timestamp| now.is_some_and(|now| (EARLIEST..=now + CLOCK_TOLERANCE).contains(time));
     // If even the newest snapshot is in the future, `now` may be what is wrong.
     let limit = match readings.last().zip(now) {
-        Some((newest, now)) if newest.iter().all(is_plausible) => {
-            now.saturating_add(MAX_CLOCK_LEAD)
-        }
-        _ => u64::MAX,
+        Some((newest, now)) if newest.iter().all(is_plausible) => now + MAX_CLOCK_LEAD,
+        _ => Timestamp::MAX,
     };
-    let best = |links: &[Link], until: u64| {
+    let best = |links: &[Link], until: Timestamp| {
         let earlier = (0..links.len()).filter(|&index| links[index].time <= until);
         earlier.max_by_key(|&index| links[index].score)
     };
@@ -79,7 +84,8 @@ pub(super) fn usable_readings(readings: &[[u64; 2]], now: Option<u64>) -> Vec<Op
         }
     }
     let mut usable = vec![None; readings.len()];
-    for index in std::iter::successors(best(&links, u64::MAX), |&index| links[index].previous) {
+    for index in std::iter::successors(best(&links, Timestamp::MAX), |&index| links[index].previous)
+    {
         usable[links[index].position] = Some(links[index].time);
     }
     usable
@@ -91,17 +97,24 @@ mod tests {
 
     const DAY: u64 = 24 * 3600;
     const FIVE_YEARS: i64 = 5 * 365 * DAY as i64;
-    const MONDAY: u64 = EARLIEST + 361 * DAY;
-    const FRIDAY: u64 = MONDAY + 4 * DAY;
+    const MONDAY: Timestamp = Timestamp(EARLIEST.0 + 361 * DAY);
+    const FRIDAY: Timestamp = Timestamp(MONDAY.0 + 4 * DAY);
 
-    fn week() -> Vec<u64> {
-        (0..5).map(|day| MONDAY + day * DAY).collect()
+    fn week() -> Vec<Timestamp> {
+        (0..5)
+            .map(|day| MONDAY + Duration::from_secs(day * DAY))
+            .collect()
     }
 
     /// The errors of both clocks apply on the days whose bits are set.
-    fn readings(days: u8, errors: [i64; 2]) -> Vec<[u64; 2]> {
-        let read = |(day, time): (usize, u64)| {
-            errors.map(|error| time.saturating_add_signed(error * i64::from(days >> day & 1)))
+    fn readings(days: u8, errors: [i64; 2]) -> Vec<[Timestamp; 2]> {
+        let read = |(day, time): (usize, Timestamp)| {
+            errors.map(|error| {
+                Timestamp(
+                    time.0
+                        .saturating_add_signed(error * i64::from(days >> day & 1)),
+                )
+            })
         };
         week().into_iter().enumerate().map(read).collect()
     }
@@ -132,7 +145,7 @@ mod tests {
 
     #[test]
     fn wrong_current_time_changes_no_time() {
-        for now in [0, MONDAY, u64::MAX] {
+        for now in [Timestamp::EPOCH, MONDAY, Timestamp::MAX] {
             assert_eq!(ordered_times(&readings(0, [0; 2]), now), week());
             let set_back = readings(0b10000, [-4 * DAY as i64, 0]);
             assert_eq!(ordered_times(&set_back, now), week());

@@ -3,6 +3,8 @@
 use std::collections::HashMap;
 use std::io::ErrorKind;
 
+use hepto_base::Timestamp;
+
 use super::checkpoint::{StoreProgress, inspect_pack};
 use super::error::Result;
 use super::health::Health;
@@ -52,7 +54,7 @@ pub(super) fn rotate(mut packs: Vec<(Id, u64)>, cursor: Id) -> (Vec<Id>, Id) {
 /// Checks all index files, the size of every pack, all tree packs and some data packs.
 pub(super) fn run(
     repository: Unlocked<'_>,
-    now: u64,
+    now: Timestamp,
     progress: &mut dyn FnMut(StoreProgress),
 ) -> Result<Outcome> {
     let Unlocked { layout, cipher, .. } = repository;

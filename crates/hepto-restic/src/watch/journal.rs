@@ -64,7 +64,7 @@ impl Journal {
 
     /// Whether all cursors have expired.
     pub fn is_unused(&self, now: Duration) -> bool {
-        is_expired(self.time, now.as_micros() as u64)
+        is_expired(self.time, now)
     }
 
     /// `root` is the inode of the volume's directory.
@@ -75,7 +75,7 @@ impl Journal {
             Err(error.clone())
         } else if (id, old_root) != (self.id, root) {
             Err(FullListing::Started)
-        } else if is_expired(since, self.time) {
+        } else if is_expired(since, Duration::from_micros(self.time)) {
             Err(FullListing::Expired)
         } else if since < self.complete_since {
             Err(FullListing::Overflow)
@@ -94,7 +94,8 @@ impl Journal {
     /// Leaves at most half of [`MAX_RECORDS`].
     fn compact(&mut self) {
         let records = &mut self.records;
-        records.retain(|record| !is_expired(record.time, self.time));
+        let now = Duration::from_micros(self.time);
+        records.retain(|record| !is_expired(record.time, now));
         // Of equal ranges, the newest remains.
         sort(records, |record| [record.first, record.last, !record.time]);
         records.dedup_by_key(|record| (record.first, record.last));
@@ -122,8 +123,8 @@ fn sort(records: &mut [Record], key: fn(&Record) -> [u64; 3]) {
     records.sort_unstable_by_key(key);
 }
 
-fn is_expired(time: u64, now: u64) -> bool {
-    Duration::from_micros(now.saturating_sub(time)) >= CURSOR_LIFETIME
+fn is_expired(cursor_micros: u64, now: Duration) -> bool {
+    now.saturating_sub(Duration::from_micros(cursor_micros)) >= CURSOR_LIFETIME
 }
 
 #[cfg(test)]

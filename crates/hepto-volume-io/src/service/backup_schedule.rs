@@ -86,7 +86,7 @@ struct Period {
 
 impl Period {
     fn new(start: Timestamp, is_interrupted: bool, now: Now) -> Period {
-        let age = (Duration::from_secs(start.until(now.wall)), now.boot);
+        let age = (now.wall.duration_since(start), now.boot);
         Period {
             start,
             is_interrupted,
@@ -118,7 +118,7 @@ impl Schedule {
     pub fn resume(&mut self, now: Now) {
         for entry in &mut self.0 {
             let past = entry.succeeded.filter(|time| *time <= now.wall);
-            entry.age = past.map(|time| (Duration::from_secs(time.until(now.wall)), now.boot));
+            entry.age = past.map(|time| (now.wall.duration_since(time), now.boot));
             let start = entry.period.map(|period| period.start).or(entry.succeeded);
             entry.period = start.map(|start| Period::new(start, entry.is_interrupted(), now));
         }
@@ -149,7 +149,9 @@ impl Schedule {
                     self.entry(&capture).period = Some(Period::new(now.wall, false, now));
                 }
             }
-            interrupted.extend(is_interrupted(assignment).then_some(application));
+            if is_interrupted(assignment) {
+                interrupted.push(application);
+            }
         }
         for entry in &mut self.0 {
             let is_interrupted = interrupted.contains(&entry.application);
@@ -206,11 +208,7 @@ impl Schedule {
 
     /// Records a capture that started at the boot time `boot`.
     pub fn succeeded(&mut self, capture: &Capture, boot: Duration, is_triggered: bool, now: Now) {
-        let wall = Timestamp(
-            now.wall
-                .0
-                .saturating_sub(now.boot.saturating_sub(boot).as_secs()),
-        );
+        let wall = now.wall - now.boot.saturating_sub(boot);
         // A node that was too slow for a round waits for the next, which saves a freeze.
         let others = (self.0.iter()).filter(|entry| entry.volumes == capture.volumes);
         let last_round = others

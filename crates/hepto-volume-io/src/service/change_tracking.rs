@@ -51,7 +51,9 @@ impl ChangeTracking {
         let by_path: HashMap<_, _> = own.map(|own| (&own.volume.path, own)).collect();
         lock(&self.reasons).retain(|directory, reason| {
             let own = by_path.get(directory);
-            if let Some(own) = own.filter(|_| is_lasting(reason)) {
+            if is_lasting(reason)
+                && let Some(own) = own
+            {
                 let volume = own.volume.name();
                 let reason = describe(reason);
                 problems.push(diagnostic!(W_BACKUP_FULL_LISTING, volume, reason));

@@ -35,10 +35,10 @@ fn intact_file(store: &Store, volume: &VolumeId, id: ExportId) -> Option<Vec<u8>
 
 /// Takes the times of capture and of arrival of each backup. A capture precedes its own arrival and
 /// follows the previous one; otherwise the primary's clock was wrong, and the arrival stands in.
-fn capture_times(backups: impl Iterator<Item = (u64, u64)>) -> Vec<Timestamp> {
-    let times = backups.scan(0, |previous, (captured, arrived)| {
+fn capture_times(backups: impl Iterator<Item = (Timestamp, Timestamp)>) -> Vec<Timestamp> {
+    let times = backups.scan(Timestamp::EPOCH, |previous, (captured, arrived)| {
         let is_credible = (std::mem::replace(previous, arrived)..=arrived).contains(&captured);
-        Some(Timestamp(if is_credible { captured } else { arrived }))
+        Some(if is_credible { captured } else { arrived })
     });
     times.collect()
 }
@@ -65,7 +65,7 @@ fn retained(
 fn retained_in(store: &Store, volume: &str, cutoff: Timestamp) -> Result<BTreeSet<ExportId>> {
     let (catalog, mut times) = backups(store, volume)?;
     // A time of capture can become credible when the previous backup expires.
-    let captures = catalog.iter().map(|entry| Timestamp(entry.captured));
+    let captures = catalog.iter().map(|entry| entry.captured);
     times.extend(captures.filter(|time| *time >= cutoff));
     Ok(retained(&ids(store, volume)?, &times, cutoff))
 }
@@ -75,7 +75,7 @@ pub fn prune(shared: &Shared, volume: VolumeId, cutoff: Option<Timestamp>) -> Re
     let store = shared.settings.store.open();
     let name = volume.to_string();
     let _writing = lock(&shared.metadata);
-    let kept = retained_in(&store, &name, cutoff.unwrap_or(Timestamp(0)))?;
+    let kept = retained_in(&store, &name, cutoff.unwrap_or(Timestamp::EPOCH))?;
     let keep = |file: &str| ExportId::parse(file).is_some_and(|id| kept.contains(&id));
     Ok(store.retain_exports(&name, &keep)?)
 }
@@ -136,7 +136,7 @@ fn write(shared: &Shared, volume: VolumeId, id: ExportId, file: &[u8]) -> Result
     let name = volume.to_string();
     let _writing = lock(&shared.metadata);
     if intact_file(&store, &volume, id).is_none() {
-        let kept = retained_in(&store, &name, Timestamp(0))?;
+        let kept = retained_in(&store, &name, Timestamp::EPOCH)?;
         let keep =
             |file: &str| ExportId::parse(file).is_some_and(|old| old != id && kept.contains(&old));
         store.write_export(&name, &id.to_string(), file, &keep)?;
@@ -158,7 +158,7 @@ mod tests {
         let kept = retained(
             &all.clone().collect(),
             &[5, 255, 500].map(Timestamp),
-            Timestamp(0),
+            Timestamp::EPOCH,
         );
         let kept = Vec::from_iter(kept.iter().map(|id| id.since.0));
         assert_eq!(kept[..4], [10, 250, 490, 850]);
@@ -171,7 +171,9 @@ mod tests {
 
     #[test]
     fn slow_upload_keeps_its_time_of_capture_and_a_wrong_clock_does_not() {
-        let times = capture_times([(100, 700), (5, 1000), (9999, 2000)].into_iter());
+        let captured = [100, 5, 9999].map(Timestamp);
+        let arrived = [700, 1000, 2000].map(Timestamp);
+        let times = capture_times(captured.into_iter().zip(arrived));
         assert_eq!(times, [100, 1000, 2000].map(Timestamp));
     }
 }

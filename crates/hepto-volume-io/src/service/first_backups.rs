@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use hepto_base::Seconds;
 use hepto_volume::core::node::Capture;
 use hepto_volume::model::{FirstBackup, Progress, VolumeId};
 
@@ -40,11 +41,15 @@ impl Seed {
         let elapsed = boot - previous.0;
         let sent = done.saturating_sub(previous.1);
         let rate = sent / elapsed.as_secs().max(1);
-        let remaining = total.saturating_sub(done).checked_div(rate);
+        let remaining_s = if elapsed < MIN_SAMPLE_TIME {
+            None
+        } else {
+            total.saturating_sub(done).checked_div(rate).map(Seconds)
+        };
         FirstBackup {
             done,
             total,
-            remaining_s: remaining.filter(|_| elapsed >= MIN_SAMPLE_TIME),
+            remaining_s,
         }
     }
 
@@ -81,7 +86,9 @@ impl Seeds {
         for seed in self.0.iter().filter(|seed| !seed.is_complete) {
             for (capture, _) in &mut captures {
                 let position = (capture.volumes.iter()).position(|(id, _)| *id == seed.volume);
-                if let Some(position) = position.filter(|_| capture.to == seed.to) {
+                if capture.to == seed.to
+                    && let Some(position) = position
+                {
                     let mut alone = capture.clone();
                     alone.volumes = vec![capture.volumes.remove(position)];
                     seeds.push((alone, seed.retry.due(Duration::MAX)));
@@ -108,6 +115,7 @@ mod tests {
             seeds.0[0]
                 .advance(Progress { done, total }, boot)
                 .remaining_s
+                .map(|remaining| remaining.0)
         };
         // It resumes after a restart, at 2 MB/s.
         assert_eq!(estimate(0, 100_000), None);

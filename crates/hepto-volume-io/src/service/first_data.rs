@@ -12,7 +12,9 @@ const MAX_ENTRIES: usize = 256;
 pub fn has_data(root: &Path, exclusions: &Exclusions) -> bool {
     let mut pending = vec![PathBuf::new()];
     let mut remaining = MAX_ENTRIES;
-    while let Some(directory) = pending.pop().filter(|_| remaining > 0) {
+    while remaining > 0
+        && let Some(directory) = pending.pop()
+    {
         let entries = fs::read_dir(root.join(&directory)).into_iter().flatten();
         for entry in entries.flatten().take(remaining) {
             remaining -= 1;

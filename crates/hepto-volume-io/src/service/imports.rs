@@ -21,7 +21,7 @@ use hepto_volume::sandbox::Sandbox;
 use super::error::{Error, Result, failed};
 use super::settings::Settings;
 use super::shared::Shared;
-use super::worker_runner::{Runner, poll_until};
+use super::worker_runner::{Runner, wait_until};
 use crate::worker::import::Extract;
 use crate::worker::{Priority, Task};
 
@@ -222,11 +222,11 @@ impl Session<'_> {
             Ok(directory)
         };
         let directory = open().map_err(|error| Error::Io("open the upload", error))?;
-        poll_until(self.runner.cancel, || {
+        wait_until(self.runner.cancel, || {
             (self.tick)();
             match directory.try_lock() {
-                Ok(()) => Ok(Some(())),
-                Err(TryLockError::WouldBlock) => Ok(None),
+                Ok(()) => Ok(true),
+                Err(TryLockError::WouldBlock) => Ok(false),
                 Err(TryLockError::Error(error)) => Err(Error::Io("lock the upload", error)),
             }
         })?;

@@ -260,8 +260,12 @@ fn start_evictions(shared: &Shared, state: &mut State, due: &[Work]) {
 
 fn start_round(shared: &Arc<Shared>, state: &mut State, members: Vec<Work>, now: Now) {
     let nodes = Vec::from_iter(members.iter().filter_map(destination).map(str::to_owned));
-    let sandbox = state.sandbox.as_ref().filter(|_| nodes.len() > 1);
-    let round = sandbox.map(|sandbox| Arc::new(Round::new(&shared.settings, sandbox, nodes)));
+    let round = match &state.sandbox {
+        Some(sandbox) if nodes.len() > 1 => {
+            Some(Arc::new(Round::new(&shared.settings, sandbox, nodes)))
+        }
+        _ => None,
+    };
     for work in members {
         start(shared, state, work, round.clone(), now);
     }

@@ -21,7 +21,7 @@ use super::round::CACHE_DIR;
 use super::settings::{Paths, copy_path};
 use super::shared::Shared;
 use super::state::{Running, Work};
-use super::worker_runner::{Runner, poll_until};
+use super::worker_runner::{Runner, poll_until, wait_until};
 use crate::worker::backup::BackupOutput;
 use crate::worker::store::Operation;
 use crate::worker::{Priority, Task};
@@ -195,7 +195,7 @@ impl Context<'_> {
             hide::hidden_path(&volume.path),
             volume.path.clone(),
         ];
-        poll_until(self.0.cancel, || {
+        wait_until(self.0.cancel, || {
             let lock = self.lock()?;
             let move_and_kill = || -> std::io::Result<bool> {
                 hide::set_aside(&paths.marked.directory, &target)?;
@@ -210,11 +210,11 @@ impl Context<'_> {
             };
             let has_pods = move_and_kill().map_err(failed("set aside", &volume.path))?;
             if !has_pods {
-                return Ok(Some(()));
+                return Ok(true);
             }
             match find_user(&sandbox, &directories)? {
                 Some(process) if Instant::now() > deadline => Err(Error::Unkillable { process }),
-                user => Ok(user.is_none().then_some(())),
+                user => Ok(user.is_none()),
             }
         })?;
         if !hide::is_directory(&target) {

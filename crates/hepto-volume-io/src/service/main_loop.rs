@@ -96,7 +96,10 @@ fn reconcile(shared: &Arc<Shared>, queue: &mut JobQueue) -> Option<Duration> {
 /// Stops killing the pods of a copy once nothing has it mounted, so that a person can inspect it.
 fn finish_evictions(state: &mut State) {
     let is_setting_aside = state.running.iter().any(|job| job.work.is_set_aside());
-    let Some(sandbox) = state.sandbox.as_ref().filter(|_| !is_setting_aside) else {
+    if is_setting_aside {
+        return;
+    }
+    let Some(sandbox) = state.sandbox.as_ref() else {
         return;
     };
     let count = state.evicting.len();

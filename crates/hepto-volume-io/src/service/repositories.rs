@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
+use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_base::sync::lock;
@@ -23,7 +24,7 @@ use super::state::{State, Subject};
 /// The number of regular snapshots in a report.
 const NEWEST: usize = 4;
 /// For how long the loss of a history is reported.
-const LOSS_REPORT_SECONDS: u64 = 24 * 3600;
+const LOSS_REPORT_PERIOD: Duration = Duration::from_hours(24);
 
 /// Fails unless the backup disk is mounted and accepts writes. `probe` also writes to it, which
 /// detects an unplugged disk whose files are still cached.
@@ -294,7 +295,7 @@ fn record_contents(
     facts.is_damaged = contents.is_damaged;
     facts.is_store_unavailable = !is_writable;
     facts.has_lost_history =
-        lost_at.is_some_and(|time| time.0.abs_diff(now().wall.0) < LOSS_REPORT_SECONDS);
+        lost_at.is_some_and(|time| time.abs_diff(now().wall) < LOSS_REPORT_PERIOD);
     state.set_problem(Subject::Damage(volume), contents.problem);
 }
 
@@ -411,8 +412,8 @@ pub fn snapshot(entry: &CatalogEntry) -> Snapshot {
     Snapshot {
         id: entry.snapshot.to_hex().to_string(),
         capture: entry.capture_id.clone(),
-        time: Timestamp(entry.time),
-        captured: Some(Timestamp(entry.captured)),
+        time: entry.time,
+        captured: Some(entry.captured),
         epoch: entry.epoch,
         primary: entry.primary.clone(),
         kind: entry.kind,

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use super::error::{Error, Result};
 use super::shared::Shared;
 use super::state::{Session, Subject};
-use super::worker_runner::{Runner, poll_until};
+use super::worker_runner::{Runner, poll_until, wait_until};
 use super::{exports, repositories};
 use crate::worker::Priority;
 use crate::worker::store::Operation;
@@ -144,10 +144,14 @@ impl<'a> Permit<'a> {
         operation: Operation,
         tick: &mut dyn FnMut(),
     ) -> Result<T> {
-        poll_until(self.cancel, || {
+        wait_until(self.cancel, || {
             tick();
             let mut state = self.shared.state();
-            Ok((state.verifying < MAX_VERIFYING).then(|| state.verifying += 1))
+            if state.verifying >= MAX_VERIFYING {
+                return Ok(false);
+            }
+            state.verifying += 1;
+            Ok(true)
         })?;
         let result = self.runner().store(operation, tick);
         self.shared.state().verifying -= 1;
@@ -190,7 +194,7 @@ impl<'a> Permit<'a> {
         }
         let has_failed = state.problems.contains_key(&Subject::Maintenance(volume));
         drop(state);
-        if !(is_full || has_failed || info.health.maintenance_due(Timestamp::now().0))
+        if !(is_full || has_failed || info.health.maintenance_due(Timestamp::now()))
             || !self.start_maintenance()
         {
             return;
@@ -231,7 +235,7 @@ impl<'a> Permit<'a> {
         let Ok(info) = shared.settings.store.open().info(&volume.to_string()) else {
             return;
         };
-        if !info.health.scrub_due(Timestamp::now().0) {
+        if !info.health.scrub_due(Timestamp::now()) {
             return;
         }
         let mut state = shared.state();

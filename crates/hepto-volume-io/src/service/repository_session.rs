@@ -3,6 +3,7 @@
 use std::fs::File;
 use std::io::{self, ErrorKind, Seek, SeekFrom};
 use std::net::Shutdown;
+use std::time::Duration;
 
 use hepto_base::Timestamp;
 use hepto_base::name::NodeName;
@@ -20,8 +21,8 @@ use super::shared::Shared;
 use super::state::Subject;
 use crate::worker::store::{CommitOutput, Operation, retry_while_busy};
 
-/// The snapshots of a capture get one arrival time if they are committed within this many seconds.
-const SAME_ARRIVAL_SECONDS: u64 = 600;
+/// The snapshots of a capture get one arrival time if they are committed within this time.
+const SAME_ARRIVAL_WINDOW: Duration = Duration::from_secs(600);
 const MAX_ARRIVALS: usize = 32;
 const MAX_CAPTURE_ID_BYTES: usize = 64;
 
@@ -264,8 +265,8 @@ impl Upload<'_> {
         }
         let entry = CatalogEntry {
             snapshot: commit.snapshot,
-            time: self.arrival(&commit.capture).0,
-            captured: commit.captured.0,
+            time: self.arrival(&commit.capture),
+            captured: commit.captured,
             epoch: self.append.epoch,
             primary: self.peer.to_string(),
             capture_id: commit.capture,
@@ -294,7 +295,8 @@ impl Upload<'_> {
     fn arrival(&self, capture: &str) -> Timestamp {
         let now = hepto_volume::clock::now();
         let arrivals = &mut self.permit.shared.state().arrivals;
-        arrivals.retain(|(.., time)| *time <= now && time.until(now) < SAME_ARRIVAL_SECONDS);
+        arrivals
+            .retain(|(.., time)| *time <= now && now.duration_since(*time) < SAME_ARRIVAL_WINDOW);
         let mut known = arrivals.iter();
         if let Some((.., time)) = known.find(|(peer, id, _)| peer == self.peer && id == capture) {
             return *time;

@@ -216,17 +216,25 @@ impl State {
     pub fn set_disk(&mut self, disk: Result<(), Unavailable>) {
         let error = disk.as_ref().err();
         let is_gone = error.is_some_and(|error| !error.is_readable);
-        let reported = error.filter(|_| self.node.facts.offered > 0);
+        let reported = if self.node.facts.offered > 0 {
+            error
+        } else {
+            None
+        };
         self.set_problem(
             Subject::Disk,
             reported.map(|error| error.diagnostic.clone()),
         );
         for facts in self.node.facts.volumes.values_mut() {
             facts.is_store_unavailable = reported.is_some();
-            facts.repository.take_if(|_| is_gone);
+            if is_gone {
+                facts.repository = None;
+            }
         }
-        for session in self.sessions.iter().filter(|_| is_gone) {
-            session.cancel.cancel();
+        if is_gone {
+            for session in &self.sessions {
+                session.cancel.cancel();
+            }
         }
         self.disk = Some(disk);
         self.is_scan_due = true;

@@ -61,7 +61,7 @@ fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
 }
 
 fn wait_until(what: &str, mut check: impl FnMut() -> bool) {
-    wait_for(what, || check().then_some(()));
+    wait_for(what, || if check() { Some(()) } else { None });
 }
 
 fn stop(volumes: Volumes) {

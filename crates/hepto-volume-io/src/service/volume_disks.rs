@@ -68,7 +68,7 @@ pub fn observe(settings: &Settings, sandbox: Option<&Sandbox>, facts: &mut Facts
     );
     // The kubelet does not watch the bulk disk.
     let is_separate = bulk.device().is_some() && bulk.device() != main.device();
-    facts.bulk_space = bulk.space(None).filter(|_| is_separate);
+    facts.bulk_space = if is_separate { bulk.space(None) } else { None };
 }
 
 fn host_failure(directory: &Path) -> Option<DiskFailure> {

@@ -113,6 +113,11 @@ pub fn poll_until<T>(cancel: &Cancel, mut check: impl FnMut() -> Result<Option<T
     Err(Error::Cancelled)
 }
 
+/// Like [`poll_until`], for a condition without a value.
+pub fn wait_until(cancel: &Cancel, mut is_done: impl FnMut() -> Result<bool>) -> Result<()> {
+    poll_until(cancel, || Ok(if is_done()? { Some(()) } else { None }))
+}
+
 fn receive_result(
     shared: &Shared,
     channel: &mut Channel,

@@ -84,7 +84,7 @@ impl StoreTask {
 
     fn run_once(&self) -> Result<serde_json::Result<Value>, StoreError> {
         let store = self.store.open();
-        let now = Timestamp::now().0;
+        let now = Timestamp::now();
         match &self.operation {
             Operation::Commit(volume, password, entry) => {
                 let result = store.commit(&volume.to_string(), password, entry, &mut drop);

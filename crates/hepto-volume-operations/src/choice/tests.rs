@@ -148,7 +148,7 @@ fn requested_backup_stops_a_rollback_and_warns_otherwise() {
             .fix_or_default()
             .contains("before-v2")
     );
-    history.snapshots[0].1.time = Timestamp(101 + RECENT_SECONDS);
+    history.snapshots[0].1.time = Timestamp(101) + RECENT_PERIOD;
     assert_eq!(requested(&history, true), Ok(None));
 }
 

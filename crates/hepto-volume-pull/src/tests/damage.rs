@@ -186,7 +186,7 @@ fn rebuild_prefers_a_complete_backup_only_if_it_is_recent() {
     for (days, expected) in [(0, [1, 0]), (7, [2, 1])] {
         let mut fixture = Fixture::new();
         let first = read_all(&repository(&fixture.complete_pull()));
-        fixture.now += days * DAY;
+        fixture.now += DAY * days;
         fixture.back_up("data");
         let mut packs = fixture.on("pluto").clone();
         packs.retain(|path, _| path.starts_with("data/") && !first.contains_key(path));

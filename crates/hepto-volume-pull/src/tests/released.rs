@@ -62,7 +62,7 @@ fn directory_of_a_release_accepts_the_next_pull() {
     for root in archives() {
         let before = read_all(root.path());
         let pulled_at = times(root.path()).unwrap()[0];
-        let archive = Archive::open(root.path(), Timestamp(pulled_at.0 + DAY)).unwrap();
+        let archive = Archive::open(root.path(), pulled_at + DAY).unwrap();
         archive.prepare(&"labo".parse().unwrap()).unwrap();
         let error = archive.prepare(&"acides".parse().unwrap()).unwrap_err();
         assert_eq!(error.code(), Code::E_PULL_DIRECTORY);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::Command;
@@ -23,9 +24,9 @@ pub fn find_volume<'a>(view: &'a View, name: &str) -> Result<Option<&'a Assignme
         !it.is_purged() && (has_id || it.volume.name() == name)
     };
     let recency = |it: &&Assignment| match it.lifecycle {
-        Lifecycle::Bound => u64::MAX,
-        Lifecycle::Deleted(time) => time.0,
-        _ => 0,
+        Lifecycle::Bound => Timestamp::MAX,
+        Lifecycle::Deleted(time) => time,
+        _ => Timestamp::EPOCH,
     };
     match view.assignments().filter(is_named).max_by_key(recency) {
         Some(assignment) => Ok(Some(assignment)),

@@ -2,6 +2,8 @@
 //!
 //! Each action follows from the records and the reports, so an interrupted run can be repeated.
 
+use std::time::Duration;
+
 pub mod operators;
 pub mod outcome;
 
@@ -15,7 +17,7 @@ use crate::core::replicas::may_fail_over;
 use crate::model::{Assignment, Cancel, Entry, Lifecycle, Operation, Step};
 
 /// An older orphan is from an earlier restore, and its application may have been deleted since.
-const MAX_ORPHAN_SECONDS: u64 = 24 * 3600;
+const MAX_ORPHAN_AGE: Duration = Duration::from_hours(24);
 
 /// What an application needs next.
 #[derive(Debug, PartialEq, Eq)]
@@ -53,10 +55,8 @@ pub fn was_on(world: World, master: &str, volume: &Assignment) -> bool {
 
 /// Returns whether this takeover has found the volume without its claim.
 pub fn is_recent_orphan(world: World, entry: &Entry) -> bool {
-    let age = entry
-        .orphaned_at
-        .map(|time| time.0.abs_diff(world.now.wall.0));
-    age.is_some_and(|seconds| seconds < MAX_ORPHAN_SECONDS)
+    let age = entry.orphaned_at.map(|time| time.abs_diff(world.now.wall));
+    age.is_some_and(|age| age < MAX_ORPHAN_AGE)
 }
 
 /// Returns the Nodes that a recovery from pulled copies must delete first. Until then, their pods

@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use hepto_base::Timestamp;
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::placement::World;
@@ -40,11 +41,11 @@ impl Entry {
     }
 
     /// Sort key: oldest first.
-    fn recency(&self, view: &View) -> (bool, u64) {
+    fn recency(&self, view: &View) -> (bool, Timestamp) {
         let time = match self.assignment.lifecycle {
-            Lifecycle::Deleted(time) => time.0,
-            Lifecycle::Orphaned => self.orphaned_at.map_or(0, |time| time.0),
-            _ => u64::MAX,
+            Lifecycle::Deleted(time) => time,
+            Lifecycle::Orphaned => self.orphaned_at.unwrap_or(Timestamp::EPOCH),
+            _ => Timestamp::MAX,
         };
         (view.exists(self.assignment.id()), time)
     }
@@ -184,9 +185,10 @@ pub fn predecessors<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignme
             Some(instance) => Generations::of_database(world, application, instance),
             None => Generations::of(world, application, &format!("{application}/{}", claim.name)),
         };
-        generations
-            .predecessor()
-            .filter(|_| generations.present == Some(*id))
+        if generations.present != Some(*id) {
+            return None;
+        }
+        generations.predecessor()
     });
     entries.map(|entry| &entry.assignment).collect()
 }

@@ -62,11 +62,10 @@ pub fn keeps_images(world: World, node: &str) -> bool {
 
 /// Returns the claims that are being backed up. The images of Kubernetes itself are not kept.
 pub fn protected_volumes<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignment> {
-    let record = world
-        .view
-        .records
-        .get(application)
-        .filter(|_| !application.starts_with("kube-"));
+    if application.starts_with("kube-") {
+        return Vec::new();
+    }
+    let record = world.view.records.get(application);
     let mut volumes = Vec::from_iter(record.into_iter().flat_map(|record| record.assignments()));
     volumes
         .retain(|volume| volume.lifecycle == Lifecycle::Bound && volume.volume.claim().is_some());
@@ -127,7 +126,11 @@ pub fn problems(world: World, application: &str) -> Vec<Diagnostic> {
             problems.extend(node_problem(world, application, node));
         }
     }
-    let images = recorded(world, application).filter(|_| !volumes.is_empty());
+    let images = if volumes.is_empty() {
+        None
+    } else {
+        recorded(world, application)
+    };
     let mut required = images
         .into_iter()
         .flatten()

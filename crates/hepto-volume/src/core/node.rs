@@ -313,7 +313,7 @@ impl Node {
     pub fn authorize(&self, peer: &str, volume: VolumeId, access: Access) -> Result<(), Denied> {
         let assignment = self.assignment(volume).ok_or(Denied::NotAssigned)?;
         let version = assignment.version;
-        let require = |condition: bool, denied| condition.then_some(()).ok_or(denied);
+        let require = |condition: bool, denied| if condition { Ok(()) } else { Err(denied) };
         let Access::Append(kind, epoch) = access else {
             let mut entries = self.saved.volumes.values();
             let is_involved = assignment.participants().any(|it| it == peer)

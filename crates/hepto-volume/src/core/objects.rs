@@ -13,8 +13,10 @@ pub type Holders = BTreeMap<String, BTreeSet<VolumeId>>;
 /// Returns the volumes with which the objects are kept. Kubernetes' own namespaces have none: their
 /// objects belong to the master snapshot.
 fn volumes<'a>(world: World<'a>, application: &str) -> Vec<&'a Assignment> {
+    if application.starts_with("kube-") {
+        return Vec::new();
+    }
     let record = world.view.records.get(application);
-    let record = record.filter(|_| !application.starts_with("kube-"));
     let mut all = Vec::from_iter(record.into_iter().flat_map(|record| record.assignments()));
     all.retain(|volume| {
         volume.lifecycle == Lifecycle::Bound

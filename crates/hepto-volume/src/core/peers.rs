@@ -84,7 +84,9 @@ impl Peers {
                 .report
                 .take_if(|report| report.disk_failures.affects_state())
         });
-        if let Some(response) = response.filter(|_| peer.unstored.is_none()) {
+        if peer.unstored.is_none()
+            && let Some(response) = response
+        {
             peer.digest = Some(response.digest);
             peer.last_contact = Some(sent);
             peer.failing_since = None;
@@ -279,8 +281,10 @@ impl Peers {
 
     /// Returns the state of the standby copy, if the node may keep one and its release can.
     pub fn standby(&self, node: &str, assignment: &Assignment) -> Option<&Standby> {
-        let standby = self.volume(node, assignment.id())?.facts.standby.as_ref();
-        standby.filter(|_| assignment.allows_standby_on(node))
+        if !assignment.allows_standby_on(node) {
+            return None;
+        }
+        self.volume(node, assignment.id())?.facts.standby.as_ref()
     }
 
     /// Returns whether the node has a complete standby copy.

@@ -155,7 +155,7 @@ impl<'a> World<'a> {
             .newest()
             .iter()
             .any(|snapshot| snapshot.is_consistent);
-        own.time.until(best.time) <= max_lag.as_secs()
+        best.time.duration_since(own.time) <= max_lag
             && (own.size > 0 || best.size == 0)
             && (is_consistent || !best.is_consistent)
             && !is_importing

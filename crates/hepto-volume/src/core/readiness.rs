@@ -42,7 +42,10 @@ pub fn ready_before_outage(group: Group, workloads: &Workloads) -> ExpectedPods 
         .volumes
         .iter()
         .filter_map(|volume| group.world.peers.newest(volume.id()));
-    let backup_time = backups.map(|snapshot| snapshot.time.0).min().unwrap_or(0);
+    let backup_time = backups
+        .map(|snapshot| snapshot.time)
+        .min()
+        .unwrap_or_default();
     let pods = workloads.pods.iter();
     let is_elsewhere = |pod: &&Pod| pod.node.as_deref() != Some(group.primary());
     let mut expected = count(pods.clone().filter(|pod| {

@@ -154,7 +154,7 @@ pub(crate) fn reported_expiry(
     let reported = repositories().filter_map(|repository| repository.retention.as_ref());
     let longest = reported.chain(recorded).map(Retention::period).max();
     let period = longest.unwrap_or_else(|| Retention::default().period());
-    Some(Timestamp(time.0.saturating_add(period)))
+    Some(time + period)
 }
 
 /// Undoes the expiry of a claim by a master that knew neither its retention nor its named backups.

@@ -79,8 +79,10 @@ impl<'a> World<'a> {
 
     /// Returns why the volume lacks the standby copy that its annotation requests.
     pub fn standby_problem(&self, assignment: &'a Assignment) -> Option<Diagnostic> {
-        self.standby_policy(assignment)
-            .filter(|_| self.can_place_standby(assignment) && assignment.is_replicated)?;
+        self.standby_policy(assignment)?;
+        if !self.can_place_standby(assignment) || !assignment.is_replicated {
+            return None;
+        }
         let volume = assignment.volume.name();
         let Some((node, _)) = self.standby_node(assignment) else {
             return Some(diagnostic!(W_VOLUME_STANDBY::no_node, volume));

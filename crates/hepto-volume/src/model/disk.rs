@@ -62,7 +62,9 @@ impl DiskFailures {
     /// Returns the failure that affects a claim. The bulk disk is mounted below the main one.
     pub fn of(&self, volume: &Volume) -> Option<&DiskFailure> {
         volume.claim()?;
-        let bulk = self.bulk.as_ref().filter(|_| volume.is_bulk());
-        self.main.as_ref().or(bulk)
+        match &self.main {
+            None if volume.is_bulk() => self.bulk.as_ref(),
+            main => main.as_ref(),
+        }
     }
 }

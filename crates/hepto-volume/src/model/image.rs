@@ -32,7 +32,10 @@ impl TryFrom<String> for Digest {
         let digits = text.strip_prefix("sha256:").unwrap_or_default();
         let is_hex = |byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         let is_valid = digits.len() == 64 && digits.bytes().all(is_hex);
-        is_valid.then_some(Digest(text)).ok_or("invalid digest")
+        if !is_valid {
+            return Err("invalid digest");
+        }
+        Ok(Digest(text))
     }
 }
 

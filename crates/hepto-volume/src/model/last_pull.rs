@@ -1,5 +1,7 @@
 //! The annotation that records the last complete `volume pull`.
 
+use std::time::Duration;
+
 use hepto_base::Timestamp;
 use hepto_kube::storage::Annotations;
 
@@ -8,8 +10,11 @@ pub const NAMESPACE: &str = "kube-system";
 /// Its value is the cluster time, a space, and the seconds after which the next pull is late.
 pub const ANNOTATION: &str = "hepto-node/last-pull";
 
-/// Returns both numbers.
-pub fn parse(annotations: &Annotations) -> Option<(Timestamp, u64)> {
+/// Returns both values.
+pub fn parse(annotations: &Annotations) -> Option<(Timestamp, Duration)> {
     let (time, max_age) = annotations.get(ANNOTATION)?.split_once(' ')?;
-    Some((Timestamp(time.parse().ok()?), max_age.parse().ok()?))
+    Some((
+        Timestamp(time.parse().ok()?),
+        Duration::from_secs(max_age.parse().ok()?),
+    ))
 }

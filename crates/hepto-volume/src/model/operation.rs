@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
@@ -249,7 +249,7 @@ pub struct Operation {
     pub waiting_for_pods: Option<String>,
     /// The seconds of that wait so far, from which the next leader continues.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waited_s: Option<u64>,
+    pub waited_s: Option<Seconds>,
     /// The Ready instances that each restored database must have in the end.
     #[serde(default, skip_serializing_if = "ExpectedPods::is_empty")]
     pub instances: ExpectedPods,

@@ -1,6 +1,6 @@
 //! The annotations that mark a rehearsal's copy, and store its result.
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_kube::field::REHEARSAL_OF;
 use hepto_kube::storage::Annotations;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,7 @@ pub struct LastRehearsal {
     /// It ran with `--expect`.
     pub checked: bool,
     /// From the start of the restore until the pods were Ready, or until either failed.
-    pub seconds: u64,
+    pub seconds: Seconds,
 }
 
 impl LastRehearsal {

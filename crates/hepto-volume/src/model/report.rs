@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hepto_base::Timestamp;
+use hepto_base::{Seconds, Timestamp};
 use hepto_kube::storage::Resources;
 use hepto_restic::{Exclusions, Label, Retention};
 use serde::{Deserialize, Serialize};
@@ -155,7 +155,8 @@ impl Repository {
     pub fn is_expired(&self, now: Timestamp) -> bool {
         let period = self.retention.clone().unwrap_or_default().period();
         let mut newest = self.newest.iter();
-        !self.has_named_backup() && newest.all(|snapshot| snapshot.time.until(now) >= period)
+        !self.has_named_backup()
+            && newest.all(|snapshot| now.duration_since(snapshot.time) >= period)
     }
 }
 
@@ -168,7 +169,7 @@ pub struct FirstBackup {
     pub total: u64,
     /// The estimated remaining time, while a large one makes progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remaining_s: Option<u64>,
+    pub remaining_s: Option<Seconds>,
 }
 
 impl From<Progress> for FirstBackup {

@@ -1,4 +1,6 @@
 //! The retention of the images that an application no longer uses.
 
-/// How long a history is kept once it is no longer used, in seconds.
-pub const UNUSED_RETENTION: u64 = 30 * 24 * 3600;
+use std::time::Duration;
+
+/// How long a history is kept once it is no longer used.
+pub const UNUSED_RETENTION: Duration = Duration::from_hours(30 * 24);

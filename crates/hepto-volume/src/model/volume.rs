@@ -242,7 +242,9 @@ impl Snapshot {
     /// Returns the time after which writes are missing from it. The upload may have taken hours.
     /// A capture after the arrival, or over a day before it, means that a clock was wrong.
     pub fn data_time(&self) -> Timestamp {
-        let is_credible = |time: &Timestamp| *time <= self.time && time.until(self.time) < 86_400;
+        let is_credible = |time: &Timestamp| {
+            *time <= self.time && self.time.duration_since(*time) < Duration::from_hours(24)
+        };
         self.captured.filter(is_credible).unwrap_or(self.time)
     }
 

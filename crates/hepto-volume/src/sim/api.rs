@@ -124,7 +124,10 @@ impl Api {
     /// Returns the machine that every PersistentVolume is pinned to.
     pub fn attached_to(&self) -> Option<usize> {
         let nodes = CLAIMS.map(|it| self.data.cluster.volumes.get(it)?.node.as_deref());
-        nodes[0].filter(|_| nodes[0] == nodes[1]).map(index)
+        if nodes[0] != nodes[1] {
+            return None;
+        }
+        nodes[0].map(index)
     }
 
     pub fn apply(&mut self, effect: Effect) {
@@ -150,7 +153,9 @@ impl Api {
                 });
                 if let Some(current) = self.data.pod.as_mut().filter(|it| it.uid == pod.uid) {
                     current.is_terminating = true;
-                    self.data.pod.take_if(|_| force);
+                    if force {
+                        self.data.pod = None;
+                    }
                 }
             }
             Effect::Database { .. } => unreachable!("`change_database` applies it"),

@@ -242,7 +242,7 @@ impl World {
                     .iter()
                     .all(|id| machine.disks[id].live.is_some());
                 ledger.is_forced |= force || (machine.is_on && has_data);
-                ledger.declared_off = Some(primary).filter(|_| !machine.is_on);
+                ledger.declared_off = (!machine.is_on).then_some(primary);
                 ledger.relies_on_datastore = true;
             }
         }

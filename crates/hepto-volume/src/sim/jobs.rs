@@ -119,7 +119,7 @@ impl World {
                 disk.stored_bytes = 0;
                 disk.has_exceeded_offer = false;
                 for (snapshot, data) in std::mem::take(&mut disk.repository) {
-                    if snapshot.time.until(self.now(index).wall) >= UNUSED_RETENTION {
+                    if self.now(index).wall.duration_since(snapshot.time) >= UNUSED_RETENTION {
                         self.release_unless_live(volume, &data);
                     }
                 }

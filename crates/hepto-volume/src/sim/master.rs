@@ -174,7 +174,9 @@ impl World {
             }
             let now = world.now(master);
             let state = &mut world.masters[master];
-            if let Some(core) = state.core.as_mut().filter(|_| state.term == term) {
+            if state.term == term
+                && let Some(core) = state.core.as_mut()
+            {
                 core.polled(&node, result, now);
                 state.wake_at = 0;
             }

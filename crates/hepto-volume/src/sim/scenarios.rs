@@ -376,7 +376,13 @@ fn history_of_a_deleted_claim_is_restorable_until_every_clock_has_passed_30_days
     world.run(MINUTE);
     assert_eq!(world.status().volumes[0].protection, Protection::Deleted);
     let expires = world.status().volumes[0].expires.unwrap();
-    assert_eq!(world.now(0).wall.until(expires).div_ceil(DAY), 30);
+    assert_eq!(
+        expires
+            .duration_since(world.now(0).wall)
+            .as_secs()
+            .div_ceil(DAY),
+        30
+    );
     let command = restore(&mut world, Some("db-again"));
     assert_eq!(execute(&mut world, &command), None);
     assert!(world.api.data.cluster.claims.contains_key("db-again"));

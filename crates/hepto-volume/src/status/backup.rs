@@ -38,9 +38,10 @@ impl Backup<'_> {
     /// Returns how far the first backup is, or the upload of a large import.
     fn progress(&self) -> Option<FirstBackup> {
         let primary = &self.assignment.primary;
-        let facts = self
-            .facts(primary)
-            .filter(|_| self.peers.is_reachable(primary))?;
+        if !self.peers.is_reachable(primary) {
+            return None;
+        }
+        let facts = self.facts(primary)?;
         let progress = facts.first_backups.get(self.node)?;
         // A new primary's first backup usually finds its data in the repository.
         let is_upload = self.newest().is_none() || facts.sent.contains_key(self.node);
@@ -80,7 +81,7 @@ impl Backup<'_> {
         };
         // A long upload makes the data old, but not the next backup late.
         let [since_arrival, age] =
-            [newest.time, newest.data_time()].map(|time| Duration::from_secs(time.until(now)));
+            [newest.time, newest.data_time()].map(|time| now.duration_since(time));
         if self.progress().is_some() {
             Some(diagnostic!(
                 W_VOLUME_LATE::import,
@@ -130,8 +131,10 @@ impl Backup<'_> {
 
     /// A backup node's own report decides. Without a current one, this returns the primary's.
     fn fallback(&self) -> Option<&VolumeFacts> {
-        let facts = self.facts(&self.assignment.primary);
-        facts.filter(|_| !self.peers.is_reachable(self.node))
+        if self.peers.is_reachable(self.node) {
+            return None;
+        }
+        self.facts(&self.assignment.primary)
     }
 
     fn facts(&self, node: &str) -> Option<&VolumeFacts> {

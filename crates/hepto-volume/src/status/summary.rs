@@ -18,8 +18,8 @@ use crate::model::{Assignment, Lifecycle, LocalState, Now, Phase, Report, last_p
 
 /// Limits the length of a message.
 const MAX_NAMES: usize = 5;
-/// For how many seconds a failover is reported.
-const FAILOVER_REPORT_PERIOD: u64 = 86_400;
+/// How long a failover is reported.
+const FAILOVER_REPORT_PERIOD: Duration = Duration::from_hours(24);
 
 /// Returns the status of the whole cluster.
 pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
@@ -41,7 +41,9 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
             continue;
         };
         let is_old = peers.0.get(node).is_some_and(|peer| peer.is_refusing);
-        old_nodes.extend(Some(node).filter(|_| is_old && found.policy.interval.is_some()));
+        if is_old && found.policy.interval.is_some() {
+            old_nodes.insert(node);
+        }
         if !assignments.contains_key(id) {
             let mut assignment = Assignment::new(found.volume.clone(), node);
             assignment.version.epoch = 0;
@@ -93,7 +95,7 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
         );
         problems.extend(check_record_size(record, application).err());
         if let Some(last) = &record.last_failover
-            && last.time.0.abs_diff(now.wall.0) < FAILOVER_REPORT_PERIOD
+            && last.time.abs_diff(now.wall) < FAILOVER_REPORT_PERIOD
         {
             let from = &last.from;
             let to = &last.to;
@@ -143,8 +145,10 @@ pub fn cluster(view: &View, peers: &Peers, now: Now) -> Status {
         .and_then(last_pull::parse)
     {
         // A time in the future must not suppress the warning.
-        let age = Duration::from_secs(time.0.abs_diff(now.wall.0));
-        problems.extend((age.as_secs() > max_age).then(|| diagnostic!(W_PULL_LATE, age)));
+        let age = time.abs_diff(now.wall);
+        if age > max_age {
+            problems.push(diagnostic!(W_PULL_LATE, age));
+        }
         status.last_pull = Some(time);
     }
     status.problems.extend(problems);
@@ -387,21 +391,22 @@ impl<'a> Summary<'a> {
         let report = report.filter(|it| it.assignment.version.is_same_phase(assignment.version));
         let is_running =
             assignment.lifecycle == Lifecycle::Bound && assignment.version.phase == Phase::Active;
-        match report.filter(|_| is_running).map(|it| it.state) {
-            Some(LocalState::Missing) => {
-                problems.push(peers.missing_directory(assignment));
+        if is_running && let Some(report) = report {
+            match report.state {
+                LocalState::Missing => {
+                    problems.push(peers.missing_directory(assignment));
+                }
+                // A host directory whose disk has not been mounted since it was included.
+                LocalState::Changing
+                    if assignment.volume.claim().is_none() && report.failure.is_some() =>
+                {
+                    problems.push(peers.missing_directory(assignment));
+                }
+                LocalState::Fenced => {
+                    problems.push(diagnostic!(W_VOLUME_FENCED, volume, node = primary));
+                }
+                _ => {}
             }
-            // A host directory whose disk has not been mounted since it was included.
-            Some(LocalState::Changing)
-                if assignment.volume.claim().is_none()
-                    && report.is_some_and(|report| report.failure.is_some()) =>
-            {
-                problems.push(peers.missing_directory(assignment));
-            }
-            Some(LocalState::Fenced) => {
-                problems.push(diagnostic!(W_VOLUME_FENCED, volume, node = primary));
-            }
-            _ => {}
         }
         let needs_backups = matches!(
             status.protection,

@@ -297,7 +297,7 @@ fn large_import_is_not_protected_and_has_a_progress() {
     let progress = FirstBackup {
         done: 1,
         total: 9,
-        remaining_s: Some(60),
+        remaining_s: Some(hepto_base::Seconds(60)),
     };
     let facts = &mut fixture.report("sleepy").facts;
     facts.first_backups.insert("happy".into(), progress);

@@ -140,10 +140,12 @@ fn requests_and_host_ports_must_fit_beside_the_other_pods() {
         let expected = lacking.map(|name| Obstacle::Resource(name.into()));
         assert_eq!(beside_db(web.clone(), db.clone()), expected);
         web["priority"] = 1000.into();
-        assert_eq!(
-            beside_db(web, db),
-            expected.filter(|_| lacking != Some("cpu"))
-        );
+        let after_preemption = if lacking == Some("cpu") {
+            None
+        } else {
+            expected
+        };
+        assert_eq!(beside_db(web, db), after_preemption);
     }
     let ssh = json!({ "containers": [{ "ports": [{ "hostPort": 22 }] }] });
     assert_eq!(

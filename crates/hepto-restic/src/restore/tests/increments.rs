@@ -38,7 +38,7 @@ fn catch_up_neither_reads_nor_downloads_what_is_unchanged() {
         .unwrap();
 
     overwrite(&fixture.data.join("database"), 3 * PAGE, &noise(3, 100));
-    let (snapshot, expected) = fixture.back_up(START + 1);
+    let (snapshot, expected) = fixture.back_up(START + SECOND);
     let report = fixture
         .restore(snapshot, &target, None, Some(&baseline))
         .unwrap();
@@ -85,7 +85,7 @@ fn every_type_replaces_every_other_with_and_without_a_baseline() {
                 &fixture.data.join("shared"),
             );
         }
-        fixture.back_up(START + side as u64)
+        fixture.back_up(START + SECOND * side as u32)
     });
     let baseline = fixture.root.path().join("baseline");
     for baseline in [None, Some(baseline.as_path())] {
@@ -150,7 +150,7 @@ fn interrupted_restore_resumes_and_reads_each_pack_once() {
                 noise(round * 10 + number, 5000),
             )
         });
-        fixture.back_up(START + round)
+        fixture.back_up(START + SECOND * round as u32)
     });
     let (snapshot, expected) = &backups[1];
     let target = &target(&fixture);

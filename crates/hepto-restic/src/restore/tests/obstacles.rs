@@ -107,7 +107,7 @@ fn as_root_changed_flagged_entry_is_refused_by_name_and_does_not_fail_the_rollba
         let (snapshot, _) = fixture.back_up(START);
         fixture.write("a", "new");
         change(&fixture);
-        let safety = fixture.back_up(START + 1);
+        let safety = fixture.back_up(START + SECOND);
         let culprit = fixture.data.join(name);
         for (flag, expected) in FLAGS {
             let _flag = Flagged::new(&culprit, flag);
@@ -135,7 +135,7 @@ fn as_root_read_only_disk_and_mount_are_refused_and_do_not_fail_the_rollback() {
         )
         .unwrap();
         fixture.write("d/file", "new");
-        let safety = fixture.back_up(START + 1);
+        let safety = fixture.back_up(START + SECOND);
         for path in [None, Some("d/file")] {
             assert!(matches!(
                 refusal(fixture, snapshot, path),
@@ -190,7 +190,7 @@ fn lost_data_is_found_by_the_check_and_its_only_copy_survives_the_restore() {
         fixture.write("photo", noise(1, 50_000));
         let (snapshot, _) = fixture.back_up(START);
         fs::rename(fixture.data.join("photo"), fixture.data.join("renamed")).unwrap();
-        let safety = fixture.back_up(START + 1);
+        let safety = fixture.back_up(START + SECOND);
         let files = fixture.files();
         let packs = files.list(crate::FileType::Pack).unwrap();
         damage(&files.path(

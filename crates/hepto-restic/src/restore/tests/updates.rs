@@ -53,7 +53,7 @@ fn update_visits_only_the_entries_that_differ() {
     fs::remove_file(path("b/1")).unwrap();
     fs::rename(path("c/d"), path("b/1")).unwrap();
     set_mode(&path("e"), 0o711);
-    let (snapshot, expected) = fixture.back_up(START + 1);
+    let (snapshot, expected) = fixture.back_up(START + SECOND);
     let report = update(&fixture, snapshot, UNBROKEN).unwrap();
     assert_eq!((report.files, report.compared_bytes), (2, 0));
     assert_eq!(listing(&target(&fixture)), expected);
@@ -68,7 +68,7 @@ fn restore_repairs_what_was_changed_in_the_copy_before_an_update() {
     fs::remove_dir_all(copy.join("c/d")).unwrap();
     fs::write(copy.join("e/surplus"), "").unwrap();
     fixture.write("a/1", "new");
-    let (snapshot, expected) = fixture.back_up(START + 1);
+    let (snapshot, expected) = fixture.back_up(START + SECOND);
     assert_eq!(update(&fixture, snapshot, UNBROKEN).unwrap().files, 1);
 
     let report = fixture
@@ -96,9 +96,9 @@ fn update_inspects_the_copy_periodically() {
 fn moved_name_stays_linked_to_one_in_an_unchanged_directory() {
     let (fixture, _) = copied();
     fs::hard_link(fixture.data.join("a/1"), fixture.data.join("c/d/link")).unwrap();
-    update(&fixture, fixture.back_up(START + 1).0, UNBROKEN).unwrap();
+    update(&fixture, fixture.back_up(START + SECOND).0, UNBROKEN).unwrap();
     fs::rename(fixture.data.join("c/d"), fixture.data.join("moved")).unwrap();
-    update(&fixture, fixture.back_up(START + 2).0, UNBROKEN).unwrap();
+    update(&fixture, fixture.back_up(START + 2 * SECOND).0, UNBROKEN).unwrap();
     let inode = |name: &str| target(&fixture).join(name).metadata().unwrap().ino();
     assert_eq!(inode("moved/link"), inode("a/1"));
 }
@@ -116,7 +116,7 @@ fn baseline_survives_an_interruption_but_no_reboot_or_clock_step_after_it() {
         let expected = listing(&target(&fixture));
         fixture.write("a/1", noise(9, 2 * FILE_BYTES));
         // It reads the trees of both snapshots, but no data.
-        update(&fixture, fixture.back_up(START + 1).0, 2).unwrap_err();
+        update(&fixture, fixture.back_up(START + SECOND).0, 2).unwrap_err();
         assert_ne!(listing(&target(&fixture)), expected);
         edit_baseline(&fixture, edit);
         assert_eq!(update(&fixture, first, UNBROKEN).unwrap().files, visited);

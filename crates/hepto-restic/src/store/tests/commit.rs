@@ -17,8 +17,11 @@ fn snapshot_counts_only_after_its_commit() {
     assert_eq!(fixture.snapshots(), [first.0]);
     assert_eq!(fixture.ids(FileType::Snapshot), [first.0]);
 
-    let committed = fixture.commit(second, START + 1).unwrap();
-    assert_eq!(fixture.commit(second, START + 2).unwrap(), committed);
+    let committed = fixture.commit(second, START + SECOND).unwrap();
+    assert_eq!(
+        fixture.commit(second, START + 2 * SECOND).unwrap(),
+        committed
+    );
     assert_eq!(fixture.snapshots(), [first.0, second]);
     assert!(!fixture.store.needs_checkpoint(VOLUME).unwrap());
     fixture.assert_restores(&first);
@@ -111,7 +114,7 @@ fn garbage_never_reaches_the_repository() {
     drop(forger);
 
     assert!(matches!(
-        fixture.commit(snapshot, START + 1),
+        fixture.commit(snapshot, START + SECOND),
         Err(StoreError::InvalidSnapshot(_))
     ));
     assert_eq!(
@@ -134,12 +137,12 @@ fn forged_index_neither_hides_old_data_nor_completes_a_snapshot() {
     let snapshot = forger.snapshot(json!([{ "name": "f", "type": "file", "content": [absent] }]));
 
     assert!(matches!(
-        fixture.commit(snapshot, START + 1),
+        fixture.commit(snapshot, START + SECOND),
         Err(StoreError::InvalidSnapshot(_))
     ));
     assert!(fixture.session().open(FileType::Index, &forged).is_err());
     assert_eq!(fixture.snapshots(), [backup.0]);
-    fixture.maintain(START + 1).unwrap();
+    fixture.maintain(START + SECOND).unwrap();
     fixture.assert_restores(&backup);
 }
 
@@ -156,7 +159,7 @@ fn snapshot_with_a_missing_or_invalid_tree_is_rejected() {
         let forger = Forger::new(&fixture);
         let nodes = case(&forger);
         assert!(matches!(
-            fixture.commit(forger.snapshot(nodes), START + 1),
+            fixture.commit(forger.snapshot(nodes), START + SECOND),
             Err(StoreError::InvalidSnapshot(_))
         ));
     }
@@ -164,7 +167,9 @@ fn snapshot_with_a_missing_or_invalid_tree_is_rejected() {
     // The same forger's valid snapshot passes, so the cases fail for their own reasons.
     let forger = Forger::new(&fixture);
     let nodes = json!([{ "name": "f", "type": "file", "content": [forger.data(b"x")] }]);
-    fixture.commit(forger.snapshot(nodes), START + 1).unwrap();
+    fixture
+        .commit(forger.snapshot(nodes), START + SECOND)
+        .unwrap();
 }
 
 #[test]
@@ -214,7 +219,7 @@ fn increment_is_checked_without_the_large_index_files() {
     fixture
         .commit(
             forger.snapshot(json!([{ "name": "db", "type": "file", "content": content }])),
-            START + 1,
+            START + SECOND,
         )
         .unwrap();
     assert!(!fixture.store.info(VOLUME).unwrap().health.suspect);
@@ -251,7 +256,7 @@ fn fence_stops_open_sessions_and_commits_but_admits_a_diverged_snapshot() {
         })
     ));
     assert!(matches!(
-        fixture.commit(snapshot, START + 1),
+        fixture.commit(snapshot, START + SECOND),
         Err(StoreError::Fenced { .. })
     ));
     assert_eq!(fixture.snapshots(), [first.0]);
@@ -267,7 +272,7 @@ fn fence_stops_open_sessions_and_commits_but_admits_a_diverged_snapshot() {
         .commit(
             VOLUME,
             password,
-            &entry(diverged, START + 2, SnapshotKind::Diverged),
+            &entry(diverged, START + 2 * SECOND, SnapshotKind::Diverged),
             &mut |_| {},
         )
         .unwrap();
@@ -304,7 +309,7 @@ fn locks_admit_one_writer_and_keep_maintenance_from_readers() {
     assert!(matches!(fixture.maintain(START), Err(StoreError::Busy)));
     let reader = fixture.store.read(VOLUME).unwrap();
     drop(session);
-    fixture.back_up(START + 1);
+    fixture.back_up(START + SECOND);
     assert!(matches!(fixture.maintain(START), Err(StoreError::Busy)));
     assert!(matches!(
         fixture.store.remove(VOLUME),

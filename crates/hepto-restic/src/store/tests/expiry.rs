@@ -6,13 +6,13 @@ use crate::format::verify_pack;
 const SECRET: &[u8] = b"a former member's address";
 
 /// The first backup has the secret, as a tiny part of a pack that the others use too.
-fn with_secret(count: u64, interval: u64) -> (Fixture, Vec<(Id, Listing)>) {
+fn with_secret(count: u64, interval: Duration) -> (Fixture, Vec<(Id, Listing)>) {
     let fixture = Fixture::new();
     fixture.write("photo", noise(0, 60_000));
     fixture.write("members", SECRET);
     let mut backups = Vec::new();
     for round in 0..count {
-        backups.push(fixture.back_up(START + round * interval));
+        backups.push(fixture.back_up(START + interval * round as u32));
         fixture.write("members", round.to_string());
     }
     (fixture, backups)
@@ -71,7 +71,7 @@ fn named_backup_outlasts_the_retention_and_its_data_goes_with_the_name() {
 
 #[test]
 fn scheduled_backups_do_not_displace_a_requested_one() {
-    let (fixture, backups) = with_secret(7, 1);
+    let (fixture, backups) = with_secret(7, SECOND);
     fixture
         .store
         .add_label(VOLUME, &backups[1].0, &label(None))
@@ -82,7 +82,7 @@ fn scheduled_backups_do_not_displace_a_requested_one() {
 
 #[test]
 fn erasure_removes_the_data_after_a_fault_at_any_step() {
-    let (original, backups) = with_secret(2, 1);
+    let (original, backups) = with_secret(2, SECOND);
     original.store.pin(VOLUME, backups[0].0).unwrap();
     assert!(has_secret(&original));
     for fault in [Fault::Kill, Fault::DiskFull] {
@@ -157,7 +157,7 @@ fn expensive_repack_is_deferred_for_a_week_but_not_by_an_erasure() {
         if round < 6 {
             fixture.write(format!("photo{round}"), noise(round, 300_000));
         }
-        fixture.back_up(START + round);
+        fixture.back_up(START + Duration::from_secs(round));
     }
     // Not enough to rewrite all five packs at once.
     fixture.store.space.offered = fixture.store.usage().unwrap().used + 800_000;

@@ -56,7 +56,7 @@ fn interrupted_commit_harms_nothing_and_can_be_repeated() {
 
     at_every_step(
         &template,
-        |fixture| fixture.commit(second.0, START + 1),
+        |fixture| fixture.commit(second.0, START + SECOND),
         |fixture, succeeded| {
             assert_consistent(fixture);
             assert_eq!(
@@ -68,7 +68,7 @@ fn interrupted_commit_harms_nothing_and_can_be_repeated() {
                 1 + usize::from(succeeded)
             );
             fixture.assert_restores(&first);
-            fixture.commit(second.0, START + 2).unwrap();
+            fixture.commit(second.0, START + 2 * SECOND).unwrap();
             assert_eq!(fixture.snapshots(), [first.0, second.0]);
             fixture.assert_restores(&second);
         },
@@ -82,9 +82,9 @@ fn interrupted_prune_is_rolled_back_or_complete() {
     // The expiring snapshot's pack holds one blob that stays in use and one that does not.
     template.write("kept", noise(1, 1000));
     template.write("deleted", noise(2, 4000));
-    let (expiring, _) = template.back_up(START + 1);
+    let (expiring, _) = template.back_up(START + SECOND);
     fs::remove_file(template.data.join("deleted")).unwrap();
-    backups.extend((2..6).map(|second| template.back_up(START + second)));
+    backups.extend((2..6).map(|second| template.back_up(START + SECOND * second)));
     let kept: Vec<Id> = backups.iter().map(|backup| backup.0).collect();
     let before = [FileType::Pack, FileType::Index].map(|kind| template.ids(kind));
 

@@ -41,7 +41,7 @@ fn prune_frees_expired_data_merges_small_files_and_keeps_pinned_snapshots() {
     for round in 0..20 {
         fixture.write(format!("log/{round}"), noise(round, 100));
         fixture.write("database", noise(100 + round, 8192));
-        backups.push(fixture.back_up(START + round));
+        backups.push(fixture.back_up(START + Duration::from_secs(round)));
     }
     let health = fixture.store.info(VOLUME).unwrap().health;
     assert!(!health.maintenance_due(START + HOUR) && health.maintenance_due(START + DAY));
@@ -107,16 +107,16 @@ fn damaged_data_is_reported_and_repaired_by_the_next_backup() {
         (20_000..30_000).contains(&uploaded),
         "only the lost blob is uploaded: {uploaded}"
     );
-    fixture.commit(second, START + DAY + 1).unwrap();
+    fixture.commit(second, START + DAY + SECOND).unwrap();
     assert!(
         fixture
             .store
             .info(VOLUME)
             .unwrap()
             .health
-            .maintenance_due(START + DAY + 1)
+            .maintenance_due(START + DAY + SECOND)
     );
-    fixture.maintain(START + DAY + 1).unwrap();
+    fixture.maintain(START + DAY + SECOND).unwrap();
     assert_eq!(damage_flags(&fixture), [false, false]);
     fixture.assert_restores(&first);
 }
@@ -163,7 +163,7 @@ fn data_below_a_lost_tree_is_not_pruned() {
     fs::remove_file(fixture.files().path(FileType::Pack, &trees)).unwrap();
     assert_eq!(fixture.maintain(START + DAY).unwrap().damaged_snapshots, 1);
     assert_eq!(fixture.ids(FileType::Pack), [data]);
-    fixture.back_up(START + DAY + 1);
+    fixture.back_up(START + DAY + SECOND);
     fixture.assert_restores(&first);
 }
 
@@ -177,14 +177,14 @@ fn full_store_with_a_lost_tree_accepts_backups_again() {
     let used = fixture.store.space.recount(&fixture.layout()).unwrap();
     fixture.store.space.offered = (used + 215_000) * 8 / 7;
     fixture.maintain(START + DAY).unwrap();
-    fixture.assert_restores(&fixture.back_up(START + DAY + 1));
+    fixture.assert_restores(&fixture.back_up(START + DAY + SECOND));
 }
 
 #[test]
 fn read_error_after_verification_does_not_prune_the_data_below_a_tree() {
     let (fixture, first, _, trees) = with_packs();
     fs::remove_dir_all(fixture.data.join("directory")).unwrap();
-    fixture.back_up(START + 1);
+    fixture.back_up(START + SECOND);
     let path = fixture.files().path(FileType::Pack, &trees);
     let hidden = fixture.root.path().join("hidden");
     let mut hide_after_verification = |progress: StoreProgress| {
@@ -233,7 +233,7 @@ fn damaged_or_lost_index_is_rebuilt_from_the_packs() {
 fn snapshot_whose_catalog_entry_is_damaged_is_never_pruned() {
     let (fixture, first, ..) = with_packs();
     fs::remove_dir_all(fixture.data.join("directory")).unwrap();
-    let second = fixture.back_up(START + 1);
+    let second = fixture.back_up(START + SECOND);
     let path = fixture.layout().path("catalog.jsonl");
     fs::write(&path, &fs::read(&path).unwrap()[1..]).unwrap();
     assert_eq!(fixture.snapshots(), [second.0]);
@@ -312,7 +312,7 @@ fn scrub_does_not_take_pruned_files_for_lost() {
     let fixture = Fixture::new();
     for round in 0..6 {
         fixture.write("database", noise(round, 8192));
-        fixture.back_up(START + round);
+        fixture.back_up(START + Duration::from_secs(round));
     }
     assert_eq!(fixture.store.scrub(VOLUME, START).unwrap(), 0);
     for step in 0.. {

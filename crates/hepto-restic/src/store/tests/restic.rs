@@ -46,7 +46,7 @@ fn restic_checks_and_restores_after_commits_after_a_prune_and_from_a_copy() {
     for round in 0..7 {
         fixture.write(format!("kept/{round}"), format!("{round} ").repeat(500));
         fixture.write("database", noise(round, 20_480));
-        backups.push(fixture.back_up(START + round));
+        backups.push(fixture.back_up(START + Duration::from_secs(round)));
     }
     check_and_restore(&fixture, &backups[1]);
 

@@ -3,13 +3,13 @@
 use super::super::retention::retain;
 use super::*;
 
-const INTERVAL: u64 = 900;
+const INTERVAL: Duration = Duration::from_mins(15);
 
 #[derive(Default)]
 struct History(Vec<CatalogEntry>, Retention);
 
 impl History {
-    fn add(&mut self, time: u64, kind: SnapshotKind) -> &mut CatalogEntry {
+    fn add(&mut self, time: Timestamp, kind: SnapshotKind) -> &mut CatalogEntry {
         self.0.push(entry(Id::default(), time, kind));
         self.0.last_mut().unwrap()
     }
@@ -22,16 +22,16 @@ impl History {
     }
 
     /// Backs up every 15 minutes, and prunes daily.
-    fn run(&mut self, start: u64, days: u64) {
+    fn run(&mut self, start: Timestamp, days: u32) {
         for day in 0..days {
-            for time in (0..DAY).step_by(INTERVAL as usize) {
-                self.add(start + day * DAY + time, SnapshotKind::Regular);
+            for round in 0..24 * 4 {
+                self.add(start + DAY * day + INTERVAL * round, SnapshotKind::Regular);
             }
             self.prune();
         }
     }
 
-    fn times(&self, kind: SnapshotKind) -> Vec<u64> {
+    fn times(&self, kind: SnapshotKind) -> Vec<Timestamp> {
         self.0
             .iter()
             .filter(|entry| entry.kind == kind)
@@ -39,7 +39,7 @@ impl History {
             .collect()
     }
 
-    fn has(&self, time: u64) -> bool {
+    fn has(&self, time: Timestamp) -> bool {
         self.0.iter().any(|entry| entry.time == time)
     }
 }
@@ -49,9 +49,9 @@ fn a_year_leaves_thirty_days_two_days_of_hours_and_the_newest_four() {
     let mut history = History::default();
     history.run(START, 365);
     let end = START + 365 * DAY;
-    let days = (3..=30).rev().map(|age| end - age * DAY);
-    let hours = (1..=48).rev().map(|age| end - age * HOUR);
-    let newest = (1..=3).rev().map(|age| end - age * INTERVAL);
+    let days = (3..=30).rev().map(|age| end - DAY * age);
+    let hours = (1..=48).rev().map(|age| end - HOUR * age);
+    let newest = (1..=3).rev().map(|age| end - INTERVAL * age);
     assert_eq!(
         history.times(SnapshotKind::Regular),
         days.chain(hours).chain(newest).collect::<Vec<_>>()
@@ -63,11 +63,11 @@ fn flood_displaces_no_hourly_or_daily_snapshot() {
     let mut history = History::default();
     history.run(START, 40);
     let mut protected = history.times(SnapshotKind::Regular);
-    protected.retain(|time| time % HOUR == 0);
+    protected.retain(|time| time.0 % HOUR.as_secs() == 0);
     for number in 0..3000 {
         let kind = [SnapshotKind::Regular, SnapshotKind::Safety][number % 2];
         // The primary chooses the time of capture, but not that of arrival.
-        history.add(START + 40 * DAY - 1, kind).captured = START + number as u64 * DAY;
+        history.add(START + 40 * DAY - SECOND, kind).captured = START + DAY * number as u32;
         if number % 100 == 99 {
             history.prune();
         }
@@ -78,17 +78,17 @@ fn flood_displaces_no_hourly_or_daily_snapshot() {
 
 #[test]
 fn clock_jumps_and_outages_cost_one_slot_each() {
-    for wrong_time in [0, START + 10 * DAY, START + 3650 * DAY] {
+    for wrong_time in [Timestamp::EPOCH, START + 10 * DAY, START + 3650 * DAY] {
         let mut history = History::default();
         history.run(START, 40);
         history.add(wrong_time, SnapshotKind::Regular);
         history.prune();
         assert!(
-            (11..40).all(|day| history.has(START + day * DAY)),
+            (11..40).all(|day| history.has(START + DAY * day)),
             "{wrong_time}"
         );
         assert!(
-            (1..48).all(|age| history.has(START + 40 * DAY - age * HOUR)),
+            (1..48).all(|age| history.has(START + 40 * DAY - HOUR * age)),
             "{wrong_time}"
         );
         // The entry with the wrong time expires like any other.
@@ -117,8 +117,8 @@ fn clock_that_is_set_back_still_yields_hourly_snapshots() {
 fn safety_copies_last_thirty_days_and_diverged_snapshots_forever() {
     let mut history = History::default();
     history.run(START, 1);
-    history.add(START + DAY - 2, SnapshotKind::Safety);
-    history.add(START + DAY - 1, SnapshotKind::Diverged);
+    history.add(START + DAY - 2 * SECOND, SnapshotKind::Safety);
+    history.add(START + DAY - SECOND, SnapshotKind::Diverged);
     history.run(START + DAY, 29);
     assert_eq!(history.times(SnapshotKind::Safety).len(), 1);
     history.run(START + 30 * DAY, 1);
@@ -132,14 +132,14 @@ fn damaged_and_live_snapshots_do_not_displace_the_last_good_one() {
     for (damaged, consistent) in [(true, true), (false, false)] {
         let mut history = History::default();
         history.add(START, SnapshotKind::Regular);
-        history.add(START + 1, SnapshotKind::Regular);
+        history.add(START + SECOND, SnapshotKind::Regular);
         for day in 0..40 {
-            let entry = history.add(START + day * DAY + 2, SnapshotKind::Regular);
+            let entry = history.add(START + DAY * day + 2 * SECOND, SnapshotKind::Regular);
             entry.damaged = damaged;
             entry.consistent = consistent;
             history.prune();
         }
-        assert!(history.has(START + 1));
+        assert!(history.has(START + SECOND));
     }
 }
 
@@ -149,7 +149,7 @@ fn triggered_backups_displace_no_other() {
     history.run(START, 3);
     let planned = history.times(SnapshotKind::Regular);
     for hour in 0..100 {
-        let entry = history.add(START + 3 * DAY + hour * HOUR, SnapshotKind::Regular);
+        let entry = history.add(START + 3 * DAY + HOUR * hour, SnapshotKind::Regular);
         entry.capture_id += TRIGGERED_SUFFIX;
         history.prune();
     }
@@ -161,16 +161,17 @@ fn triggered_backups_displace_no_other() {
 
 #[test]
 fn clock_that_keeps_jumping_costs_no_day() {
-    for wrong_time in [0, START + 1825 * DAY] {
+    for wrong_time in [Timestamp::EPOCH, START + 1825 * DAY] {
         let mut history = History::default();
         history.run(START, 30);
-        for time in (START + 30 * DAY..START + 31 * DAY).step_by(HOUR as usize) {
+        for hour in 0..24 {
+            let time = START + 30 * DAY + HOUR * hour;
             history.add(time, SnapshotKind::Regular);
             history.add(time + INTERVAL, SnapshotKind::Regular).time = wrong_time;
             history.prune();
         }
         assert!(
-            (2..30).all(|day| history.has(START + day * DAY)),
+            (2..30).all(|day| history.has(START + DAY * day)),
             "{wrong_time}"
         );
     }
@@ -179,10 +180,12 @@ fn clock_that_keeps_jumping_costs_no_day() {
 #[test]
 fn restored_snapshot_outlasts_three_maintenances() {
     let fixture = Fixture::new();
-    let backups: Vec<_> = (0..6).map(|round| fixture.back_up(START + round)).collect();
+    let backups: Vec<_> = (0..6)
+        .map(|round| fixture.back_up(START + SECOND * round))
+        .collect();
     fixture.store.pin(VOLUME, backups[1].0).unwrap();
-    let expired =
-        [0, 2 * START, START, START].map(|now| fixture.maintain(now).unwrap().expired_snapshots);
+    let expired = [Timestamp::EPOCH, START + 20_000 * DAY, START, START]
+        .map(|now| fixture.maintain(now).unwrap().expired_snapshots);
     assert_eq!(expired, [0, 0, 0, 1]);
 }
 
@@ -191,20 +194,20 @@ fn monthly_backups_outlast_a_summer_and_a_flood_with_forged_times() {
     let mut history = History(Vec::new(), Retention::new(7, 6));
     // From 2024-10-04 to 2025-10-03.
     for hour in (0..365 * 24).step_by(8) {
-        history.add(START + hour * HOUR, SnapshotKind::Regular);
+        history.add(START + HOUR * hour, SnapshotKind::Regular);
         history.prune();
     }
     for month in 0..100 {
         history
-            .add(START + 365 * DAY - 1, SnapshotKind::Regular)
-            .captured += month * 31 * DAY;
+            .add(START + 365 * DAY - SECOND, SnapshotKind::Regular)
+            .captured += DAY * 31 * month;
     }
     history.prune();
     let times = history.times(SnapshotKind::Regular);
     // The first days of April to September.
     assert_eq!(
         times[..6],
-        [179, 209, 240, 270, 301, 332].map(|day| START + day * DAY)
+        [179, 209, 240, 270, 301, 332].map(|day| START + DAY * day)
     );
     assert!(times[6] > START + 345 * DAY);
 }
@@ -215,7 +218,7 @@ fn last_intact_backup_does_not_expire() {
     history.add(START, SnapshotKind::Safety);
     for day in 1..40 {
         history
-            .add(START + day * DAY, SnapshotKind::Regular)
+            .add(START + DAY * day, SnapshotKind::Regular)
             .damaged = true;
     }
     history.prune();

@@ -52,9 +52,9 @@ fn flood_stops_at_the_offer_and_leaves_the_history() {
             Err(StoreError::Full(Limit::Offer))
         ));
         fixture.assert_restores(&backup);
-        fixture.maintain(START + 1).unwrap();
+        fixture.maintain(START + SECOND).unwrap();
         assert_eq!(fixture.snapshots(), [backup.0]);
-        fixture.back_up(START + 2);
+        fixture.back_up(START + 2 * SECOND);
     }
 }
 
@@ -132,7 +132,10 @@ fn full_store_refuses_a_backup_and_prunes_within_its_offer() {
         fixture.write("replaced", noise(100 + round, 30_000));
         match fixture.upload_to(fixture.session()) {
             Ok((snapshot, _)) => backups.push((
-                fixture.commit(snapshot, START + round).unwrap().snapshot,
+                fixture
+                    .commit(snapshot, START + Duration::from_secs(round))
+                    .unwrap()
+                    .snapshot,
                 listing(&fixture.data),
             )),
             Err(error) => break error,
@@ -144,7 +147,7 @@ fn full_store_refuses_a_backup_and_prunes_within_its_offer() {
     );
     assert_eq!(fixture.snapshots().len(), backups.len());
 
-    let report = fixture.maintain(START + 100).unwrap();
+    let report = fixture.maintain(START + 100 * SECOND).unwrap();
     assert_eq!(report.expired_snapshots, backups.len() as u64 - 5);
     assert!(
         report.freed_bytes > report.expired_snapshots * 30_000,
@@ -152,7 +155,7 @@ fn full_store_refuses_a_backup_and_prunes_within_its_offer() {
     );
     fixture.assert_restores(&backups[0]);
     fixture.assert_restores(backups.last().unwrap());
-    fixture.assert_restores(&fixture.back_up(START + 101));
+    fixture.assert_restores(&fixture.back_up(START + 101 * SECOND));
 }
 
 /// Six backups, of which one expires.
@@ -160,7 +163,7 @@ fn with_expired_data() -> Fixture {
     let fixture = with_offer(GIB);
     for round in 0..6 {
         fixture.write("file", noise(round, 50_000));
-        fixture.back_up(START + round);
+        fixture.back_up(START + Duration::from_secs(round));
     }
     fixture
 }
@@ -173,7 +176,7 @@ fn lowered_offer_refuses_uploads_but_still_prunes() {
         let mut fixture = original.fork();
         fixture.store.space.offered = offered;
         assert_eq!(flood(&fixture.session(), 8), Limit::Offer);
-        assert!(fixture.maintain(START + 10).unwrap().freed_bytes > 50_000);
+        assert!(fixture.maintain(START + 10 * SECOND).unwrap().freed_bytes > 50_000);
         assert_eq!(fixture.snapshots().len(), 5);
     }
 }
@@ -183,7 +186,7 @@ fn disk_below_its_reserve_refuses_uploads_but_still_prunes() {
     let mut fixture = with_expired_data();
     fixture.store.space.reserve = Some(u64::MAX);
     assert_eq!(flood(&fixture.session(), 8), Limit::Disk);
-    assert!(fixture.maintain(START + 10).unwrap().freed_bytes > 50_000);
+    assert!(fixture.maintain(START + 10 * SECOND).unwrap().freed_bytes > 50_000);
 }
 
 #[test]
@@ -198,7 +201,7 @@ fn index_larger_than_the_working_space_is_pruned_in_rounds() {
         for number in 0..500 {
             fixture.write(format!("{round}/{number}"), format!("{round} {number}"));
         }
-        backups.push(fixture.back_up(START + round * HOUR));
+        backups.push(fixture.back_up(START + Duration::from_hours(round)));
     }
     let indexes = fixture.files().list(FileType::Index).unwrap();
     let index_bytes: u64 = indexes.iter().map(|&(_, size)| u64::from(size)).sum();
@@ -303,7 +306,7 @@ fn as_root_a_real_disk_keeps_its_reserve_and_survives_being_full() {
     let second = fixture.upload();
     fs::write(disk.join("other"), vec![1; MIB as usize]).unwrap_err();
     assert!(matches!(
-        fixture.commit(second, START + 1),
+        fixture.commit(second, START + SECOND),
         Err(StoreError::Full(Limit::Disk))
     ));
     assert_eq!(fixture.snapshots(), [first.0]);
@@ -317,7 +320,7 @@ fn as_root_a_real_disk_keeps_its_reserve_and_survives_being_full() {
     assert_eq!(fixture.store.info(VOLUME).unwrap().epoch, 1);
 
     fs::remove_file(disk.join("other")).unwrap();
-    fixture.commit(second, START + 2).unwrap();
+    fixture.commit(second, START + 2 * SECOND).unwrap();
     fixture.assert_restores(&(second, listing(&fixture.data)));
     drop(child.stdin.take());
     child.wait().unwrap();

@@ -19,7 +19,7 @@ use crate::service::error::{Error, Result, failed};
 use crate::service::imports::Location;
 use crate::service::settings::{Paths, copy_path};
 use crate::service::state::{Session, Work};
-use crate::service::worker_runner::{Runner, poll_until};
+use crate::service::worker_runner::{Runner, wait_until};
 use crate::worker::Task;
 use crate::worker::restore::{Check, Restore};
 
@@ -177,7 +177,7 @@ impl Context<'_> {
         };
         if let Some(first) = writer() {
             let has_ended = || writer().is_none_or(|current| !current.is_same(&first));
-            poll_until(self.0.cancel, || Ok(has_ended().then_some(())))?;
+            wait_until(self.0.cancel, || Ok(has_ended()))?;
         }
         let (volume, _, paths) = self.claim(id)?;
         let snapshot = shared
@@ -315,7 +315,9 @@ impl Context<'_> {
             .catalog(&id.to_string())
             .unwrap_or_default();
         let newest = catalog.iter().rfind(|entry| !entry.damaged);
-        if let Some(newest) = newest.filter(|_| from != settings.name.as_str()) {
+        if from != settings.name.as_str()
+            && let Some(newest) = newest
+        {
             let snapshot = newest.snapshot.to_hex();
             let request = self.request(id, &settings.name, &snapshot, None, staging)?;
             self.run_restore(request, progress)?;

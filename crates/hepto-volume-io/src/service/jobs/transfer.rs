@@ -48,18 +48,18 @@ impl Context<'_> {
             let may_seed = kind == SnapshotKind::Regular && shared.state().may_seed(id, to);
             let sent = shared.state().facts(id).sent.clone();
             let exclusions = shared.state().node.exclusions(id);
+            let previous = if may_seed { sent.get(to) } else { None };
             // Growth counts, and not changed files, since a large database changes all the time.
-            let previous = sent.get(to).filter(|_| may_seed).map(Snapshot::data_bytes);
-            let max_data_bytes =
-                previous.map(|bytes| bytes.saturating_add(shared.settings.slice.bytes));
-            let reread_limit = sent
-                .get(to)
-                .filter(|_| may_seed)
-                .map(|previous| RereadLimit {
-                    modified_before: UNIX_EPOCH
-                        + Duration::from_secs(previous.data_time().0).saturating_sub(REREAD_MARGIN),
-                    bytes: shared.settings.slice.bytes,
-                });
+            let max_data_bytes = previous.map(|previous| {
+                previous
+                    .data_bytes()
+                    .saturating_add(shared.settings.slice.bytes)
+            });
+            let reread_limit = previous.map(|previous| RereadLimit {
+                modified_before: UNIX_EPOCH
+                    + Duration::from_secs(previous.data_time().0).saturating_sub(REREAD_MARGIN),
+                bytes: shared.settings.slice.bytes,
+            });
             volumes.push(match copy {
                 None => BackupVolume {
                     id,
@@ -113,11 +113,7 @@ impl Context<'_> {
         });
         let result = self.0.run(task, &mut |value| {
             progress(value);
-            self.set_first_backup_progress(
-                &job.work,
-                capture,
-                Some(value).filter(|_| copy.is_none()),
-            );
+            self.set_first_backup_progress(&job.work, capture, copy.is_none().then_some(value));
         });
         self.set_first_backup_progress(&job.work, capture, None);
         let record_touched = |id, bytes: u64| {
@@ -204,12 +200,14 @@ impl Context<'_> {
                 }
                 // What a seed has uploaded stays there.
                 (Some(_), _) => facts.first_backups.get(to).map(|last| FirstBackup {
-                    remaining_s: last.remaining_s.filter(|_| matches!(job, Work::Seed(_))),
+                    remaining_s: match job {
+                        Work::Seed(_) => last.remaining_s,
+                        _ => None,
+                    },
                     ..*last
                 }),
-                (None, _) => progress
-                    .filter(|_| !facts.sent.contains_key(to))
-                    .map(Into::into),
+                (None, _) if facts.sent.contains_key(to) => None,
+                (None, _) => progress.map(Into::into),
             };
             match value {
                 Some(value) => facts.first_backups.insert(to.clone(), value),

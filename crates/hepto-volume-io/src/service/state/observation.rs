@@ -89,8 +89,10 @@ impl State {
     fn has_unsaved_data(&self, settings: &Settings, sandbox: &Sandbox, id: VolumeId) -> bool {
         let facts = self.node.facts.volumes.get(&id).into_iter();
         let mut sent = facts.flat_map(|facts| facts.sent.values());
+        if !sent.any(|snapshot| snapshot.size == 0) {
+            return false;
+        }
         let assignment = self.node.assignment(id);
-        let assignment = assignment.filter(|_| sent.any(|snapshot| snapshot.size == 0));
         let paths = assignment.and_then(|own| settings.paths(sandbox, &own.volume).ok());
         paths.is_some_and(|paths| {
             has_data(

@@ -282,7 +282,7 @@ fn assert_file_system_works(format: &str, mount: &str) {
         let mut pair = pair.restart_backup_node(|cluster| {
             let volume = cluster.assignment.id().to_string();
             let now = hepto_volume::system::now();
-            let report = store.maintain(&volume, &cluster.password, now.wall.0, &mut drop);
+            let report = store.maintain(&volume, &cluster.password, now.wall, &mut drop);
             assert_eq!(report.unwrap().damaged_files, 0);
             shell(
                 cluster,

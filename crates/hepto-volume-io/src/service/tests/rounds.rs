@@ -124,10 +124,8 @@ fn large_import_does_not_delay_the_other_volume_and_ends_in_a_common_capture() {
     fs::write(&import, [1; 2000]).unwrap();
     fs::rename(import, small_directory.join("import")).unwrap();
     let progress = wait_for("a seed", || {
-        facts()
-            .first_backups
-            .remove("happy")
-            .filter(|_| facts().has_unsaved_data)
+        let progress = facts().first_backups.remove("happy")?;
+        facts().has_unsaved_data.then_some(progress)
     });
     assert_eq!((progress.done, progress.total), (0, 2000));
     fs::write(cluster.data("sleepy").join("later"), "123").unwrap();

@@ -1,6 +1,7 @@
 //! Selects the backup and the target of a failover.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
@@ -8,8 +9,8 @@ use super::capacity::Capacity;
 use super::{Group, Pods, require};
 use crate::model::{Assignment, Snapshot, VolumeId};
 
-/// How much older than the newest capture a failover's may be, in seconds.
-const MAX_EXTRA_AGE: u64 = 3600;
+/// How much older than the newest capture a failover's may be.
+const MAX_EXTRA_AGE: Duration = Duration::from_hours(1);
 
 /// For each volume, a backup node and its snapshot.
 pub type Points<'a> = BTreeMap<VolumeId, (&'a str, &'a Snapshot)>;
@@ -155,7 +156,8 @@ impl<'a> Group<'a> {
         let mut captures: Vec<_> = complete.collect();
         if let Some(&((epoch, newest), _)) = captures.first() {
             // An earlier epoch may precede a restore.
-            captures.retain(|(key, _)| key.0 == epoch && key.1.until(newest) <= MAX_EXTRA_AGE);
+            captures
+                .retain(|(key, _)| key.0 == epoch && newest.duration_since(key.1) <= MAX_EXTRA_AGE);
         }
         captures.sort_by_key(|(_, points)| points.values().any(|(_, it)| !it.is_consistent));
         // One capture arrives on its nodes at different times. The target reads its own repository.
@@ -193,7 +195,11 @@ impl<'a> Group<'a> {
         let complete = self.captures(to, force).into_iter().next();
         let ids = self.volumes.iter().map(|it| it.id());
         let each = ids.filter_map(|id| Some((id, *self.snapshots(id, to, force).first()?)));
-        let points = complete.unwrap_or_else(|| each.filter(|_| force).collect());
+        let points = match complete {
+            Some(points) => points,
+            None if force => each.collect(),
+            None => Default::default(),
+        };
         let names: Vec<_> = self.volumes.iter().map(|it| it.volume.name()).collect();
         let volumes = names.join(", ");
         require(!points.is_empty(), || {

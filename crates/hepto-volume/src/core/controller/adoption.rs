@@ -81,9 +81,9 @@ pub fn run(context: &mut Context, keys: &Keys) -> BTreeSet<VolumeId> {
             continue;
         }
         let is_new = !context.old.volumes.contains_key(&id);
-        entry
-            .fork
-            .take_if(|_| own.version.lineage() != reported.version.lineage());
+        if own.version.lineage() != reported.version.lineage() {
+            entry.fork = None;
+        }
         *own = reported.clone();
         adopted.insert(id);
         if is_new && own.lifecycle == Lifecycle::Bound && !view.exists(id) {

@@ -134,7 +134,7 @@ fn oldest_backup(context: &mut Context, group: Group) -> Timestamp {
     }
     let failed_at = failing_since(group).unwrap_or(now.boot).max(*alive_at);
     let age = now.boot.saturating_sub(failed_at) + max_age(group);
-    Timestamp(now.wall.0.saturating_sub(age.as_secs()))
+    now.wall - age
 }
 
 fn start(context: &mut Context, group: Group, oldest: Timestamp) -> Result<(), Diagnostic> {

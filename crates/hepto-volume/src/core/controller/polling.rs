@@ -208,9 +208,11 @@ impl Controller {
         // Keep the reported age of a backup well below the age at which it counts as late.
         let regular = assignment.interval.map(|it| (it / 3).max(MIN_INTERVAL));
         let is_watched = assignment.primary == node || peers.is_failing(&assignment.primary);
-        let lease = assignment
-            .lease()
-            .filter(|_| view.cluster.is_leader && is_watched);
+        let lease = if view.cluster.is_leader && is_watched {
+            assignment.lease()
+        } else {
+            None
+        };
         let report = peers.volume(node, assignment.id());
         let is_fenced = report.is_some_and(|it| it.state == LocalState::Fenced);
         let fenced = (is_fenced && lease.is_some()).then_some(FENCED_INTERVAL);
@@ -271,10 +273,10 @@ impl Controller {
             grants: BTreeMap::new(),
         };
         // The node's report comes first, since the record may have to adopt it.
-        let Some(token) = peer
-            .and_then(|it| it.token)
-            .filter(|_| view.cluster.is_leader)
-        else {
+        if !view.cluster.is_leader {
+            return poll;
+        }
+        let Some(token) = peer.and_then(|it| it.token) else {
             return poll;
         };
         for record in view.records.values() {
@@ -337,9 +339,17 @@ impl Controller {
         let report = self.peers.volume(node, volume);
         // The failover has considered the backups of the nodes that know its restore.
         let restore = report.and_then(|report| Some(report.assignment.restore.as_ref()?.id));
-        let record = record.filter(|_| restore != assignment.origin);
-        let recipient = assignment.recipient.as_ref();
-        let recipient = recipient.filter(|_| assignment.is_backup_node(node));
+        let fork = if restore == assignment.origin {
+            None
+        } else {
+            record.and_then(|record| record.volumes.get(&volume)?.fork)
+        };
+        let recovery_key = match &assignment.recipient {
+            Some(recipient) if assignment.is_backup_node(node) => {
+                self.recovery_key(view, volume, recipient)
+            }
+            _ => None,
+        };
         let uses_password = self.uses_password(node, assignment);
         let source = assignment.restore_on(node).and_then(|task| task.source);
         Delivery {
@@ -347,10 +357,9 @@ impl Controller {
             source_password: source.map(|source| self.keys.password(source)),
             exclusions: exclusions(view, node, assignment).cloned(),
             assignment: assignment.clone(),
-            fork: record.and_then(|record| record.volumes.get(&volume)?.fork),
+            fork,
             password: uses_password.then(|| self.keys.password(volume)),
-            recovery_key: recipient
-                .and_then(|recipient| self.recovery_key(view, volume, recipient)),
+            recovery_key,
         }
     }
 

@@ -1,6 +1,8 @@
 //! Limits the deleted claims in a record, which must fit into a ConfigMap of 1 MiB. Whoever can
 //! create claims must not be able to displace a history, so a full record takes no new claim instead.
 
+use std::time::Duration;
+
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use crate::core::placement::World;
@@ -8,8 +10,8 @@ use crate::model::{Assignment, Lifecycle, Record};
 
 /// An entry takes a few kilobytes.
 pub(super) const MAX_DELETED: usize = 128;
-/// In seconds. A claim may only seem deleted while its watch lags, and a purge is final.
-const GRACE_PERIOD: u64 = 60;
+/// A claim may only seem deleted while its watch lags, and a purge is final.
+const GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Fails if the record has no room for another claim.
 pub fn check_record_size(record: &Record, application: &str) -> Result<(), Diagnostic> {
@@ -33,7 +35,7 @@ pub fn purge(record: &mut Record, world: World) {
         let Lifecycle::Deleted(time) = assignment.lifecycle else {
             continue;
         };
-        if time.until(world.now.wall) < GRACE_PERIOD || !assignment.diverged.is_empty() {
+        if world.now.wall.duration_since(time) < GRACE_PERIOD || !assignment.diverged.is_empty() {
             continue;
         }
         let is_confirmed = |node| world.peers.confirmed(node, assignment).is_some();

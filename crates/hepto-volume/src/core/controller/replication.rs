@@ -11,12 +11,12 @@ use crate::model::{OperationKind, Outage, Replication};
 
 /// A replica is assumed to catch up in this fraction of its outage, within the limits below.
 const CATCH_UP_DIVISOR: u64 = 10;
-const MIN_CATCH_UP_SECONDS: u64 = 60;
-const MAX_CATCH_UP_SECONDS: u64 = 3600;
+const MIN_CATCH_UP_TIME: Duration = Duration::from_secs(60);
+const MAX_CATCH_UP_TIME: Duration = Duration::from_hours(1);
 /// How long a stale promotion is still reported after the former primary instance has returned.
-const REPORT_SECONDS: u64 = 7 * 86_400;
+const REPORT_PERIOD: Duration = Duration::from_hours(7 * 24);
 const POD_CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// Several checks must fit into [`MIN_CATCH_UP_SECONDS`].
+/// Several checks must fit into [`MIN_CATCH_UP_TIME`].
 const CATCH_UP_POD_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Updates [`Replication::is_pod_down`], if that is due.
@@ -148,7 +148,7 @@ fn update_primary(state: &mut Replication, world: World, member: Member) -> bool
     }
     state
         .resumed_at
-        .is_some_and(|time| time.until(world.now.wall) >= REPORT_SECONDS)
+        .is_some_and(|time| world.now.wall.duration_since(time) >= REPORT_PERIOD)
 }
 
 /// Returns whether the replica has had the time to catch up.
@@ -184,12 +184,12 @@ fn update_replica(state: &mut Replication, world: World, member: Member, primary
         return true;
     }
     let resumed_at = *state.resumed_at.get_or_insert(now);
-    let interruption = state
-        .outage
-        .map_or(0, |outage| outage.start.until(resumed_at));
-    let needed =
-        (interruption / CATCH_UP_DIVISOR).clamp(MIN_CATCH_UP_SECONDS, MAX_CATCH_UP_SECONDS);
+    let interruption = state.outage.map_or(Duration::ZERO, |outage| {
+        resumed_at.duration_since(outage.start)
+    });
+    let needed = Duration::from_secs(interruption.as_secs() / CATCH_UP_DIVISOR)
+        .clamp(MIN_CATCH_UP_TIME, MAX_CATCH_UP_TIME);
     // A clock that was ahead must not prolong the wait.
     state.resumed_at = Some(resumed_at.min(now));
-    resumed_at.until(now) >= needed
+    now.duration_since(resumed_at) >= needed
 }

@@ -45,7 +45,10 @@ impl Node {
                 && assignment.lifecycle == Lifecycle::Bound
                 && assignment.version.phase == Phase::Active
                 && restore.is_none_or(|it| it.destination != Destination::InPlace);
-            let Some(interval) = assignment.interval.filter(|_| is_due) else {
+            if !is_due {
+                continue;
+            }
+            let Some(interval) = assignment.interval else {
                 continue;
             };
             for node in &assignment.backup_nodes {
@@ -131,8 +134,10 @@ impl Node {
         let mut groups = BTreeMap::<_, Vec<&Entry>>::new();
         for entry in self.saved.volumes.values() {
             let assignment = &entry.assignment;
-            let task = assignment.backup.as_ref();
-            let Some(task) = task.filter(|_| assignment.primary == self.name) else {
+            if assignment.primary != self.name {
+                continue;
+            }
+            let Some(task) = &assignment.backup else {
                 continue;
             };
             let done = entry.task(task.id).map(|it| &it.snapshots);

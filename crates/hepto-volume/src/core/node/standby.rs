@@ -74,7 +74,9 @@ impl Node {
             if is_full && entry.assignment.allows_standby_on(&self.name) {
                 return false;
             }
-            if let Some(other) = entry.standby.size().filter(|_| *id != own.assignment.id()) {
+            if *id != own.assignment.id()
+                && let Some(other) = entry.standby.size()
+            {
                 total = total.saturating_add(other);
                 if entry.standby.snapshot().is_none() && is_bulk(entry) == is_bulk(own) {
                     unwritten = unwritten.saturating_add(other);

@@ -209,7 +209,7 @@ impl Entry {
     pub fn lease(&self, node: &str) -> Option<Duration> {
         let assignment = &self.assignment;
         let is_active = assignment.primary == node && assignment.version.phase != Phase::Revoked;
-        assignment.lease().filter(|_| is_active)
+        if is_active { assignment.lease() } else { None }
     }
 
     /// Returns whether `node` may keep the password on disk.

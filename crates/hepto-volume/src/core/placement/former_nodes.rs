@@ -1,14 +1,16 @@
 //! Decides when a node that is no longer allowed, or no longer offers space, deletes its repository.
 //! A successor gets no history, so backups that exist nowhere else stay until they expire.
 
+use std::time::Duration;
+
 use hepto_base::deletion::{DataCopy, Deletion};
 use hepto_diagnostic::{Diagnostic, diagnostic};
 
 use super::World;
 use crate::model::{Assignment, Lifecycle, Repository};
 
-/// Nodes that were assigned together capture their first backups at most this many seconds apart.
-const MAX_START_OFFSET: u64 = 10;
+/// Nodes that were assigned together capture their first backups at most this far apart.
+const MAX_START_OFFSET: Duration = Duration::from_secs(10);
 
 impl World<'_> {
     fn repository(&self, node: &str, assignment: &Assignment) -> Option<&Repository> {
@@ -32,7 +34,8 @@ impl World<'_> {
     fn has_history_of(&self, node: &str, assignment: &Assignment, former: &Repository) -> bool {
         let oldest = self.repository(node, assignment).and_then(|own| own.oldest);
         let times = former.oldest.zip(oldest);
-        let is_as_long = times.is_some_and(|(former, own)| former.until(own) <= MAX_START_OFFSET);
+        let is_as_long =
+            times.is_some_and(|(former, own)| own.duration_since(former) <= MAX_START_OFFSET);
         let has_name = |name| {
             let own = self.repository(node, assignment);
             own.is_some_and(|own| own.names().any(|other| other == name))

@@ -32,17 +32,16 @@ impl Run<'_, '_> {
         self.release_directories();
         // A rollback reverts the objects only if the restore may have changed them.
         let has_reverted = operation.step == Step::Objects && self.reverts_objects();
-        let inverse = operation
-            .objects
-            .as_ref()
-            .filter(|_| has_reverted)
-            .and_then(ObjectRestore::inverse);
+        let inverse = if has_reverted {
+            operation.objects.as_ref().and_then(ObjectRestore::inverse)
+        } else {
+            None
+        };
         // The first error counts, but a failed undo matters more than the cancellation that began it.
-        let first = operation
-            .error
-            .clone()
-            .filter(|_| operation.undo_cause.is_none());
-        let error = first.unwrap_or(error);
+        let error = match &operation.error {
+            Some(first) if operation.undo_cause.is_none() => first.clone(),
+            _ => error,
+        };
         let cause = error.message();
         self.context.edit_operation(|operation| {
             operation.error = Some(error);
@@ -57,10 +56,11 @@ impl Run<'_, '_> {
         let is_partial = |volume: &&&Assignment| !is_stopped || !self.peers.is_missing(volume);
         let partial = self.group.volumes.iter().filter(is_partial);
         let partial: Vec<_> = partial.map(|assignment| assignment.volume.name()).collect();
-        match (operation.step, rollback.filter(|_| is_stopped)) {
+        match (operation.step, rollback) {
             (Step::Install, _) => self.context.advance(Outcome::Done),
             (step, Some(kind))
-                if (step == Step::Restore || has_reverted)
+                if is_stopped
+                    && (step == Step::Restore || has_reverted)
                     && !self.is_rollback()
                     && !self.is_forced() =>
             {

@@ -100,13 +100,11 @@ impl Run<'_, '_> {
 
     /// Fails a copy whose original may need an automatic failover, which would have to wait for it.
     pub(super) fn yield_to_failover(&self) -> Result<(), Diagnostic> {
+        if !self.is_restoring_claims() {
+            return Ok(());
+        }
         let now = self.group.world.now.boot;
-        for volume in self
-            .group
-            .volumes
-            .iter()
-            .filter(|_| self.is_restoring_claims())
-        {
+        for volume in self.group.volumes {
             let node = &volume.primary;
             if volume
                 .lease()

@@ -51,7 +51,7 @@ impl<'a> Run<'_, 'a> {
         // A primary that has lost only a directory fences itself before it responds.
         let mut is_revoked = peers.is_failing(node) || is_revoked_on(self, node);
         // So does one that cannot store its state. Its pods may still be writing to another disk.
-        if let Some(report) = peers.unstored(node).filter(|_| !force) {
+        if !force && let Some(report) = peers.unstored(node) {
             is_revoked = group.volumes.iter().all(|volume| {
                 let known = report.volumes.get(&volume.id());
                 known.is_some_and(|known| known.assignment.version.is_same_phase(volume.version))
@@ -141,7 +141,10 @@ impl<'a> Run<'_, 'a> {
         let is_master = node.is_some_and(|node| node.is_master);
         let is_takeover =
             self.is_failover() && is_master && self.peers.is_reachable(self.group.primary());
-        for volume in self.group.volumes.iter().filter(|_| is_takeover) {
+        if !is_takeover {
+            return;
+        }
+        for volume in self.group.volumes {
             if let Some(task) = &volume.restore
                 && let Some(source) = self.peers.volume(&task.from, volume.id())
                 && let Some(entry) = self.context.record.volumes.get_mut(&volume.id())
@@ -179,7 +182,7 @@ impl<'a> Run<'_, 'a> {
         let is_fenced = self.is_fenced()?;
         let tasks = self.restore_tasks();
         if self.is_restored() {
-            if let Some(task) = tasks.first().filter(|_| is_fenced) {
+            if is_fenced && let Some(task) = tasks.first() {
                 self.record_loss(&task.node);
                 self.switch(&task.node);
             }

@@ -16,8 +16,8 @@ const MIN_READY_TIME: Duration = Duration::from_secs(3);
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the kubelet's backoff after five crashes, which a slow database may have caused.
 const CRASH_TIMEOUT: Duration = Duration::from_secs(180);
-/// How often the record gets the time waited so far, in seconds.
-const SAVE_INTERVAL: u64 = 15;
+/// How often the record gets the time waited so far.
+const SAVE_INTERVAL: Duration = Duration::from_secs(15);
 
 impl Run<'_, '_> {
     pub(super) fn start_waiting_for_pods(&mut self) {
@@ -112,12 +112,13 @@ impl Run<'_, '_> {
     /// Returns how long all leaders have waited for the pods. A controller starts over whenever it loses
     /// its watches, so its own timer might never expire.
     fn save_wait(&mut self) -> Duration {
-        let saved = Duration::from_secs(self.operation.waited_s.unwrap_or(0));
+        let saved = self.operation.waited_s.unwrap_or_default().duration();
         let waited = *self.context.timers.inherited_wait.get_or_insert(saved) + self.elapsed();
-        let seconds = waited.as_secs() / SAVE_INTERVAL * SAVE_INTERVAL;
-        if seconds > saved.as_secs() {
+        let interval = SAVE_INTERVAL.as_secs();
+        let rounded = Duration::from_secs(waited.as_secs() / interval * interval);
+        if rounded > saved {
             self.context
-                .edit_operation(|it| it.waited_s = Some(seconds));
+                .edit_operation(|it| it.waited_s = Some(rounded.into()));
         }
         waited
     }

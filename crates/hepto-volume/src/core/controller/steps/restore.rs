@@ -39,8 +39,10 @@ impl Run<'_, '_> {
             nodes.insert(part.primary(), part.safety_node(points)?.to_owned());
         }
         self.request_backup(SnapshotKind::Safety, outcome, |volume| {
-            let node = nodes.get(volume.primary.as_str()).cloned();
-            Vec::from_iter(node.filter(|_| !peers.is_missing(volume)))
+            match nodes.get(volume.primary.as_str()) {
+                Some(node) if !peers.is_missing(volume) => vec![node.clone()],
+                _ => Vec::new(),
+            }
         });
         Ok(())
     }
